@@ -15,6 +15,7 @@ pub mod child_kinds;
 pub mod connection_variants;
 pub mod controller_state;
 pub mod declared;
+pub mod effective_store;
 pub mod external;
 pub mod failover_events;
 pub mod first_primary;
@@ -25,18 +26,22 @@ pub mod lost_volumes;
 pub mod metrics;
 pub mod node_affinity;
 pub mod observe;
+pub mod observed_state;
 pub mod pending_changes;
+pub mod placement;
 pub mod plan;
+mod pod;
 pub mod pool_capacity;
 pub mod pooler;
 pub mod predecessor;
 pub mod primary;
+mod pvc;
+mod recorded_status;
 pub mod remote_clusters;
 pub mod removal;
 pub mod report;
 pub mod residency_violations;
 pub mod restore_container;
-pub mod retained_volumes;
 pub mod role_secrets;
 pub mod shared_secret;
 pub mod step;
@@ -46,6 +51,7 @@ pub mod switchover_target;
 pub mod temporary_standby;
 pub mod tolerated_violations;
 pub mod validate;
+pub mod violation_mark;
 mod volume_size;
 pub mod witness_secret;
 
@@ -72,7 +78,7 @@ use assess::StatusDraft;
 use controller_state::StoreControllerState;
 use domicile_api::conditions::{ConditionDraft, reasons};
 use domicile_api::{PrivacyDataStore, labels};
-use observe::ObservedState;
+use observed_state::ObservedState;
 use plan::Plan;
 use step::Step;
 
@@ -182,7 +188,7 @@ async fn reconcile(
     // attestation.
     drop(permit);
     // Attest the observed state even if a step failed.
-    let attested = attest::attest(&stores, &observed, now).await;
+    let attested = attest::attest(&stores.ctx, &stores.attestor, &observed, now).await;
     if applied.is_ok() {
         applied = apply::apply(&stores, &observed.store, release).await;
     }
@@ -234,10 +240,10 @@ async fn observe_store(
 fn plan_store(stores: &StoreControllerState, observed: &mut ObservedState, now: Timestamp) -> Plan {
     let settings = &stores.ctx.settings;
     let mut plan = plan::plan(observed, settings, now);
-    if let Some(stop_order) = plan.stop_mode
-        && !stores.try_acquire_stop_permit(&observed.store, stop_order, now)
+    if let Some(stop_mode) = plan.stop_mode
+        && !stores.try_acquire_stop_permit(&observed.store, stop_mode, now)
     {
-        observed.stop_deferred = true;
+        observed.residency.stop_deferred = true;
         plan = plan::plan(observed, settings, now);
     }
     let (name, namespace) = (observed.store.name_any(), observed.store.namespace());

@@ -8,13 +8,13 @@
 use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
 
-use super::observe::ObservedState;
 use super::primary::Leader;
+use super::recorded_status::instance_status;
 use super::remote_clusters;
 use super::step::Step;
 use super::validate::ValidatedSpec;
 use domicile_api::conditions::event_reasons;
-use domicile_api::privacy_data_store::{InstanceStatus, failover_reasons};
+use domicile_api::privacy_data_store::failover_reasons;
 use domicile_api::residency_policy::Data;
 use domicile_api::{PrivacyDataStore, labels};
 
@@ -24,15 +24,14 @@ const REQUEST_TIMEOUT: SignedDuration = SignedDuration::from_mins(10);
 
 /// Plans the removal of request annotations that are fulfilled or cannot be fulfilled.
 pub fn resolve_requests(
-    observed: &ObservedState,
+    store: &PrivacyDataStore,
     validated: &ValidatedSpec,
     leader: Leader<'_>,
     now: Timestamp,
     steps: &mut Vec<Step>,
 ) {
-    let store = &observed.store;
     if let Some(value) = store.annotations().get(labels::PROMOTE) {
-        let outcome = switchover_outcome(observed, validated, leader, value.trim(), now);
+        let outcome = switchover_outcome(store, validated, leader, value.trim(), now);
         finish_request(labels::PROMOTE, value, outcome, steps);
     }
     if let Some(value) = store.annotations().get(labels::ACCEPT_DATA_LOSS) {
@@ -68,20 +67,14 @@ fn finish_request(
     });
 }
 
-fn instance_status<'a>(store: &'a PrivacyDataStore, name: &str) -> Option<&'a InstanceStatus> {
-    let status = store.status.as_ref()?;
-    status.instances.iter().find(|e| e.name == name)
-}
-
 /// Returns the outcome of a switchover request, or `None` while it is pending.
 fn switchover_outcome(
-    observed: &ObservedState,
+    store: &PrivacyDataStore,
     validated: &ValidatedSpec,
     leader: Leader<'_>,
     target: &str,
     now: Timestamp,
 ) -> Option<RequestOutcome> {
-    let store = &observed.store;
     if target == leader.name {
         return Some(RequestOutcome::Silent);
     }

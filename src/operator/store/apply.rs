@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 use super::controller_state::StoreControllerState;
 use super::failover_events::FailoverEvent;
 use super::step::{ObjectKind, Step};
-use super::tolerated_violations::ViolationMark;
+use super::violation_mark::ViolationMark;
 use crate::common::context::{Context, call_api, format_error};
 use crate::common::owned_objects::{
     EVENT_ACTION, EVENT_REPORTER, OwnedObjects, is_already_exists, is_conflict, is_invalid,

@@ -5,6 +5,7 @@
 //! - `available`: the `Available` and `Durable` conditions
 //! - `on_hold`: the status of a store whose reconciliation is on hold
 //! - `instance_statuses`: the entries of `status.instances`
+//! - `retained_volumes`: the PVCs of removed instances
 //!
 //! All of this is pure, and messages contain no timestamps, so an unchanged cluster produces an
 //! unchanged status. An instance's own report is trusted only while its pod is ready, because a
@@ -14,31 +15,37 @@ pub mod available;
 mod instance_statuses;
 mod on_hold;
 mod ready;
+mod retained_volumes;
 
 use jiff::Timestamp;
 
+use super::ca_rotation;
 use super::declared;
 use super::instances::Instance;
-use super::lifecycle::instance_status;
-use super::observe::ObservedState;
+use super::observed_state::{
+    ChildObjects, NodeTopology, ObservedSecrets, StorageClasses, Workload,
+};
 use super::pending_changes::{PendingChange, pending_change};
 use super::pool_capacity;
 use super::primary::Leader;
+use super::recorded_status::instance_status;
 use super::remote_clusters;
 use super::removal::InstanceRemovals;
 use super::residency_violations::ResidencyViolations;
-use super::retained_volumes::retained_volumes;
 use super::storage;
 use super::validate::ValidatedSpec;
 use crate::common::pods::is_pod_ready;
 use crate::common::settings::Settings;
-use available::{available_condition, durable_condition};
+use available::{AvailabilityInput, available_condition, durable_condition};
+use domicile_api::PrivacyDataStore;
 use domicile_api::conditions::ConditionDraft;
 use domicile_api::privacy_data_store::{InstanceStatus, RefusedImage};
 use domicile_rules::placement::Placement;
+use retained_volumes::{retained_volumes, retained_volumes_message};
 
 pub use on_hold::{
-    deleting, paused, set_deletion_blocked, stalled, waiting_for_node, waiting_for_predecessor,
+    deleting, no_primary_candidate_message, paused, set_deletion_blocked, stalled,
+    waiting_for_node, waiting_for_predecessor,
 };
 
 /// The operator's part of the store status, without timestamps.
@@ -66,13 +73,20 @@ pub struct StatusDraft {
 /// The inputs for assessing a store that has, or is about to have, a primary.
 #[derive(Clone, Copy)]
 pub struct AssessmentInput<'a> {
-    pub observed: &'a ObservedState,
+    /// The store with the operator's overrides, as in `EffectiveStore`.
+    pub store: &'a PrivacyDataStore,
+    pub refused_image: Option<&'a RefusedImage>,
+    pub adding_temporary_standby: bool,
+    pub workload: &'a Workload,
+    pub children: &'a ChildObjects,
+    pub secrets: &'a ObservedSecrets,
+    pub topology: &'a NodeTopology,
+    pub storage_classes: &'a StorageClasses,
     pub validated: &'a ValidatedSpec,
     pub placement: &'a Placement,
     pub instances: &'a [Instance<'a>],
     pub violations: &'a ResidencyViolations,
-    /// The instances that are being removed.
-    pub departures: &'a InstanceRemovals,
+    pub removals: &'a InstanceRemovals,
     /// The primary.
     pub leader: Leader<'a>,
     pub settings: &'a Settings,
@@ -84,7 +98,7 @@ impl AssessmentInput<'_> {
     /// Returns whether both the pod and the instance's own report are ready.
     fn is_ready(&self, instance: &Instance<'_>) -> bool {
         is_pod_ready(instance.pod)
-            && instance_status(self.observed, &instance.name).is_some_and(|e| e.ready == Some(true))
+            && instance_status(self.store, &instance.name).is_some_and(|e| e.ready == Some(true))
     }
 
     fn ready_count(&self) -> usize {
@@ -93,18 +107,14 @@ impl AssessmentInput<'_> {
 
     /// Returns the instance count as `READY/DESIRED`.
     fn summary(&self) -> String {
-        format!(
-            "{}/{}",
-            self.ready_count(),
-            desired_instances(self.observed)
-        )
+        format!("{}/{}", self.ready_count(), self.store.spec.instances())
     }
 
     /// Returns whether the primary has yet to pick up the image or parameters in the spec.
     fn primary_update_pending(&self) -> bool {
         let mut instances = self.instances.iter();
         let leader = instances.find(|i| i.name == self.leader.name);
-        let pending = leader.and_then(|i| pending_change(self.observed, i, self.settings));
+        let pending = leader.and_then(|i| pending_change(self.store, i, self.settings));
         pending.is_some_and(|pending| !matches!(pending, PendingChange::Rejected(_)))
     }
 
@@ -118,52 +128,70 @@ impl AssessmentInput<'_> {
 /// Computes the status of a store that has, or is about to have, a primary.
 #[must_use]
 pub fn assess(input: &AssessmentInput<'_>) -> StatusDraft {
-    let (observed, leader) = (input.observed, input.leader);
-    let primary = Some(leader.name);
-    let identifier = observed
-        .store
-        .status
-        .as_ref()
-        .and_then(|s| s.system_identifier.clone());
+    let AssessmentInput {
+        store,
+        workload,
+        secrets,
+        validated,
+        instances,
+        leader,
+        ..
+    } = *input;
+    let (pods, pvcs) = (&workload.pods, &workload.pvcs);
+    let availability = AvailabilityInput {
+        store,
+        pods,
+        nodes: &input.topology.nodes,
+        adding_temporary_standby: input.adding_temporary_standby,
+    };
+    let retained = retained_volumes(store, workload, validated, instances, leader);
+    let mut provisioned =
+        storage::provisioned_condition(store, pvcs, input.storage_classes, instances);
+    if let Some(message) = retained_volumes_message(&availability, &retained, leader) {
+        provisioned.message = format!("{}; {message}", provisioned.message);
+    }
     let mut conditions = ready::ready_conditions(input, &ready::collect_issues(input)).to_vec();
     conditions.extend([
-        available_condition(observed, primary),
-        input
-            .violations
-            .resident_condition(observed, input.validated),
-        durable_condition(observed, primary),
+        available_condition(store, pods, Some(leader.name)),
+        input.violations.resident_condition(store, validated),
+        durable_condition(&availability, Some(leader.name)),
     ]);
     conditions.extend(declared::declared_condition(
-        observed,
+        store,
+        &secrets.roles,
         leader,
         input.primary_update_pending(),
     ));
-    conditions.extend(pool_capacity::condition(&observed.store));
+    conditions.extend(pool_capacity::condition(store));
+    conditions.extend([
+        ca_rotation::certified_condition(store, pods, secrets, instances, input.now),
+        provisioned,
+    ]);
     StatusDraft {
         conditions,
         summary: Some(input.summary()),
         term: Some(leader.term),
         primary: Some(leader.name.to_owned()),
-        volume_size: storage::largest_size(observed).map(str::to_owned),
-        retained_volumes: retained_volumes(observed, input.validated, input.instances, leader),
-        refused_image: observed.refused_image.clone(),
-        system_identifier: identifier
-            .or_else(|| {
-                instance_status(observed, leader.name)?
-                    .system_identifier
-                    .clone()
-            })
-            .or_else(|| {
-                remote_clusters::remote_status(&observed.store, leader.name)?
-                    .system_identifier
-                    .clone()
-            })
-            .or_else(|| remote_clusters::bootstrap_system_identifier(&observed.store)),
+        volume_size: storage::largest_size(store, pvcs).map(str::to_owned),
+        retained_volumes: retained,
+        refused_image: input.refused_image.cloned(),
+        system_identifier: system_identifier(store, leader.name),
         instances: input.instance_statuses(),
     }
 }
 
-/// Returns the desired number of instances in this cluster.
-pub(super) fn desired_instances(observed: &ObservedState) -> i32 {
-    observed.store.spec.instances()
+/// Returns the recorded system identifier, or else the one that the primary or the bootstrap
+/// cluster reports.
+fn system_identifier(store: &PrivacyDataStore, primary: &str) -> Option<String> {
+    store
+        .status
+        .as_ref()
+        .and_then(|s| s.system_identifier.clone())
+        .or_else(|| instance_status(store, primary)?.system_identifier.clone())
+        .or_else(|| {
+            remote_clusters::remote_status(store, primary)?
+                .system_identifier
+                .clone()
+        })
+        .or_else(|| remote_clusters::bootstrap_system_identifier(store))
 }

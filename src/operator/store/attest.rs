@@ -22,8 +22,7 @@ use jiff::Timestamp;
 use kube::runtime::events::{Event, EventType};
 use kube::{Api, Resource, ResourceExt};
 
-use super::controller_state::StoreControllerState;
-use super::observe::ObservedState;
+use super::observed_state::ObservedState;
 use crate::common::context::{Context, call_api, format_error};
 use crate::common::envelopes::{
     EnvelopeConfigMap, ForeignConfigMapError, StoredEnvelopes, entry_key, is_concurrent_write,
@@ -53,15 +52,16 @@ impl Attestor {
 /// Writes an attestation if one is due, and returns the `Attested` condition. Returns `None` in a
 /// terminating namespace.
 pub async fn attest(
-    stores: &StoreControllerState,
+    ctx: &Context,
+    attestor: &Attestor,
     observed: &ObservedState,
     now: Timestamp,
 ) -> Option<ConditionDraft> {
-    if observed.namespace_terminating {
+    if observed.blockers.namespace_terminating {
         // No objects can be created, and the ConfigMap is deleted with the namespace.
         return None;
     }
-    let writer = AttestationWriter::new(stores, observed);
+    let writer = AttestationWriter::new(ctx, attestor, observed);
     Some(match writer.attest(now).await {
         Ok(()) => ConditionDraft::new(
             conditions::ATTESTED,
@@ -96,15 +96,15 @@ struct AttestationWriter<'a> {
 }
 
 impl<'a> AttestationWriter<'a> {
-    fn new(stores: &'a StoreControllerState, observed: &'a ObservedState) -> Self {
+    fn new(ctx: &'a Context, attestor: &'a Attestor, observed: &'a ObservedState) -> Self {
         let name = observed.store.name_any();
         let namespace = observed.store.namespace().unwrap_or_default();
         Self {
-            ctx: &stores.ctx,
-            attestor: &stores.attestor,
+            ctx,
+            attestor,
             observed,
             config_map: EnvelopeConfigMap {
-                api: Api::namespaced(stores.ctx.client.clone(), &namespace),
+                api: Api::namespaced(ctx.client.clone(), &namespace),
                 name: names::attestations(&name),
                 owner_label: (labels::ATTESTATIONS_OF, name.clone()),
             },
@@ -118,7 +118,7 @@ impl<'a> AttestationWriter<'a> {
     }
 
     async fn attest(&self, now: Timestamp) -> anyhow::Result<()> {
-        let reports = evidence::fetch_reports(self.observed).await;
+        let reports = evidence::fetch_reports(&self.observed.workload.pods).await;
         let content = evidence::attestation_content(self.observed, reports);
         // The cached tail lets most reconciliations skip reading the ConfigMap and the keys.
         let last = self.attestor.with_tails(|t| t.get(&self.key()).cloned());

@@ -15,13 +15,15 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 
 use super::instances::Instance;
-use super::lifecycle::{instance_status, is_pod_finished};
-use super::observe::ObservedState;
+use super::observed_state::ObservedSecrets;
+use super::pod::is_pod_finished;
+use super::recorded_status::instance_status;
 use super::step::Step;
-use crate::common::certificates::{CaInfo, CaSet};
+use crate::common::certificates::{CaInfo, CaSet, CertificateInfo};
 use domicile_api::conditions::{self, ConditionDraft, event_reasons, reasons};
 use domicile_api::privacy_data_store::InstanceStatus;
 use domicile_api::{PrivacyDataStore, labels, names};
@@ -50,8 +52,8 @@ enum RotationStage<'a> {
 
 /// Returns whether every running instance trusts the active CA.
 #[must_use]
-pub fn is_active_ca_trusted(observed: &ObservedState, cas: &CaSet) -> bool {
-    lagging_instances(observed, |e| e.trusts.contains(&cas.active.id)).is_empty()
+pub fn is_active_ca_trusted(store: &PrivacyDataStore, pods: &[Pod], cas: &CaSet) -> bool {
+    lagging_instances(store, pods, |e| e.trusts.contains(&cas.active.id)).is_empty()
 }
 
 /// Returns whether every instance that has reported its trusted CAs trusts `ca_id`. Needs only the
@@ -65,16 +67,18 @@ pub fn is_trusted_by_all(store: &PrivacyDataStore, ca_id: &str) -> bool {
 /// Plans the next step of the rotation. Returns the remaining client grace period if the rotation
 /// waits for nothing else.
 pub fn plan_rotation(
-    observed: &ObservedState,
+    store: &PrivacyDataStore,
+    pods: &[Pod],
+    secrets: &ObservedSecrets,
     instances: &[Instance<'_>],
     now: Timestamp,
     steps: &mut Vec<Step>,
 ) -> Option<Duration> {
-    let cas = observed.cas.as_ref()?;
+    let cas = secrets.cas.as_ref()?;
     let active = &cas.active.id;
-    let stage = current_stage(observed, cas, instances);
-    let request = observed.store.annotations().get(labels::ROTATE_AUTHORITY);
-    if observed.shared_secret.is_some() {
+    let stage = current_stage(store, pods, secrets, cas, instances);
+    let request = store.annotations().get(labels::ROTATE_AUTHORITY);
+    if secrets.shared.is_some() {
         // The CA is shared between Kubernetes clusters, so no single operator may replace it.
         if let Some(value) = request {
             let message = "CA rotation is not supported yet for a store that shares its CA between Kubernetes clusters \
@@ -174,19 +178,21 @@ pub fn plan_rotation(
 /// Returns the `Certified` condition.
 #[must_use]
 pub fn certified_condition(
-    observed: &ObservedState,
+    store: &PrivacyDataStore,
+    pods: &[Pod],
+    secrets: &ObservedSecrets,
     instances: &[Instance<'_>],
     now: Timestamp,
 ) -> ConditionDraft {
     let kind = conditions::CERTIFIED;
-    let Some(cas) = &observed.cas else {
+    let Some(cas) = &secrets.cas else {
         let message = "the CA of the store is being created";
         return ConditionDraft::unknown(kind, reasons::STARTING, message);
     };
     let expiring: Vec<String> = instances
         .iter()
         .filter_map(|i| {
-            let facts = observed.certificates.get(&i.name)?;
+            let facts = secrets.certificates.get(&i.name)?;
             let day = facts.not_after.strftime("%Y-%m-%d");
             facts
                 .is_about_to_expire(now)
@@ -201,7 +207,7 @@ pub fn certified_condition(
         return ConditionDraft::new(kind, false, reasons::ENDS_SOON, message);
     }
     let active = short_id(&cas.active.id);
-    match current_stage(observed, cas, instances) {
+    match current_stage(store, pods, secrets, cas, instances) {
         RotationStage::Idle => {
             let day = cas.active.not_after.strftime("%Y-%m-%d");
             let message = format!("CA {active} is active and expires on {day}");
@@ -241,33 +247,36 @@ pub fn certified_condition(
 }
 
 fn current_stage<'a>(
-    observed: &ObservedState,
+    store: &PrivacyDataStore,
+    pods: &[Pod],
+    secrets: &ObservedSecrets,
     cas: &'a CaSet,
     instances: &[Instance<'_>],
 ) -> RotationStage<'a> {
     let mut pending = BTreeSet::new();
     // Only running pods must report. A pod that is created later reads the current Secret, so
     // checking the Secret is enough.
-    let mut check_secrets =
-        |is_current: &dyn Fn(&crate::common::certificates::CertificateInfo) -> bool| {
-            for i in instances {
-                if !observed.certificates.get(&i.name).is_some_and(is_current) {
-                    pending.insert(i.name.clone());
-                }
+    let mut check_secrets = |is_current: &dyn Fn(&CertificateInfo) -> bool| {
+        for i in instances {
+            if !secrets.certificates.get(&i.name).is_some_and(is_current) {
+                pending.insert(i.name.clone());
             }
-        };
+        }
+    };
     if let Some(next) = &cas.next {
         check_secrets(&|f| f.bundle_fingerprint == cas.bundle_fingerprint);
-        pending.extend(lagging_instances(observed, |e| e.trusts.contains(&next.id)));
+        pending.extend(lagging_instances(store, pods, |e| {
+            e.trusts.contains(&next.id)
+        }));
         return RotationStage::Announced(next, pending);
     }
     let active = Some(cas.active.id.as_str());
     if cas.old.is_empty() {
         let trusts_only_active =
             |e: &InstanceStatus| e.trusts.iter().all(|id| Some(id.as_str()) == active);
-        let mut lagging = lagging_instances(observed, trusts_only_active);
+        let mut lagging = lagging_instances(store, pods, trusts_only_active);
         // An instance without a status entry does not block the rotation.
-        lagging.retain(|name| instance_status(observed, name).is_some());
+        lagging.retain(|name| instance_status(store, name).is_some());
         return if lagging.is_empty() {
             RotationStage::Idle
         } else {
@@ -275,7 +284,7 @@ fn current_stage<'a>(
         };
     }
     check_secrets(&|f| f.signer.as_deref() == active);
-    pending.extend(lagging_instances(observed, |e| {
+    pending.extend(lagging_instances(store, pods, |e| {
         e.signed_by.as_deref() == active
     }));
     RotationStage::Signing(pending)
@@ -283,17 +292,16 @@ fn current_stage<'a>(
 
 /// Returns the running instances whose status entry is missing or does not satisfy `is_current`.
 fn lagging_instances(
-    observed: &ObservedState,
+    store: &PrivacyDataStore,
+    pods: &[Pod],
     is_current: impl Fn(&InstanceStatus) -> bool,
 ) -> BTreeSet<String> {
-    observed
-        .pods
-        .iter()
+    pods.iter()
         // A pod that is not scheduled yet reads its Secret when it starts.
         .filter(|p| !is_pod_finished(p) && p.spec.as_ref().is_some_and(|s| s.node_name.is_some()))
         .map(ResourceExt::name_any)
-        .filter(|name| names::slot(&observed.store.name_any(), name).is_some())
-        .filter(|name| !instance_status(observed, name).is_some_and(&is_current))
+        .filter(|name| names::slot(&store.name_any(), name).is_some())
+        .filter(|name| !instance_status(store, name).is_some_and(&is_current))
         .collect()
 }
 

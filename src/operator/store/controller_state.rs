@@ -11,9 +11,8 @@ use kube::ResourceExt;
 use kube::runtime::reflector::Store;
 
 use super::attest::Attestor;
-use super::plan::StopMode;
 use super::residency_violations;
-use super::stop_limiter::StopLimiter;
+use super::stop_limiter::{StopLimiter, StopMode};
 use crate::common::context::Context;
 use domicile_api::PrivacyDataStore;
 

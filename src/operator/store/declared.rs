@@ -4,11 +4,10 @@
 //! The result is based on the primary's report and also feeds into the `Ready` condition. It never
 //! causes a pod replacement or delays other steps.
 
-use super::lifecycle::instance_status;
-use super::observe::ObservedState;
 use super::primary::Leader;
+use super::recorded_status::instance_status;
 use super::remote_clusters;
-use super::role_secrets;
+use super::role_secrets::{self, RoleSecrets};
 use domicile_api::PrivacyDataStore;
 use domicile_api::conditions::{self, ConditionDraft, reasons};
 use domicile_api::privacy_data_store::declared_fingerprint;
@@ -35,14 +34,14 @@ pub fn has_declarations(store: &PrivacyDataStore) -> bool {
 /// which may resolve its errors.
 #[must_use]
 pub fn find_unapplied(
-    observed: &ObservedState,
+    store: &PrivacyDataStore,
+    roles: &RoleSecrets,
     leader: Leader<'_>,
     update_pending: bool,
 ) -> Option<UnappliedDeclarations> {
-    let store = &observed.store;
     let desired = declared_fingerprint(&store.spec)?;
-    let primary_status = instance_status(observed, leader.name);
-    let mut errors = role_secrets::password_errors(observed);
+    let primary_status = instance_status(store, leader.name);
+    let mut errors = role_secrets::password_errors(roles);
     let has_secret_errors = !errors.is_empty();
     errors.extend(
         primary_status
@@ -91,16 +90,16 @@ fn was_complete(store: &PrivacyDataStore) -> bool {
 /// Returns the `Declared` condition, or `None` if the store has no declarations.
 #[must_use]
 pub fn declared_condition(
-    observed: &ObservedState,
+    store: &PrivacyDataStore,
+    roles: &RoleSecrets,
     leader: Leader<'_>,
     update_pending: bool,
 ) -> Option<ConditionDraft> {
-    let store = &observed.store;
     if !has_declarations(store) {
         return None;
     }
     let kind = conditions::DECLARED;
-    if let Some(unapplied) = find_unapplied(observed, leader, update_pending) {
+    if let Some(unapplied) = find_unapplied(store, roles, leader, update_pending) {
         let reason = match unapplied.needs_user_action {
             true => reasons::DECLARATION_REFUSED,
             false => reasons::UPDATING,

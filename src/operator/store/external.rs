@@ -13,7 +13,7 @@ use super::build::{metadata, store_labels};
 use super::child_kinds::ChildKind;
 use super::connection_variants::ConnectionVariant;
 use super::instances::Instance;
-use super::observe::ObservedState;
+use super::observed_state::{ChildObjects, ObservedSecrets};
 use super::step::Step;
 use crate::common::manifests::to_hashed_object;
 use domicile_api::privacy_data_store::{Cluster, ExternalService, ExternalServiceKind};
@@ -124,7 +124,7 @@ pub fn clear_removed_source_ranges(desired: &mut DynamicObject, existing: &Dynam
 
 /// Plans the deletion of external Services that are no longer desired.
 pub fn delete_obsolete_services(
-    observed: &ObservedState,
+    children: &ChildObjects,
     desired: &[(ChildKind, DynamicObject)],
     steps: &mut Vec<Step>,
 ) {
@@ -135,8 +135,7 @@ pub fn delete_obsolete_services(
                 .iter()
                 .all(|(_, desired)| desired.name_any() != *name)
     };
-    let obsolete = observed.children.iter();
-    let obsolete = obsolete.filter(|(key, existing)| {
+    let obsolete = children.iter().filter(|(key, existing)| {
         is_obsolete(key) && existing.metadata.deletion_timestamp.is_none()
     });
     steps.extend(obsolete.map(|((kind, _), existing)| Step::delete_child(*kind, existing)));
@@ -145,16 +144,18 @@ pub fn delete_obsolete_services(
 /// Returns the reason why external clients cannot reach every instance, if there is one.
 #[must_use]
 pub fn find_access_issue(
-    observed: &ObservedState,
+    store: &PrivacyDataStore,
+    children: &ChildObjects,
+    secrets: &ObservedSecrets,
     instances: &[Instance<'_>],
 ) -> Option<ExternalAccessIssue> {
-    let cluster = observed.store.spec.cluster()?;
+    let cluster = store.spec.cluster()?;
     cluster.address.as_ref()?;
-    if !observed
+    if !secrets
         .variant_secret_hashes
         .contains_key(&ConnectionVariant::External)
     {
-        let name = ConnectionVariant::External.secret_name(&observed.store.name_any());
+        let name = ConnectionVariant::External.secret_name(&store.name_any());
         return Some(ExternalAccessIssue {
             message: format!(
                 "the connection Secret {name} for external clients has not been written yet"
@@ -166,7 +167,7 @@ pub fn find_access_issue(
     let names = instances.iter().map(|i| names::external(&i.name));
     let waiting: Vec<(String, Option<Timestamp>)> = names
         .filter_map(|name| {
-            let existing = observed.children.get(&(ChildKind::Service, name.clone()));
+            let existing = children.get(&(ChildKind::Service, name.clone()));
             let has_address = existing.is_some_and(|existing| {
                 let addresses = &existing.data["status"]["loadBalancer"]["ingress"];
                 !uses_load_balancer || addresses.as_array().is_some_and(|items| !items.is_empty())

@@ -6,11 +6,10 @@
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt;
 
-use super::observe::ObservedState;
 use super::validate::{Problem, ValidatedSpec};
 use domicile_api::conditions::reasons;
 use domicile_api::residency_policy::Data;
-use domicile_api::{labels, names};
+use domicile_api::{PrivacyDataStore, labels, names};
 use domicile_rules::placement::{self, SlotAssignment};
 
 /// The first primary of a store and its term.
@@ -29,21 +28,22 @@ pub struct FirstPrimary {
 ///
 /// Returns a [`Problem`] if a user must decide.
 pub fn choose_first_primary(
-    observed: &ObservedState,
+    store: &PrivacyDataStore,
+    pvcs: &[PersistentVolumeClaim],
     validated: &ValidatedSpec,
     placed: &[SlotAssignment],
 ) -> Result<Option<FirstPrimary>, Problem> {
-    let store = observed.store.name_any();
+    let store_name = store.name_any();
     let permits_primary = |region: &str| validated.permissions.permits(Data::Primary, region);
-    if observed.pvcs.is_empty() {
+    if pvcs.is_empty() {
         let slot = placement::first_primary(placed, permits_primary);
         return Ok(slot.map(|slot| FirstPrimary {
-            name: names::instance(&store, slot),
+            name: names::instance(&store_name, slot),
             term: 1,
         }));
     }
-    let Some((term, pvc)) = last_primary_pvc(observed) else {
-        let pvc_names: Vec<String> = observed.pvcs.iter().map(ResourceExt::name_any).collect();
+    let Some((term, pvc)) = last_primary_pvc(store, pvcs) else {
+        let pvc_names: Vec<String> = pvcs.iter().map(ResourceExt::name_any).collect();
         return Err(Problem {
             reason: reasons::INVALID,
             message: format!(
@@ -83,24 +83,15 @@ pub fn choose_first_primary(
 
 /// Returns the highest primary term among the PVC annotations, and the PVC that has it.
 #[must_use]
-pub fn last_primary_pvc(observed: &ObservedState) -> Option<(i64, &PersistentVolumeClaim)> {
-    let store = observed.store.name_any();
-    let annotated = observed.pvcs.iter().filter_map(|pvc| {
+pub fn last_primary_pvc<'a>(
+    store: &PrivacyDataStore,
+    pvcs: &'a [PersistentVolumeClaim],
+) -> Option<(i64, &'a PersistentVolumeClaim)> {
+    let store_name = store.name_any();
+    let annotated = pvcs.iter().filter_map(|pvc| {
         let term = pvc.annotations().get(labels::PRIMARY_TERM)?;
-        names::slot(&store, &pvc.name_any())?;
+        names::slot(&store_name, &pvc.name_any())?;
         Some((term.parse().ok()?, pvc))
     });
     annotated.max_by_key(|(term, pvc)| (*term, pvc.name_any()))
-}
-
-/// Returns whether the status shows that the store has ever been initialized.
-#[must_use]
-pub fn is_initialized(observed: &ObservedState) -> bool {
-    observed.store.status.iter().any(|status| {
-        status.system_identifier.is_some()
-            || status
-                .instances
-                .iter()
-                .any(|i| i.system_identifier.is_some())
-    })
 }

@@ -4,36 +4,23 @@
 //! the problem instead of replacing more pods. The version is taken from the image tag or, failing
 //! that, from the first instance that tries the image.
 
-use std::sync::Arc;
-
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 
-use super::lifecycle::instance_status;
-use super::observe::ObservedState;
 use super::primary;
+use super::recorded_status::instance_status;
+use domicile_api::PrivacyDataStore;
 use domicile_api::privacy_data_store::{InstanceRole, InstanceStatus, RefusedImage};
 
 /// Only numbers in this range are interpreted as a major version in a tag.
 const SUPPORTED_MAJOR_VERSIONS: std::ops::RangeInclusive<u32> = 15..=18;
 
-/// If the image in the spec is incompatible, returns a copy of `observed` in which the spec has the
-/// running image instead.
+/// Returns the image in the spec and the running image to use instead, if the former is
+/// incompatible.
 #[must_use]
-pub fn with_fallback_image(observed: &ObservedState) -> Option<ObservedState> {
-    let refused = find_refused_image(observed)?;
-    let mut store = (*observed.store).clone();
-    store.spec.postgres.image.clone_from(&refused.instead);
-    Some(ObservedState {
-        store: Arc::new(store),
-        refused_image: Some(refused),
-        ..observed.clone()
-    })
-}
-
-fn find_refused_image(observed: &ObservedState) -> Option<RefusedImage> {
-    let desired = observed.store.spec.postgres.image.as_str();
-    let status = observed.store.status.as_ref()?;
+pub fn find_refused_image(store: &PrivacyDataStore, pods: &[Pod]) -> Option<RefusedImage> {
+    let desired = store.spec.postgres.image.as_str();
+    let status = store.status.as_ref()?;
     let recorded = status.refused_image.as_ref();
     if let Some(recorded) = recorded.filter(|r| r.image == desired) {
         return Some(recorded.clone());
@@ -45,9 +32,9 @@ fn find_refused_image(observed: &ObservedState) -> Option<RefusedImage> {
             instead: fallback.to_owned(),
         })
     };
-    let leader = primary::current(&observed.store)?.name;
-    let serving = instance_status(observed, leader).filter(|e| e.ready == Some(true))?;
-    let (major, image) = (major_version(serving)?, pod_image(observed, leader)?);
+    let leader = primary::current(store)?.name;
+    let serving = instance_status(store, leader).filter(|e| e.ready == Some(true))?;
+    let (major, image) = (major_version(serving)?, pod_image(pods, leader)?);
     if image == desired {
         return None;
     }
@@ -59,7 +46,7 @@ fn find_refused_image(observed: &ObservedState) -> Option<RefusedImage> {
         return refusal(image, tagged_major);
     }
     let failed = status.instances.iter().filter(|e| {
-        e.role == Some(InstanceRole::Failed) && pod_image(observed, &e.name) == Some(desired)
+        e.role == Some(InstanceRole::Failed) && pod_image(pods, &e.name) == Some(desired)
     });
     let other_major = failed
         .filter_map(self::major_version)
@@ -72,8 +59,8 @@ pub(super) fn major_version(instance: &InstanceStatus) -> Option<u32> {
     leading_number(instance.postgres_version.as_deref()?)
 }
 
-fn pod_image<'a>(observed: &'a ObservedState, instance: &str) -> Option<&'a str> {
-    let pod: &Pod = observed.pods.iter().find(|p| p.name_any() == instance)?;
+fn pod_image<'a>(pods: &'a [Pod], instance: &str) -> Option<&'a str> {
+    let pod: &Pod = pods.iter().find(|p| p.name_any() == instance)?;
     let mut containers = pod.spec.as_ref()?.containers.iter();
     containers.find(|c| c.name == "postgres")?.image.as_deref()
 }

@@ -10,13 +10,15 @@ use kube::ResourceExt;
 
 use super::build;
 use super::external;
-use super::first_primary::is_initialized;
-use super::instances::{Instance, is_bound, sites};
-use super::lost_volumes::is_unscheduled;
+use super::instances::Instance;
 use super::node_affinity::NodeRequirements;
-use super::observe::ObservedState;
+use super::observed_state::{NodeTopology, ObservedSecrets, Workload};
 use super::pending_changes::needs_replacement;
+use super::placement::sites;
+use super::pod::{is_pod_finished, is_unscheduled};
 use super::primary::Leader;
+use super::pvc::{is_bound, is_pvc_terminating};
+use super::recorded_status::{instance_status, is_initialized};
 use super::remote_clusters;
 use super::residency_violations::ResidencyViolations;
 use super::step::{ObjectKind, Step};
@@ -26,28 +28,42 @@ use super::{ca_rotation, restore_container};
 use crate::common::certificates;
 use crate::common::pods::is_pod_ready;
 use crate::common::settings::Settings;
-use domicile_api::labels;
 use domicile_api::names::env;
-use domicile_api::privacy_data_store::{Durability, InstanceRole, InstanceStatus};
+use domicile_api::privacy_data_store::{Durability, InstanceRole};
 use domicile_api::residency_policy::Data;
+use domicile_api::{PrivacyDataStore, labels};
 use domicile_rules::residency::locate_node;
+
+/// The inputs for creating and replacing the pods and PVCs of a store's instances.
+#[derive(Clone, Copy)]
+pub struct LifecycleInput<'a> {
+    pub store: &'a PrivacyDataStore,
+    pub workload: &'a Workload,
+    pub topology: &'a NodeTopology,
+    pub validated: &'a ValidatedSpec,
+    pub leader: Leader<'a>,
+    pub settings: &'a Settings,
+    /// Whether new PVCs are for a temporary standby.
+    pub adding_temporary_standby: bool,
+}
 
 /// Plans the issuance or renewal of an instance's certificate, or an update of its CA bundle.
 pub fn ensure_certificate(
-    observed: &ObservedState,
+    store: &PrivacyDataStore,
+    pods: &[Pod],
+    secrets: &ObservedSecrets,
     instance: &str,
     now: Timestamp,
     steps: &mut Vec<Step>,
 ) {
-    let store = &observed.store;
     let mut dns_names = certificates::dns_names(
         &store.name_any(),
         &store.namespace().unwrap_or_default(),
         instance,
     );
     dns_names.extend(external::hostname(store, instance));
-    let cas = observed.cas.as_ref();
-    let current = observed.certificates.get(instance);
+    let cas = secrets.cas.as_ref();
+    let current = secrets.certificates.get(instance);
     match (cas, current) {
         // The CA was lost and is being recreated. Keep the certificate, because the other instances
         // do not trust the new CA yet.
@@ -56,7 +72,7 @@ pub fn ensure_certificate(
             if !c.needs_renewal(
                 now,
                 &a.active.id,
-                ca_rotation::is_active_ca_trusted(observed, a),
+                ca_rotation::is_active_ca_trusted(store, pods, a),
                 &dns_names,
             ) =>
         {
@@ -77,12 +93,12 @@ pub fn ensure_certificate(
 /// role.
 #[must_use]
 pub fn is_creation_permitted(
-    observed: &ObservedState,
+    store: &PrivacyDataStore,
     validated: &ValidatedSpec,
     instance: &Instance<'_>,
     primary: &str,
 ) -> bool {
-    let total = observed.store.spec.instances_everywhere();
+    let total = store.spec.instances_everywhere();
     let data = if instance.name == primary {
         Data::Primary
     } else {
@@ -97,26 +113,31 @@ pub fn is_creation_permitted(
 /// not be recreated, because an empty volume would be mistaken for the store's data.
 #[must_use]
 pub fn is_primary_volume_lost(
-    observed: &ObservedState,
+    store: &PrivacyDataStore,
     instance: &Instance<'_>,
     primary: &str,
 ) -> bool {
-    instance.name == primary && instance.pvc.is_none() && is_initialized(observed)
+    instance.name == primary && instance.pvc.is_none() && is_initialized(store)
 }
 
 /// Plans the creation of an instance's PVC and pod, and the deletion of a pod that must be
 /// recreated.
 pub fn ensure_pvc_and_pod(
-    observed: &ObservedState,
-    validated: &ValidatedSpec,
+    input: &LifecycleInput<'_>,
     instance: &Instance<'_>,
-    leader: Leader<'_>,
-    settings: &Settings,
     steps: &mut Vec<Step>,
 ) {
-    let store = &observed.store;
-    if !is_creation_permitted(observed, validated, instance, leader.name)
-        || is_primary_volume_lost(observed, instance, leader.name)
+    let LifecycleInput {
+        store,
+        workload,
+        topology,
+        validated,
+        leader,
+        settings,
+        adding_temporary_standby,
+    } = *input;
+    if !is_creation_permitted(store, validated, instance, leader.name)
+        || is_primary_volume_lost(store, instance, leader.name)
     {
         return;
     }
@@ -128,20 +149,22 @@ pub fn ensure_pvc_and_pod(
             steps.push(Step::Create(
                 ObjectKind::Pvc,
                 Box::new(storage::prepare_new_pvc(
-                    observed,
+                    store,
+                    &workload.pvcs,
                     build::pvc(store, &instance.placement, primary_term),
+                    adding_temporary_standby,
                 )),
             ));
         }
-        Some(pvc) => update_pvc_metadata(observed, instance, pvc, leader, steps),
+        Some(pvc) => update_pvc_metadata(store, instance, pvc, leader, steps),
     }
     match instance.pod {
         // Wait until the terminating PVC is gone before creating a pod that would use it.
         None if instance.pvc.is_some_and(is_pvc_terminating) => {}
-        None if has_stale_region_label(observed, &instance.placement.region) => {}
+        None if has_stale_region_label(topology, &instance.placement.region) => {}
         None => {
             let node_requirements =
-                NodeRequirements::for_region(&observed.regions, &instance.placement.region);
+                NodeRequirements::for_region(&topology.regions, &instance.placement.region);
             let pvc_bound = instance.pvc.is_some_and(is_bound);
             let mut pod = build::pod(
                 store,
@@ -150,10 +173,10 @@ pub fn ensure_pvc_and_pod(
                 pvc_bound,
                 &node_requirements,
             );
-            if let Some(disk) = disk_id_for_pod(observed, instance) {
+            if let Some(disk) = disk_id_for_pod(store, workload, instance) {
                 build::set_disk_env(&mut pod, &disk);
             }
-            if instance.name == leader.name && !is_initialized(observed) {
+            if instance.name == leader.name && !is_initialized(store) {
                 restore_container::add_restore_container(&mut pod, store);
             }
             steps.push(Step::Create(ObjectKind::Pod, Box::new(pod)));
@@ -164,15 +187,15 @@ pub fn ensure_pvc_and_pod(
                     && !instance.pvc.is_some_and(is_pvc_terminating))
                 || (is_unscheduled(pod)
                     && has_outdated_node_requirements(
-                        observed,
+                        topology,
                         pod,
                         &instance.placement.region,
                     ))
                 || (restore_container::is_restore_canceled(pod, store)
-                    && !is_initialized(observed)))
+                    && !is_initialized(store)))
                 && pod.metadata.deletion_timestamp.is_none() =>
         {
-            steps.push(delete_pod(pod));
+            steps.push(Step::delete_pod(pod));
         }
         Some(_) => {}
     }
@@ -180,9 +203,13 @@ pub fn ensure_pvc_and_pod(
 
 /// Returns the ID of the disk behind an instance's volume. Only multi-cluster stores need it, to
 /// detect that a whole cluster was restored from snapshots.
-pub(super) fn disk_id<'a>(observed: &'a ObservedState, instance: &str) -> Option<&'a str> {
-    let multi_cluster = !observed.store.spec.other_clusters().is_empty();
-    let volume = observed.volumes.get(instance).filter(|_| multi_cluster)?;
+pub(super) fn disk_id<'a>(
+    store: &PrivacyDataStore,
+    workload: &'a Workload,
+    instance: &str,
+) -> Option<&'a str> {
+    let multi_cluster = !store.spec.other_clusters().is_empty();
+    let volume = workload.volumes.get(instance).filter(|_| multi_cluster)?;
     volume.disk_id.as_deref()
 }
 
@@ -190,11 +217,15 @@ pub(super) fn disk_id<'a>(observed: &'a ObservedState, instance: &str) -> Option
 ///
 /// An unbound PVC gets a placeholder that marks the disk as new. The PVC may have a snapshot as its
 /// source, in which case any data on it came from another disk.
-fn disk_id_for_pod(observed: &ObservedState, instance: &Instance<'_>) -> Option<String> {
-    if let Some(disk) = disk_id(observed, &instance.name) {
+fn disk_id_for_pod(
+    store: &PrivacyDataStore,
+    workload: &Workload,
+    instance: &Instance<'_>,
+) -> Option<String> {
+    if let Some(disk) = disk_id(store, workload, &instance.name) {
         return Some(disk.to_owned());
     }
-    let multi_cluster = !observed.store.spec.other_clusters().is_empty();
+    let multi_cluster = !store.spec.other_clusters().is_empty();
     let pvc = instance.pvc.filter(|pvc| multi_cluster && !is_bound(pvc))?;
     Some(format!("{}{}", env::NEW_DISK, pvc.uid()?))
 }
@@ -204,17 +235,17 @@ fn disk_id_for_pod(observed: &ObservedState, instance: &Instance<'_>) -> Option<
 /// A Region that was changed and then reverted leaves such pods, which can never be scheduled. The
 /// comparison uses the recorded hash instead of the pod's affinity, which other controllers may
 /// have extended.
-fn has_outdated_node_requirements(observed: &ObservedState, pod: &Pod, region: &str) -> bool {
+fn has_outdated_node_requirements(topology: &NodeTopology, pod: &Pod, region: &str) -> bool {
     let recorded_hash = pod.annotations().get(labels::NODES_HASH);
     recorded_hash.is_some_and(|recorded_hash| {
-        *recorded_hash != NodeRequirements::for_region(&observed.regions, region).hash(region)
+        *recorded_hash != NodeRequirements::for_region(&topology.regions, region).hash(region)
     })
 }
 
 /// Plans updates to the primary term annotation of a PVC and, while it is unbound, to its zone
 /// label.
 fn update_pvc_metadata(
-    observed: &ObservedState,
+    store: &PrivacyDataStore,
     instance: &Instance<'_>,
     pvc: &PersistentVolumeClaim,
     leader: Leader<'_>,
@@ -224,8 +255,7 @@ fn update_pvc_metadata(
         .annotations()
         .get(labels::PRIMARY_TERM)
         .and_then(|t| t.parse::<i64>().ok());
-    let holds_data = observed
-        .store
+    let holds_data = store
         .status
         .iter()
         .flat_map(|s| &s.instances)
@@ -256,25 +286,14 @@ fn update_pvc_metadata(
 /// Returns whether a node has the region's verified label but is no longer in the region, so that
 /// the scheduler could still choose it. The label is removed shortly, which triggers another
 /// reconciliation.
-fn has_stale_region_label(observed: &ObservedState, region: &str) -> bool {
-    let regions = || observed.regions.iter().map(AsRef::as_ref);
-    observed.nodes.iter().any(|n| {
+fn has_stale_region_label(topology: &NodeTopology, region: &str) -> bool {
+    let regions = || topology.regions.iter().map(AsRef::as_ref);
+    topology.nodes.iter().any(|n| {
         n.labels
             .get(labels::NODE_REGION)
             .is_some_and(|r| r == region)
             && locate_node(n, regions()).region() != Some(region)
     })
-}
-
-#[must_use]
-pub fn is_pvc_terminating(pvc: &PersistentVolumeClaim) -> bool {
-    pvc.metadata.deletion_timestamp.is_some()
-}
-
-/// Returns whether the pod is in a terminal phase, for example after an eviction.
-pub(super) fn is_pod_finished(pod: &Pod) -> bool {
-    let phase = pod.status.as_ref().and_then(|s| s.phase.as_deref());
-    matches!(phase, Some("Failed" | "Succeeded"))
 }
 
 /// A container that ran for at least this long is not expected to fail again immediately.
@@ -315,16 +334,6 @@ fn is_in_backoff_after_kill(pod: &Pod) -> bool {
 /// Container runtimes report termination by a signal as 128 plus the signal number.
 const SIGKILL_EXIT_CODE: i32 = 128 + 9;
 
-/// Returns the step that deletes this pod, with its UID as a precondition.
-#[must_use]
-pub fn delete_pod(pod: &Pod) -> Step {
-    Step::Delete {
-        object: ObjectKind::Pod,
-        name: pod.name_any(),
-        uid: pod.uid().unwrap_or_default(),
-    }
-}
-
 /// Plans the next step of a rolling update, and returns whether it deletes a pod.
 ///
 /// Pods that are outdated or need a restart are replaced one at a time, the primary last, and only
@@ -336,13 +345,20 @@ pub fn delete_pod(pod: &Pod) -> Step {
 /// - A pod whose PVC is terminating is kept, because deleting it would delete the volume. If that
 ///   is the primary's PVC, no pod is replaced, because the standbys may soon be the only copies.
 pub fn plan_rolling_update(
-    observed: &ObservedState,
+    input: &LifecycleInput<'_>,
     instances: &[Instance<'_>],
-    primary: &str,
-    (validated, violations): (&ValidatedSpec, &ResidencyViolations),
-    (settings, now): (&Settings, Timestamp),
+    violations: &ResidencyViolations,
+    now: Timestamp,
     steps: &mut Vec<Step>,
 ) -> bool {
+    let LifecycleInput {
+        store,
+        topology,
+        validated,
+        settings,
+        ..
+    } = *input;
+    let primary = input.leader.name;
     if instances
         .iter()
         .any(|i| i.name == primary && i.pvc.is_none_or(is_pvc_terminating))
@@ -352,10 +368,10 @@ pub fn plan_rolling_update(
     // A pod cannot be recreated if its location is no longer permitted or its region has no usable
     // node.
     let can_be_recreated = |i: &Instance<'_>| {
-        is_creation_permitted(observed, validated, i, primary)
+        is_creation_permitted(store, validated, i, primary)
             && !violations.running.contains_key(&i.name)
             && !violations.tolerated.contains(&i.name)
-            && sites(observed)
+            && sites(topology)
                 .iter()
                 .any(|s| s.usable && s.region == i.placement.region)
     };
@@ -363,7 +379,7 @@ pub fn plan_rolling_update(
         !i.pvc.is_some_and(is_pvc_terminating)
             && i.pod
                 .is_some_and(|pod| pod.metadata.deletion_timestamp.is_none())
-            && needs_replacement(observed, instances, i, settings)
+            && needs_replacement(store, instances, i, settings)
             && (!is_pod_ready(i.pod) || can_be_recreated(i))
     };
     let mut candidates: Vec<&Instance<'_>> = instances.iter().filter(replaceable).collect();
@@ -380,34 +396,25 @@ pub fn plan_rolling_update(
         Some(pod)
             if !is_pod_ready(next.pod)
                 || (others_ready
-                    && durability_allows_restart(observed, primary)
-                    && remote_clusters::allows_disruption(observed, now)) =>
+                    && durability_allows_restart(store, primary)
+                    && remote_clusters::allows_disruption(store, now)) =>
         {
-            steps.push(delete_pod(pod));
+            steps.push(Step::delete_pod(pod));
             true
         }
         _ => false,
     }
 }
 
-pub(super) fn instance_status<'a>(
-    observed: &'a ObservedState,
-    name: &str,
-) -> Option<&'a InstanceStatus> {
-    let status = observed.store.status.as_ref()?;
-    status.instances.iter().find(|e| e.name == name)
-}
-
 /// Returns whether commits can tolerate the loss of another pod. They cannot while they already
 /// wait for a standby that has just returned and does not count toward the quorum yet.
-fn durability_allows_restart(observed: &ObservedState, primary: &str) -> bool {
-    let required = observed.store.spec.durability == Durability::Required;
-    let has_configuration = observed
-        .store
+fn durability_allows_restart(store: &PrivacyDataStore, primary: &str) -> bool {
+    let required = store.spec.durability == Durability::Required;
+    let has_configuration = store
         .status
         .as_ref()
         .is_some_and(|s| s.configuration.is_some());
-    let commits_blocked = instance_status(observed, primary)
+    let commits_blocked = instance_status(store, primary)
         .is_some_and(|e| e.role == Some(InstanceRole::Primary) && e.durable == Some(false));
     !(required && has_configuration && commits_blocked)
 }

@@ -4,21 +4,25 @@
 //! An unreachable volume may still be the last good copy. The primary's volume is therefore never
 //! deleted, and another volume only if the remaining instances hold every commit.
 
+use std::collections::BTreeMap;
+
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 use kube::ResourceExt;
 use serde_json::json;
 
-use super::instances::{Instance, is_bound};
-use super::lifecycle::{delete_pod, is_pvc_terminating};
-use super::observe::ObservedState;
+use super::instances::Instance;
+use super::pod::is_unscheduled;
 use super::primary::Leader;
+use super::pvc::{is_bound, is_pvc_terminating};
+use super::recorded_status::instance_status;
 use super::step::{ObjectKind, Step};
 use crate::common::manifests::hash;
 use crate::common::pods::is_pod_ready;
 use crate::common::selectors;
+use domicile_api::PrivacyDataStore;
 use domicile_api::conditions::reasons;
-use domicile_api::privacy_data_store::{InstanceElsewhere, InstanceRole, InstanceStatus};
+use domicile_api::privacy_data_store::{InstanceElsewhere, InstanceRole};
 use domicile_rules::residency::NodeFacts;
 use domicile_rules::residency::violations::NodeAffinityTerms;
 
@@ -130,12 +134,6 @@ fn is_node_identity_label(label: &str) -> bool {
         .any(|suffix| label.ends_with(suffix))
 }
 
-/// Returns whether a pod is waiting to be scheduled.
-pub(super) fn is_unscheduled(pod: &Pod) -> bool {
-    let node = pod.spec.as_ref().and_then(|s| s.node_name.as_deref());
-    pod.metadata.deletion_timestamp.is_none() && node.is_none_or(str::is_empty)
-}
-
 fn is_unscheduled_too_long(pod: &Pod, now: Timestamp) -> bool {
     let since = pod.metadata.creation_timestamp.as_ref().map(|t| t.0);
     is_unscheduled(pod)
@@ -146,38 +144,38 @@ fn is_unscheduled_too_long(pod: &Pod, now: Timestamp) -> bool {
 /// [`LOST_VOLUME_TIMEOUT`].
 #[must_use]
 pub fn is_volume_lost(
-    observed: &ObservedState,
+    volumes: &BTreeMap<String, VolumeInfo>,
+    nodes: &[NodeFacts],
     pvc: &PersistentVolumeClaim,
     pod: Option<&Pod>,
     now: Timestamp,
 ) -> bool {
     let phase = pvc.status.as_ref().and_then(|s| s.phase.as_deref());
-    let volume = observed.volumes.get(&pvc.name_any());
+    let volume = volumes.get(&pvc.name_any());
     is_bound(pvc)
         && !is_pvc_terminating(pvc)
         && pod.is_some_and(|p| is_unscheduled_too_long(p, now))
-        && (phase == Some("Lost") || volume.is_some_and(|v| v.is_lost(&observed.nodes)))
+        && (phase == Some("Lost") || volume.is_some_and(|v| v.is_lost(nodes)))
 }
 
 /// Plans the deletion of the PVC and pod of one standby with a lost volume, if the other instances
 /// hold every commit.
 pub fn replace_lost_volume(
-    observed: &ObservedState,
+    store: &PrivacyDataStore,
+    volumes: &BTreeMap<String, VolumeInfo>,
+    nodes: &[NodeFacts],
     instances: &[Instance<'_>],
     leader: Leader<'_>,
     now: Timestamp,
     steps: &mut Vec<Step>,
 ) {
-    let instance_status = |name: &str| -> Option<&InstanceStatus> {
-        let status = observed.store.status.as_ref()?;
-        status.instances.iter().find(|e| e.name == name)
-    };
     let ready = |i: &&Instance<'_>| {
-        is_pod_ready(i.pod) && instance_status(&i.name).is_some_and(|e| e.ready == Some(true))
+        is_pod_ready(i.pod)
+            && instance_status(store, &i.name).is_some_and(|e| e.ready == Some(true))
     };
     let Some((instance, pvc, pod)) = instances.iter().find_map(|i| {
         let (pvc, pod) = (i.pvc?, i.pod?);
-        (i.name != leader.name && is_volume_lost(observed, pvc, i.pod, now))
+        (i.name != leader.name && is_volume_lost(volumes, nodes, pvc, i.pod, now))
             .then_some((i, pvc, pod))
     }) else {
         return;
@@ -185,11 +183,10 @@ pub fn replace_lost_volume(
     let local_primary = instances
         .iter()
         .filter(ready)
-        .find(|i| i.name == leader.name);
-    let local_primary = local_primary
-        .and_then(|i| instance_status(&i.name))
+        .find(|i| i.name == leader.name)
+        .and_then(|i| instance_status(store, &i.name))
         .map(|e| (e.role, e.durable));
-    let remote = || observed.store.status.iter().flat_map(|s| &s.elsewhere);
+    let remote = || store.status.iter().flat_map(|s| &s.elsewhere);
     let ready_remote = || remote().filter(|e| e.ready == Some(true));
     let remote_primary = ready_remote()
         .find(|e| e.name == leader.name)
@@ -204,8 +201,8 @@ pub fn replace_lost_volume(
     };
     // A commit waits for half of the instances. With two instances, the primary's copy must
     // suffice.
-    let status = observed.store.spec.instances_everywhere();
-    let acks = usize::try_from(status / 2).unwrap_or(0).max(1);
+    let total = store.spec.instances_everywhere();
+    let acks = usize::try_from(total / 2).unwrap_or(0).max(1);
     let is_standby = |e: &&InstanceElsewhere| e.name != leader.name;
     let needed = acks.min(others().count() + remote().filter(is_standby).count());
     let remaining = others().filter(ready).count() + ready_remote().filter(is_standby).count();
@@ -227,7 +224,7 @@ pub fn replace_lost_volume(
         name: pvc.name_any(),
         uid: pvc.uid().unwrap_or_default(),
     });
-    steps.push(delete_pod(pod));
+    steps.push(Step::delete_pod(pod));
 }
 
 #[cfg(test)]

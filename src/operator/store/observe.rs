@@ -15,113 +15,28 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::app_secret::{self, PASSWORD_KEY, PasswordError, UnusablePassword};
-use super::build::commits_need_all_instances;
+use super::build::{HASH_ANNOTATION, commits_need_all_instances};
 use super::child_kinds::ChildKind;
 use super::connection_variants::ConnectionVariant;
 use super::controller_state::StoreControllerState;
 use super::lost_volumes::VolumeInfo;
+use super::observed_state::{
+    Blockers, ChildObjects, NodeTopology, ObservedSecrets, ObservedState, ObservedStorageClass,
+    ResidencyInputs, StorageClasses, Workload,
+};
 use super::predecessor::is_owned_by_predecessor;
 use super::remote_clusters::select_local_cluster;
 use super::role_secrets::RoleSecrets;
-use super::shared_secret::{self, SharedSecretError, SharedSecretInfo};
+use super::shared_secret;
 use super::storage;
-use super::validate::Problem;
 use super::volume_size::desired_size;
 use super::witness_secret;
 use crate::common::certificates;
 use crate::common::context::{Context, call_api};
-use crate::common::settings::EnforcementLimits;
-use domicile_api::privacy_data_store::{DeclaredRole, RefusedImage};
+use domicile_api::privacy_data_store::DeclaredRole;
 use domicile_api::secrets::PasswordRef;
-use domicile_api::{PrivacyDataStore, Region, ResidencyPolicy, RightsWorkflow, labels, names};
-use domicile_rules::residency::NodeFacts;
+use domicile_api::{PrivacyDataStore, Region, RightsWorkflow, labels, names};
 use domicile_rules::residency::storage_class::StorageClassFacts;
-
-/// The state of a store and its environment at the start of a reconciliation.
-#[derive(Clone, Debug)]
-pub struct ObservedState {
-    /// The store, read from the API server rather than the cache.
-    pub store: Arc<PrivacyDataStore>,
-    /// Why the store cannot run in this cluster, if `spec.clusters` does not match the operator's
-    /// cluster name.
-    pub cluster_mismatch: Option<String>,
-    /// Facts about the Secret that the store's clusters share, or why it is unusable. `None` if the
-    /// spec references none.
-    pub shared_secret: Option<Result<SharedSecretInfo, SharedSecretError>>,
-    /// Whether the instances have the current credentials for the witness bucket, or why those are
-    /// unavailable. `None` if the spec names no bucket.
-    pub witness: Option<Result<bool, Problem>>,
-    pub namespace_labels: BTreeMap<String, String>,
-    /// Whether the namespace is being deleted, so that no objects can be created in it.
-    pub namespace_terminating: bool,
-    /// The store's residency policy, if it exists.
-    pub policy: Option<Arc<ResidencyPolicy>>,
-    /// The policy that the namespace names as the upper bound for its stores, if it exists.
-    pub namespace_policy: Option<Arc<ResidencyPolicy>>,
-    /// The StorageClass for the PVCs that have yet to be created.
-    pub storage_class: ObservedStorageClass,
-    /// Whether each StorageClass allows volume expansion. Covers only the classes of volumes that
-    /// need to grow.
-    pub expandable_classes: BTreeMap<String, bool>,
-    /// All Regions, sorted by name.
-    pub regions: Vec<Arc<Region>>,
-    pub nodes: Vec<NodeFacts>,
-    /// The names of the cordoned nodes.
-    pub cordoned_nodes: BTreeSet<String>,
-    /// Whether a temporary standby was added to the spec so that a node can be drained. Set during
-    /// planning.
-    pub adding_temporary_standby: bool,
-    pub pods: Vec<Pod>,
-    /// The store's PVCs, including those retained from an earlier store of the same name.
-    pub pvcs: Vec<PersistentVolumeClaim>,
-    /// The volumes bound to `pvcs`, by PVC name.
-    pub volumes: BTreeMap<String, VolumeInfo>,
-    /// The store's other child objects, by kind and name.
-    pub children: BTreeMap<(ChildKind, String), DynamicObject>,
-    /// The store's CAs, if it has an active one.
-    pub cas: Option<certificates::CaSet>,
-    /// The instance certificates, by instance name.
-    pub certificates: BTreeMap<String, certificates::CertificateInfo>,
-    /// The hash annotation of the application Secret, if the Secret exists. Empty if the Secret
-    /// must be rewritten.
-    pub app_secret_hash: Option<String>,
-    /// The hash annotations of the pooler and external connection Secrets that exist and have the
-    /// application's password.
-    pub variant_secret_hashes: BTreeMap<ConnectionVariant, String>,
-    /// The problem with a user-supplied application password, if any.
-    pub unusable_password: Option<UnusablePassword>,
-    /// The Secrets of the declared roles.
-    pub roles: RoleSecrets,
-    /// The UIDs of the store's Secrets, by name.
-    pub secret_uids: BTreeMap<String, String>,
-    /// The incompatible image from the spec, if `store` was changed to use the running image
-    /// instead. Set by `image`.
-    pub refused_image: Option<RefusedImage>,
-    /// The objects of a deleted store of the same name that still await garbage collection.
-    pub predecessor_objects: Vec<String>,
-    /// The term of the last failover for which this operator has emitted an event.
-    pub reported_failover_term: Option<i64>,
-    /// The grace period and the rate limit for stopping instances that violate the residency
-    /// policy.
-    pub enforcement_limits: EnforcementLimits,
-    /// Whether the store must not be stopped for a residency violation now, because other stores
-    /// were stopped recently.
-    pub stop_deferred: bool,
-    /// The workflows whose ledger blocks deletion of the store. Read only while the store is being
-    /// deleted.
-    pub blocking_workflows: Vec<String>,
-}
-
-/// The StorageClass that new PVCs would use.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum ObservedStorageClass {
-    /// Every instance already has a PVC.
-    #[default]
-    NotNeeded,
-    /// The named class does not exist, or, for `None`, the cluster has no default class.
-    Missing(Option<String>),
-    Found(StorageClassFacts),
-}
 
 /// Reads the state of a store. Returns `None` if the store no longer exists, and fails if any read
 /// fails or times out.
@@ -174,7 +89,7 @@ pub async fn observe(
         }
     });
     let lists = futures::future::try_join_all(kinds).await?;
-    let children = lists
+    let children: ChildObjects = lists
         .into_iter()
         .flat_map(|(kind, items)| items.into_iter().map(move |o| ((kind, o.name_any()), o)))
         .collect();
@@ -190,76 +105,59 @@ pub async fn observe(
         .map(|n| n.labels().clone())
         .unwrap_or_default();
     let cordoned_nodes = ctx.cordoned_nodes();
-    let mut observed = ObservedState {
-        cluster_mismatch,
-        shared_secret: shared_facts,
-        witness: witness_secret::observe(ctx, &store, &secrets.items).await?,
-        namespace_terminating: namespace_object
-            .as_ref()
-            .is_none_or(|n| n.metadata.deletion_timestamp.is_some()),
+    let witness = witness_secret::observe(ctx, &store, &secrets.items).await?;
+    let residency = ResidencyInputs {
         policy: policy(&store.spec.residency_policy_ref.name),
         namespace_policy: namespace_labels
             .get(labels::RESIDENCY)
             .and_then(|name| policy(name)),
         namespace_labels,
-        storage_class: get_storage_class(ctx, &store, pvcs.items.len(), &cordoned_nodes).await?,
-        expandable_classes: get_expandable_classes(ctx, &store, &pvcs.items).await?,
+        enforcement_limits: ctx.settings.enforcement_limits,
+        stop_deferred: false,
+    };
+    let storage_classes = StorageClasses {
+        for_new_pvcs: get_storage_class(ctx, &store, pvcs.items.len(), &cordoned_nodes).await?,
+        expandable: get_expandable_classes(ctx, &store, &pvcs.items).await?,
+    };
+    let topology = NodeTopology {
         regions: sorted_by_name(ctx.regions.state()),
         nodes: ctx.node_facts_for(&store.spec.tolerations),
         cordoned_nodes,
-        adding_temporary_standby: false,
+    };
+    let workload = Workload {
         volumes: get_volumes(ctx, &pvcs.items).await?,
         pods: pods.items,
         pvcs: pvcs.items,
-        children,
-        cas: None,
-        certificates: BTreeMap::new(),
-        app_secret_hash: None,
-        variant_secret_hashes: BTreeMap::new(),
-        unusable_password: None,
-        roles: RoleSecrets::from_secrets(
-            &store,
-            &secrets.items,
-            &referenced_role_passwords(ctx, &store).await?,
-        ),
-        secret_uids: BTreeMap::new(),
-        refused_image: None,
-        predecessor_objects: vec![],
-        reported_failover_term: store
-            .uid()
-            .and_then(|uid| stores.reported_failover_term(&uid)),
-        enforcement_limits: ctx.settings.enforcement_limits,
-        stop_deferred: false,
-        blocking_workflows: blocking_workflows(ctx, &store).await?,
+    };
+    let role_passwords = referenced_role_passwords(ctx, &store).await?;
+    let reported_failover_term = store
+        .uid()
+        .and_then(|uid| stores.reported_failover_term(&uid));
+    let blockers = Blockers {
+        cluster_mismatch,
+        namespace_terminating: namespace_object
+            .as_ref()
+            .is_none_or(|n| n.metadata.deletion_timestamp.is_some()),
+        predecessor_objects: predecessor_objects(&store, &workload.pods, &children, &secrets.items),
+        workflows: blocking_workflows(ctx, &store).await?,
+    };
+    let secrets = ObservedSecrets {
+        shared: shared_facts,
+        witness,
+        roles: RoleSecrets::from_secrets(&store, &secrets.items, &role_passwords),
+        ..inspect_secrets(name, &secrets.items, password.as_ref())
+    };
+    Ok(Some(ObservedState {
         store: Arc::new(store),
-    };
-    observed.record_predecessor_objects(secrets.iter().map(|s| &s.metadata));
-    let app = secrets
-        .iter()
-        .find(|s| s.name_any() == names::app_secret(name));
-    observed.unusable_password = UnusablePassword::detect(password.as_ref(), app);
-    let has_app_password = |s: &&Secret| {
-        app.is_some_and(|app| {
-            app_secret::read_password(app, PASSWORD_KEY)
-                == app_secret::read_password(s, PASSWORD_KEY)
-        })
-    };
-    let hash = |variant: ConnectionVariant| {
-        let mut items = secrets.iter();
-        let secret = items
-            .find(|s| s.name_any() == variant.secret_name(name))
-            .filter(has_app_password)?;
-        let hash = secret.annotations().get(super::build::HASH_ANNOTATION)?;
-        Some((variant, hash.clone()))
-    };
-    observed.variant_secret_hashes = ConnectionVariant::ALL
-        .into_iter()
-        .filter_map(hash)
-        .collect();
-    for secret in &secrets {
-        observed.record_secret(name, secret, password.as_ref());
-    }
-    Ok(Some(observed))
+        workload,
+        children,
+        secrets,
+        topology,
+        residency,
+        storage_classes,
+        blockers,
+        reported_failover_term,
+    }))
 }
 
 /// Reads the application password from the Secret that the spec references. Returns `None` if the
@@ -520,54 +418,78 @@ fn class_facts(class: &StorageClass) -> StorageClassFacts {
     }
 }
 
-impl ObservedState {
-    /// Records the objects that belong to a deleted store of the same name.
-    fn record_predecessor_objects<'a>(&mut self, secrets: impl Iterator<Item = &'a ObjectMeta>) {
-        let describe = |kind: &str, object: &ObjectMeta| {
-            let name = object.name.as_deref().unwrap_or_default();
-            is_owned_by_predecessor(object, &self.store).then(|| format!("{kind} {name}"))
-        };
-        let pods = self
-            .pods
-            .iter()
-            .filter_map(|p| describe("pod", &p.metadata));
-        let children = self.children.iter();
-        let children =
-            children.filter_map(|((kind, _), o)| describe(&format!("{kind:?}"), &o.metadata));
-        let secrets = secrets.filter_map(|s| describe("Secret", s));
-        self.predecessor_objects = pods.chain(children).chain(secrets).collect();
-    }
+/// Describes the objects that belong to a deleted store of the same name.
+fn predecessor_objects(
+    store: &PrivacyDataStore,
+    pods: &[Pod],
+    children: &ChildObjects,
+    secrets: &[Secret],
+) -> Vec<String> {
+    let describe = |kind: &str, object: &ObjectMeta| {
+        let name = object.name.as_deref().unwrap_or_default();
+        is_owned_by_predecessor(object, store).then(|| format!("{kind} {name}"))
+    };
+    let pods = pods.iter().filter_map(|p| describe("pod", &p.metadata));
+    let children = children
+        .iter()
+        .filter_map(|((kind, _), o)| describe(&format!("{kind:?}"), &o.metadata));
+    let secrets = secrets
+        .iter()
+        .filter_map(|s| describe("Secret", &s.metadata));
+    pods.chain(children).chain(secrets).collect()
+}
 
-    /// Records the facts about a Secret that planning needs, but no secret values.
-    fn record_secret(
-        &mut self,
-        store: &str,
-        secret: &Secret,
-        password: Option<&Result<String, PasswordError>>,
-    ) {
-        let secret_name = secret.name_any();
-        self.secret_uids
-            .insert(secret_name.clone(), secret.uid().unwrap_or_default());
-        if secret_name == names::app_secret(store) {
-            let hash = secret
-                .annotations()
-                .get(super::build::HASH_ANNOTATION)
-                .cloned();
+/// Extracts the facts about a store's certificates and connection Secrets, but no secret values.
+/// `password` is the application password that the spec references, if any.
+fn inspect_secrets(
+    store: &str,
+    secrets: &[Secret],
+    password: Option<&Result<String, PasswordError>>,
+) -> ObservedSecrets {
+    let find = |name: &str| secrets.iter().find(|s| s.name_any() == name);
+    let app = find(&names::app_secret(store));
+    let has_app_password = |s: &&Secret| {
+        app.is_some_and(|app| {
+            app_secret::read_password(app, PASSWORD_KEY)
+                == app_secret::read_password(s, PASSWORD_KEY)
+        })
+    };
+    let variant_hash = |variant: ConnectionVariant| {
+        let secret = find(&variant.secret_name(store)).filter(has_app_password)?;
+        let hash = secret.annotations().get(HASH_ANNOTATION)?;
+        Some((variant, hash.clone()))
+    };
+    let mut facts = ObservedSecrets {
+        unusable_password: UnusablePassword::detect(password, app),
+        variant_secret_hashes: ConnectionVariant::ALL
+            .into_iter()
+            .filter_map(variant_hash)
+            .collect(),
+        ..ObservedSecrets::default()
+    };
+    for secret in secrets {
+        let name = secret.name_any();
+        facts
+            .uids
+            .insert(name.clone(), secret.uid().unwrap_or_default());
+        if name == names::app_secret(store) {
+            let hash = secret.annotations().get(HASH_ANNOTATION).cloned();
             let referenced = password.and_then(|p| p.as_deref().ok());
             // If a key was removed or the password was edited, an empty hash causes a rewrite with
             // the current password.
-            self.app_secret_hash = Some(
+            facts.app_secret_hash = Some(
                 hash.filter(|_| app_secret::is_consistent(secret, referenced))
                     .unwrap_or_default(),
             );
-        } else if secret_name == names::ca_secret(store) {
-            self.cas = certificates::parse_ca_set(secret);
+        } else if name == names::ca_secret(store) {
+            facts.cas = certificates::parse_ca_set(secret);
         } else if let Some(instance) = secret.labels().get(labels::INSTANCE)
-            && let Some(facts) = certificates::parse_certificate(secret, "tls.crt", "tls.key")
+            && let Some(certificate) = certificates::parse_certificate(secret, "tls.crt", "tls.key")
         {
-            self.certificates.insert(instance.clone(), facts);
+            facts.certificates.insert(instance.clone(), certificate);
         }
     }
+    facts
 }
 
 /// Sorts Regions by name, so that decisions do not depend on the cache's iteration order.

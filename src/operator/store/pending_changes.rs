@@ -9,12 +9,11 @@ use kube::ResourceExt;
 
 use super::build;
 use super::instances::Instance;
-use super::lifecycle::instance_status;
-use super::observe::ObservedState;
+use super::recorded_status::instance_status;
 use crate::common::pods::is_pod_ready;
 use crate::common::settings::Settings;
-use domicile_api::labels;
 use domicile_api::privacy_data_store::InstanceStatus;
+use domicile_api::{PrivacyDataStore, labels};
 
 /// A spec change that an instance has not applied yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -44,16 +43,16 @@ impl PendingChange {
 /// Returns the change that a serving instance has not applied yet, if any.
 #[must_use]
 pub fn pending_change(
-    observed: &ObservedState,
+    store: &PrivacyDataStore,
     instance: &Instance<'_>,
     settings: &Settings,
 ) -> Option<PendingChange> {
     let pod = instance.pod?;
-    if is_outdated(observed, instance, pod, settings) {
+    if is_outdated(store, instance, pod, settings) {
         return Some(PendingChange::PodOutdated);
     }
-    let status = instance_status(observed, &instance.name)?;
-    let reloaded = has_reloaded(observed, status);
+    let status = instance_status(store, &instance.name)?;
+    let reloaded = has_reloaded(store, status);
     let started_with_fallback = status.parameters.as_deref() == Some("");
     // Ignore an error about earlier parameters, which clears soon.
     if let Some(message) = &status.parameters_trouble
@@ -66,49 +65,45 @@ pub fn pending_change(
     }
     // Older instance managers report a pending restart indefinitely, even for parameters that a
     // restart does not apply.
-    let restart_helps = status.parameters.is_some() || predates_parameters(observed, pod);
+    let restart_helps = status.parameters.is_some() || predates_parameters(store, pod);
     (status.pending_restart == Some(true) && restart_helps).then_some(PendingChange::Restart)
 }
 
 /// Returns whether an instance's pod must be replaced in the rolling update.
 #[must_use]
 pub fn needs_replacement(
-    observed: &ObservedState,
+    store: &PrivacyDataStore,
     instances: &[Instance<'_>],
     instance: &Instance<'_>,
     settings: &Settings,
 ) -> bool {
     instance.pod.is_some_and(|pod| {
-        is_outdated(observed, instance, pod, settings)
-            || is_ready_for_restart(observed, instances, instance, pod)
+        is_outdated(store, instance, pod, settings)
+            || is_ready_for_restart(store, instances, instance, pod)
     })
 }
 
 /// Returns whether the pod was created from another template than the current one.
 fn is_outdated(
-    observed: &ObservedState,
+    store: &PrivacyDataStore,
     instance: &Instance<'_>,
     pod: &Pod,
     settings: &Settings,
 ) -> bool {
     pod.annotations().get(labels::TEMPLATE_HASH)
-        != Some(&build::pod_hash(
-            &observed.store,
-            &instance.placement,
-            settings,
-        ))
+        != Some(&build::pod_hash(store, &instance.placement, settings))
 }
 
 /// Returns whether the pod was created before the parameters last changed.
-fn predates_parameters(observed: &ObservedState, pod: &Pod) -> bool {
-    pod.annotations().get(labels::PARAMETERS_HASH) != Some(&build::parameters_hash(&observed.store))
+fn predates_parameters(store: &PrivacyDataStore, pod: &Pod) -> bool {
+    pod.annotations().get(labels::PARAMETERS_HASH) != Some(&build::parameters_hash(store))
 }
 
 /// Returns whether PostgreSQL has loaded the current parameters, apart from those that need a
 /// restart. Older instance managers do not report this, and count as reloaded.
-fn has_reloaded(observed: &ObservedState, status: &InstanceStatus) -> bool {
+fn has_reloaded(store: &PrivacyDataStore, status: &InstanceStatus) -> bool {
     let loaded_hash = status.parameters.as_ref();
-    loaded_hash.is_none_or(|loaded_hash| *loaded_hash == build::parameters_hash(&observed.store))
+    loaded_hash.is_none_or(|loaded_hash| *loaded_hash == build::parameters_hash(store))
 }
 
 /// Returns whether the instance reports a pending restart and all serving instances have reloaded
@@ -119,22 +114,21 @@ fn has_reloaded(observed: &ObservedState, status: &InstanceStatus) -> bool {
 /// volume. It is restarted only on its own report, because the stale report of its predecessor
 /// would cause a restart loop.
 fn is_ready_for_restart(
-    observed: &ObservedState,
+    store: &PrivacyDataStore,
     instances: &[Instance<'_>],
     instance: &Instance<'_>,
     pod: &Pod,
 ) -> bool {
-    let Some(status) = instance_status(observed, &instance.name) else {
+    let Some(status) = instance_status(store, &instance.name) else {
         return false;
     };
     let has_current_report =
         status.parameters.is_some() && status.ready == Some(true) && is_pod_ready(Some(pod));
     let mut serving = instances.iter().filter(|i| is_pod_ready(i.pod));
     status.pending_restart == Some(true)
-        && (has_current_report || predates_parameters(observed, pod))
+        && (has_current_report || predates_parameters(store, pod))
         && serving.all(|other| {
-            let status = instance_status(observed, &other.name);
-            status
-                .is_some_and(|status| status.ready == Some(true) && has_reloaded(observed, status))
+            let status = instance_status(store, &other.name);
+            status.is_some_and(|status| status.ready == Some(true) && has_reloaded(store, status))
         })
 }

@@ -4,40 +4,40 @@
 //! uses no randomness. Once all steps have been applied and the store is observed again, it returns
 //! no further steps.
 //!
+//! - `basis`: the decisions that all phases share: violations, placement and the primary
+//! - `phases`: the phases that [`plan_phases`] runs in order
+//! - `children`: the phase that plans Services, RBAC objects, poolers and Secrets
+//!
 //! The order of steps matters. The first primary is recorded before any pod exists, the objects
 //! that pods depend on are created before the pods, and removals come last. Every region in a step
 //! comes from placement over the validated spec, so no step violates the residency policy.
 
+pub(super) mod basis;
 mod children;
+mod phases;
 
 use std::time::Duration;
 
 use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 
-use super::assess::{self, AssessmentInput};
-use super::failover_events;
-use super::first_primary::{FirstPrimary, choose_first_primary, is_initialized, last_primary_pvc};
-use super::instances::{Instance, collect_instances, compute_placement};
-use super::lifecycle::{ensure_certificate, ensure_pvc_and_pod, plan_rolling_update};
-use super::observe::ObservedState;
-use super::pending_changes::needs_replacement;
+use super::assess::available::AvailabilityInput;
+use super::assess::{self, StatusDraft};
+use super::ca_rotation;
+use super::effective_store::EffectiveStore;
+use super::lifecycle::ensure_certificate;
+use super::observed_state::{ObservedSecrets, ObservedState};
 use super::predecessor::PredecessorLeftovers;
-use super::primary::{self, Leader};
-use super::removal::{InstanceRemovals, deletion_steps, remove_surplus_instances};
-use super::residency_violations::ResidencyViolations;
+use super::removal::deletion_steps;
 use super::step::Step;
-use super::validate::{Problem, ValidatedSpec, validate};
-use super::{
-    annotations, ca_rotation, image, lost_volumes, remote_clusters, retained_volumes, storage,
-    temporary_standby,
-};
+use super::stop_limiter::StopMode;
+use super::validate::{ValidationInput, validate};
 use crate::common::settings::Settings;
 use crate::metrics::ResidencySummary;
-use children::ensure_children;
-use domicile_api::residency_policy::Data;
-use domicile_api::{labels, names};
-use domicile_rules::placement::{self, SlotAssignment};
+use basis::{HoldReason, PlanBasis};
+use children::{ChildrenInput, ensure_children};
+use domicile_api::{PrivacyDataStore, labels};
 
 /// The result of planning one reconciliation.
 #[derive(Clone, Debug)]
@@ -45,7 +45,7 @@ pub struct Plan {
     /// The writes to apply, in order. See `apply` for which failures abort the reconciliation.
     pub steps: Vec<Step>,
     /// The status to report.
-    pub draft: assess::StatusDraft,
+    pub draft: StatusDraft,
     /// When to reconcile again even if no watched object changes.
     pub requeue_after: Option<Duration>,
     /// The residency summary for the metrics, or `None` if the store was not checked against a
@@ -54,15 +54,6 @@ pub struct Plan {
     /// Set if these steps take a serving store down because of residency violations. Such a stop is
     /// rate-limited unless a user has confirmed it.
     pub stop_mode: Option<StopMode>,
-}
-
-/// Whether stopping a store is subject to the operator's rate limit.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum StopMode {
-    /// The stop waits until the rate limit allows it.
-    RateLimited,
-    /// A user has confirmed the stop, which bypasses the rate limit.
-    Immediate,
 }
 
 impl Plan {
@@ -81,21 +72,23 @@ impl Plan {
     /// Returns a plan that only maintains existing certificates, which would otherwise expire while
     /// the store waits for user action.
     fn certificates_only(
-        observed: &ObservedState,
+        store: &PrivacyDataStore,
+        pods: &[Pod],
+        secrets: &ObservedSecrets,
         now: Timestamp,
-        draft: assess::StatusDraft,
+        draft: StatusDraft,
     ) -> Self {
-        let mut plan = Self::status_only(draft);
-        for instance in observed.certificates.keys() {
-            ensure_certificate(observed, instance, now, &mut plan.steps);
+        let mut steps = Vec::new();
+        for instance in secrets.certificates.keys() {
+            ensure_certificate(store, pods, secrets, instance, now, &mut steps);
         }
-        plan
+        Self::on_hold(steps, draft)
     }
 
-    /// Returns a plan without steps.
-    fn status_only(draft: assess::StatusDraft) -> Self {
+    /// Returns a plan for a store whose instances are not reconciled.
+    fn on_hold(steps: Vec<Step>, draft: StatusDraft) -> Self {
         Self {
-            steps: Vec::new(),
+            steps,
             draft,
             requeue_after: None,
             residency: None,
@@ -107,279 +100,144 @@ impl Plan {
 /// Plans one reconciliation of the observed store.
 #[must_use]
 pub fn plan(observed: &ObservedState, settings: &Settings, now: Timestamp) -> Plan {
-    let store = &observed.store;
-    let deleted = store.metadata.deletion_timestamp.is_some();
+    if let Some(plan) = plan_if_suspended(observed, now) {
+        return plan;
+    }
+    let ObservedState {
+        workload,
+        secrets,
+        topology,
+        residency,
+        ..
+    } = observed;
+    let validation = ValidationInput::new(observed);
+    let effective = EffectiveStore::resolve(&observed.store, workload, topology, &validation);
+    let store: &PrivacyDataStore = &effective.store;
+    let basis = validate(store, &validation)
+        .map_err(HoldReason::from)
+        .and_then(|spec| PlanBasis::decide(&effective, spec, workload, topology, residency, now));
+    match basis {
+        Ok(basis) => plan_phases(&basis, observed, settings, now),
+        Err(reason) => {
+            let draft = reason.status(&AvailabilityInput {
+                store,
+                pods: &workload.pods,
+                nodes: &topology.nodes,
+                adding_temporary_standby: effective.adding_temporary_standby,
+            });
+            Plan::certificates_only(store, &workload.pods, secrets, now, draft)
+        }
+    }
+}
+
+/// Returns the plan for a store that is being deleted, is paused, or waits for the objects of its
+/// predecessor to disappear. Returns `None` for any other store.
+fn plan_if_suspended(observed: &ObservedState, now: Timestamp) -> Option<Plan> {
+    let ObservedState {
+        workload,
+        secrets,
+        topology,
+        blockers,
+        ..
+    } = observed;
+    let store: &PrivacyDataStore = &observed.store;
+    let availability = AvailabilityInput {
+        store,
+        pods: &workload.pods,
+        nodes: &topology.nodes,
+        adding_temporary_standby: false,
+    };
     // A deleted store is reconciled as usual while it holds a workflow's requests, which must be
     // closed first.
-    if deleted && observed.blocking_workflows.is_empty() {
-        return Plan {
-            steps: deletion_steps(observed),
-            draft: assess::deleting(observed),
-            requeue_after: None,
-            residency: None,
-            stop_mode: None,
-        };
+    if store.metadata.deletion_timestamp.is_some() && blockers.workflows.is_empty() {
+        let steps = deletion_steps(store, &workload.pvcs);
+        return Some(Plan::on_hold(steps, assess::deleting(&availability)));
     }
-    if observed.namespace_terminating {
-        return Plan::status_only(assess::deleting(observed));
+    if blockers.namespace_terminating {
+        return Some(Plan::on_hold(Vec::new(), assess::deleting(&availability)));
     }
-    if store
-        .annotations()
-        .get(labels::PAUSE)
-        .is_some_and(|v| v == "true")
-    {
-        return Plan::certificates_only(observed, now, assess::paused(observed));
+    let pause = store.annotations().get(labels::PAUSE);
+    if pause.is_some_and(|value| value == "true") {
+        let draft = assess::paused(&availability);
+        return Some(Plan::certificates_only(
+            store,
+            &workload.pods,
+            secrets,
+            now,
+            draft,
+        ));
     }
-    if let Some(leftovers) = PredecessorLeftovers::detect(observed) {
-        return Plan {
-            steps: leftovers.cleanup_steps(),
-            ..Plan::status_only(assess::waiting_for_predecessor(
-                observed,
-                &leftovers.message(),
-            ))
-        };
-    }
-    let with_fallback = image::with_fallback_image(observed);
-    let observed = with_fallback.as_ref().unwrap_or(observed);
-    let with_standby = temporary_standby::with_temporary_standby(observed);
-    let observed = with_standby.as_ref().unwrap_or(observed);
-    let store = &observed.store;
-    let PlanBasis {
-        validated,
-        violations,
-        placement,
-        primary,
-        term,
-        record_primary,
-        mut instances,
-    } = match build_plan_basis(observed, now) {
-        Ok(basis) => basis,
-        Err(draft) => return Plan::certificates_only(observed, now, *draft),
-    };
-    let mut steps = Vec::new();
-    if !store
-        .finalizers()
-        .iter()
-        .any(|f| f == labels::STORE_FINALIZER)
-        && !deleted
-    {
-        steps.push(Step::AddFinalizer);
-    }
-    steps.extend(record_primary);
-    let leader = Leader {
-        name: &primary,
-        term,
-    };
-
-    // Handle the primary first, so that a failure for a standby cannot block its recovery.
-    instances.sort_by_key(|i| (i.name != primary, i.placement.slot));
-    // Fencing comes before the steps that create objects and can fail.
-    let fencing_delay = violations.plan_fencing(observed, leader, now, &mut steps);
-    violations.plan_pvc_annotations(observed, now, &mut steps);
-    violations.consume_confirmation(observed, &mut steps);
-    ensure_children(
-        observed,
-        &validated,
-        &placement.assignments,
-        settings,
-        now,
-        &mut steps,
-    );
-    for instance in &instances {
-        ensure_certificate(observed, &instance.name, now, &mut steps);
-        ensure_pvc_and_pod(observed, &validated, instance, leader, settings, &mut steps);
-    }
-    let rotation_delay = ca_rotation::plan_rotation(observed, &instances, now, &mut steps);
-    lost_volumes::replace_lost_volume(observed, &instances, leader, now, &mut steps);
-    storage::reconcile_pvcs(observed, &instances, &primary, &mut steps);
-    let is_rolling_update = plan_rolling_update(
-        observed,
-        &instances,
-        &primary,
-        (&validated, &violations),
-        (settings, now),
-        &mut steps,
-    );
-    let is_outdated = |i: &Instance<'_>| needs_replacement(observed, &instances, i, settings);
-    let slot_delay =
-        remote_clusters::slot_requeue_delay(observed, instances.iter().any(is_outdated));
-    let departures = InstanceRemovals::compute(
-        observed,
-        &validated,
-        &placement,
-        &instances,
-        &violations,
-        leader,
-    );
-    if validated.problems.is_empty() && !is_rolling_update {
-        remove_surplus_instances(observed, &placement, &departures, &primary, &mut steps);
-    }
-    temporary_standby::make_pvcs_permanent(observed, &instances, &mut steps);
-    violations.plan_erasure(observed, leader, now, &mut steps);
-    annotations::resolve_requests(observed, &validated, leader, now, &mut steps);
-    if let Some(event) = failover_events::pending_event(store, observed.reported_failover_term, now)
-    {
-        steps.push(Step::EmitFailoverEvent(event));
-    }
-    instances.sort_by_key(|i| i.placement.slot);
-    let tolerance_delay = violations.tolerated.deadline().map(|until| {
-        let remaining = now.duration_until(until);
-        Duration::try_from(remaining).unwrap_or_default()
-    });
-    let mut draft = assess::assess(&AssessmentInput {
-        observed,
-        validated: &validated,
-        placement: &placement,
-        instances: &instances,
-        violations: &violations,
-        departures: &departures,
-        leader,
-        settings,
-        now,
-    });
-    let certified = ca_rotation::certified_condition(observed, &instances, now);
-    draft.conditions.push(certified);
-    let mut provisioned = storage::provisioned_condition(observed, &instances);
-    if let Some(retained_message) =
-        retained_volumes::retained_volumes_message(observed, &draft.retained_volumes, leader)
-    {
-        provisioned.message = format!("{}; {retained_message}", provisioned.message);
-    }
-    draft.conditions.push(provisioned);
-    if deleted {
-        assess::set_deletion_blocked(&mut draft, &observed.blocking_workflows);
-    }
-    Plan {
-        steps,
-        draft,
-        requeue_after: fencing_delay
-            .into_iter()
-            .chain(rotation_delay)
-            .chain(tolerance_delay)
-            .chain(slot_delay)
-            .min(),
-        residency: Some(violations.summary(observed, &validated, now)),
-        stop_mode: violations.causes_outage.then_some(if violations.confirmed {
-            StopMode::Immediate
-        } else {
-            StopMode::RateLimited
-        }),
-    }
+    let leftovers = PredecessorLeftovers::detect(store, workload, &blockers.predecessor_objects)?;
+    let draft = assess::waiting_for_predecessor(&availability, &leftovers.message());
+    Some(Plan::on_hold(leftovers.cleanup_steps(), draft))
 }
 
-/// The decisions that the rest of the plan depends on: permitted regions, violations, placement and
-/// the primary.
-pub(super) struct PlanBasis<'a> {
-    pub(super) validated: ValidatedSpec,
-    pub(super) violations: ResidencyViolations,
-    pub(super) placement: placement::Placement,
-    /// The name of the primary instance.
-    pub(super) primary: String,
-    /// The primary's term.
-    pub(super) term: i64,
-    /// The step that records the first primary, if one has just been chosen.
-    pub(super) record_primary: Option<Step>,
-    /// The observed objects of each placed instance.
-    pub(super) instances: Vec<Instance<'a>>,
-}
-
-/// Validates the spec, places the instances and determines the primary.
-///
-/// Returns the status to report if the store cannot be reconciled. Its instances are then left
-/// untouched, so that a policy that is briefly missing (renamed or re-applied) does not take the
-/// store down.
-pub(super) fn build_plan_basis(
+/// Runs the phases in the order in which their steps must be applied. They read the store from
+/// `basis`, where it has the operator's overrides.
+fn plan_phases(
+    basis: &PlanBasis<'_>,
     observed: &ObservedState,
+    settings: &Settings,
     now: Timestamp,
-) -> Result<PlanBasis<'_>, Box<assess::StatusDraft>> {
-    let stalled = |problems: &[_]| Box::new(assess::stalled(observed, problems));
-    let store = &observed.store;
-    let validated = validate(observed).map_err(|problem| stalled(&[problem]))?;
-    let current = primary::current(store);
-    let primary = current.map(|l| l.name.to_owned());
-    if primary.is_none() && !validated.problems.is_empty() {
-        return Err(stalled(&validated.problems));
-    }
-
-    // The instance that holds the data is placed before slots are assigned to the others.
-    let created_primary = primary.clone().filter(|name| was_created(observed, name));
-    let data_holder = created_primary.or_else(|| Some(last_primary_pvc(observed)?.1.name_any()));
-    let data_holder = data_holder.or_else(|| primary.clone());
-    let violations = ResidencyViolations::detect(observed, &validated, data_holder.as_deref(), now);
-    let placement = compute_placement(observed, &validated, data_holder.as_deref(), &violations);
-    let recorded_primary = primary.filter(|p| {
-        remote_clusters::is_remote(store, p)
-            || !must_choose_new_primary(observed, &validated, &placement.assignments, p)
-    });
-    let (primary, term, record_primary) = match recorded_primary {
-        Some(primary) => (primary, current.map_or(1, |l| l.term), None),
-        None => match first_primary(observed, &validated, &placement.assignments) {
-            Ok(Some(FirstPrimary { name, term })) => {
-                let term = term.max(status_term(observed).map_or(0, |t| t.saturating_add(1)));
-                let record_primary = Step::RecordPrimary {
-                    name: name.clone(),
-                    term,
-                    previous: store.status.as_ref().and_then(|s| s.primary.clone()),
-                };
-                (name, term, Some(record_primary))
-            }
-            Ok(None) => {
-                return Err(Box::new(assess::waiting_for_node(
-                    observed, &validated, &placement,
-                )));
-            }
-            Err(problem) => return Err(stalled(&[problem])),
-        },
+) -> Plan {
+    let ObservedState {
+        workload,
+        children,
+        secrets,
+        topology,
+        residency,
+        storage_classes,
+        ..
+    } = observed;
+    let (store, pods, violations) = (basis.store, &workload.pods, &basis.violations);
+    let lifecycle = basis.lifecycle_input(workload, topology, settings);
+    let children_input = ChildrenInput {
+        store,
+        pods,
+        children,
+        secrets,
+        topology,
+        validated: &basis.validated,
+        placed: &basis.placement.assignments,
+        settings,
     };
-    let instances = collect_instances(observed, &placement.assignments);
-    Ok(PlanBasis {
-        validated,
-        violations,
-        placement,
-        primary,
-        term,
-        record_primary,
-        instances,
-    })
-}
+    let removals = basis.removals(pods);
 
-/// Chooses the first primary. If another Kubernetes cluster bootstraps the database, no local
-/// instance is chosen, regardless of existing volumes.
-fn first_primary(
-    observed: &ObservedState,
-    validated: &ValidatedSpec,
-    placed: &[SlotAssignment],
-) -> Result<Option<FirstPrimary>, Problem> {
-    match remote_clusters::remote_bootstrap_primary(&observed.store) {
-        Some(name) => Ok(Some(FirstPrimary { name, term: 1 })),
-        None => choose_first_primary(observed, validated, placed),
+    let mut all_steps = Vec::new();
+    let steps = &mut all_steps;
+    phases::initialize(basis, steps);
+    // Fencing comes before the steps that create objects and can fail.
+    let fencing_delay = phases::fence_violations(basis, workload, now, steps);
+    ensure_children(&children_input, now, steps);
+    phases::ensure_instances(&lifecycle, &basis.instances, secrets, now, steps);
+    let rotation_delay =
+        ca_rotation::plan_rotation(store, pods, secrets, &basis.instances, now, steps);
+    phases::maintain_volumes(basis, workload, topology, storage_classes, now, steps);
+    let update = phases::update_pods(&lifecycle, &basis.instances, violations, now, steps);
+    if !update.deletes_pod {
+        phases::remove_surplus(basis, &removals, workload, children, secrets, steps);
     }
-}
+    phases::settle_volumes(basis, workload, residency, now, steps);
+    phases::report_outcomes(basis, observed.reported_failover_term, now, steps);
 
-/// Returns whether the recorded primary was ever created.
-fn was_created(observed: &ObservedState, primary: &str) -> bool {
-    observed.pvcs.iter().any(|c| c.name_any() == primary) || is_initialized(observed)
-}
-
-fn status_term(observed: &ObservedState) -> Option<i64> {
-    observed.store.status.as_ref().and_then(|s| s.term)
-}
-
-/// Returns whether the recorded primary was never created (no PVC and no system identifier) and no
-/// longer has a placement that permits a primary.
-///
-/// This happens if the nodes or the spec changed after it was recorded. Another primary may then be
-/// chosen.
-fn must_choose_new_primary(
-    observed: &ObservedState,
-    validated: &ValidatedSpec,
-    placed: &[SlotAssignment],
-    primary: &str,
-) -> bool {
-    let store = observed.store.name_any();
-    let has_permitted_placement = placed.iter().any(|p| {
-        names::instance(&store, p.slot) == primary
-            && validated.permissions.permits(Data::Primary, &p.region)
-    });
-    !was_created(observed, primary) && !has_permitted_placement
+    let instances = basis.instances_by_slot();
+    let mut draft =
+        assess::assess(&basis.assessment_input(observed, &instances, &removals, settings, now));
+    if store.metadata.deletion_timestamp.is_some() {
+        assess::set_deletion_blocked(&mut draft, &observed.blockers.workflows);
+    }
+    let tolerance_delay = violations.tolerated.remaining(now);
+    let delays = [
+        fencing_delay,
+        rotation_delay,
+        tolerance_delay,
+        update.slot_delay,
+    ];
+    Plan {
+        steps: all_steps,
+        draft,
+        requeue_after: delays.into_iter().flatten().min(),
+        residency: Some(violations.summary(&workload.pvcs, &basis.validated, now)),
+        stop_mode: violations.stop_mode(),
+    }
 }

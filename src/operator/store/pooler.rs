@@ -12,7 +12,7 @@ use super::app_secret::PASSWORD_KEY;
 use super::build::{self, metadata, volume_mounts};
 use super::child_kinds::ChildKind;
 use super::node_affinity::NodeRequirements;
-use super::observe::ObservedState;
+use super::observed_state::{ChildObjects, NodeTopology, ObservedSecrets};
 use super::step::Step;
 use super::validate::ValidatedSpec;
 use crate::common::manifests::{
@@ -35,11 +35,11 @@ fn selector(store: &str) -> Value {
 /// Returns the desired pooler objects, except for Secrets.
 #[must_use]
 pub fn build_objects(
-    observed: &ObservedState,
+    store: &PrivacyDataStore,
+    topology: &NodeTopology,
     validated: &ValidatedSpec,
     settings: &Settings,
 ) -> Vec<(ChildKind, DynamicObject)> {
-    let store = &observed.store;
     let Some(pooler) = &store.spec.pooler else {
         return Vec::new();
     };
@@ -68,7 +68,7 @@ pub fn build_objects(
         ),
         (
             ChildKind::Deployment,
-            deployment(observed, validated, pooler, settings),
+            deployment(store, topology, validated, pooler, settings),
         ),
     ];
     if settings.create_network_policies {
@@ -88,17 +88,17 @@ pub fn build_objects(
 }
 
 fn deployment(
-    observed: &ObservedState,
+    store: &PrivacyDataStore,
+    topology: &NodeTopology,
     validated: &ValidatedSpec,
     pooler: &Pooler,
     settings: &Settings,
 ) -> Value {
-    let store = &observed.store;
     let store_name = store.name_any();
     let regions = validated.placements.iter().map(|want| want.region.as_str());
     let node_terms: Vec<Value> = regions
         .flat_map(|region| {
-            NodeRequirements::for_region(&observed.regions, region).selector_terms(region, &[])
+            NodeRequirements::for_region(&topology.regions, region).selector_terms(region, &[])
         })
         .collect();
     let spread = |key: &str| {
@@ -207,29 +207,33 @@ fn container(store: &PrivacyDataStore, pooler: &Pooler, settings: &Settings) -> 
 }
 
 /// Plans the deletion of the remaining pooler objects once the spec no longer has a pooler.
-pub fn delete_obsolete(observed: &ObservedState, steps: &mut Vec<Step>) {
-    if observed.store.spec.pooler.is_some() {
+pub fn delete_obsolete(
+    store: &PrivacyDataStore,
+    children: &ChildObjects,
+    secrets: &ObservedSecrets,
+    steps: &mut Vec<Step>,
+) {
+    if store.spec.pooler.is_some() {
         return;
     }
-    let name = names::pooler(&observed.store.name_any());
-    let peers = names::pooler_peers(&observed.store.name_any());
-    let obsolete = observed.children.iter();
-    let obsolete = obsolete.filter(|((_, child_name), existing)| {
+    let name = names::pooler(&store.name_any());
+    let peers = names::pooler_peers(&store.name_any());
+    let obsolete = children.iter().filter(|((_, child_name), existing)| {
         (*child_name == name || *child_name == peers)
             && existing.metadata.deletion_timestamp.is_none()
     });
     steps.extend(obsolete.map(|((kind, _), existing)| Step::delete_child(*kind, existing)));
     let certificate = names::tls_secret(&name);
-    let obsolete = observed.secret_uids.get(&certificate);
+    let obsolete = secrets.uids.get(&certificate);
     steps.extend(obsolete.map(|uid| Step::delete_secret(&certificate, uid)));
 }
 
 /// Returns a message if fewer poolers are available than the spec requests.
 #[must_use]
-pub fn readiness_issue(observed: &ObservedState) -> Option<String> {
-    let desired = i64::from(observed.store.spec.pooler.as_ref()?.instances);
-    let name = names::pooler(&observed.store.name_any());
-    let existing = observed.children.get(&(ChildKind::Deployment, name));
+pub fn readiness_issue(store: &PrivacyDataStore, children: &ChildObjects) -> Option<String> {
+    let desired = i64::from(store.spec.pooler.as_ref()?.instances);
+    let name = names::pooler(&store.name_any());
+    let existing = children.get(&(ChildKind::Deployment, name));
     let status = existing.map(|existing| &existing.data["status"]);
     let ready = status
         .and_then(|s| s["availableReplicas"].as_i64())
@@ -238,7 +242,7 @@ pub fn readiness_issue(observed: &ObservedState) -> Option<String> {
         format!(
             "{ready} of {desired} poolers are ready: see `kubectl get pods -l {}={}` for the cause",
             labels::POOLER,
-            observed.store.name_any()
+            store.name_any()
         )
     })
 }

@@ -7,9 +7,9 @@
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::ResourceExt;
 
-use super::lifecycle::is_pvc_terminating;
-use super::observe::ObservedState;
+use super::observed_state::Workload;
 use super::primary;
+use super::pvc::is_pvc_terminating;
 use super::step::Step;
 use domicile_api::PrivacyDataStore;
 use domicile_api::privacy_data_store::InstanceStatus;
@@ -40,20 +40,26 @@ pub struct PredecessorLeftovers {
 
 impl PredecessorLeftovers {
     /// Returns the leftovers, or `None` if there are none or the store already has a primary.
+    /// `owned_objects` describes the objects that the deleted store still owns.
     #[must_use]
-    pub fn detect(observed: &ObservedState) -> Option<Self> {
-        if primary::current(&observed.store).is_some() {
+    pub fn detect(
+        store: &PrivacyDataStore,
+        workload: &Workload,
+        owned_objects: &[String],
+    ) -> Option<Self> {
+        if primary::current(store).is_some() {
             return None;
         }
-        let pvcs = observed.pvcs.iter().filter(|c| is_pvc_terminating(c));
-        let pvcs = pvcs.map(|c| format!("PVC {}", c.name_any()));
-        let has_pod = |name: &str| observed.pods.iter().any(|p| p.name_any() == name);
-        let statuses = observed.store.status.iter().flat_map(|s| &s.instances);
+        let pvcs = workload
+            .pvcs
+            .iter()
+            .filter(|c| is_pvc_terminating(c))
+            .map(|c| format!("PVC {}", c.name_any()));
+        let has_pod = |name: &str| workload.pods.iter().any(|p| p.name_any() == name);
+        let statuses = store.status.iter().flat_map(|s| &s.instances);
         let has_reported = |e: &&InstanceStatus| e.role.is_some() || e.system_identifier.is_some();
         let leftovers = Self {
-            objects: pvcs
-                .chain(observed.predecessor_objects.iter().cloned())
-                .collect(),
+            objects: pvcs.chain(owned_objects.iter().cloned()).collect(),
             stale_instances: statuses
                 .filter(has_reported)
                 .filter(|e| !has_pod(&e.name))

@@ -6,12 +6,11 @@
 //! slots. This module is pure.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 
-use super::observe::ObservedState;
 use super::primary::instance_name;
 use domicile_api::privacy_data_store::{Cluster, InstanceElsewhere, PrivacyDataStoreSpec};
 use domicile_api::{PrivacyDataStore, names};
@@ -84,40 +83,6 @@ pub fn bootstrap_system_identifier(store: &PrivacyDataStore) -> Option<String> {
     let mut candidates =
         remote.filter(|e| names::cluster_of(&store.name_any(), &e.name) == bootstrap_cluster);
     candidates.find_map(|e| e.system_identifier.clone())
-}
-
-/// Returns the fingerprint of the shared Secret of a multi-cluster store.
-#[must_use]
-pub fn shared_secret_fingerprint(observed: &ObservedState) -> Option<&str> {
-    let multi_cluster = !observed.store.spec.other_clusters().is_empty();
-    let shared = observed.shared_secret.as_ref().filter(|_| multi_cluster)?;
-    shared.as_ref().ok().map(|s| s.fingerprint.as_str())
-}
-
-/// Returns a message if the shared Secret has different passwords in another cluster.
-#[must_use]
-pub fn secret_mismatch_message(observed: &ObservedState) -> Option<String> {
-    let (store, local_fingerprint) = (&observed.store, shared_secret_fingerprint(observed)?);
-    let remote = store.status.iter().flat_map(|s| &s.elsewhere);
-    let differs = |e: &&InstanceElsewhere| {
-        e.shared_secret
-            .as_deref()
-            .is_some_and(|s| s != local_fingerprint)
-    };
-    let cluster_numbers: BTreeSet<_> = remote
-        .filter(differs)
-        .map(|e| names::cluster_of(&store.name_any(), &e.name))
-        .collect();
-    let others = store.spec.other_clusters().iter();
-    let others = others.filter(|c| cluster_numbers.contains(&Some(c.first() / 100)));
-    let others: Vec<&str> = others.map(|c| c.name.as_str()).collect();
-    (!others.is_empty()).then(|| {
-        format!(
-            "the Secret named in spec.sharedSecretRef has different passwords in this cluster and in {}, so some clients will fail to \
-             authenticate: apply the same Secret in every cluster",
-            others.join(", ")
-        )
-    })
 }
 
 /// Returns whether any local or remote instance cannot reach the bucket witness.
@@ -228,8 +193,7 @@ pub fn hosts(store: &PrivacyDataStore) -> Vec<String> {
 /// Time slots are used because each operator has only a delayed view of the others, so they cannot
 /// agree on one disruption at a time.
 #[must_use]
-pub fn allows_disruption(observed: &ObservedState, now: Timestamp) -> bool {
-    let store = &observed.store;
+pub fn allows_disruption(store: &PrivacyDataStore, now: Timestamp) -> bool {
     let Some(local) = store.spec.cluster() else {
         return true;
     };
@@ -261,24 +225,17 @@ pub fn allows_disruption(observed: &ObservedState, now: Timestamp) -> bool {
 }
 
 /// Returns whether an instance may be evicted. A multi-cluster store allows this only while one of
-/// its nodes is cordoned and [`allows_disruption`] is true.
+/// its nodes is `draining` and [`allows_disruption`] is true.
 #[must_use]
-pub fn allows_eviction(observed: &ObservedState, now: Timestamp) -> bool {
-    observed.store.spec.other_clusters().is_empty()
-        || (has_pod_on_cordoned_node(observed) && allows_disruption(observed, now))
+pub fn allows_eviction(store: &PrivacyDataStore, draining: bool, now: Timestamp) -> bool {
+    store.spec.other_clusters().is_empty() || (draining && allows_disruption(store, now))
 }
 
-fn has_pod_on_cordoned_node(observed: &ObservedState) -> bool {
-    let node = |pod: &Pod| pod.spec.as_ref()?.node_name.clone();
-    let mut nodes = observed.pods.iter().filter_map(node);
-    nodes.any(|node| observed.cordoned_nodes.contains(&node))
-}
-
-/// Returns the requeue delay if the store is waiting for this cluster's time slot.
+/// Returns the requeue delay if a pod must wait for this cluster's time slot to be replaced or
+/// evicted.
 #[must_use]
-pub fn slot_requeue_delay(observed: &ObservedState, outdated: bool) -> Option<std::time::Duration> {
-    let waits_for_slot = !observed.store.spec.other_clusters().is_empty();
-    let waits_for_slot = waits_for_slot && (outdated || has_pod_on_cordoned_node(observed));
+pub fn slot_requeue_delay(store: &PrivacyDataStore, disruption_pending: bool) -> Option<Duration> {
+    let waits_for_slot = disruption_pending && !store.spec.other_clusters().is_empty();
     // Shorter than the start window, so that no slot is missed.
-    waits_for_slot.then(|| std::time::Duration::from_secs(10))
+    waits_for_slot.then(|| Duration::from_secs(10))
 }

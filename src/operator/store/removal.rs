@@ -5,13 +5,14 @@
 
 use std::collections::BTreeSet;
 
-use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::ResourceExt;
 
 use super::instances::Instance;
-use super::lifecycle::{delete_pod, instance_status, is_pvc_terminating};
-use super::observe::ObservedState;
-use super::primary::{self, Leader, instance_name};
+use super::observed_state::{ChildObjects, ObservedSecrets, Workload};
+use super::primary::{self, Leader};
+use super::pvc::{is_managed_pvc, is_pvc_terminating};
+use super::recorded_status::{has_left_quorum, instance_status};
 use super::residency_violations::ResidencyViolations;
 use super::step::{ObjectKind, Step};
 use super::temporary_standby::is_pvc_disposable;
@@ -19,7 +20,7 @@ use super::validate::ValidatedSpec;
 use crate::common::pods::is_pod_ready;
 use domicile_api::privacy_data_store::DeletionPolicy;
 use domicile_api::residency_policy::Data;
-use domicile_api::{labels, names};
+use domicile_api::{PrivacyDataStore, labels, names};
 use domicile_rules::placement::Placement;
 
 /// The instances that are being removed from a store.
@@ -38,7 +39,8 @@ impl InstanceRemovals {
     /// Determines which instances must leave, and which of them have left the quorum.
     #[must_use]
     pub fn compute(
-        observed: &ObservedState,
+        store: &PrivacyDataStore,
+        pods: &[Pod],
         validated: &ValidatedSpec,
         placement: &Placement,
         instances: &[Instance<'_>],
@@ -46,7 +48,7 @@ impl InstanceRemovals {
         leader: Leader<'_>,
     ) -> Self {
         let mut removals = Self {
-            leaving: violations.leaving_instances(observed, validated, instances, leader),
+            leaving: violations.leaving_instances(store, validated, instances, leader),
             ..Self::default()
         };
         if !validated.problems.is_empty() {
@@ -57,15 +59,15 @@ impl InstanceRemovals {
                 .iter()
                 .all(|i| i.pod.is_some_and(|p| is_pod_ready(Some(p))));
         let is_marked_leaving =
-            |name: &str| instance_status(observed, name).is_some_and(|e| e.leaving == Some(true));
-        let store = observed.store.name_any();
-        for pod in &observed.pods {
+            |name: &str| instance_status(store, name).is_some_and(|e| e.leaving == Some(true));
+        let store_name = store.name_any();
+        for pod in pods {
             let name = pod.name_any();
-            let surplus = names::slot(&store, &name).is_some()
+            let surplus = names::slot(&store_name, &name).is_some()
                 && name != leader.name
                 && instances.iter().all(|i| i.name != name);
             if surplus && (all_ready || is_marked_leaving(&name)) {
-                if is_marked_leaving(&name) && has_left_quorum(observed, leader, &name) {
+                if is_marked_leaving(&name) && has_left_quorum(store, leader, &name) {
                     removals.released.insert(name.clone());
                 }
                 removals.leaving.insert(name);
@@ -85,7 +87,7 @@ impl InstanceRemovals {
                 && validated
                     .permissions
                     .permits(Data::Primary, &i.placement.region)
-                && instance_status(observed, &i.name).is_some_and(|e| e.ready == Some(true))
+                && instance_status(store, &i.name).is_some_and(|e| e.ready == Some(true))
         };
         if let Some(primary) = instances.iter().find(is_misplaced_primary)
             && (is_marked_leaving(&primary.name)
@@ -97,106 +99,73 @@ impl InstanceRemovals {
     }
 }
 
-/// Returns whether an instance is, or may still be, a voter or synchronous standby of the current
-/// primary.
-///
-/// A configuration from an earlier term is stale, so it counts as true. Without any configuration
-/// the result is false.
-pub(super) fn may_be_in_quorum(observed: &ObservedState, leader: Leader<'_>, name: &str) -> bool {
-    let status = observed.store.status.as_ref();
-    status
-        .and_then(|s| s.configuration.as_ref())
-        .is_some_and(|c| {
-            c.term < leader.term
-                || c.voters
-                    .iter()
-                    .chain(&c.sync_members)
-                    .any(|v| instance_name(v) == name)
-        })
-}
-
-/// Returns whether a leaving instance has definitely left the quorum.
-///
-/// This is false during a change of primary, when the old primary has withdrawn its configuration
-/// and the new one has reported none. The instance may then hold the latest acknowledged commits,
-/// or become the next primary.
-pub(super) fn has_left_quorum(observed: &ObservedState, leader: Leader<'_>, name: &str) -> bool {
-    let status = observed.store.status.as_ref();
-    let is_configuration_known =
-        leader.term <= 1 || status.is_some_and(|s| s.configuration.is_some());
-    is_configuration_known && !may_be_in_quorum(observed, leader, name)
-}
-
-/// Plans the deletion of surplus instances and of the objects named after them.
+/// Returns the steps that delete surplus instances and the objects named after them.
 ///
 /// Waits until all remaining instances are ready, no instance is waiting for a node, and the
 /// surplus instance has left the quorum. Never deletes the primary.
-pub fn remove_surplus_instances(
-    observed: &ObservedState,
+#[must_use]
+pub fn surplus_deletion_steps(
+    store: &PrivacyDataStore,
+    workload: &Workload,
+    children: &ChildObjects,
+    secrets: &ObservedSecrets,
     placement: &Placement,
     removals: &InstanceRemovals,
     primary: &str,
-    steps: &mut Vec<Step>,
-) {
-    let store = observed.store.name_any();
+) -> Vec<Step> {
+    let store_name = store.name_any();
     let remaining: Vec<String> = placement
         .assignments
         .iter()
-        .map(|p| names::instance(&store, p.slot))
+        .map(|p| names::instance(&store_name, p.slot))
         .collect();
-    let pod = |name: &str| observed.pods.iter().find(|p| p.name_any() == name);
+    let pod = |name: &str| workload.pods.iter().find(|p| p.name_any() == name);
     let all_ready =
         placement.waiting.is_empty() && remaining.iter().all(|name| is_pod_ready(pod(name)));
     if !placement.surplus.is_empty() && !all_ready {
-        return;
+        return Vec::new();
     }
+    let mut steps = Vec::new();
     let is_removable = |name: &str| {
         name != primary
-            && names::slot(&store, name).is_some()
+            && names::slot(&store_name, name).is_some()
             && remaining.iter().all(|s| s != name)
             && pod(name).is_none_or(|p| {
                 removals.released.contains(name) || p.metadata.deletion_timestamp.is_some()
             })
     };
-    for pod in &observed.pods {
+    for pod in &workload.pods {
         if is_removable(&pod.name_any()) && pod.metadata.deletion_timestamp.is_none() {
-            steps.push(delete_pod(pod));
+            steps.push(Step::delete_pod(pod));
         }
     }
-    let obsolete = observed.children.iter();
-    let obsolete = obsolete.filter(|((_, name), _)| is_removable(name));
+    let obsolete = children.iter().filter(|((_, name), _)| is_removable(name));
     steps.extend(obsolete.map(|((kind, _), object)| Step::delete_child(*kind, object)));
-    for (secret, uid) in &observed.secret_uids {
+    for (secret, uid) in &secrets.uids {
         if secret.strip_suffix("-tls").is_some_and(is_removable) {
             steps.push(Step::delete_secret(secret, uid));
         }
     }
-    let retain_volumes = observed.store.spec.deletion_policy == DeletionPolicy::Retain;
-    steps.extend(delete_pvcs(observed, |name| {
-        is_removable(name) && (!retain_volumes || is_pvc_disposable(observed, name))
+    let retain_volumes = store.spec.deletion_policy == DeletionPolicy::Retain;
+    steps.extend(delete_pvcs(store, &workload.pvcs, |name| {
+        is_removable(name) && (!retain_volumes || is_pvc_disposable(store, &workload.pvcs, name))
     }));
-    let statuses = observed.store.status.iter().flat_map(|s| &s.instances);
+    let statuses = store.status.iter().flat_map(|s| &s.instances);
     for entry in statuses.filter(|e| is_removable(&e.name) && pod(&e.name).is_none()) {
         steps.push(Step::RemoveInstanceStatus {
             name: entry.name.clone(),
         });
     }
+    steps
 }
 
-/// Returns whether the operator created a PVC. A user's own PVC may also carry the store label.
-pub(super) fn is_managed_pvc(observed: &ObservedState, pvc: &PersistentVolumeClaim) -> bool {
-    names::slot(&observed.store.name_any(), &pvc.name_any()).is_some()
-        && pvc
-            .labels()
-            .get(labels::MANAGED_BY)
-            .is_some_and(|v| v == labels::MANAGED_BY_VALUE)
-}
-
-fn delete_pvcs(observed: &ObservedState, should_delete: impl Fn(&str) -> bool) -> Vec<Step> {
-    observed
-        .pvcs
-        .iter()
-        .filter(|c| is_managed_pvc(observed, c))
+fn delete_pvcs(
+    store: &PrivacyDataStore,
+    pvcs: &[PersistentVolumeClaim],
+    should_delete: impl Fn(&str) -> bool,
+) -> Vec<Step> {
+    pvcs.iter()
+        .filter(|c| is_managed_pvc(store, c))
         .filter(|c| should_delete(&c.name_any()) && !is_pvc_terminating(c))
         .map(|c| Step::Delete {
             object: ObjectKind::Pvc,
@@ -209,18 +178,17 @@ fn delete_pvcs(observed: &ObservedState, should_delete: impl Fn(&str) -> bool) -
 /// Returns the steps for a deleted store: apply the deletion policy to its PVCs, then remove the
 /// finalizer. All other objects are garbage-collected through owner references.
 #[must_use]
-pub fn deletion_steps(observed: &ObservedState) -> Vec<Step> {
-    if !observed
-        .store
+pub fn deletion_steps(store: &PrivacyDataStore, pvcs: &[PersistentVolumeClaim]) -> Vec<Step> {
+    if !store
         .finalizers()
         .iter()
         .any(|f| f == labels::STORE_FINALIZER)
     {
         return Vec::new();
     }
-    let mut steps = match observed.store.spec.deletion_policy {
-        DeletionPolicy::Delete => delete_pvcs(observed, |_| true),
-        DeletionPolicy::Retain => annotate_last_primary_pvc(observed).into_iter().collect(),
+    let mut steps = match store.spec.deletion_policy {
+        DeletionPolicy::Delete => delete_pvcs(store, pvcs, |_| true),
+        DeletionPolicy::Retain => annotate_last_primary_pvc(store, pvcs).into_iter().collect(),
     };
     steps.push(Step::RemoveFinalizer);
     steps
@@ -228,15 +196,21 @@ pub fn deletion_steps(observed: &ObservedState) -> Vec<Step> {
 
 /// Annotates the primary's PVC with the current term if it is not up to date, so that a store that
 /// adopts the retained PVCs starts from this one.
-fn annotate_last_primary_pvc(observed: &ObservedState) -> Option<Step> {
-    let leader = primary::current(&observed.store)?;
-    instance_status(observed, leader.name)?
+fn annotate_last_primary_pvc(
+    store: &PrivacyDataStore,
+    pvcs: &[PersistentVolumeClaim],
+) -> Option<Step> {
+    let leader = primary::current(store)?;
+    instance_status(store, leader.name)?
         .system_identifier
         .as_ref()?;
-    let mut pvcs = observed.pvcs.iter();
-    let pvc = pvcs.find(|c| c.name_any() == leader.name && !is_pvc_terminating(c))?;
-    let annotated_term = pvc.annotations().get(labels::PRIMARY_TERM);
-    let annotated_term = annotated_term.and_then(|term| term.parse::<i64>().ok());
+    let pvc = pvcs
+        .iter()
+        .find(|c| c.name_any() == leader.name && !is_pvc_terminating(c))?;
+    let annotated_term = pvc
+        .annotations()
+        .get(labels::PRIMARY_TERM)
+        .and_then(|term| term.parse::<i64>().ok());
     annotated_term
         .is_none_or(|term| term < leader.term)
         .then(|| Step::AnnotatePrimaryPvc {

@@ -19,28 +19,30 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt;
 
 use super::instances::Instance;
-use super::lifecycle::{instance_status, is_pvc_terminating};
-use super::observe::ObservedState;
+use super::observed_state::{ResidencyInputs, Workload};
 use super::primary::Leader;
+use super::pvc::{is_managed_pvc, is_pvc_terminating};
+use super::recorded_status::{has_left_quorum, instance_status, may_be_in_quorum};
 use super::remote_clusters;
-use super::removal::{has_left_quorum, is_managed_pvc, may_be_in_quorum};
 use super::step::{ObjectKind, Step};
-use super::tolerated_violations::{ToleratedViolations, ViolationMark};
+use super::stop_limiter::StopMode;
+use super::tolerated_violations::ToleratedViolations;
 use super::validate::ValidatedSpec;
+use super::violation_mark::ViolationMark;
 use crate::common::owned_objects::needs_fencing;
 use crate::common::pods::is_pod_ready;
 use domicile_api::conditions::reasons;
 use domicile_api::privacy_data_store::InstanceRole;
 use domicile_api::residency_policy::{Data, OnViolation};
-use domicile_api::{labels, names};
+use domicile_api::{PrivacyDataStore, labels, names};
 
 mod detection;
 mod reporting;
 
-pub(super) use detection::can_accept_writes;
 pub use reporting::stopped_since;
 
 /// How long an instance has to leave the quorum before it is fenced regardless. This allows for a
@@ -81,19 +83,29 @@ impl ResidencyViolations {
         self.unreachable_volumes.contains(name) && Some(name) != primary
     }
 
+    /// Returns how the rate limit applies, if enforcement would take a serving store down.
+    #[must_use]
+    pub fn stop_mode(&self) -> Option<StopMode> {
+        self.causes_outage.then_some(if self.confirmed {
+            StopMode::Immediate
+        } else {
+            StopMode::RateLimited
+        })
+    }
+
     /// Returns the instances that must leave the quorum. The primary is included only if another
     /// instance can take over.
     #[must_use]
     pub fn leaving_instances(
         &self,
-        observed: &ObservedState,
+        store: &PrivacyDataStore,
         validated: &ValidatedSpec,
         instances: &[Instance<'_>],
         leader: Leader<'_>,
     ) -> BTreeSet<String> {
         let is_member = |name: &String| {
-            may_be_in_quorum(observed, leader, name)
-                || instance_status(observed, name).is_some_and(|e| e.role.is_some())
+            may_be_in_quorum(store, leader, name)
+                || instance_status(store, name).is_some_and(|e| e.role.is_some())
         };
         let can_take_over = |i: &Instance<'_>| {
             i.name != leader.name
@@ -102,7 +114,7 @@ impl ResidencyViolations {
                 && validated
                     .permissions
                     .permits(Data::Primary, &i.placement.region)
-                && instance_status(observed, &i.name).is_some_and(|e| e.ready == Some(true))
+                && instance_status(store, &i.name).is_some_and(|e| e.ready == Some(true))
         };
         let retained = self.retained.keys().filter(|n| is_member(n));
         let running = self.running.keys().filter(|_| !self.stop_deferred);
@@ -110,7 +122,7 @@ impl ResidencyViolations {
         // still tolerated.
         let primary = self.tolerated.names().filter(|n| *n == leader.name);
         let candidates = running.chain(retained).chain(primary);
-        let mut remote_successor = remote_clusters::ready_instances(&observed.store);
+        let mut remote_successor = remote_clusters::ready_instances(store);
         let remote_successor = remote_successor.any(|e| {
             let region = e.region.as_deref();
             region.is_some_and(|r| validated.permissions.permits(Data::Primary, r))
@@ -127,13 +139,14 @@ impl ResidencyViolations {
     /// has expired. Returns the time until the next grace period expires.
     pub fn plan_fencing(
         &self,
-        observed: &ObservedState,
+        store: &PrivacyDataStore,
+        workload: &Workload,
         leader: Leader<'_>,
         now: Timestamp,
         steps: &mut Vec<Step>,
     ) -> Option<Duration> {
         let mut next_expiry: Option<Duration> = None;
-        for pod in observed.pods.iter().filter(|_| !self.stop_deferred) {
+        for pod in workload.pods.iter().filter(|_| !self.stop_deferred) {
             let name = pod.name_any();
             let Some(location) = self.running.get(&name) else {
                 continue;
@@ -141,15 +154,15 @@ impl ResidencyViolations {
             if !needs_fencing(pod) {
                 continue;
             }
-            let pvc = observed.pvcs.iter().find(|c| c.name_any() == name);
+            let pvc = workload.pvcs.iter().find(|c| c.name_any() == name);
             if name == leader.name && pvc.is_some_and(is_pvc_terminating) {
                 // Deleting the pod would delete the terminating volume, which may be the last copy.
                 continue;
             }
             let marked_leaving =
-                instance_status(observed, &name).is_some_and(|e| e.leaving == Some(true));
+                instance_status(store, &name).is_some_and(|e| e.leaving == Some(true));
             let released =
-                marked_leaving && name != leader.name && has_left_quorum(observed, leader, &name);
+                marked_leaving && name != leader.name && has_left_quorum(store, leader, &name);
             let remaining = match pvc.map(ViolationMark::from_pvc) {
                 Some(Some(ViolationMark::Evicting(since))) => {
                     now.duration_until(since + FENCE_GRACE_PERIOD)
@@ -185,16 +198,17 @@ impl ResidencyViolations {
     /// and removes those that no longer apply.
     pub fn plan_pvc_annotations(
         &self,
-        observed: &ObservedState,
+        store: &PrivacyDataStore,
+        pvcs: &[PersistentVolumeClaim],
         now: Timestamp,
         steps: &mut Vec<Step>,
     ) {
-        let store = observed.store.name_any();
-        for pvc in &observed.pvcs {
+        let store_name = store.name_any();
+        for pvc in pvcs {
             let name = pvc.name_any();
             // Identify PVCs by name, because a manually restored PVC may lack the operator's other
             // labels.
-            if names::slot(&store, &name).is_none() {
+            if names::slot(&store_name, &name).is_none() {
                 continue;
             }
             let current = ViolationMark::from_pvc(pvc);
@@ -220,8 +234,8 @@ impl ResidencyViolations {
 
     /// Plans the removal of the stop confirmation annotation, with a warning if it does not match.
     /// A confirmation applies only to the violations that existed when it was given.
-    pub fn consume_confirmation(&self, observed: &ObservedState, steps: &mut Vec<Step>) {
-        let Some(value) = observed.store.annotations().get(labels::STOP_OUTSIDE) else {
+    pub fn consume_confirmation(&self, store: &PrivacyDataStore, steps: &mut Vec<Step>) {
+        let Some(value) = store.annotations().get(labels::STOP_OUTSIDE) else {
             return;
         };
         if !self.confirmed {
@@ -248,24 +262,25 @@ impl ResidencyViolations {
     /// because a rule may have been changed by mistake.
     pub fn plan_erasure(
         &self,
-        observed: &ObservedState,
+        store: &PrivacyDataStore,
+        workload: &Workload,
+        residency: &ResidencyInputs,
         leader: Leader<'_>,
         now: Timestamp,
         steps: &mut Vec<Step>,
     ) {
-        let policy = observed.policy.as_ref();
+        let policy = residency.policy.as_ref();
         if policy.is_none_or(|p| p.spec.on_violation != OnViolation::FenceAndErase) {
             return;
         }
-        let single_instance = observed.store.spec.instances_everywhere() < 2;
-        let remote_primary_durable = remote_clusters::remote_status(&observed.store, leader.name);
-        let remote_primary_durable = remote_primary_durable
+        let single_instance = store.spec.instances_everywhere() < 2;
+        let remote_primary_durable = remote_clusters::remote_status(store, leader.name)
             .is_some_and(|e| e.ready == Some(true) && e.durable == Some(true));
-        let primary_pod_ready = observed
+        let primary_pod_ready = workload
             .pods
             .iter()
             .any(|p| p.name_any() == leader.name && is_pod_ready(Some(p)));
-        let durable = instance_status(observed, leader.name).is_some_and(|e| {
+        let durable = instance_status(store, leader.name).is_some_and(|e| {
             e.role == Some(InstanceRole::Primary)
                 && e.ready == Some(true)
                 && (single_instance || e.durable == Some(true))
@@ -276,12 +291,12 @@ impl ResidencyViolations {
         if !(remote_primary_durable || (primary_pod_ready && durable)) || !primary_compliant {
             return;
         }
-        for pvc in observed.pvcs.iter().filter(|c| is_managed_pvc(observed, c)) {
+        for pvc in workload.pvcs.iter().filter(|c| is_managed_pvc(store, c)) {
             let name = pvc.name_any();
-            let has_pod = observed.pods.iter().any(|p| p.name_any() == name);
+            let has_pod = workload.pods.iter().any(|p| p.name_any() == name);
             // While the instance is in the quorum, the durability that the primary reports may
             // depend on it.
-            if may_be_in_quorum(observed, leader, &name) {
+            if may_be_in_quorum(store, leader, &name) {
                 continue;
             }
             let (Some(location), false, false) =
@@ -289,7 +304,7 @@ impl ResidencyViolations {
             else {
                 continue;
             };
-            let grace_period = observed.enforcement_limits.grace;
+            let grace_period = residency.enforcement_limits.grace;
             if !ViolationMark::from_pvc(pvc).is_some_and(|m| m.is_grace_expired(grace_period, now))
             {
                 continue;

@@ -11,7 +11,6 @@ use kube::ResourceExt;
 
 use super::app_secret::{self, AppSecret, PASSWORD_KEY, PasswordError, UnusablePassword};
 use super::build::HASH_ANNOTATION;
-use super::observe::ObservedState;
 use super::step::Step;
 use domicile_api::{PrivacyDataStore, names};
 
@@ -98,12 +97,12 @@ fn default_database<'a>(store: &'a PrivacyDataStore, role: &str) -> &'a str {
 /// Plans the writes of missing or outdated role Secrets, using the application Secret as a
 /// template. `ca_bundle` is the content of `ca.crt`.
 pub fn ensure_secrets(
-    observed: &ObservedState,
+    store: &PrivacyDataStore,
+    roles: &RoleSecrets,
     application: &AppSecret,
     ca_bundle: &str,
     steps: &mut Vec<Step>,
 ) {
-    let store = &observed.store;
     let mut written = false;
     for role in &store.spec.roles {
         let desired = AppSecret {
@@ -111,7 +110,7 @@ pub fn ensure_secrets(
             database: default_database(store, &role.name).to_owned(),
             ..application.clone()
         };
-        let state = observed.roles.by_role.get(&role.name);
+        let state = roles.by_role.get(&role.name);
         let usable = state.is_none_or(|s| s.unusable.as_ref().is_none_or(|u| u.has_fallback));
         let current_hash = state.and_then(|s| s.secret_hash.as_deref());
         if usable && current_hash != Some(desired.hash(ca_bundle).as_str()) {
@@ -119,15 +118,15 @@ pub fn ensure_secrets(
             steps.push(Step::WriteRoleSecret(Box::new(desired)));
         }
     }
-    if written || !observed.roles.passwords_synced {
+    if written || !roles.passwords_synced {
         steps.push(Step::SyncRolePasswords);
     }
 }
 
 /// Returns a message for each role whose password is unusable.
 #[must_use]
-pub fn password_errors(observed: &ObservedState) -> Vec<String> {
-    let states = observed.roles.by_role.iter();
+pub fn password_errors(roles: &RoleSecrets) -> Vec<String> {
+    let states = roles.by_role.iter();
     let unusable = states.filter_map(|(role, s)| Some((role, s.unusable.as_ref()?)));
     let messages = unusable.map(|(role, unusable)| {
         let consequence = match unusable.has_fallback {

@@ -4,6 +4,8 @@
 //! With it, each operator signs certificates with the same CA and derives the same role passwords,
 //! without contacting the others. The contents of the Secret are never logged.
 
+use std::collections::BTreeSet;
+
 use base64::Engine as _;
 use k8s_openapi::api::core::v1::Secret;
 use kube::ResourceExt;
@@ -12,6 +14,8 @@ use ring::hmac;
 
 use super::app_secret::{self, PasswordError};
 use crate::common::certificates::{self, CertKeyPair, keys};
+use domicile_api::privacy_data_store::InstanceElsewhere;
+use domicile_api::{PrivacyDataStore, names};
 
 /// The key of the seed from which passwords are derived unless they are set explicitly.
 pub const SEED_KEY: &str = "seed";
@@ -97,6 +101,51 @@ fn fingerprint(secret: &Secret) -> String {
     }
     let tag = mac.sign();
     base64::engine::general_purpose::URL_SAFE_NO_PAD.encode(tag)
+}
+
+/// Returns the fingerprint that the clusters compare, if the store spans several.
+#[must_use]
+pub fn multi_cluster_fingerprint<'a>(
+    store: &PrivacyDataStore,
+    shared: Option<&'a SharedSecretInfo>,
+) -> Option<&'a str> {
+    let multi_cluster = !store.spec.other_clusters().is_empty();
+    shared
+        .filter(|_| multi_cluster)
+        .map(|s| s.fingerprint.as_str())
+}
+
+/// Returns a message if the shared Secret has different passwords in another cluster.
+#[must_use]
+pub fn mismatch_message(
+    store: &PrivacyDataStore,
+    shared: Option<&SharedSecretInfo>,
+) -> Option<String> {
+    let local_fingerprint = multi_cluster_fingerprint(store, shared)?;
+    let remote = store.status.iter().flat_map(|s| &s.elsewhere);
+    let differs = |e: &&InstanceElsewhere| {
+        e.shared_secret
+            .as_deref()
+            .is_some_and(|s| s != local_fingerprint)
+    };
+    let cluster_numbers: BTreeSet<_> = remote
+        .filter(differs)
+        .map(|e| names::cluster_of(&store.name_any(), &e.name))
+        .collect();
+    let others: Vec<&str> = store
+        .spec
+        .other_clusters()
+        .iter()
+        .filter(|c| cluster_numbers.contains(&Some(c.first() / 100)))
+        .map(|c| c.name.as_str())
+        .collect();
+    (!others.is_empty()).then(|| {
+        format!(
+            "the Secret named in spec.sharedSecretRef has different passwords in this cluster and in {}, so some clients will fail to \
+             authenticate: apply the same Secret in every cluster",
+            others.join(", ")
+        )
+    })
 }
 
 /// Generates a random 256-bit seed for a new shared Secret.

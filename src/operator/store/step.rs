@@ -3,6 +3,7 @@
 //! A step is plain, printable data. `plan` produces steps and `apply` executes them.
 
 use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use kube::api::DynamicObject;
 use serde_json::Value;
@@ -12,7 +13,7 @@ use super::app_secret::AppSecret;
 use super::child_kinds::ChildKind;
 use super::connection_variants::VariantSecret;
 use super::failover_events::FailoverEvent;
-use super::tolerated_violations::ViolationMark;
+use super::violation_mark::ViolationMark;
 use domicile_api::names;
 
 /// One write to the Kubernetes API.
@@ -161,6 +162,16 @@ impl Step {
             object: ObjectKind::Child(kind),
             name: object.name_any(),
             uid: object.metadata.uid.clone().unwrap_or_default(),
+        }
+    }
+
+    /// Returns the step that deletes this pod, with its UID as a precondition.
+    #[must_use]
+    pub fn delete_pod(pod: &Pod) -> Self {
+        Self::Delete {
+            object: ObjectKind::Pod,
+            name: pod.name_any(),
+            uid: pod.uid().unwrap_or_default(),
         }
     }
 

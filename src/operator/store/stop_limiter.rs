@@ -11,6 +11,15 @@ use jiff::{SignedDuration, Timestamp};
 /// The sliding window to which the limit applies.
 const WINDOW: SignedDuration = SignedDuration::from_mins(15);
 
+/// Whether stopping a store is subject to the operator's rate limit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StopMode {
+    /// The stop waits until the rate limit allows it.
+    RateLimited,
+    /// A user has confirmed the stop, which bypasses the rate limit.
+    Immediate,
+}
+
 /// Tracks when stores were recently stopped, by store UID.
 #[derive(Clone, Debug, Default)]
 pub struct StopLimiter {

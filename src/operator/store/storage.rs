@@ -6,38 +6,22 @@
 use std::collections::BTreeSet;
 
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
-use k8s_openapi::apimachinery::pkg::api::resource;
 use kube::ResourceExt;
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
 
-use super::first_primary::is_initialized;
-use super::instances::{Instance, is_bound};
-use super::lifecycle::is_pvc_terminating;
-use super::observe::ObservedState;
-use super::removal::is_managed_pvc;
+use super::instances::Instance;
+use super::observed_state::StorageClasses;
+use super::pvc::{
+    is_bound, is_managed_pvc, is_pvc_terminating, parse_quantity, requested_size, storage_quantity,
+};
+use super::recorded_status::is_initialized;
 use super::step::Step;
 use super::volume_size::{desired_size, growth_limit_message};
 use domicile_api::conditions::{self, ConditionDraft, reasons};
-use domicile_api::labels;
-use domicile_api::quantity::{self, Quantity};
+use domicile_api::quantity;
+use domicile_api::{PrivacyDataStore, labels};
 
 const PROVISIONER_ANNOTATION: &str = "volume.kubernetes.io/storage-provisioner";
-
-/// Parses a Kubernetes quantity. An invalid quantity counts as zero.
-pub(super) fn parse_quantity(text: &str) -> Quantity {
-    text.parse().unwrap_or(Quantity::ZERO)
-}
-
-fn storage_quantity(resources: Option<&BTreeMap<String, resource::Quantity>>) -> Option<&str> {
-    resources?.get("storage").map(|t| t.0.as_str())
-}
-
-/// Returns the storage request of a PVC.
-pub(super) fn requested_size(pvc: &PersistentVolumeClaim) -> &str {
-    let resources = pvc.spec.as_ref().and_then(|s| s.resources.as_ref());
-    storage_quantity(resources.and_then(|r| r.requests.as_ref())).unwrap_or_default()
-}
 
 /// Returns the capacity of a PVC, capped at its request.
 ///
@@ -60,19 +44,25 @@ fn storage_class(pvc: &PersistentVolumeClaim) -> &str {
 
 /// Returns the size of the store's largest bound PVC, including manually expanded ones.
 #[must_use]
-pub fn largest_size(observed: &ObservedState) -> Option<&str> {
-    let pvcs = observed.pvcs.iter();
-    pvcs.filter(|c| is_managed_pvc(observed, c) && is_bound(c) && !is_pvc_terminating(c))
+pub fn largest_size<'a>(
+    store: &PrivacyDataStore,
+    pvcs: &'a [PersistentVolumeClaim],
+) -> Option<&'a str> {
+    pvcs.iter()
+        .filter(|c| is_managed_pvc(store, c) && is_bound(c) && !is_pvc_terminating(c))
         .map(current_size)
         .max_by_key(|text| parse_quantity(text))
 }
 
 /// Returns the size for a new PVC, which must fit the data that is cloned into it.
-fn new_pvc_size(observed: &ObservedState) -> &str {
-    let desired = desired_size(&observed.store, &observed.pvcs);
-    let remote = observed.store.status.iter().flat_map(|s| &s.elsewhere);
-    let remote = remote.filter_map(|e| e.volume_wanted.as_deref());
-    largest_size(observed)
+fn new_pvc_size<'a>(store: &'a PrivacyDataStore, pvcs: &'a [PersistentVolumeClaim]) -> &'a str {
+    let desired = desired_size(store, pvcs);
+    let remote = store
+        .status
+        .iter()
+        .flat_map(|s| &s.elsewhere)
+        .filter_map(|e| e.volume_wanted.as_deref());
+    largest_size(store, pvcs)
         .into_iter()
         .chain(remote)
         // `max_by_key` returns the last of equal values, so the notation in the spec wins.
@@ -84,9 +74,14 @@ fn new_pvc_size(observed: &ObservedState) -> &str {
 /// Sets the storage request of a new PVC manifest, and annotates the PVC if it is for a temporary
 /// standby.
 #[must_use]
-pub fn prepare_new_pvc(observed: &ObservedState, mut pvc: Value) -> Value {
-    pvc["spec"]["resources"]["requests"]["storage"] = json!(new_pvc_size(observed));
-    if observed.adding_temporary_standby {
+pub fn prepare_new_pvc(
+    store: &PrivacyDataStore,
+    pvcs: &[PersistentVolumeClaim],
+    mut pvc: Value,
+    temporary: bool,
+) -> Value {
+    pvc["spec"]["resources"]["requests"]["storage"] = json!(new_pvc_size(store, pvcs));
+    if temporary {
         pvc["metadata"]["annotations"][labels::SPARE] = json!("true");
     }
     pvc
@@ -124,24 +119,26 @@ fn has_existing_data(pvc: &PersistentVolumeClaim) -> bool {
 /// or StorageClass is outdated. A PVC with existing data is never recreated: a restored PVC is also
 /// unbound until its pod exists.
 pub fn reconcile_pvcs(
-    observed: &ObservedState,
+    store: &PrivacyDataStore,
+    pvcs: &[PersistentVolumeClaim],
+    storage_classes: &StorageClasses,
     instances: &[Instance<'_>],
     primary: &str,
     steps: &mut Vec<Step>,
 ) {
-    let storage_spec = &observed.store.spec.storage;
-    let size = desired_size(&observed.store, &observed.pvcs);
-    let pvcs = || instances.iter().filter_map(|i| Some((i, i.pvc?)));
-    let is_adopting = !is_initialized(observed) && observed.pvcs.iter().any(has_existing_data);
-    for (instance, pvc) in pvcs().filter(|(_, c)| !is_bound(c) && !is_pvc_terminating(c)) {
+    let storage_spec = &store.spec.storage;
+    let size = desired_size(store, pvcs);
+    let placed = || instances.iter().filter_map(|i| Some((i, i.pvc?)));
+    let is_adopting = !is_initialized(store) && pvcs.iter().any(has_existing_data);
+    for (instance, pvc) in placed().filter(|(_, c)| !is_bound(c) && !is_pvc_terminating(c)) {
         let class_changed = match storage_spec.storage_class_name.as_deref() {
             Some(name) => name != storage_class(pvc),
             // The spec has reverted to the cluster's default StorageClass.
             None => pvc.annotations().contains_key(labels::STORAGE_CLASS),
         };
         let outdated =
-            class_changed || !quantity::same(requested_size(pvc), new_pvc_size(observed));
-        let data_lost = instance.name == primary && is_initialized(observed);
+            class_changed || !quantity::same(requested_size(pvc), new_pvc_size(store, pvcs));
+        let data_lost = instance.name == primary && is_initialized(store);
         if outdated && !data_lost && !is_adopting && !has_existing_data(pvc) {
             steps.push(Step::DeleteUnboundPvc {
                 name: instance.name.clone(),
@@ -154,9 +151,9 @@ pub fn reconcile_pvcs(
         is_bound(pvc)
             && !is_pvc_terminating(pvc)
             && parse_quantity(requested_size(pvc)) < parse_quantity(size)
-            && observed.expandable_classes.get(storage_class(pvc)) == Some(&true)
+            && storage_classes.expandable.get(storage_class(pvc)) == Some(&true)
     };
-    if let Some((instance, pvc)) = pvcs().find(|(_, c)| can_expand(c)) {
+    if let Some((instance, pvc)) = placed().find(|(_, c)| can_expand(c)) {
         steps.push(Step::ExpandPvc {
             name: instance.name.clone(),
             uid: pvc.uid().unwrap_or_default(),
@@ -169,21 +166,21 @@ pub fn reconcile_pvcs(
 /// and StorageClass.
 #[must_use]
 pub fn provisioned_condition(
-    observed: &ObservedState,
+    store: &PrivacyDataStore,
+    pvcs: &[PersistentVolumeClaim],
+    storage_classes: &StorageClasses,
     instances: &[Instance<'_>],
 ) -> ConditionDraft {
-    let size = desired_size(&observed.store, &observed.pvcs);
+    let size = desired_size(store, pvcs);
     let mut findings: Vec<VolumeFinding> = instances
         .iter()
-        .map(|i| check_volume(observed, size, i))
+        .map(|i| check_volume(store, storage_classes, size, i))
         .collect();
     findings.retain(|f| f.reason != reasons::AS_SPECIFIED);
-    findings.extend(
-        growth_limit_message(&observed.store).map(|message| VolumeFinding {
-            reason: reasons::VOLUME_CANNOT_GROW,
-            message,
-        }),
-    );
+    findings.extend(growth_limit_message(store).map(|message| VolumeFinding {
+        reason: reasons::VOLUME_CANNOT_GROW,
+        message,
+    }));
     // Problems that a user can fix come first and determine the reason.
     findings.sort_by_key(|f| {
         REASON_PRIORITY
@@ -216,9 +213,14 @@ const REASON_PRIORITY: [&str; 4] = [
     reasons::STARTING,
 ];
 
-fn check_volume(observed: &ObservedState, size: &str, instance: &Instance<'_>) -> VolumeFinding {
+fn check_volume(
+    store: &PrivacyDataStore,
+    storage_classes: &StorageClasses,
+    size: &str,
+    instance: &Instance<'_>,
+) -> VolumeFinding {
     let name = &instance.name;
-    let storage_spec = &observed.store.spec.storage;
+    let storage_spec = &store.spec.storage;
     let finding = |reason, message| VolumeFinding { reason, message };
     let Some(pvc) = instance.pvc else {
         return finding(reasons::STARTING, format!("{name} has no volume yet"));
@@ -238,7 +240,7 @@ fn check_volume(observed: &ObservedState, size: &str, instance: &Instance<'_>) -
         } else {
             "revert spec.storage.size"
         };
-        let cause = match observed.expandable_classes.get(class) {
+        let cause = match storage_classes.expandable.get(class) {
             Some(true) => {
                 let message =
                     format!("the volume of {name} will be expanded from {current} to {size}");

@@ -6,113 +6,110 @@
 //! The surplus PVC is deleted afterward. Volumes that would take hours to clone are left to the
 //! user.
 
-use std::sync::Arc;
-
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::ResourceExt;
 
 use super::build::commits_need_all_instances;
-use super::first_primary::is_initialized;
 use super::instances::Instance;
-use super::lifecycle::instance_status;
-use super::observe::ObservedState;
+use super::observed_state::{NodeTopology, Workload};
+use super::pvc::parse_quantity;
+use super::recorded_status::{instance_status, is_initialized};
 use super::step::Step;
-use super::storage::{largest_size, parse_quantity};
-use super::validate::validate;
+use super::storage::largest_size;
 use crate::common::pods::is_pod_ready;
-use domicile_api::labels;
+use domicile_api::{PrivacyDataStore, labels};
 use domicile_rules::residency::{NodeFacts, locate_node};
 
 /// The largest volume for which a temporary standby is created automatically.
 const MAX_VOLUME_SIZE: &str = "100Gi";
 
-/// Returns the observed state with one more instance in the spec, if a node drain calls for a
-/// temporary standby.
+/// Returns the store with one more instance in its spec, if a node drain calls for a temporary
+/// standby.
 #[must_use]
-pub fn with_temporary_standby(observed: &ObservedState) -> Option<ObservedState> {
-    let region = region_needing_standby(observed)?;
-    let mut store = (*observed.store).clone();
-    let mut placement = store.spec.placement_mut().iter_mut();
+pub fn with_temporary_standby(
+    store: &PrivacyDataStore,
+    workload: &Workload,
+    topology: &NodeTopology,
+) -> Option<PrivacyDataStore> {
+    let region = region_needing_standby(store, workload, topology)?;
+    let mut extended = store.clone();
+    let mut placement = extended.spec.placement_mut().iter_mut();
     placement.find(|p| p.region == region)?.instances += 1;
-    let extended = ObservedState {
-        store: Arc::new(store),
-        adding_temporary_standby: true,
-        ..observed.clone()
-    };
-    // The requirements for new volumes must not stall a store that needs no new volume otherwise.
-    let validated = validate(&extended).is_ok_and(|validated| validated.problems.is_empty());
-    validated.then_some(extended)
+    Some(extended)
 }
 
 /// Returns the region of a ready instance on a cordoned node, if another node there can host a
 /// temporary standby or one already exists.
-fn region_needing_standby(observed: &ObservedState) -> Option<String> {
-    let store = &observed.store;
+fn region_needing_standby(
+    store: &PrivacyDataStore,
+    workload: &Workload,
+    topology: &NodeTopology,
+) -> Option<String> {
     let is_small_enough = || {
-        largest_size(observed)
+        largest_size(store, &workload.pvcs)
             .is_some_and(|size| parse_quantity(size) <= parse_quantity(MAX_VOLUME_SIZE))
     };
     let not_deleted = store.metadata.deletion_timestamp.is_none();
-    if observed.cordoned_nodes.is_empty()
+    if topology.cordoned_nodes.is_empty()
         || !not_deleted
         || !commits_need_all_instances(store)
-        || !is_initialized(observed)
+        || !is_initialized(store)
         || !is_small_enough()
     {
         return None;
     }
     let is_on_cordoned_node = |pod: &&Pod| {
         let node = pod.spec.as_ref().and_then(|s| s.node_name.as_ref());
-        is_pod_ready(Some(pod)) && node.is_some_and(|node| observed.cordoned_nodes.contains(node))
+        is_pod_ready(Some(pod)) && node.is_some_and(|node| topology.cordoned_nodes.contains(node))
     };
-    let name = observed.pods.iter().find(is_on_cordoned_node)?.name_any();
-    let pvc = observed.pvcs.iter().find(|c| c.name_any() == name)?;
+    let name = workload.pods.iter().find(is_on_cordoned_node)?.name_any();
+    let pvc = workload.pvcs.iter().find(|c| c.name_any() == name)?;
     let region = pvc.labels().get(labels::REGION)?;
     let is_occupied = |node: &NodeFacts| {
-        let mut pod_nodes = observed
+        let mut pod_nodes = workload
             .pods
             .iter()
             .filter_map(|p| p.spec.as_ref()?.node_name.as_deref());
         pod_nodes.any(|name| name == node.name)
     };
-    let regions = || observed.regions.iter().map(AsRef::as_ref);
+    let regions = || topology.regions.iter().map(AsRef::as_ref);
     let is_candidate = |node: &NodeFacts| {
         node.usable && !is_occupied(node) && locate_node(node, regions()).region() == Some(region)
     };
     let desired = usize::try_from(store.spec.instances()).unwrap_or(usize::MAX);
-    let standby_exists = observed.pods.len() > desired;
-    (standby_exists || observed.nodes.iter().any(is_candidate)).then(|| region.clone())
+    let standby_exists = workload.pods.len() > desired;
+    (standby_exists || topology.nodes.iter().any(is_candidate)).then(|| region.clone())
 }
 
 /// Returns whether a removed instance's PVC is surplus because of a temporary standby, so that it
 /// is deleted even under the `Retain` policy.
-pub(super) fn is_pvc_disposable(observed: &ObservedState, name: &str) -> bool {
+pub(super) fn is_pvc_disposable(
+    store: &PrivacyDataStore,
+    pvcs: &[PersistentVolumeClaim],
+    name: &str,
+) -> bool {
     let is_temporary = |name: Option<&str>| {
-        let mut pvcs = observed.pvcs.iter();
-        pvcs.any(|c| {
+        pvcs.iter().any(|c| {
             c.annotations().contains_key(labels::SPARE)
                 && name.is_none_or(|name| c.name_any() == name)
         })
     };
     // Either the temporary standby itself or, if that has become the primary, the instance that is
     // removed in its place. PVCs retained earlier have no status entry and are kept.
-    is_temporary(Some(name)) || (is_temporary(None) && instance_status(observed, name).is_some())
+    is_temporary(Some(name)) || (is_temporary(None) && instance_status(store, name).is_some())
 }
 
 /// Plans the removal of the temporary annotation from a PVC whose instance has become a regular
-/// one.
-pub(super) fn make_pvcs_permanent(
-    observed: &ObservedState,
-    instances: &[Instance<'_>],
-    steps: &mut Vec<Step>,
-) {
+/// one. Must not be called while a temporary standby is needed.
+pub(super) fn make_pvcs_permanent(pods: &[Pod], instances: &[Instance<'_>], steps: &mut Vec<Step>) {
     let is_placed = |name: &str| instances.iter().any(|i| i.name == name);
-    if observed.adding_temporary_standby || !observed.pods.iter().all(|p| is_placed(&p.name_any()))
-    {
+    if !pods.iter().all(|p| is_placed(&p.name_any())) {
         return;
     }
-    let pvcs = instances.iter().filter_map(|i| i.pvc);
-    let temporary = pvcs.filter(|c| c.annotations().contains_key(labels::SPARE));
+    let temporary = instances
+        .iter()
+        .filter_map(|i| i.pvc)
+        .filter(|c| c.annotations().contains_key(labels::SPARE));
     steps.extend(temporary.map(|c| Step::MakePvcPermanent {
         name: c.name_any(),
         uid: c.uid().unwrap_or_default(),

@@ -53,6 +53,7 @@ fn new_store_becomes_ready_and_needs_no_further_steps() {
     assert!(world.plan().steps.is_empty());
     let zones: Vec<_> = world
         .observed
+        .workload
         .pvcs
         .iter()
         .map(|c| c.labels()[labels::ZONE].clone())
@@ -114,11 +115,11 @@ fn rejects_forbidden_region_and_creates_nothing() {
 #[test]
 fn missing_policy_stalls_store_without_stopping_it() {
     let mut world = sample_world();
-    world.observed.policy = None;
+    world.observed.residency.policy = None;
     assert!(world.plan().steps.is_empty());
     let mut world = sample_world();
     world.settle();
-    world.observed.policy = None;
+    world.observed.residency.policy = None;
     let plan = world.plan();
     assert!(plan.steps.is_empty());
     world.write_status(&plan);
@@ -139,6 +140,7 @@ fn adding_forbidden_region_keeps_store_running() {
     // The primary's pod is lost at the same time, and must be recreated despite the invalid spec.
     world
         .observed
+        .workload
         .pods
         .retain(|p| p.name_any() != "consumers-1");
     world.settle();
@@ -153,7 +155,7 @@ fn adding_forbidden_region_keeps_store_running() {
 #[test]
 fn waits_for_eligible_node_and_reports_it() {
     let mut world = sample_world();
-    world.observed.nodes.retain(|n| n.name != "e1");
+    world.observed.topology.nodes.retain(|n| n.name != "e1");
     world.settle();
     let (_, reason, message) = world.condition(conditions::READY);
     assert_eq!(reason, reasons::NO_LAWFUL_NODE);
@@ -162,7 +164,11 @@ fn waits_for_eligible_node_and_reports_it() {
         "2/3 instances ready; 1 instance(s) waiting for a node in region us-east: no node is verified to be in that region; the \
          operator does not fall back to another region"
     );
-    world.observed.nodes.push(node("e2", "us-east", "a"));
+    world
+        .observed
+        .topology
+        .nodes
+        .push(node("e2", "us-east", "a"));
     world.settle();
     assert_eq!(world.condition(conditions::READY).0, "True");
 }
@@ -170,12 +176,12 @@ fn waits_for_eligible_node_and_reports_it() {
 /// Makes the Regions also match on the node's provider ID, which a pod's node affinity cannot
 /// express.
 fn require_provider_id(world: &mut World) {
-    for region in &mut world.observed.regions {
+    for region in &mut world.observed.topology.regions {
         let mut new = (**region).clone();
         new.spec.nodes.provider_id_prefix = Some("cloud://".into());
         *region = Arc::new(new);
     }
-    for node in &mut world.observed.nodes {
+    for node in &mut world.observed.topology.nodes {
         node.provider_id = Some(format!("cloud://{}", node.name));
     }
 }
@@ -185,7 +191,7 @@ fn require_provider_id(world: &mut World) {
 #[test]
 fn region_label_is_optional_if_region_matches_on_labels_only() {
     let mut world = sample_world();
-    for node in &mut world.observed.nodes {
+    for node in &mut world.observed.topology.nodes {
         node.labels.remove(labels::NODE_REGION);
     }
     world.settle();
@@ -196,7 +202,7 @@ fn region_label_is_optional_if_region_matches_on_labels_only() {
 fn region_label_is_required_if_region_matches_on_provider_id() {
     let mut world = sample_world();
     require_provider_id(&mut world);
-    for node in &mut world.observed.nodes {
+    for node in &mut world.observed.topology.nodes {
         node.labels.remove(labels::NODE_REGION);
     }
     let plan = world.plan();
@@ -214,7 +220,9 @@ fn region_label_is_required_if_region_matches_on_provider_id() {
 fn defers_placement_until_all_region_nodes_are_labeled() {
     let mut world = sample_world();
     require_provider_id(&mut world);
-    world.observed.nodes[1].labels.remove(labels::NODE_REGION);
+    world.observed.topology.nodes[1]
+        .labels
+        .remove(labels::NODE_REGION);
     let plan = world.plan();
     assert!(plan.steps.is_empty(), "{:?}", plan.steps);
     world.write_status(&plan);
@@ -226,12 +234,14 @@ fn defers_placement_until_all_region_nodes_are_labeled() {
     );
 
     // An unschedulable node does not block placement on the others.
-    world.observed.nodes[1].usable = false;
+    world.observed.topology.nodes[1].usable = false;
     assert!(!world.plan().steps.is_empty());
 
-    world.observed.nodes[1].usable = true;
+    world.observed.topology.nodes[1].usable = true;
     let region_label = (labels::NODE_REGION.to_owned(), "us-west".to_owned());
-    world.observed.nodes[1].labels.extend([region_label]);
+    world.observed.topology.nodes[1]
+        .labels
+        .extend([region_label]);
     world.settle();
     assert_eq!(world.condition(conditions::READY).0, "True");
 }
@@ -241,12 +251,19 @@ fn recreates_lost_and_evicted_pods_on_their_pvcs() {
     let mut world = sample_world();
     world.settle();
     let before = world.snapshot();
-    let pvc_uids: Vec<_> = world.observed.pvcs.iter().map(ResourceExt::uid).collect();
+    let pvc_uids: Vec<_> = world
+        .observed
+        .workload
+        .pvcs
+        .iter()
+        .map(ResourceExt::uid)
+        .collect();
     world
         .observed
+        .workload
         .pods
         .retain(|p| p.name_any() != "consumers-2");
-    let evicted = world.observed.pods.last_mut().unwrap();
+    let evicted = world.observed.workload.pods.last_mut().unwrap();
     assert_eq!(evicted.name_any(), "consumers-3");
     evicted.status.as_mut().unwrap().phase = Some("Failed".into());
     world.settle();
@@ -255,6 +272,7 @@ fn recreates_lost_and_evicted_pods_on_their_pvcs() {
         pvc_uids,
         world
             .observed
+            .workload
             .pvcs
             .iter()
             .map(ResourceExt::uid)
@@ -285,7 +303,7 @@ fn replaces_killed_pod_instead_of_waiting_for_crash_loop_backoff() {
                 "lastState": {"terminated": {"exitCode": code, "startedAt": at(age - runtime), "finishedAt": at(age)}},
             }],
         });
-        let pod = world.observed.pods.last_mut().unwrap();
+        let pod = world.observed.workload.pods.last_mut().unwrap();
         pod.status = Some(serde_json::from_value(status).unwrap());
         pod.metadata.creation_timestamp = Some(serde_json::from_value(at(0)).unwrap());
         let uid = pod.uid().unwrap();
@@ -346,8 +364,8 @@ fn scale_down_removes_instance_and_retains_its_pvc() {
     let spec = store(&[("us-west", 2)]).spec;
     world.update_store(|s| s.spec = spec);
     world.settle();
-    assert_eq!(world.observed.pods.len(), 2);
-    assert_eq!(world.observed.pvcs.len(), 3);
+    assert_eq!(world.observed.workload.pods.len(), 2);
+    assert_eq!(world.observed.workload.pvcs.len(), 3);
     assert!(
         world
             .snapshot()
@@ -360,11 +378,11 @@ fn scale_down_removes_instance_and_retains_its_pvc() {
     world.update_store(|s| s.spec = spec);
     world.settle();
     assert_eq!(
-        world.observed.pods.len(),
+        world.observed.workload.pods.len(),
         3,
         "scaling up reuses the retained PVC"
     );
-    assert_eq!(world.observed.pvcs.len(), 3);
+    assert_eq!(world.observed.workload.pvcs.len(), 3);
 }
 
 #[test]
@@ -372,19 +390,24 @@ fn keeps_surplus_instance_until_replacement_is_ready() {
     let mut world = World::new(&[("us-west", 2)]);
     world.settle();
     // Move the second instance to us-east, which has no node.
-    world.observed.nodes.retain(|n| n.name != "e1");
+    world.observed.topology.nodes.retain(|n| n.name != "e1");
     let spec = store(&[("us-west", 1), ("us-east", 1)]).spec;
     world.update_store(|s| s.spec = spec);
     world.settle();
     assert_eq!(
-        world.observed.pods.len(),
+        world.observed.workload.pods.len(),
         2,
         "the standby stays until its replacement is ready"
     );
-    world.observed.nodes.push(node("e2", "us-east", "a"));
+    world
+        .observed
+        .topology
+        .nodes
+        .push(node("e2", "us-east", "a"));
     world.settle();
     let names: Vec<String> = world
         .observed
+        .workload
         .pods
         .iter()
         .map(ResourceExt::name_any)
@@ -395,26 +418,29 @@ fn keeps_surplus_instance_until_replacement_is_ready() {
 #[test]
 fn keeps_primary_in_unlisted_region_if_no_standby_can_take_over() {
     let mut world = World::new(&[("us-west", 2), ("us-east", 1)]);
-    world.observed.policy = Some(policy(&["us-west", "us-east"], &["us-west", "us-east"]));
+    world.observed.residency.policy =
+        Some(policy(&["us-west", "us-east"], &["us-west", "us-east"]));
     world.settle();
     // No instance in us-east may become the primary.
-    world.observed.policy = Some(policy(&["us-west"], &["us-west", "us-east"]));
+    world.observed.residency.policy = Some(policy(&["us-west"], &["us-west", "us-east"]));
     let spec = store(&[("us-east", 2)]).spec;
     world.update_store(|s| s.spec = spec);
     world
         .observed
+        .workload
         .pods
         .retain(|p| p.name_any() != "consumers-1");
     world.settle();
     assert!(
         world
             .observed
+            .workload
             .pods
             .iter()
             .any(|p| p.name_any() == "consumers-1"),
         "the primary's pod is recreated"
     );
-    assert!(world.observed.secret_uids.contains_key("consumers-1-tls"));
+    assert!(world.observed.secrets.uids.contains_key("consumers-1-tls"));
     let (status, _, message) = world.condition(conditions::READY);
     assert_eq!(status, "False");
     assert!(
@@ -430,7 +456,7 @@ fn reports_primary_in_forbidden_region_and_does_not_recreate_it() {
     let mut world = World::new(&[("us-west", 1), ("us-east", 1)]);
     world.settle();
     // No instance is in a region that permits a primary any longer.
-    world.observed.policy = Some(policy(&["eu-central"], &["us-west", "us-east"]));
+    world.observed.residency.policy = Some(policy(&["eu-central"], &["us-west", "us-east"]));
     world.settle();
     assert_eq!(world.condition(conditions::RESIDENT).0, "False");
     let instances = world
@@ -450,12 +476,14 @@ fn reports_primary_in_forbidden_region_and_does_not_recreate_it() {
     assert_eq!(world.condition(conditions::AVAILABLE).0, "True");
     world
         .observed
+        .workload
         .pods
         .retain(|p| p.name_any() != "consumers-1");
     world.settle();
     assert!(
         world
             .observed
+            .workload
             .pods
             .iter()
             .all(|p| p.name_any() != "consumers-1")
@@ -474,7 +502,11 @@ fn never_creates_recorded_primary_in_forbidden_region() {
             break;
         }
     }
-    world.observed.nodes.retain(|n| !n.name.starts_with('w'));
+    world
+        .observed
+        .topology
+        .nodes
+        .retain(|n| !n.name.starts_with('w'));
     for _ in 0..5 {
         let plan = world.plan();
         for step in &plan.steps {
@@ -483,16 +515,21 @@ fn never_creates_recorded_primary_in_forbidden_region() {
         world.run_pods();
     }
     assert!(
-        world.observed.pvcs.is_empty() && world.observed.pods.is_empty(),
+        world.observed.workload.pvcs.is_empty() && world.observed.workload.pods.is_empty(),
         "{:?}",
         world.snapshot()
     );
-    world.observed.nodes.push(node("w9", "us-west", "a"));
+    world
+        .observed
+        .topology
+        .nodes
+        .push(node("w9", "us-west", "a"));
     world.settle();
     let status = world.observed.store.status.clone().unwrap();
     let primary = status.primary.unwrap();
     let pvc = world
         .observed
+        .workload
         .pvcs
         .iter()
         .find(|c| c.name_any() == primary)
@@ -512,6 +549,7 @@ fn replaces_bad_image_while_another_pod_is_stuck_terminating() {
     }
     let stuck = world
         .observed
+        .workload
         .pods
         .iter_mut()
         .find(|p| p.name_any() == "consumers-3")
@@ -529,8 +567,8 @@ fn replaces_bad_image_while_another_pod_is_stuck_terminating() {
 fn recreates_nothing_in_terminating_namespace() {
     let mut world = sample_world();
     world.settle();
-    world.observed.namespace_terminating = true;
-    world.observed.pods.clear();
+    world.observed.blockers.namespace_terminating = true;
+    world.observed.workload.pods.clear();
     assert!(world.plan().steps.is_empty());
 }
 
@@ -613,7 +651,7 @@ fn creates_witness_for_multiple_instances_and_preserves_its_data() {
 fn pods_are_restricted_and_select_verified_region_label() {
     let mut world = sample_world();
     world.settle();
-    for pod in &world.observed.pods {
+    for pod in &world.observed.workload.pods {
         let spec = pod.spec.as_ref().unwrap();
         let security = spec.security_context.as_ref().unwrap();
         assert_eq!(security.run_as_non_root, Some(true));
@@ -660,12 +698,12 @@ proptest! {
     ) {
         let mut world = sample_world();
         for (primary, standby, placement, usable) in edits {
-            world.observed.policy = Some(policy(&primary, &standby));
+            world.observed.residency.policy = Some(policy(&primary, &standby));
             let placement: BTreeMap<&str, i32> = placement.into_iter().map(|(r, n)| (REGIONS[r], n)).collect();
             let placement: Vec<(&str, i32)> = placement.into_iter().collect();
             let spec = store(&placement).spec;
             world.update_store(|s| s.spec = spec);
-            for node in &mut world.observed.nodes {
+            for node in &mut world.observed.topology.nodes {
                 node.usable = usable.iter().any(|r| node.labels[labels::NODE_REGION] == *r);
             }
             let total: i32 = placement.iter().map(|(_, n)| n).sum();
@@ -699,9 +737,10 @@ fn deleted_store_keeps_serving_until_its_workflow_is_deleted() {
     world.settle();
     let before = world.snapshot();
     world.update_store(|s| s.metadata.deletion_timestamp = Some(Time(NOW)));
-    world.observed.blocking_workflows = vec!["consumers".into()];
+    world.observed.blockers.workflows = vec!["consumers".into()];
     world
         .observed
+        .workload
         .pods
         .retain(|p| p.name_any() != "consumers-2");
     world.settle();
@@ -712,7 +751,7 @@ fn deleted_store_keeps_serving_until_its_workflow_is_deleted() {
         ("False", reasons::REQUESTS_OPEN)
     );
     assert!(message.ends_with("delete RightsWorkflow consumers first"));
-    world.observed.blocking_workflows.clear();
+    world.observed.blockers.workflows.clear();
     let steps = world.plan().steps;
     assert!(matches!(steps.last(), Some(Step::RemoveFinalizer)));
 }

@@ -9,60 +9,14 @@
 //! This module does no I/O, and never cancels an eviction that has already started.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp, Unit};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt;
 
-use super::observe::ObservedState;
-use super::residency_violations::can_accept_writes;
-use super::validate::ValidatedSpec;
-use domicile_api::labels;
-
-/// The state of a residency violation, stored as an annotation on the instance's PVC.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ViolationMark {
-    /// The instance has violated the policy since this time, but keeps running.
-    Tolerated(Timestamp),
-    /// The eviction of the instance started at this time.
-    Evicting(Timestamp),
-}
-
-impl ViolationMark {
-    /// Reads the mark from the annotations of a PVC.
-    #[must_use]
-    pub fn from_pvc(pvc: &PersistentVolumeClaim) -> Option<Self> {
-        let parse_timestamp = |annotation: &str| pvc.annotations().get(annotation)?.parse().ok();
-        parse_timestamp(labels::LEAVES_SINCE)
-            .map(Self::Evicting)
-            .or_else(|| parse_timestamp(labels::TOLERATED_SINCE).map(Self::Tolerated))
-    }
-
-    /// Returns the annotations that represent `mark`. A value of `None` means that the annotation
-    /// must be removed.
-    #[must_use]
-    pub fn annotations(mark: Option<Self>) -> [(&'static str, Option<String>); 2] {
-        let (evicting, tolerated) = match mark {
-            Some(Self::Evicting(at)) => (Some(at), None),
-            Some(Self::Tolerated(at)) => (None, Some(at)),
-            None => (None, None),
-        };
-        let to_text = |at: Option<Timestamp>| at.map(|t| t.to_string());
-        [
-            (labels::LEAVES_SINCE, to_text(evicting)),
-            (labels::TOLERATED_SINCE, to_text(tolerated)),
-        ]
-    }
-
-    /// Returns whether the grace period has expired or the eviction has already started.
-    #[must_use]
-    pub fn is_grace_expired(self, grace: SignedDuration, now: Timestamp) -> bool {
-        match self {
-            Self::Evicting(_) => true,
-            Self::Tolerated(since) => now.duration_since(since) >= grace,
-        }
-    }
-}
+use super::violation_mark::ViolationMark;
+use domicile_api::PrivacyDataStore;
 
 /// The instances that keep running although they violate the residency policy.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -76,25 +30,20 @@ pub struct ToleratedViolations {
 
 impl ToleratedViolations {
     /// Selects the instances to tolerate among `candidates`, which have not moved but now violate
-    /// the policy. Instances whose grace period has expired are added to `to_evict` instead.
+    /// the policy. Instances whose grace period has expired are added to `to_evict` instead, but
+    /// only if `writable_without` is true: the store accepts writes without any violating instance.
     pub(super) fn select(
-        observed: &ObservedState,
-        validated: &ValidatedSpec,
-        primary: Option<&str>,
+        pvcs: &[PersistentVolumeClaim],
+        grace: SignedDuration,
+        writable_without: bool,
         to_evict: &mut BTreeMap<String, String>,
         candidates: BTreeMap<String, String>,
         now: Timestamp,
     ) -> Self {
-        let grace = observed.enforcement_limits.grace;
         let mark_of = |name: &str| {
-            let pvc = observed.pvcs.iter().find(|c| c.name_any() == name);
+            let pvc = pvcs.iter().find(|c| c.name_any() == name);
             pvc.and_then(ViolationMark::from_pvc)
         };
-        let writable_without = primary.is_some_and(|primary| {
-            let is_compliant =
-                |name: &str| !to_evict.contains_key(name) && !candidates.contains_key(name);
-            can_accept_writes(observed, validated, primary, is_compliant)
-        });
         let mut instances = BTreeMap::new();
         let mut deadline: Option<Timestamp> = None;
         for (name, message) in candidates {
@@ -143,21 +92,22 @@ impl ToleratedViolations {
         self.instances.values()
     }
 
-    /// Returns when the first grace period expires.
+    /// Returns the time until the first grace period expires.
     #[must_use]
-    pub fn deadline(&self) -> Option<Timestamp> {
+    pub fn remaining(&self, now: Timestamp) -> Option<Duration> {
         self.deadline
+            .map(|deadline| Duration::try_from(now.duration_until(deadline)).unwrap_or_default())
     }
 
     /// Returns status messages that explain where the instances are, why they keep running and for
     /// how long. `stop_command` is the command that stops them immediately.
     #[must_use]
-    pub fn status_messages(&self, observed: &ObservedState, stop_command: &str) -> Vec<String> {
+    pub fn status_messages(&self, store: &PrivacyDataStore, stop_command: &str) -> Vec<String> {
         let mut messages: Vec<String> = self.violations().cloned().collect();
         if messages.is_empty() {
             return messages;
         }
-        let policy = &observed.store.spec.residency_policy_ref.name;
+        let policy = &store.spec.residency_policy_ref.name;
         let duration_note = match self.deadline {
             Some(deadline) => format!(
                 "they keep running until {}",

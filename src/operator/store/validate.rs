@@ -7,18 +7,46 @@
 //! Validation does no I/O. A store that requests even one forbidden region gets no *new* instance
 //! anywhere until the spec is fixed, but its existing compliant instances keep running.
 
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt;
 
-use super::observe::{ObservedState, ObservedStorageClass};
+use super::observed_state::{
+    NodeTopology, ObservedSecrets, ObservedState, ObservedStorageClass, ResidencyInputs,
+};
 use super::remote_clusters;
 use crate::common::effective_policy::PolicyUsage;
 use domicile_api::conditions::reasons;
-use domicile_api::names;
 use domicile_api::residency_policy::Data;
+use domicile_api::{PrivacyDataStore, names};
 use domicile_rules::placement::RegionRequest;
 use domicile_rules::residency::{ResidencyPermissions, storage_class};
 
 pub use crate::common::effective_policy::Problem;
+
+/// The facts that a store's spec is checked against.
+#[derive(Clone, Copy, Debug)]
+pub struct ValidationInput<'a> {
+    cluster_mismatch: Option<&'a str>,
+    residency: &'a ResidencyInputs,
+    topology: &'a NodeTopology,
+    storage_class: &'a ObservedStorageClass,
+    pvcs: &'a [PersistentVolumeClaim],
+    secrets: &'a ObservedSecrets,
+}
+
+impl<'a> ValidationInput<'a> {
+    #[must_use]
+    pub fn new(state: &'a ObservedState) -> Self {
+        Self {
+            cluster_mismatch: state.blockers.cluster_mismatch.as_deref(),
+            residency: &state.residency,
+            topology: &state.topology,
+            storage_class: &state.storage_classes.for_new_pvcs,
+            pvcs: &state.workload.pvcs,
+            secrets: &state.secrets,
+        }
+    }
+}
 
 /// The part of a store's spec that the residency policy permits, and the problems with the rest.
 #[derive(Clone, Debug)]
@@ -46,23 +74,34 @@ pub fn instance_data_kind(total: i32) -> Data {
 ///
 /// Returns an error only if no validation is possible, for example because the policy does not
 /// exist. All other problems are listed in the result.
-pub fn validate(observed: &ObservedState) -> Result<ValidatedSpec, Problem> {
-    if let Some(message) = &observed.cluster_mismatch {
+pub fn validate(
+    store: &PrivacyDataStore,
+    input: &ValidationInput<'_>,
+) -> Result<ValidatedSpec, Problem> {
+    let ValidationInput {
+        cluster_mismatch,
+        residency,
+        topology,
+        storage_class,
+        pvcs,
+        secrets,
+    } = *input;
+    if let Some(message) = cluster_mismatch {
         return Err(Problem {
             reason: reasons::INVALID,
-            message: message.clone(),
+            message: message.to_owned(),
         });
     }
-    let spec = &observed.store.spec;
+    let spec = &store.spec;
     let name = &spec.residency_policy_ref.name;
-    let namespace = observed.store.namespace().unwrap_or_default();
+    let namespace = store.namespace().unwrap_or_default();
     let resolved = PolicyUsage {
         policy_name: name,
-        policy: observed.policy.as_deref(),
-        namespace_policy: observed.namespace_policy.as_deref(),
+        policy: residency.policy.as_deref(),
+        namespace_policy: residency.namespace_policy.as_deref(),
         namespace: &namespace,
-        namespace_labels: &observed.namespace_labels,
-        regions: &observed.regions,
+        namespace_labels: &residency.namespace_labels,
+        regions: &topology.regions,
     }
     .resolve()?;
     let own_permissions = resolved.policy_permissions;
@@ -89,7 +128,7 @@ pub fn validate(observed: &ObservedState) -> Result<ValidatedSpec, Problem> {
                 continue;
             }
         }
-        if !observed
+        if !topology
             .regions
             .iter()
             .any(|r| r.name_any() == placement.region)
@@ -104,7 +143,7 @@ pub fn validate(observed: &ObservedState) -> Result<ValidatedSpec, Problem> {
         }
     }
     // In a multi-cluster store, only the bootstrap cluster needs a region that permits a primary.
-    if remote_clusters::remote_bootstrap_primary(&observed.store).is_none()
+    if remote_clusters::remote_bootstrap_primary(store).is_none()
         && !spec
             .placement()
             .iter()
@@ -119,16 +158,18 @@ pub fn validate(observed: &ObservedState) -> Result<ValidatedSpec, Problem> {
             ),
         });
     }
+    validated.problems.extend(check_storage_class(
+        storage_class,
+        topology,
+        &validated.permissions,
+        data,
+    ));
     validated
         .problems
-        .extend(check_storage_class(observed, &validated.permissions, data));
-    validated.problems.extend(check_multi_cluster(observed));
-    let witness = observed.witness.as_ref().and_then(|w| w.as_ref().err());
+        .extend(check_multi_cluster(store, pvcs, secrets));
+    let witness = secrets.witness.as_ref().and_then(|w| w.as_ref().err());
     validated.problems.extend(witness.cloned());
-    let unusable = observed
-        .unusable_password
-        .iter()
-        .filter(|u| !u.has_fallback);
+    let unusable = secrets.unusable_password.iter().filter(|u| !u.has_fallback);
     validated.problems.extend(unusable.map(|u| Problem {
         reason: reasons::PASSWORD_UNUSABLE,
         message: u.message.clone(),
@@ -137,8 +178,11 @@ pub fn validate(observed: &ObservedState) -> Result<ValidatedSpec, Problem> {
 }
 
 /// Checks that existing PVCs and the CA are consistent with the store's multi-cluster settings.
-fn check_multi_cluster(observed: &ObservedState) -> Option<Problem> {
-    let store = &observed.store;
+fn check_multi_cluster(
+    store: &PrivacyDataStore,
+    pvcs: &[PersistentVolumeClaim],
+    secrets: &ObservedSecrets,
+) -> Option<Problem> {
     let problem = |message: String| {
         Some(Problem {
             reason: reasons::INVALID,
@@ -146,7 +190,7 @@ fn check_multi_cluster(observed: &ObservedState) -> Option<Problem> {
         })
     };
     let name = store.name_any();
-    let pvc_names = observed.pvcs.iter().map(ResourceExt::name_any);
+    let pvc_names = pvcs.iter().map(ResourceExt::name_any);
     let mut foreign = pvc_names
         .filter(|pvc| names::slot(&name, pvc).is_some() && remote_clusters::is_remote(store, pvc));
     if let Some(pvc) = foreign.next() {
@@ -156,8 +200,8 @@ fn check_multi_cluster(observed: &ObservedState) -> Option<Problem> {
              PVC if its data is not needed"
         ));
     }
-    let active = observed.cas.as_ref().map(|a| &a.active.id);
-    match observed.shared_secret.as_ref()? {
+    let active = secrets.cas.as_ref().map(|a| &a.active.id);
+    match secrets.shared.as_ref()? {
         Err(error) => problem(error.to_string()),
         Ok(shared) if active.is_some_and(|active| *active != shared.ca_id) => problem(format!(
             "the Secret named in spec.sharedSecretRef contains a different CA than store {name} already uses: generate the Secret \
@@ -169,11 +213,12 @@ fn check_multi_cluster(observed: &ObservedState) -> Option<Problem> {
 
 /// Checks that the StorageClass for new volumes exists and stays within the permitted regions.
 fn check_storage_class(
-    observed: &ObservedState,
+    class: &ObservedStorageClass,
+    topology: &NodeTopology,
     permissions: &ResidencyPermissions,
     data: Data,
 ) -> Option<Problem> {
-    let (reason, message) = match &observed.storage_class {
+    let (reason, message) = match class {
         ObservedStorageClass::NotNeeded => return None,
         ObservedStorageClass::Missing(Some(name)) => (
             reasons::STORAGE_CLASS_NOT_FOUND,
@@ -186,9 +231,9 @@ fn check_storage_class(
             "the cluster has no default StorageClass: set spec.storage.storageClassName, or mark a StorageClass as the default".to_owned(),
         ),
         ObservedStorageClass::Found(class) => {
-            let regions = observed.regions.iter().map(AsRef::as_ref);
+            let regions = topology.regions.iter().map(AsRef::as_ref);
             let permitted = |region: &str| permissions.permits(data, region);
-            let violation = storage_class::check_storage_class(class, permitted, &observed.nodes, regions).err()?;
+            let violation = storage_class::check_storage_class(class, permitted, &topology.nodes, regions).err()?;
             (reasons::STORAGE_CLASS_NOT_PERMITTED, violation)
         }
     };

@@ -7,9 +7,7 @@
 
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 
-use super::instances::is_bound;
-use super::lifecycle::is_pvc_terminating;
-use super::storage::{parse_quantity, requested_size};
+use super::pvc::{is_bound, is_pvc_terminating, parse_quantity, requested_size};
 use domicile_api::PrivacyDataStore;
 
 /// Returns the largest size that an instance in any cluster reports as needed. A former primary may

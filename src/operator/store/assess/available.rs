@@ -6,15 +6,27 @@ use kube::ResourceExt;
 
 use crate::common::pods::is_pod_ready;
 use crate::store::build::{DRAIN_ADVICE, commits_need_all_instances};
-use crate::store::observe::ObservedState;
 use crate::store::primary::instance_name;
 use crate::store::remote_clusters;
+use domicile_api::PrivacyDataStore;
 use domicile_api::conditions::{self, ConditionDraft, reasons};
 use domicile_api::privacy_data_store::InstanceRole;
+use domicile_rules::residency::NodeFacts;
+
+/// The inputs that explain whether a store is available and durable.
+#[derive(Clone, Copy)]
+pub struct AvailabilityInput<'a> {
+    pub store: &'a PrivacyDataStore,
+    pub pods: &'a [Pod],
+    pub nodes: &'a [NodeFacts],
+    /// Whether the operator is adding a standby so that a node can be drained.
+    pub adding_temporary_standby: bool,
+}
 
 /// Returns the `Available` condition: whether the store accepts writes.
 pub(crate) fn available_condition(
-    observed: &ObservedState,
+    store: &PrivacyDataStore,
+    pods: &[Pod],
     primary: Option<&str>,
 ) -> ConditionDraft {
     let Some(primary) = primary else {
@@ -25,15 +37,15 @@ pub(crate) fn available_condition(
             "the store has no primary yet",
         );
     };
-    if remote_clusters::is_remote(&observed.store, primary) {
-        return remote_primary_condition(observed, primary);
+    if remote_clusters::is_remote(store, primary) {
+        return remote_primary_condition(store, primary);
     }
-    let pod = observed.pods.iter().find(|p| p.name_any() == primary);
-    let mut entries = observed.store.status.iter().flat_map(|s| &s.instances);
+    let pod = pods.iter().find(|p| p.name_any() == primary);
+    let mut entries = store.status.iter().flat_map(|s| &s.instances);
     let primary_status =
         entries.find(|e| e.name == primary && e.role == Some(InstanceRole::Primary));
     let is_serving = primary_status.is_some_and(|e| e.ready == Some(true));
-    if is_serving && is_pod_ready(pod) && !primary_lacks_quorum(observed) {
+    if is_serving && is_pod_ready(pod) && !primary_lacks_quorum(store) {
         if primary_status.is_some_and(|e| e.commits_wait == Some(true)) {
             return ConditionDraft::new(
                 conditions::AVAILABLE,
@@ -53,7 +65,7 @@ pub(crate) fn available_condition(
     } else {
         let mut message = format!("primary {primary} is not available");
         // The instances elect the next primary, and their messages explain what prevents that.
-        let entries = observed.store.status.iter().flat_map(|s| &s.instances);
+        let entries = store.status.iter().flat_map(|s| &s.instances);
         let mut instance_messages: Vec<String> = entries
             .filter(|e| e.ready != Some(true))
             .filter_map(|e| Some((e, e.message.as_deref().filter(|m| !m.is_empty())?)))
@@ -70,8 +82,8 @@ pub(crate) fn available_condition(
 
 /// Returns the `Available` condition for a primary in a remote cluster, based on what the local
 /// instances last received from it.
-fn remote_primary_condition(observed: &ObservedState, primary: &str) -> ConditionDraft {
-    let primary_status = remote_clusters::remote_status(&observed.store, primary);
+fn remote_primary_condition(store: &PrivacyDataStore, primary: &str) -> ConditionDraft {
+    let primary_status = remote_clusters::remote_status(store, primary);
     let serving =
         primary_status.filter(|e| e.role == Some(InstanceRole::Primary) && e.ready == Some(true));
     let (is_available, reason, message) = match serving {
@@ -103,8 +115,8 @@ fn remote_primary_condition(observed: &ObservedState, primary: &str) -> Conditio
 ///
 /// A partitioned primary cannot update its own status entry, which therefore still shows it as
 /// ready.
-fn primary_lacks_quorum(observed: &ObservedState) -> bool {
-    let status = observed.store.status.as_ref();
+fn primary_lacks_quorum(store: &PrivacyDataStore) -> bool {
+    let status = store.status.as_ref();
     let Some(configuration) = status.and_then(|s| s.configuration.as_ref()) else {
         return false;
     };
@@ -121,19 +133,22 @@ fn primary_lacks_quorum(observed: &ObservedState) -> bool {
 }
 
 /// Returns the `Durable` condition: whether a commit survives the loss of an instance.
-pub(crate) fn durable_condition(observed: &ObservedState, primary: Option<&str>) -> ConditionDraft {
+pub(crate) fn durable_condition(
+    input: &AvailabilityInput<'_>,
+    primary: Option<&str>,
+) -> ConditionDraft {
+    let AvailabilityInput { store, pods, .. } = *input;
     let primary_status = primary.and_then(|p| {
-        observed
-            .store
+        store
             .status
             .iter()
             .flat_map(|s| &s.instances)
             .find(|e| e.name == p)
     });
     let primary_pod_ready =
-        primary.is_some_and(|p| is_pod_ready(observed.pods.iter().find(|pod| pod.name_any() == p)));
-    let remote = primary.and_then(|p| remote_clusters::remote_status(&observed.store, p));
-    let remote = remote
+        primary.is_some_and(|p| is_pod_ready(pods.iter().find(|pod| pod.name_any() == p)));
+    let remote = primary
+        .and_then(|p| remote_clusters::remote_status(store, p))
         .filter(|e| e.ready == Some(true))
         .and_then(|e| e.durable);
     match primary_status
@@ -144,7 +159,7 @@ pub(crate) fn durable_condition(observed: &ObservedState, primary: Option<&str>)
         Some(true) => {
             let mut message =
                 "commits are acknowledged only after enough synchronous standbys have flushed their WAL".to_owned();
-            if let Some(blocker) = blocked_eviction_message(observed) {
+            if let Some(blocker) = blocked_eviction_message(input) {
                 message.push_str("; ");
                 message.push_str(&blocker);
             }
@@ -154,7 +169,7 @@ pub(crate) fn durable_condition(observed: &ObservedState, primary: Option<&str>)
             conditions::DURABLE,
             false,
             reasons::STANDBYS_MISSING,
-            if observed.store.spec.instances_everywhere() < 2 {
+            if store.spec.instances_everywhere() < 2 {
                 "the store has only one instance, so commits are not replicated and do not survive the loss of its volume"
             } else {
                 "too few standbys are streaming from the primary"
@@ -170,22 +185,25 @@ pub(crate) fn durable_condition(observed: &ObservedState, primary: Option<&str>)
 }
 
 /// Explains why an instance on a cordoned or otherwise unusable node cannot be evicted yet.
-fn blocked_eviction_message(observed: &ObservedState) -> Option<String> {
-    if observed.adding_temporary_standby {
+fn blocked_eviction_message(input: &AvailabilityInput<'_>) -> Option<String> {
+    let AvailabilityInput {
+        store, pods, nodes, ..
+    } = *input;
+    if input.adding_temporary_standby {
         return Some(
             "the operator is adding a temporary standby so that a cordoned node can be drained"
                 .to_owned(),
         );
     }
-    if !commits_need_all_instances(&observed.store) {
+    if !commits_need_all_instances(store) {
         return None;
     }
     let on_unusable_node = |pod: &Pod| {
         let node = pod.spec.as_ref()?.node_name.as_deref()?;
-        let found = observed.nodes.iter().find(|n| n.name == node)?;
+        let found = nodes.iter().find(|n| n.name == node)?;
         (!found.usable).then(|| (pod.name_any(), node.to_owned()))
     };
-    let (name, node) = observed.pods.iter().find_map(on_unusable_node)?;
+    let (name, node) = pods.iter().find_map(on_unusable_node)?;
     Some(format!(
         "{name} cannot be evicted from node {node}, because that would block commits: to drain the node, {DRAIN_ADVICE}"
     ))

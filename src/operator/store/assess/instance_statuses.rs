@@ -6,6 +6,7 @@ use super::AssessmentInput;
 use crate::store::instances::Instance;
 use crate::store::lifecycle::disk_id;
 use crate::store::remote_clusters;
+use crate::store::shared_secret;
 use domicile_api::labels;
 use domicile_api::privacy_data_store::InstanceStatus;
 use domicile_api::residency_policy::Data;
@@ -14,14 +15,16 @@ use domicile_rules::residency::locate_node;
 /// Returns an entry for each placed instance and for each instance that is still being removed.
 pub(super) fn instance_statuses(input: &AssessmentInput<'_>) -> Vec<InstanceStatus> {
     let AssessmentInput {
-        observed,
+        store,
+        workload,
+        secrets,
         instances,
-        departures,
+        removals,
         ..
     } = *input;
-    let reported = observed.store.status.iter().flat_map(|s| &s.instances);
-    let reported: Vec<&InstanceStatus> = reported.collect();
-    let secret_fingerprint = remote_clusters::shared_secret_fingerprint(observed);
+    let reported: Vec<&InstanceStatus> = store.status.iter().flat_map(|s| &s.instances).collect();
+    let secret_fingerprint =
+        shared_secret::multi_cluster_fingerprint(store, secrets.usable_shared());
     let mut statuses: Vec<InstanceStatus> = instances
         .iter()
         .map(|i| {
@@ -29,20 +32,20 @@ pub(super) fn instance_statuses(input: &AssessmentInput<'_>) -> Vec<InstanceStat
             let eligible = may_be_primary(input, i);
             InstanceStatus {
                 may_be_primary: eligible.or(previous.and_then(|e| e.may_be_primary)),
-                leaving: departures.leaving.contains(&i.name).then_some(true),
-                disk: disk_id(observed, &i.name).map(str::to_owned),
+                leaving: removals.leaving.contains(&i.name).then_some(true),
+                disk: disk_id(store, workload, &i.name).map(str::to_owned),
                 shared_secret: secret_fingerprint.map(str::to_owned),
                 ..location_status(i)
             }
         })
         .collect();
-    for name in &departures.leaving {
+    for name in &removals.leaving {
         if statuses.iter().any(|e| e.name == *name) {
             continue;
         }
         let previous = reported.iter().find(|e| e.name == *name);
-        let pod = observed.pods.iter().find(|p| p.name_any() == *name);
-        let pvc = observed.pvcs.iter().find(|c| c.name_any() == *name);
+        let pod = workload.pods.iter().find(|p| p.name_any() == *name);
+        let pvc = workload.pvcs.iter().find(|c| c.name_any() == *name);
         let object_labels = pod.map(|p| p.labels()).or(pvc.map(|c| c.labels()));
         let region_label = object_labels.and_then(|l| l.get(labels::REGION).cloned());
         statuses.push(InstanceStatus {
@@ -66,7 +69,8 @@ pub(super) fn instance_statuses(input: &AssessmentInput<'_>) -> Vec<InstanceStat
 ///   serving until that is corrected.
 fn may_be_primary(input: &AssessmentInput<'_>, instance: &Instance<'_>) -> Option<bool> {
     let AssessmentInput {
-        observed,
+        store,
+        topology,
         validated,
         instances,
         violations,
@@ -79,7 +83,7 @@ fn may_be_primary(input: &AssessmentInput<'_>, instance: &Instance<'_>) -> Optio
     let is_forbidden =
         |i: &Instance<'_>| violations.tolerated.contains(&i.name) || !permits(&i.placement.region);
     if is_forbidden(instance) {
-        let mut remote = remote_clusters::ready_instances(&observed.store);
+        let mut remote = remote_clusters::ready_instances(store);
         let has_alternative = remote.any(|e| e.region.as_deref().is_some_and(permits))
             || instances.iter().any(|i| !is_forbidden(i));
         return has_alternative.then_some(false);
@@ -88,8 +92,8 @@ fn may_be_primary(input: &AssessmentInput<'_>, instance: &Instance<'_>) -> Optio
     let name = spec
         .and_then(|s| s.node_name.as_deref())
         .filter(|n| !n.is_empty())?;
-    let node = observed.nodes.iter().find(|n| n.name == name)?;
-    let location = locate_node(node, observed.regions.iter().map(AsRef::as_ref));
+    let node = topology.nodes.iter().find(|n| n.name == name)?;
+    let location = locate_node(node, topology.regions.iter().map(AsRef::as_ref));
     location.region().map(permits)
 }
 

@@ -3,12 +3,12 @@
 //!
 //! Previously recorded facts are preserved, because nothing is known to have changed them.
 
-use super::available::{available_condition, durable_condition};
+use super::StatusDraft;
+use super::available::{AvailabilityInput, available_condition, durable_condition};
 use super::ready::no_node_message;
-use super::{StatusDraft, desired_instances};
 use crate::common::effective_policy::{Problem, summarize_problems};
 use crate::common::progress::Progress;
-use crate::store::observe::ObservedState;
+use crate::store::observed_state::NodeTopology;
 use crate::store::primary;
 use crate::store::validate::ValidatedSpec;
 use domicile_api::conditions::{self, ConditionDraft, reasons};
@@ -19,23 +19,23 @@ use domicile_rules::placement::Placement;
 /// Returns a draft that preserves the recorded status and starts with the three progress
 /// conditions.
 fn preserve_status(
-    observed: &ObservedState,
+    input: &AvailabilityInput<'_>,
     progress: Progress,
     reason: &'static str,
     message: &str,
 ) -> StatusDraft {
-    let status = observed.store.status.clone().unwrap_or_default();
+    let status = input.store.status.clone().unwrap_or_default();
     let mut drafts = progress.conditions(reason, message).to_vec();
     // Failovers happen without the operator, so the current primary is still reported.
-    let leader = primary::current(&observed.store);
+    let leader = primary::current(input.store);
     let (primary, term) = (leader.map(|l| l.name), leader.map(|l| l.term));
-    drafts.push(available_condition(observed, primary));
+    drafts.push(available_condition(input.store, input.pods, primary));
     drafts.push(ConditionDraft::unknown(
         conditions::RESIDENT,
         reasons::UNKNOWN,
         "residency is not checked while reconciliation of the store is on hold; see the Ready condition for the cause",
     ));
-    drafts.push(durable_condition(observed, primary));
+    drafts.push(durable_condition(input, primary));
     StatusDraft {
         conditions: drafts,
         summary: status.summary,
@@ -64,9 +64,9 @@ fn preserve_status(
 
 /// Returns the status of a store that is being deleted.
 #[must_use]
-pub fn deleting(observed: &ObservedState) -> StatusDraft {
+pub fn deleting(input: &AvailabilityInput<'_>) -> StatusDraft {
     preserve_status(
-        observed,
+        input,
         Progress::Reconciling,
         reasons::DELETING,
         "the store is being deleted",
@@ -90,50 +90,56 @@ pub fn set_deletion_blocked(draft: &mut StatusDraft, workflows: &[String]) {
 
 /// Returns the status of a store that has the pause annotation.
 #[must_use]
-pub fn paused(observed: &ObservedState) -> StatusDraft {
+pub fn paused(input: &AvailabilityInput<'_>) -> StatusDraft {
     let message = format!(
         "reconciliation is paused while the annotation {} is \"true\"",
         labels::PAUSE
     );
-    preserve_status(observed, Progress::Idle, reasons::PAUSED, &message)
+    preserve_status(input, Progress::Idle, reasons::PAUSED, &message)
 }
 
 /// Returns the status of a store that waits for the objects of a deleted store with the same name
 /// to disappear.
 #[must_use]
-pub fn waiting_for_predecessor(observed: &ObservedState, message: &str) -> StatusDraft {
-    let mut draft = preserve_status(observed, Progress::Reconciling, reasons::STARTING, message);
-    draft.summary = Some(format!("0/{}", desired_instances(observed)));
+pub fn waiting_for_predecessor(input: &AvailabilityInput<'_>, message: &str) -> StatusDraft {
+    let mut draft = preserve_status(input, Progress::Reconciling, reasons::STARTING, message);
+    draft.summary = Some(format!("0/{}", input.store.spec.instances()));
     draft
 }
 
 /// Returns the status of a store that needs user action.
 #[must_use]
-pub fn stalled(observed: &ObservedState, problems: &[Problem]) -> StatusDraft {
+pub fn stalled(input: &AvailabilityInput<'_>, problems: &[Problem]) -> StatusDraft {
     let (reason, message) = summarize_problems(problems);
-    preserve_status(observed, Progress::Stalled, reason, &message)
+    preserve_status(input, Progress::Stalled, reason, &message)
+}
+
+/// Explains why no instance can be placed where a primary is permitted.
+#[must_use]
+pub fn no_primary_candidate_message(
+    topology: &NodeTopology,
+    validated: &ValidatedSpec,
+    placement: &Placement,
+) -> String {
+    let message = no_node_message(topology, placement);
+    if !message.is_empty() {
+        return message;
+    }
+    format!(
+        "no instance is in a region where ResidencyPolicy {} permits a primary",
+        validated.permissions.policy_name()
+    )
 }
 
 /// Returns the status of a store for which no primary candidate can be placed yet.
 #[must_use]
-pub fn waiting_for_node(
-    observed: &ObservedState,
-    validated: &ValidatedSpec,
-    placement: &Placement,
-) -> StatusDraft {
-    let mut message = no_node_message(observed, placement);
-    if message.is_empty() {
-        message = format!(
-            "no instance is in a region where ResidencyPolicy {} permits a primary",
-            validated.permissions.policy_name()
-        );
-    }
+pub fn waiting_for_node(input: &AvailabilityInput<'_>, message: &str) -> StatusDraft {
     let mut draft = preserve_status(
-        observed,
+        input,
         Progress::Reconciling,
         reasons::NO_LAWFUL_NODE,
-        &message,
+        message,
     );
-    draft.summary = Some(format!("0/{}", desired_instances(observed)));
+    draft.summary = Some(format!("0/{}", input.store.spec.instances()));
     draft
 }

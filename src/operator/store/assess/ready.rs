@@ -1,26 +1,29 @@
 //! Collects the issues that keep a store from matching its spec, and derives the `Ready`,
 //! `Reconciling` and `Stalled` conditions from them.
 
+use k8s_openapi::api::core::v1::Pod;
+
+use super::AssessmentInput;
 use super::available::available_condition;
-use super::{AssessmentInput, desired_instances};
 use crate::common::pods::{container_error, unschedulable_reason};
 use crate::common::progress::Progress;
 use crate::store::annotations::is_fenced;
 use crate::store::declared;
 use crate::store::external;
-use crate::store::instances::{Instance, is_bound};
-use crate::store::lifecycle::{
-    instance_status, is_creation_permitted, is_primary_volume_lost, is_pvc_terminating,
-};
-use crate::store::observe::ObservedState;
+use crate::store::instances::Instance;
+use crate::store::lifecycle::{is_creation_permitted, is_primary_volume_lost};
+use crate::store::observed_state::NodeTopology;
 use crate::store::pending_changes::{PendingChange, pending_change};
 use crate::store::pooler;
 use crate::store::primary::Leader;
+use crate::store::pvc::{is_bound, is_pvc_terminating};
+use crate::store::recorded_status::instance_status;
 use crate::store::remote_clusters;
+use crate::store::shared_secret;
 use crate::store::storage;
 use domicile_api::conditions::{ConditionDraft, reasons};
-use domicile_api::labels;
 use domicile_api::privacy_data_store::{Durability, InstanceRole};
+use domicile_api::{PrivacyDataStore, labels};
 use domicile_rules::placement::Placement;
 use domicile_rules::residency::locate_node;
 
@@ -74,7 +77,7 @@ pub(super) fn collect_issues(input: &AssessmentInput<'_>) -> Vec<StoreIssue> {
     let mut issues: Vec<StoreIssue> = problems
         .map(|p| StoreIssue::new(Severity::InvalidSpec, p.reason, p.message.clone()))
         .collect();
-    issues.extend(input.observed.refused_image.iter().map(|refused| {
+    issues.extend(input.refused_image.map(|refused| {
         let text = format!(
             "spec.postgres.image {} contains PostgreSQL {}, but the store's data was created by a different major version, so the \
              instances keep running {}. Revert spec.postgres.image. To change the major version, create a second store, then dump and \
@@ -83,14 +86,14 @@ pub(super) fn collect_issues(input: &AssessmentInput<'_>) -> Vec<StoreIssue> {
         );
         StoreIssue::new(Severity::InvalidSpec, reasons::INVALID, text)
     }));
-    let no_node_text = no_node_message(input.observed, input.placement);
+    let no_node_text = no_node_message(input.topology, input.placement);
     if !no_node_text.is_empty() {
         let reason = reasons::NO_LAWFUL_NODE;
         issues.push(StoreIssue::new(Severity::NoNode, reason, no_node_text));
     }
     let residency = input
         .violations
-        .resident_condition(input.observed, input.validated);
+        .resident_condition(input.store, input.validated);
     // An unknown location is reported by the `Resident` condition and does not make the store
     // unready.
     if residency.status == Some(false) {
@@ -98,19 +101,19 @@ pub(super) fn collect_issues(input: &AssessmentInput<'_>) -> Vec<StoreIssue> {
         issues.push(StoreIssue::new(Severity::ResidencyViolation, reason, text));
     }
     issues.extend(lost_volume_issue(input));
-    let pooler_issues = pooler::readiness_issue(input.observed).into_iter();
+    let pooler_issues = pooler::readiness_issue(input.store, input.children).into_iter();
     issues.extend(pooler_issues.map(|text| StoreIssue::new(Severity::Minor, None, text)));
-    let external_issue = external::find_access_issue(input.observed, input.instances).into_iter();
+    let external_issue =
+        external::find_access_issue(input.store, input.children, input.secrets, input.instances)
+            .into_iter();
     issues.extend(external_issue.map(|external_issue| StoreIssue {
         needs_user_action: external_issue.needs_user_action(input.now),
         ..StoreIssue::new(Severity::Minor, None, external_issue.message)
     }));
     issues.extend(
-        remote_clusters::workflow_conflict_message(&input.observed.store).map(|message| {
-            StoreIssue {
-                needs_user_action: true,
-                ..StoreIssue::new(Severity::Minor, reasons::INVALID, message)
-            }
+        remote_clusters::workflow_conflict_message(input.store).map(|message| StoreIssue {
+            needs_user_action: true,
+            ..StoreIssue::new(Severity::Minor, reasons::INVALID, message)
         }),
     );
     let minor = minor_issue_messages(input).into_iter();
@@ -121,7 +124,9 @@ pub(super) fn collect_issues(input: &AssessmentInput<'_>) -> Vec<StoreIssue> {
         issues.extend(durability_issue(input).or_else(|| availability_issue(input)));
     }
     let unready = unready.into_iter();
-    issues.extend(unready.map(|instance| unready_instance_issue(input.observed, instance)));
+    issues.extend(
+        unready.map(|instance| unready_instance_issue(input.store, input.topology, instance)),
+    );
     issues.extend(ready.into_iter().filter_map(|i| rollout_issue(input, i)));
     issues.extend(declared_objects_issue(input));
     issues
@@ -132,8 +137,12 @@ pub(super) fn collect_issues(input: &AssessmentInput<'_>) -> Vec<StoreIssue> {
 fn declared_objects_issue(input: &AssessmentInput<'_>) -> Option<StoreIssue> {
     let mut instances = input.instances.iter();
     instances.find(|i| i.name == input.leader.name && input.is_ready(i))?;
-    let pending =
-        declared::find_unapplied(input.observed, input.leader, input.primary_update_pending())?;
+    let pending = declared::find_unapplied(
+        input.store,
+        &input.secrets.roles,
+        input.leader,
+        input.primary_update_pending(),
+    )?;
     let (severity, reason) = match pending.needs_user_action {
         true => (Severity::Rejected, reasons::DECLARATION_REFUSED),
         false => (Severity::Updating, reasons::UPDATING),
@@ -147,12 +156,12 @@ fn declared_objects_issue(input: &AssessmentInput<'_>) -> Option<StoreIssue> {
 /// Returns an issue if durability is `Required` but too few standbys are streaming. Called only
 /// when all instances are ready.
 fn durability_issue(input: &AssessmentInput<'_>) -> Option<StoreIssue> {
-    let (observed, primary) = (input.observed, input.leader.name);
-    let durable = match instance_status(observed, primary) {
+    let (store, primary) = (input.store, input.leader.name);
+    let durable = match instance_status(store, primary) {
         Some(local) => local.durable,
-        None => remote_clusters::remote_status(&observed.store, primary)?.durable,
+        None => remote_clusters::remote_status(store, primary)?.durable,
     };
-    let missing = observed.store.spec.durability == Durability::Required && durable == Some(false);
+    let missing = store.spec.durability == Durability::Required && durable == Some(false);
     missing.then(|| {
         let message = format!(
             "too few standbys are streaming from {primary} to satisfy spec.durability: Required"
@@ -164,7 +173,7 @@ fn durability_issue(input: &AssessmentInput<'_>) -> Option<StoreIssue> {
 /// Returns an issue if the store does not accept writes although all local instances are ready, for
 /// example because its primary is in another cluster.
 fn availability_issue(input: &AssessmentInput<'_>) -> Option<StoreIssue> {
-    let condition = available_condition(input.observed, Some(input.leader.name));
+    let condition = available_condition(input.store, &input.workload.pods, Some(input.leader.name));
     (condition.status != Some(true))
         .then(|| StoreIssue::new(Severity::Minor, None, condition.message))
 }
@@ -172,7 +181,7 @@ fn availability_issue(input: &AssessmentInput<'_>) -> Option<StoreIssue> {
 /// Returns an issue if a serving instance does not match the spec yet. Without it, a user who waits
 /// for `Ready` after a change would proceed too early.
 fn rollout_issue(input: &AssessmentInput<'_>, instance: &Instance<'_>) -> Option<StoreIssue> {
-    let pending = pending_change(input.observed, instance, input.settings)?;
+    let pending = pending_change(input.store, instance, input.settings)?;
     let message = format!("{}: {}", instance.name, pending.message());
     if !matches!(pending, PendingChange::Rejected(_)) {
         return Some(StoreIssue::new(
@@ -189,9 +198,9 @@ fn rollout_issue(input: &AssessmentInput<'_>, instance: &Instance<'_>) -> Option
 
 /// Returns an issue if the primary's PVC is missing.
 fn lost_volume_issue(input: &AssessmentInput<'_>) -> Option<StoreIssue> {
-    let (observed, primary) = (input.observed, input.leader.name);
+    let (store, primary) = (input.store, input.leader.name);
     let mut instances = input.instances.iter();
-    if !instances.any(|i| is_primary_volume_lost(observed, i, primary)) {
+    if !instances.any(|i| is_primary_volume_lost(store, i, primary)) {
         return None;
     }
     // The remaining instances elect a new primary, and the PVC is then recreated.
@@ -199,9 +208,7 @@ fn lost_volume_issue(input: &AssessmentInput<'_>) -> Option<StoreIssue> {
         .instances
         .iter()
         .filter(|i| i.name != primary && i.pvc.is_some_and(|c| !is_pvc_terminating(c)))
-        .filter(|i| {
-            instance_status(observed, &i.name).is_some_and(|e| e.system_identifier.is_some())
-        })
+        .filter(|i| instance_status(store, &i.name).is_some_and(|e| e.system_identifier.is_some()))
         .map(|i| i.name.as_str())
         .collect();
     let message = if survivors.is_empty() {
@@ -223,10 +230,14 @@ fn lost_volume_issue(input: &AssessmentInput<'_>) -> Option<StoreIssue> {
     })
 }
 
-fn unready_instance_issue(observed: &ObservedState, instance: &Instance<'_>) -> StoreIssue {
-    let (reason, message) = explain_not_ready(observed, instance);
+fn unready_instance_issue(
+    store: &PrivacyDataStore,
+    topology: &NodeTopology,
+    instance: &Instance<'_>,
+) -> StoreIssue {
+    let (reason, message) = explain_not_ready(store, topology, instance);
     let message = format!("{}: {message}", instance.name);
-    let role = instance_status(observed, &instance.name).and_then(|e| e.role);
+    let role = instance_status(store, &instance.name).and_then(|e| e.role);
     if role == Some(InstanceRole::Failed) {
         return StoreIssue {
             needs_user_action: true,
@@ -246,11 +257,11 @@ pub(super) fn ready_conditions(
 ) -> [ConditionDraft; 3] {
     let (summary, primary) = (input.summary(), input.leader.name);
     let complete =
-        input.ready_count() == usize::try_from(desired_instances(input.observed)).unwrap_or(0);
+        input.ready_count() == usize::try_from(input.store.spec.instances()).unwrap_or(0);
     if complete && issues.is_empty() {
         let mut instances = input.instances.iter();
         let local = instances.find(|i| i.name == primary);
-        let remote = remote_clusters::remote_status(&input.observed.store, primary);
+        let remote = remote_clusters::remote_status(input.store, primary);
         let region = local
             .map(|i| i.placement.region.as_str())
             .or_else(|| remote?.region.as_deref())
@@ -262,7 +273,7 @@ pub(super) fn ready_conditions(
     let most_severe = issues.iter().min_by_key(|t| t.severity);
     let reason = most_severe
         .and_then(|t| t.reason)
-        .unwrap_or_else(|| fallback_reason(input.observed, primary));
+        .unwrap_or_else(|| fallback_reason(input.store, &input.workload.pods, primary));
     let message: Vec<&str> = issues.iter().map(|t| t.message.as_str()).collect();
     let message = format!("{summary} instances ready; {}", message.join("; "));
     let progress = if issues.iter().any(|t| t.needs_user_action) {
@@ -275,8 +286,8 @@ pub(super) fn ready_conditions(
 
 /// Returns the reason to use if no issue supplies one: `Degraded` if the primary is serving,
 /// otherwise `Starting`.
-fn fallback_reason(observed: &ObservedState, primary: &str) -> &'static str {
-    let availability = available_condition(observed, Some(primary));
+fn fallback_reason(store: &PrivacyDataStore, pods: &[Pod], primary: &str) -> &'static str {
+    let availability = available_condition(store, pods, Some(primary));
     if availability.status == Some(true) || availability.reason == reasons::STANDBYS_MISSING {
         reasons::DEGRADED
     } else {
@@ -286,15 +297,15 @@ fn fallback_reason(observed: &ObservedState, primary: &str) -> &'static str {
 
 /// Describes the regions in which instances are waiting for a usable node. Returns an empty string
 /// if there are none.
-pub(super) fn no_node_message(observed: &ObservedState, placement: &Placement) -> String {
+pub(super) fn no_node_message(topology: &NodeTopology, placement: &Placement) -> String {
     let parts: Vec<String> = placement
         .waiting
         .iter()
         .map(|(region, count)| {
             let is_in_region = |n: &&domicile_rules::residency::NodeFacts| {
-                locate_node(n, observed.regions.iter().map(AsRef::as_ref)).region() == Some(region.as_str())
+                locate_node(n, topology.regions.iter().map(AsRef::as_ref)).region() == Some(region.as_str())
             };
-            let region_nodes: Vec<&str> = observed.nodes.iter().filter(is_in_region).map(|n| n.name.as_str()).collect();
+            let region_nodes: Vec<&str> = topology.nodes.iter().filter(is_in_region).map(|n| n.name.as_str()).collect();
             let cause = if region_nodes.is_empty() {
                 "no node is verified to be in that region".to_owned()
             } else {
@@ -311,20 +322,24 @@ pub(super) fn no_node_message(observed: &ObservedState, placement: &Placement) -
 /// Returns messages for deviations from the spec that are not failures.
 fn minor_issue_messages(input: &AssessmentInput<'_>) -> Vec<String> {
     let AssessmentInput {
-        observed,
+        store,
+        secrets,
         validated,
         instances,
         leader: Leader { name: primary, .. },
         ..
     } = *input;
-    let unusable = observed.unusable_password.iter().filter(|u| u.has_fallback);
+    let unusable = secrets.unusable_password.iter().filter(|u| u.has_fallback);
     // A missing shared Secret is already reported separately.
-    let unusable = unusable.filter(|_| !matches!(observed.shared_secret, Some(Err(_))));
+    let unusable = unusable.filter(|_| !matches!(secrets.shared, Some(Err(_))));
     let mut messages: Vec<String> = unusable
         .map(|u| format!("{}; the store keeps its current password", u.message))
         .collect();
-    messages.extend(remote_clusters::secret_mismatch_message(observed));
-    messages.extend(remote_clusters::missing_witness_message(&observed.store));
+    messages.extend(shared_secret::mismatch_message(
+        store,
+        secrets.usable_shared(),
+    ));
+    messages.extend(remote_clusters::missing_witness_message(store));
     for instance in instances {
         let (name, region) = (&instance.name, &instance.placement.region);
         if instance.pvc.is_some_and(is_pvc_terminating) {
@@ -332,21 +347,13 @@ fn minor_issue_messages(input: &AssessmentInput<'_>) -> Vec<String> {
                 "PVC {name} is being deleted and will be removed, with its data, when pod {name} terminates"
             ));
         }
-        if !is_creation_permitted(observed, validated, instance, primary) && instance.pod.is_none()
-        {
+        if !is_creation_permitted(store, validated, instance, primary) && instance.pod.is_none() {
             messages.push(format!(
                 "instance {name} cannot be created: ResidencyPolicy {} does not permit it in region {region}",
                 validated.permissions.policy_name()
             ));
         }
-        if name == primary
-            && observed
-                .store
-                .spec
-                .placement()
-                .iter()
-                .all(|p| p.region != *region)
-        {
+        if name == primary && store.spec.placement().iter().all(|p| p.region != *region) {
             messages.push(format!(
                 "primary {name} is in region {region}, which is not in the store's placement"
             ));
@@ -358,7 +365,8 @@ fn minor_issue_messages(input: &AssessmentInput<'_>) -> Vec<String> {
 /// Returns the condition reason, if any, and the most specific explanation of why an instance is
 /// not ready.
 fn explain_not_ready(
-    observed: &ObservedState,
+    store: &PrivacyDataStore,
+    topology: &NodeTopology,
     instance: &Instance<'_>,
 ) -> (Option<&'static str>, String) {
     let Some(pod) = instance.pod else {
@@ -367,14 +375,14 @@ fn explain_not_ready(
     if pod.metadata.deletion_timestamp.is_some() {
         return (None, "the pod is terminating".to_owned());
     }
-    if is_fenced(&observed.store, &instance.name) {
+    if is_fenced(store, &instance.name) {
         let message = format!("fenced by the annotation {}", labels::FENCE);
         return (None, message);
     }
     if let Some(cause) = unschedulable_reason(pod) {
-        let has_usable_node = observed.nodes.iter().any(|n| {
+        let has_usable_node = topology.nodes.iter().any(|n| {
             n.usable
-                && locate_node(n, observed.regions.iter().map(AsRef::as_ref)).region()
+                && locate_node(n, topology.regions.iter().map(AsRef::as_ref)).region()
                     == Some(instance.placement.region.as_str())
         });
         if !has_usable_node {
@@ -394,7 +402,7 @@ fn explain_not_ready(
     if let Some(pvc) = instance.pvc.filter(|c| !is_bound(c)) {
         return (None, storage::pending_reason(pvc));
     }
-    let reported = instance_status(observed, &instance.name)
+    let reported = instance_status(store, &instance.name)
         .and_then(|e| e.message.as_deref())
         .filter(|m| !m.is_empty());
     (None, reported.unwrap_or("starting").to_owned())

@@ -10,16 +10,15 @@ use futures::future::join_all;
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 
-use super::super::assess::desired_instances;
-use super::super::child_kinds::ChildKind;
-use super::super::observe::ObservedState;
-use super::super::primary;
-use super::super::remote_clusters;
-use super::super::validate::validate;
 use super::status_client::fetch_status;
+use crate::store::child_kinds::ChildKind;
+use crate::store::observed_state::{ChildObjects, ObservedState, Workload};
+use crate::store::primary;
+use crate::store::remote_clusters;
+use crate::store::validate::{ValidationInput, validate};
 use domicile_api::instance_status::Status;
-use domicile_api::names;
 use domicile_api::privacy_data_store::InstanceRole;
+use domicile_api::{PrivacyDataStore, names};
 use domicile_rules::residency::attestation::evaluate::evaluate_evidence;
 use domicile_rules::residency::attestation::evidence::{
     ObservedEndpoint, ObservedVolume, ReplicationReport, StoreEvidence,
@@ -30,14 +29,14 @@ use domicile_rules::residency::attestation::{AttestationContent, AttestedKind, U
 pub type InstanceReports = BTreeMap<String, Result<ReplicationReport, String>>;
 
 /// Returns the PersistentVolumes that are bound to the store's PVCs.
-fn observed_volumes(observed: &ObservedState) -> Vec<ObservedVolume> {
-    let bound_volumes = observed.pvcs.iter().filter_map(|pvc| {
+fn observed_volumes(workload: &Workload) -> Vec<ObservedVolume> {
+    let bound_volumes = workload.pvcs.iter().filter_map(|pvc| {
         let volume = pvc.spec.as_ref()?.volume_name.clone()?;
         (!volume.is_empty()).then(|| (pvc.name_any(), volume))
     });
     bound_volumes
         .map(|(pvc, volume)| ObservedVolume {
-            affinity: match observed.volumes.get(&pvc) {
+            affinity: match workload.volumes.get(&pvc) {
                 Some(info) if !info.missing => Ok(info.affinity.clone()),
                 _ => Err(format!(
                     "PersistentVolume {volume} was not found in the Kubernetes API"
@@ -50,9 +49,8 @@ fn observed_volumes(observed: &ObservedState) -> Vec<ObservedVolume> {
 }
 
 /// Fetches the reports of all scheduled instances concurrently.
-pub async fn fetch_reports(observed: &ObservedState) -> InstanceReports {
-    let requests = observed
-        .pods
+pub async fn fetch_reports(pods: &[Pod]) -> InstanceReports {
+    let requests = pods
         .iter()
         .filter(|p| node_name(p).is_some())
         .map(|pod| async move {
@@ -104,13 +102,14 @@ pub fn attestation_content(
     reports: InstanceReports,
 ) -> AttestationContent {
     let store = observed.store.name_any();
-    let validated = validate(observed);
-    let policy = match (&validated, &observed.policy) {
+    let validated = validate(&observed.store, &ValidationInput::new(observed));
+    let policy = match (&validated, &observed.residency.policy) {
         (Ok(validated), Some(policy)) => Ok((policy.as_ref(), &validated.permissions)),
         (Err(problem), _) => Err(problem.message.clone()),
         (Ok(_), None) => Err("the store has no residency policy".to_owned()),
     };
     let scheduled_pods = observed
+        .workload
         .pods
         .iter()
         .filter_map(|p| Some((p.name_any(), node_name(p)?)));
@@ -137,14 +136,19 @@ pub fn attestation_content(
         store: &store,
         deleting: observed.store.metadata.deletion_timestamp.is_some(),
         policy,
-        regions: observed.regions.iter().map(AsRef::as_ref).collect(),
-        nodes: &observed.nodes,
+        regions: observed
+            .topology
+            .regions
+            .iter()
+            .map(AsRef::as_ref)
+            .collect(),
+        nodes: &observed.topology.nodes,
         primary: primary::current(&observed.store).map(|l| l.name),
-        single_instance: desired_instances(observed) < 2,
+        single_instance: observed.store.spec.instances() < 2,
         bound_pods: scheduled_pods.collect(),
-        volumes: observed_volumes(observed),
+        volumes: observed_volumes(&observed.workload),
         reports,
-        endpoints: observed_endpoints(observed),
+        endpoints: observed_endpoints(&observed.store, &observed.workload.pods, &observed.children),
         restored: observed
             .store
             .status
@@ -164,10 +168,14 @@ pub fn attestation_content(
 }
 
 /// Returns the addresses in the store's read-write and read-only EndpointSlices.
-fn observed_endpoints(observed: &ObservedState) -> Vec<ObservedEndpoint> {
-    let store = observed.store.name_any();
-    let slice_names = [names::rw(&store), names::ro(&store)];
-    let slices = observed.children.iter().filter(|((kind, name), _)| {
+fn observed_endpoints(
+    store: &PrivacyDataStore,
+    pods: &[Pod],
+    children: &ChildObjects,
+) -> Vec<ObservedEndpoint> {
+    let store_name = store.name_any();
+    let slice_names = [names::rw(&store_name), names::ro(&store_name)];
+    let slices = children.iter().filter(|((kind, name), _)| {
         *kind == ChildKind::EndpointSlice && slice_names.contains(name)
     });
     let mut observed_addresses = Vec::new();
@@ -179,16 +187,12 @@ fn observed_endpoints(observed: &ObservedState) -> Vec<ObservedEndpoint> {
             .flat_map(|e| e["addresses"].as_array().into_iter().flatten())
             .filter_map(|a| a.as_str());
         for text in addresses {
-            let multi_cluster = !observed.store.spec.other_clusters().is_empty();
+            let multi_cluster = !store.spec.other_clusters().is_empty();
             let has_address = |p: &&Pod| match (pod_ip(p), text.parse::<IpAddr>()) {
                 (Some(pod_address), Ok(endpoint_address)) => pod_address == endpoint_address,
                 _ => false,
             };
-            let pod = observed
-                .pods
-                .iter()
-                .find(has_address)
-                .map(ResourceExt::name_any);
+            let pod = pods.iter().find(has_address).map(ResourceExt::name_any);
             if pod.is_some() || !multi_cluster {
                 observed_addresses.push(ObservedEndpoint {
                     slice: slice.clone(),

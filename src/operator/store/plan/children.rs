@@ -2,6 +2,7 @@
 //! poolers, the CA and the connection Secrets.
 
 use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use kube::api::DynamicObject;
 
@@ -13,37 +14,59 @@ use crate::store::child_kinds::ChildKind;
 use crate::store::connection_variants::{ConnectionVariant, VariantSecret};
 use crate::store::external;
 use crate::store::lifecycle::ensure_certificate;
-use crate::store::observe::ObservedState;
+use crate::store::observed_state::{ChildObjects, NodeTopology, ObservedSecrets};
 use crate::store::pooler;
 use crate::store::remote_clusters;
 use crate::store::role_secrets;
 use crate::store::step::{ObjectKind, Step};
 use crate::store::validate::ValidatedSpec;
 use domicile_api::residency_policy::Data;
-use domicile_api::{labels, names};
+use domicile_api::{PrivacyDataStore, labels, names};
 use domicile_rules::placement::SlotAssignment;
+
+/// The inputs for planning a store's child objects and Secrets.
+#[derive(Clone, Copy)]
+pub(super) struct ChildrenInput<'a> {
+    pub(super) store: &'a PrivacyDataStore,
+    pub(super) pods: &'a [Pod],
+    pub(super) children: &'a ChildObjects,
+    pub(super) secrets: &'a ObservedSecrets,
+    pub(super) topology: &'a NodeTopology,
+    pub(super) validated: &'a ValidatedSpec,
+    pub(super) placed: &'a [SlotAssignment],
+    pub(super) settings: &'a Settings,
+}
 
 /// Plans the steps that create missing child objects, update outdated ones and delete obsolete
 /// ones.
-pub(super) fn ensure_children(
-    observed: &ObservedState,
-    validated: &ValidatedSpec,
-    placed: &[SlotAssignment],
-    settings: &Settings,
-    now: Timestamp,
-    steps: &mut Vec<Step>,
-) {
-    let poolers = pooler::build_objects(observed, validated, settings);
-    let external = external::services(&observed.store, placed);
-    external::delete_obsolete_services(observed, &external, steps);
-    let store_objects = build::children(
-        &observed.store,
+pub(super) fn ensure_children(input: &ChildrenInput<'_>, now: Timestamp, steps: &mut Vec<Step>) {
+    ensure_objects(input, now, steps);
+    ensure_secrets_and_poolers(input, now, steps);
+}
+
+/// Plans the child objects other than Secrets.
+fn ensure_objects(input: &ChildrenInput<'_>, now: Timestamp, steps: &mut Vec<Step>) {
+    let ChildrenInput {
+        store,
+        pods,
+        children,
+        topology,
+        validated,
         placed,
         settings,
-        remote_clusters::allows_eviction(observed, now),
+        ..
+    } = *input;
+    let poolers = pooler::build_objects(store, topology, validated, settings);
+    let external = external::services(store, placed);
+    external::delete_obsolete_services(children, &external, steps);
+    let store_objects = build::children(
+        store,
+        placed,
+        settings,
+        remote_clusters::allows_eviction(store, topology.is_draining(pods), now),
     );
     for (kind, desired) in store_objects.into_iter().chain(poolers).chain(external) {
-        match observed.children.get(&(kind, desired.name_any())) {
+        match children.get(&(kind, desired.name_any())) {
             None => steps.push(Step::Create(
                 ObjectKind::Child(kind),
                 Box::new(manifests::with_type_meta(&kind.resource(), &desired)),
@@ -62,66 +85,82 @@ pub(super) fn ensure_children(
         }
     }
     if !settings.create_network_policies {
-        steps.extend(delete_network_policies(observed));
+        steps.extend(delete_network_policies(children));
     }
-    let cas = observed.cas.as_ref();
+}
+
+/// Plans the CA, the witness and connection Secrets, and the poolers' certificate or their removal.
+fn ensure_secrets_and_poolers(input: &ChildrenInput<'_>, now: Timestamp, steps: &mut Vec<Step>) {
+    let ChildrenInput {
+        store,
+        pods,
+        children,
+        secrets,
+        validated,
+        placed,
+        ..
+    } = *input;
+    let cas = secrets.cas.as_ref();
     if cas.is_none_or(|a| a.active.not_after <= now) {
         steps.push(Step::CreateCa);
     }
-    match &observed.witness {
+    match &secrets.witness {
         Some(Ok(false)) => steps.push(Step::WriteWitnessSecret),
-        None if build::needs_witness_bucket(&observed.store) => {}
+        None if build::needs_witness_bucket(store) => {}
         None => {
-            let name = names::witness(&observed.store.name_any());
-            let obsolete = observed.secret_uids.get(&name);
+            let name = names::witness(&store.name_any());
+            let obsolete = secrets.uids.get(&name);
             steps.extend(obsolete.map(|uid| Step::delete_secret(&name, uid)));
         }
         Some(_) => {}
     }
-    let secret = AppSecret::new(&observed.store, placed, |r| {
+    let secret = AppSecret::new(store, placed, |r| {
         validated.permissions.permits(Data::Primary, r)
     });
     let bundle = cas
         .map(|a| a.bundle_fingerprint.as_str())
         .unwrap_or_default();
-    let unusable = observed.unusable_password.as_ref();
-    if observed.app_secret_hash.as_deref() != Some(secret.hash(bundle).as_str())
+    let unusable = secrets.unusable_password.as_ref();
+    if secrets.app_secret_hash.as_deref() != Some(secret.hash(bundle).as_str())
         && unusable.is_none_or(|u| u.has_fallback)
     {
         steps.push(Step::WriteAppSecret(Box::new(secret.clone())));
     }
-    if observed.store.spec.pooler.is_some() {
+    if store.spec.pooler.is_some() {
         ensure_certificate(
-            observed,
-            &names::pooler(&observed.store.name_any()),
+            store,
+            pods,
+            secrets,
+            &names::pooler(&store.name_any()),
             now,
             steps,
         );
     }
-    pooler::delete_obsolete(observed, steps);
-    ensure_variant_secrets(observed, &secret, bundle, steps);
-    role_secrets::ensure_secrets(observed, &secret, bundle, steps);
+    pooler::delete_obsolete(store, children, secrets, steps);
+    ensure_variant_secrets(store, secrets, &secret, bundle, steps);
+    role_secrets::ensure_secrets(store, &secrets.roles, &secret, bundle, steps);
 }
 
 /// Plans the Secrets for the alternative ways to connect, such as through the pooler or from
 /// outside the cluster.
 fn ensure_variant_secrets(
-    observed: &ObservedState,
+    store: &PrivacyDataStore,
+    secrets: &ObservedSecrets,
     app: &AppSecret,
     bundle: &str,
     steps: &mut Vec<Step>,
 ) {
     for variant in ConnectionVariant::ALL {
-        let name = variant.secret_name(&observed.store.name_any());
-        match VariantSecret::new(variant, &observed.store, app) {
+        let name = variant.secret_name(&store.name_any());
+        match VariantSecret::new(variant, store, app) {
             Some(secret)
-                if observed.variant_secret_hashes.get(&variant) != Some(&secret.hash(bundle)) =>
+                if secrets.variant_secret_hashes.get(&variant) != Some(&secret.hash(bundle)) =>
             {
                 steps.push(Step::WriteVariantSecret(Box::new(secret)));
             }
             Some(_) => {}
             None => {
-                let obsolete = observed.secret_uids.get(&name);
+                let obsolete = secrets.uids.get(&name);
                 steps.extend(obsolete.map(|uid| Step::delete_secret(&name, uid)));
             }
         }
@@ -130,8 +169,8 @@ fn ensure_variant_secrets(
 
 /// Deletes the operator's NetworkPolicies once they are no longer requested, because they would
 /// block all traffic that they do not list.
-fn delete_network_policies(observed: &ObservedState) -> impl Iterator<Item = Step> {
-    let policies = observed.children.iter().filter(|((kind, _), existing)| {
+fn delete_network_policies(children: &ChildObjects) -> impl Iterator<Item = Step> {
+    let policies = children.iter().filter(|((kind, _), existing)| {
         let managed = existing.labels().get(labels::MANAGED_BY);
         *kind == ChildKind::NetworkPolicy
             && managed.is_some_and(|v| v == labels::MANAGED_BY_VALUE)

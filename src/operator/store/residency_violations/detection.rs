@@ -12,19 +12,20 @@ use kube::ResourceExt;
 use super::ResidencyViolations;
 use crate::common::pods::is_pod_ready;
 use crate::common::selectors;
-use crate::store::lifecycle::instance_status;
-use crate::store::observe::ObservedState;
+use crate::store::lost_volumes::VolumeInfo;
+use crate::store::observed_state::{NodeTopology, ResidencyInputs, Workload};
+use crate::store::recorded_status::instance_status;
 use crate::store::remote_clusters;
 use crate::store::tolerated_violations::ToleratedViolations;
 use crate::store::validate::ValidatedSpec;
 use domicile_api::privacy_data_store::{Durability, InstanceElsewhere};
 use domicile_api::residency_policy::Data;
-use domicile_api::{labels, names};
+use domicile_api::{PrivacyDataStore, labels, names};
 use domicile_rules::residency::violations::{Compliance, ViolationFinder};
 
 /// Checks the instances and volumes of one store against its residency policy.
 struct ResidencyChecker<'a> {
-    observed: &'a ObservedState,
+    volumes: &'a BTreeMap<String, VolumeInfo>,
     validated: &'a ValidatedSpec,
     primary: Option<&'a str>,
     finder: ViolationFinder<'a>,
@@ -60,7 +61,7 @@ impl ResidencyChecker<'_> {
 
     /// Describes the location of an instance's volume if it is known to violate the policy.
     fn volume_violation(&self, name: &str) -> Option<String> {
-        let affinity = self.observed.volumes.get(name)?.affinity.as_ref()?;
+        let affinity = self.volumes.get(name)?.affinity.as_ref()?;
         self.evaluate(name, |data| self.finder.check_volume(affinity, data))
             .into_violation()
     }
@@ -68,7 +69,7 @@ impl ResidencyChecker<'_> {
     /// Returns whether an instance's volume could be anywhere. Without node affinity its location
     /// is unknown, because some storage systems keep blocks on other nodes.
     fn is_volume_location_unknown(&self, name: &str) -> bool {
-        let volume = self.observed.volumes.get(name);
+        let volume = self.volumes.get(name);
         volume.is_some_and(|v| !v.missing && v.affinity.is_none() && !v.stays_in_region)
     }
 
@@ -87,33 +88,36 @@ impl ResidencyViolations {
     /// Finds the residency violations of the observed store.
     #[must_use]
     pub fn detect(
-        observed: &ObservedState,
+        store: &PrivacyDataStore,
+        workload: &Workload,
+        topology: &NodeTopology,
+        residency: &ResidencyInputs,
         validated: &ValidatedSpec,
         primary: Option<&str>,
         now: Timestamp,
     ) -> Self {
         let checker = ResidencyChecker {
-            observed,
+            volumes: &workload.volumes,
             validated,
             primary,
             finder: ViolationFinder {
                 permissions: &validated.permissions,
-                regions: observed.regions.iter().map(AsRef::as_ref).collect(),
-                nodes: &observed.nodes,
+                regions: topology.regions.iter().map(AsRef::as_ref).collect(),
+                nodes: &topology.nodes,
             },
-            single_instance: observed.store.spec.instances_everywhere() < 2,
+            single_instance: store.spec.instances_everywhere() < 2,
         };
-        let store = observed.store.name_any();
+        let store_name = store.name_any();
         let mut violations = Self {
             primary: primary.map(str::to_owned),
             ..Self::default()
         };
-        let mut unmoved = BTreeMap::new();
+        let mut unmoved: BTreeMap<String, String> = BTreeMap::new();
         let mut scheduled = BTreeSet::new();
-        for pod in &observed.pods {
+        for pod in &workload.pods {
             let name = pod.name_any();
             // A user's own pod may also carry the store label.
-            if names::slot(&store, &name).is_none() {
+            if names::slot(&store_name, &name).is_none() {
                 continue;
             }
             let node = pod.spec.as_ref().and_then(|s| s.node_name.as_deref());
@@ -153,25 +157,31 @@ impl ResidencyViolations {
             }
             scheduled.insert(name);
         }
+        let writable_without = primary.is_some_and(|primary| {
+            let is_compliant =
+                |name: &str| !violations.running.contains_key(name) && !unmoved.contains_key(name);
+            can_accept_writes(store, &workload.pods, validated, primary, is_compliant)
+        });
         violations.tolerated = ToleratedViolations::select(
-            observed,
-            validated,
-            primary,
+            &workload.pvcs,
+            residency.enforcement_limits.grace,
+            writable_without,
             &mut violations.running,
             unmoved,
             now,
         );
-        let confirmation = observed.store.annotations().get(labels::STOP_OUTSIDE);
+        let confirmation = store.annotations().get(labels::STOP_OUTSIDE);
         if confirmation.is_some_and(|w| w.trim() == violations.confirmation_token()) {
             violations.confirmed = true;
             violations.running.append(&mut violations.tolerated.take());
         }
-        violations.causes_outage = violations.would_cause_outage(observed, validated, primary);
+        violations.causes_outage =
+            violations.would_cause_outage(store, &workload.pods, validated, primary);
         violations.stop_deferred =
-            observed.stop_deferred && violations.causes_outage && !violations.confirmed;
-        for pvc in &observed.pvcs {
+            residency.stop_deferred && violations.causes_outage && !violations.confirmed;
+        for pvc in &workload.pvcs {
             let name = pvc.name_any();
-            if names::slot(&store, &name).is_none() || scheduled.contains(&name) {
+            if names::slot(&store_name, &name).is_none() || scheduled.contains(&name) {
                 continue;
             }
             let region_refusal = checker.region_violation(&name, pvc.labels().get(labels::REGION));
@@ -186,7 +196,7 @@ impl ResidencyViolations {
                 violations.retained.insert(name, description);
             }
         }
-        violations.unauthorized_clients = find_unauthorized_clients(observed);
+        violations.unauthorized_clients = find_unauthorized_clients(store, &workload.pods);
         violations.unverified.sort();
         violations
     }
@@ -195,7 +205,8 @@ impl ResidencyViolations {
     /// running.
     fn would_cause_outage(
         &self,
-        observed: &ObservedState,
+        store: &PrivacyDataStore,
+        pods: &[Pod],
         validated: &ValidatedSpec,
         primary: Option<&str>,
     ) -> bool {
@@ -208,9 +219,9 @@ impl ResidencyViolations {
             let node = pod.spec.as_ref().and_then(|s| s.node_name.as_deref());
             pod.metadata.deletion_timestamp.is_none() && node.is_some_and(|n| !n.is_empty())
         };
-        let mut running_pods = observed.pods.iter().filter(is_running);
+        let mut running_pods = pods.iter().filter(is_running);
         running_pods.any(|p| p.name_any() == primary)
-            && !can_accept_writes(observed, validated, primary, |name| {
+            && !can_accept_writes(store, pods, validated, primary, |name| {
                 !self.running.contains_key(name)
             })
     }
@@ -219,15 +230,16 @@ impl ResidencyViolations {
 /// Returns whether the store would accept writes with only the instances for which `remains` is
 /// true. That requires enough ready instances for a commit, including one that is or may become the
 /// primary.
-pub(in crate::store) fn can_accept_writes(
-    observed: &ObservedState,
+fn can_accept_writes(
+    store: &PrivacyDataStore,
+    pods: &[Pod],
     validated: &ValidatedSpec,
     primary: &str,
     remains: impl Fn(&str) -> bool,
 ) -> bool {
-    let total = observed.store.spec.instances_everywhere();
+    let total = store.spec.instances_everywhere();
     let total = usize::try_from(total).unwrap_or(0);
-    let needed = if observed.store.spec.durability == Durability::Required && total > 1 {
+    let needed = if store.spec.durability == Durability::Required && total > 1 {
         // The synchronous standbys that a commit waits for, plus the primary.
         total / 2 + 1
     } else {
@@ -237,11 +249,11 @@ pub(in crate::store) fn can_accept_writes(
         let name = pod.name_any();
         remains(&name)
             && is_pod_ready(Some(pod))
-            && instance_status(observed, &name).is_some_and(|e| e.ready == Some(true))
+            && instance_status(store, &name).is_some_and(|e| e.ready == Some(true))
     };
-    let remaining: Vec<&Pod> = observed.pods.iter().filter(ready).collect();
+    let remaining: Vec<&Pod> = pods.iter().filter(ready).collect();
     let permits = |region: &str| validated.permissions.permits(Data::Primary, region);
-    let remote: Vec<_> = remote_clusters::ready_instances(&observed.store).collect();
+    let remote: Vec<_> = remote_clusters::ready_instances(store).collect();
     let can_be_primary =
         |e: &&InstanceElsewhere| e.name == primary || e.region.as_deref().is_some_and(permits);
     remaining.len() + remote.len() >= needed
@@ -253,10 +265,10 @@ pub(in crate::store) fn can_accept_writes(
 }
 
 /// Describes the unauthorized replication clients that the running instances report.
-fn find_unauthorized_clients(observed: &ObservedState) -> Vec<String> {
-    let entries = observed.store.status.iter().flat_map(|s| &s.instances);
+fn find_unauthorized_clients(store: &PrivacyDataStore, pods: &[Pod]) -> Vec<String> {
+    let entries = store.status.iter().flat_map(|s| &s.instances);
     entries
-        .filter(|e| observed.pods.iter().any(|p| p.name_any() == e.name))
+        .filter(|e| pods.iter().any(|p| p.name_any() == e.name))
         .flat_map(|e| {
             e.strangers.iter().map(|description| {
                 format!(

@@ -4,15 +4,15 @@
 use std::collections::BTreeMap;
 
 use jiff::Timestamp;
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt;
 use serde_json::json;
 
 use super::ResidencyViolations;
 use crate::common::manifests;
 use crate::metrics::ResidencySummary;
-use crate::store::observe::ObservedState;
-use crate::store::tolerated_violations::ViolationMark;
 use crate::store::validate::ValidatedSpec;
+use crate::store::violation_mark::ViolationMark;
 use domicile_api::conditions::{self, reasons};
 use domicile_api::{PrivacyDataStore, labels};
 
@@ -21,12 +21,12 @@ impl ResidencyViolations {
     #[must_use]
     pub fn summary(
         &self,
-        observed: &ObservedState,
+        pvcs: &[PersistentVolumeClaim],
         validated: &ValidatedSpec,
         now: Timestamp,
     ) -> ResidencySummary {
         let enforced_since = |name: &String| {
-            let pvc = observed.pvcs.iter().find(|c| c.name_any() == *name);
+            let pvc = pvcs.iter().find(|c| c.name_any() == *name);
             match pvc.and_then(ViolationMark::from_pvc) {
                 Some(ViolationMark::Evicting(enforced_since)) => enforced_since,
                 _ => now,
@@ -48,7 +48,7 @@ impl ResidencyViolations {
     #[must_use]
     pub fn resident_condition(
         &self,
-        observed: &ObservedState,
+        store: &PrivacyDataStore,
         validated: &ValidatedSpec,
     ) -> conditions::ConditionDraft {
         let descriptions = |by_instance: &BTreeMap<String, String>| {
@@ -60,12 +60,12 @@ impl ResidencyViolations {
                 "the store keeps running because the operator has reached its rate limit for stopping stores: it recently stopped \
                  other stores in this cluster for residency violations. If the node labels are wrong, correct them. Otherwise, stop \
                  this store too with: {}",
-                self.confirmation_command(observed)
+                self.confirmation_command(store)
             ));
         }
         message.extend(
             self.tolerated
-                .status_messages(observed, &self.confirmation_command(observed)),
+                .status_messages(store, &self.confirmation_command(store)),
         );
         message.extend(self.retained.iter().map(|(name, message)| {
             if self.primary.as_ref() == Some(name) {
@@ -114,11 +114,11 @@ impl ResidencyViolations {
         hash
     }
 
-    fn confirmation_command(&self, observed: &ObservedState) -> String {
+    fn confirmation_command(&self, store: &PrivacyDataStore) -> String {
         format!(
             "kubectl annotate pds {} -n {} {}={}",
-            observed.store.name_any(),
-            observed.store.namespace().unwrap_or_default(),
+            store.name_any(),
+            store.namespace().unwrap_or_default(),
             labels::STOP_OUTSIDE,
             self.confirmation_token()
         )

@@ -15,9 +15,9 @@ use kube::runtime::events::{Recorder, Reporter};
 use kube::runtime::reflector;
 use serde_json::{Value, json};
 
-use super::super::attest::{Attestor, attest};
+use super::super::attest::Attestor;
 use super::super::controller_state::StoreControllerState;
-use super::super::observe::ObservedState;
+use super::super::observed_state::ObservedState;
 use super::world::{World, node, sample_world, settings, store};
 use crate::common::context::{Context, Metrics};
 use crate::common::envelopes::StoredEnvelopes;
@@ -231,6 +231,14 @@ fn at_minute(minutes: i64) -> Timestamp {
     Timestamp::UNIX_EPOCH + SignedDuration::from_mins(minutes)
 }
 
+async fn attest(
+    operator: &StoreControllerState,
+    observed: &ObservedState,
+    now: Timestamp,
+) -> Option<ConditionDraft> {
+    crate::store::attest::attest(&operator.ctx, &operator.attestor, observed, now).await
+}
+
 fn settled_store() -> ObservedState {
     let mut world = sample_world();
     world.settle();
@@ -240,8 +248,8 @@ fn settled_store() -> ObservedState {
 /// Returns the settled store after its first instance has moved to another node.
 fn moved_store() -> ObservedState {
     let mut observed = settled_store();
-    observed.nodes.push(node("w3", "us-west", "b"));
-    observed.pods[0].spec.as_mut().unwrap().node_name = Some("w3".into());
+    observed.topology.nodes.push(node("w3", "us-west", "b"));
+    observed.workload.pods[0].spec.as_mut().unwrap().node_name = Some("w3".into());
     observed
 }
 
@@ -304,7 +312,7 @@ async fn reworded_message_continues_chain_with_same_verdict() {
     let server = FakeApiServer::default();
     for (minute, message) in [(0, "earlier wording"), (2, "later wording")] {
         let mut observed = settled_store();
-        observed.cluster_mismatch = Some(message.to_owned());
+        observed.blockers.cluster_mismatch = Some(message.to_owned());
         assert_attested(attest(&new_operator(&server), &observed, at_minute(minute)).await);
     }
     let chain = server.verified_chain(&[1]);
@@ -335,7 +343,7 @@ async fn scale_down_attests_no_violation() {
         world.write_status(&plan);
         world.run_pods();
     }
-    assert_eq!(world.observed.pods.len(), 1);
+    assert_eq!(world.observed.workload.pods.len(), 1);
     let chain = server.verified_chain(&[1]);
     assert!(chain.len() > 1);
     for entry in chain {
@@ -517,7 +525,7 @@ async fn reports_attestation_errors_and_leaves_foreign_config_map() {
     assert_attested(attest(&operator, &settled_store(), at_minute(1)).await);
 
     let mut terminating = settled_store();
-    terminating.namespace_terminating = true;
+    terminating.blockers.namespace_terminating = true;
     assert!(
         attest(&operator, &terminating, at_minute(2))
             .await

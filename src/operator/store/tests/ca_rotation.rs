@@ -42,11 +42,17 @@ fn certified_condition(world: &World) -> (String, String) {
 
 /// Returns the trusted CAs, with the active one first.
 fn bundle(world: &World) -> &str {
-    &world.observed.cas.as_ref().unwrap().bundle_fingerprint
+    &world
+        .observed
+        .secrets
+        .cas
+        .as_ref()
+        .unwrap()
+        .bundle_fingerprint
 }
 
 fn signers(world: &World) -> BTreeSet<String> {
-    let certificates = world.observed.certificates.values();
+    let certificates = world.observed.secrets.certificates.values();
     certificates.filter_map(|f| f.signer.clone()).collect()
 }
 
@@ -84,7 +90,7 @@ fn rotation_adds_and_activates_new_ca_then_retires_old_one() {
         certified_condition(&world).1,
         "CA rotation in progress: CA ca-2 becomes active at 1970-01-01T01:00:00Z; clients must load the new CA bundle before then"
     );
-    let app_secret_hash = world.observed.app_secret_hash.clone();
+    let app_secret_hash = world.observed.secrets.app_secret_hash.clone();
     let requeue_after = world.plan().requeue_after.unwrap();
     assert_eq!(requeue_after.as_secs(), 3600);
 
@@ -97,7 +103,7 @@ fn rotation_adds_and_activates_new_ca_then_retires_old_one() {
     assert_eq!(signers(&world), only_signer("ca-2"));
     assert_eq!(bundle(&world), "ca-2");
     assert_ne!(
-        world.observed.app_secret_hash, app_secret_hash,
+        world.observed.secrets.app_secret_hash, app_secret_hash,
         "the application Secret gets the new bundle"
     );
     assert_eq!(certified_condition(&world).0, reasons::AS_SPECIFIED);
@@ -182,13 +188,13 @@ fn renews_certificates_while_paused_or_without_policy() {
             annotations.insert(labels::PAUSE.into(), "true".into());
         });
     };
-    for suspend in [pause, |world| world.observed.policy = None] {
+    for suspend in [pause, |world| world.observed.residency.policy = None] {
         let mut world = settled_world();
         suspend(&mut world);
         assert!(world.plan().steps.is_empty());
         world.now += SignedDuration::from_hours(24 * 61);
         let renewed = world.plan().steps;
-        assert_eq!(renewed.len(), world.observed.certificates.len());
+        assert_eq!(renewed.len(), world.observed.secrets.certificates.len());
         let issues_certificate = |step: &Step| matches!(step, Step::IssueCertificate { .. });
         assert!(renewed.iter().all(issues_certificate), "{renewed:?}");
     }
@@ -197,8 +203,8 @@ fn renews_certificates_while_paused_or_without_policy() {
 #[test]
 fn recreates_lost_ca_without_breaking_mutual_trust() {
     let mut world = settled_world();
-    world.observed.cas = None;
-    world.observed.secret_uids.remove("consumers-ca");
+    world.observed.secrets.cas = None;
+    world.observed.secrets.uids.remove("consumers-ca");
     world.stale_tls = ["consumers-2".to_owned()].into();
     world.settle();
     assert_eq!(bundle(&world), "ca-2+ca-1");
@@ -284,7 +290,14 @@ fn reported_tls(world: &World) -> BTreeMap<String, (Vec<String>, String)> {
         .iter()
         .flat_map(|s| &s.instances);
     entries
-        .filter(|e| world.observed.pods.iter().any(|p| p.name_any() == e.name))
+        .filter(|e| {
+            world
+                .observed
+                .workload
+                .pods
+                .iter()
+                .any(|p| p.name_any() == e.name)
+        })
         .filter_map(|e| {
             let signer = e.signed_by.clone()?;
             Some((e.name.clone(), (e.trusts.clone(), signer)))
@@ -301,7 +314,7 @@ proptest! {
     #[test]
     fn instances_trust_each_other_after_every_step(actions in proptest::collection::vec(action_strategy(), 1..30)) {
         let mut world = settled_world();
-        let instances: BTreeSet<String> = world.observed.pods.iter().map(ResourceExt::name_any).collect();
+        let instances: BTreeSet<String> = world.observed.workload.pods.iter().map(ResourceExt::name_any).collect();
         world.stale_tls.clone_from(&instances);
         let check_mutual_trust = |world: &World| {
             let reported = reported_tls(world);
@@ -328,13 +341,13 @@ proptest! {
                     world.stale_tls.clone_from(&instances);
                 }
                 Action::LoseCa => {
-                    world.observed.cas = None;
-                    world.observed.secret_uids.remove("consumers-ca");
+                    world.observed.secrets.cas = None;
+                    world.observed.secrets.uids.remove("consumers-ca");
                 }
                 Action::KillPod(n) => {
                     // The recreated pod starts with the current content of its Secret.
                     let name = format!("consumers-{}", n + 1);
-                    world.observed.pods.retain(|p| p.name_any() != name);
+                    world.observed.workload.pods.retain(|p| p.name_any() != name);
                     world.stale_tls.remove(&name);
                     for _ in 0..2 {
                         for step in world.plan().steps {
@@ -355,7 +368,7 @@ proptest! {
                     world.write_status(&plan);
                 }
             }
-            let renewal_overdue = matches!(action, Action::WaitHours(_)) && world.observed.certificates.values().any(|f| f.is_about_to_expire(world.now));
+            let renewal_overdue = matches!(action, Action::WaitHours(_)) && world.observed.secrets.certificates.values().any(|f| f.is_about_to_expire(world.now));
             if renewal_overdue {
                 // No certificate was renewed for two months, which is outside the scope of this
                 // property.
@@ -370,7 +383,7 @@ proptest! {
             world.settle();
             world.now += DEFAULT_CLIENT_GRACE_PERIOD;
         }
-        let cas = world.observed.cas.clone().unwrap();
+        let cas = world.observed.secrets.cas.clone().unwrap();
         prop_assert_eq!(&cas.bundle_fingerprint, &cas.active.id);
         prop_assert_eq!(signers(&world), only_signer(&cas.active.id));
         let issues_certificate = |s: &Step| matches!(s, Step::IssueCertificate { .. });

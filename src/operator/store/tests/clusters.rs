@@ -9,6 +9,7 @@ use serde_json::json;
 
 use super::super::build;
 use super::super::child_kinds::ChildKind;
+use super::super::pvc::requested_size;
 use super::super::remote_clusters::{allows_disruption, select_local_cluster};
 use super::super::shared_secret::{self, SharedSecretInfo};
 use super::world::World;
@@ -31,11 +32,11 @@ fn world_in_cluster(local_cluster: &str) -> World {
         cluster("us-east", 101),
         cluster("eu-central", 201)
     ]);
-    world.observed.policy = Some(super::world::policy(
+    world.observed.residency.policy = Some(super::world::policy(
         &["us-west", "us-east"],
         &["us-west", "us-east", "eu-central"],
     ));
-    world.observed.shared_secret = Some(Ok(SharedSecretInfo {
+    world.observed.secrets.shared = Some(Ok(SharedSecretInfo {
         ca_id: "ca-1".into(),
         fingerprint: "ours".into(),
     }));
@@ -44,7 +45,7 @@ fn world_in_cluster(local_cluster: &str) -> World {
         s.spec.clusters = serde_json::from_value(clusters).unwrap();
         mismatch = select_local_cluster(&mut s.spec, local_cluster).err();
     });
-    world.observed.cluster_mismatch = mismatch.map(|error| error.to_string());
+    world.observed.blockers.cluster_mismatch = mismatch.map(|error| error.to_string());
     world
 }
 
@@ -95,6 +96,7 @@ fn creates_only_local_instances_and_follows_remote_primary() {
     east.settle();
     let pods: Vec<String> = east
         .observed
+        .workload
         .pods
         .iter()
         .map(ResourceExt::name_any)
@@ -145,7 +147,14 @@ fn rolling_update_waits_for_cluster_slot_and_ready_remote_instances() {
     report_remote_instances(&mut east, "consumers-1", true);
     east.settle();
     provision_load_balancers(&mut east);
-    let uid = |world: &World| world.observed.pods.first().and_then(ResourceExt::uid);
+    let uid = |world: &World| {
+        world
+            .observed
+            .workload
+            .pods
+            .first()
+            .and_then(ResourceExt::uid)
+    };
     let before = uid(&east);
     east.update_store(|s| s.spec.postgres.image = "postgres:17.9".into());
     let uid_at_second = |world: &mut World, secs: i64| {
@@ -184,7 +193,14 @@ fn bucket_witness_blocks_rolling_update_only_while_unreachable() {
     let key = |key: &str| json!({ "secretKeyRef": { "name": "witness", "key": key } });
     let s3 = json!({ "bucket": "votes", "accessKeyIdFrom": key("id"), "secretAccessKeyFrom": key("secret") });
     east.update_store(|s| s.spec.witness = serde_json::from_value(json!({ "s3": s3 })).unwrap());
-    let uid = |world: &World| world.observed.pods.first().and_then(ResourceExt::uid);
+    let uid = |world: &World| {
+        world
+            .observed
+            .workload
+            .pods
+            .first()
+            .and_then(ResourceExt::uid)
+    };
     let set_unreachable = |world: &mut World, set_unreachable: bool| {
         world.update_store(|s| {
             s.status.as_mut().unwrap().elsewhere[0].witness_silent =
@@ -212,13 +228,13 @@ fn bucket_witness_blocks_rolling_update_only_while_unreachable() {
     // it.
     set_unreachable(&mut east, true);
     let local_slot = east.now;
-    assert!(!allows_disruption(&east.observed, local_slot));
+    assert!(!allows_disruption(&east.observed.store, local_slot));
     east.update_store(|s| {
         let configuration = s.status.as_mut().unwrap().configuration.as_mut().unwrap();
         configuration.voters.pop();
         configuration.witness = None;
     });
-    assert!(allows_disruption(&east.observed, local_slot));
+    assert!(allows_disruption(&east.observed.store, local_slot));
 }
 
 /// Without access to the witness, the remaining instances could not even agree to remove it, so
@@ -256,7 +272,7 @@ fn applies_remote_primary_report_in_every_cluster() {
     east.update_store(|s| s.spec.storage.storage_class_name = Some("fast".into()));
     east.settle();
     provision_load_balancers(&mut east);
-    east.observed.expandable_classes = [("fast".to_owned(), true)].into();
+    east.observed.storage_classes.expandable = [("fast".to_owned(), true)].into();
     let report = |world: &mut World, report: &dyn Fn(&mut InstanceElsewhere)| {
         world.update_store(|s| report(&mut s.status.as_mut().unwrap().elsewhere[0]));
         world.settle();
@@ -266,8 +282,7 @@ fn applies_remote_primary_report_in_every_cluster() {
         s.spec.databases = serde_json::from_value(json!([{ "name": "crm" }])).unwrap();
     });
     report(&mut east, &|e| e.volume_wanted = Some("2Gi".into()));
-    let size =
-        |world: &World| super::super::storage::requested_size(&world.observed.pvcs[0]).to_owned();
+    let size = |world: &World| requested_size(&world.observed.workload.pvcs[0]).to_owned();
     assert_eq!(size(&east), "2Gi");
 
     assert_eq!(east.condition(DECLARED).0, "False");
@@ -297,10 +312,7 @@ fn new_pvc_is_large_enough_for_remote_primary() {
         s.status.as_mut().unwrap().elsewhere[0].volume_wanted = Some("7Gi".into())
     });
     east.settle();
-    assert_eq!(
-        super::super::storage::requested_size(&east.observed.pvcs[0]),
-        "7Gi"
-    );
+    assert_eq!(requested_size(&east.observed.workload.pvcs[0]), "7Gi");
 }
 
 #[test]
@@ -311,7 +323,14 @@ fn adding_clusters_keeps_existing_pods() {
     east.settle();
     provision_load_balancers(&mut east);
     east.settle();
-    let uid = |world: &World| world.observed.pods.first().and_then(ResourceExt::uid);
+    let uid = |world: &World| {
+        world
+            .observed
+            .workload
+            .pods
+            .first()
+            .and_then(ResourceExt::uid)
+    };
     let before = uid(&east);
     assert!(before.is_some());
 
@@ -335,7 +354,10 @@ fn allows_eviction_from_cordoned_node_only_in_cluster_slot() {
         world.observed.children[&key].data["spec"]["minAvailable"].as_i64()
     };
     assert_eq!(min_available_at(&mut east, 60), Some(1));
-    east.observed.cordoned_nodes.insert("e1".to_owned());
+    east.observed
+        .topology
+        .cordoned_nodes
+        .insert("e1".to_owned());
     assert_eq!(min_available_at(&mut east, 0), Some(1));
     assert_eq!(min_available_at(&mut east, 61), Some(0));
     assert_eq!(min_available_at(&mut east, 90), Some(1));
@@ -349,7 +371,7 @@ fn stalls_on_cluster_mismatch_or_missing_shared_secret() {
     ] {
         let mut world = world_in_cluster(local_cluster);
         world.settle();
-        assert!(world.observed.pods.is_empty());
+        assert!(world.observed.workload.pods.is_empty());
         let stalled = world.condition(STALLED);
         assert!(
             stalled.0 == "True" && stalled.2.contains(expected),
@@ -357,7 +379,10 @@ fn stalls_on_cluster_mismatch_or_missing_shared_secret() {
         );
     }
     let mut world = world_in_cluster("us-east");
-    world.observed.shared_secret = Some(shared_secret::inspect("shared", None));
+    world.observed.secrets.shared = Some(shared_secret::inspect("shared", None));
     world.settle();
-    assert!(world.observed.pods.is_empty() && world.condition(STALLED).2.contains("Secret shared"));
+    assert!(
+        world.observed.workload.pods.is_empty()
+            && world.condition(STALLED).2.contains("Secret shared")
+    );
 }

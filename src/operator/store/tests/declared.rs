@@ -88,7 +88,7 @@ fn writes_each_role_secret_once() {
     assert_eq!(world.plan().steps.len(), 0);
 
     // A user deletes a Secret.
-    world.observed.roles.by_role.remove("billing");
+    world.observed.secrets.roles.by_role.remove("billing");
     assert_eq!(planned_secrets(&world).0.len(), 1);
 }
 
@@ -102,7 +102,7 @@ fn missing_password_blocks_only_its_role() {
             has_fallback,
         }),
     };
-    let by_role = &mut world.observed.roles.by_role;
+    let by_role = &mut world.observed.secrets.roles.by_role;
     by_role.insert("reporting".into(), unusable(false));
     let (secrets, _) = planned_secrets(&world);
     assert_eq!(secrets.len(), 1);

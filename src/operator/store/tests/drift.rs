@@ -24,7 +24,8 @@ use domicile_rules::residency::{NodeFacts, locate_node};
 pub(super) fn spread_world() -> World {
     let mut world = sample_world();
     world.local_volumes = true;
-    world.observed.policy = Some(policy(&["us-west", "us-east"], &["us-west", "us-east"]));
+    world.observed.residency.policy =
+        Some(policy(&["us-west", "us-east"], &["us-west", "us-east"]));
     world.settle();
     for (name, node_name) in [
         ("consumers-1", "w1"),
@@ -33,9 +34,10 @@ pub(super) fn spread_world() -> World {
     ] {
         world
             .observed
+            .workload
             .volumes
             .insert(name.into(), volume_on_node(node_name));
-        let pods = world.observed.pods.iter_mut();
+        let pods = world.observed.workload.pods.iter_mut();
         for pod in pods.filter(|p| p.name_any() == name) {
             pod.spec.as_mut().unwrap().node_name = Some(node_name.to_owned());
         }
@@ -52,15 +54,23 @@ pub(super) fn relabel(world: &mut World, name: &str, region_name: &str) {
 }
 
 fn set_topology_label(world: &mut World, name: &str, region_name: &str) {
-    let node = world.observed.nodes.iter_mut().find(|n| n.name == name);
+    let node = world
+        .observed
+        .topology
+        .nodes
+        .iter_mut()
+        .find(|n| n.name == name);
     let labels = &mut node.unwrap().labels;
     labels.insert(labels::NODE_TOPOLOGY_REGION.into(), region_name.into());
 }
 
 /// Updates the nodes' verified region labels, as the topology controller does.
 pub(super) fn sync_region_labels(world: &mut World) {
-    for node in &mut world.observed.nodes {
-        let location = locate_node(node, world.observed.regions.iter().map(AsRef::as_ref));
+    for node in &mut world.observed.topology.nodes {
+        let location = locate_node(
+            node,
+            world.observed.topology.regions.iter().map(AsRef::as_ref),
+        );
         match location.region() {
             Some(region) => {
                 let region = region.to_owned();
@@ -89,7 +99,12 @@ pub(super) fn advance_time(world: &mut World, duration: SignedDuration) {
 }
 
 pub(super) fn node_of(world: &World, name: &str) -> Option<String> {
-    let pod = world.observed.pods.iter().find(|p| p.name_any() == name)?;
+    let pod = world
+        .observed
+        .workload
+        .pods
+        .iter()
+        .find(|p| p.name_any() == name)?;
     pod.spec.as_ref()?.node_name.clone()
 }
 
@@ -101,6 +116,7 @@ pub(super) fn primary_name(world: &World) -> String {
 pub(super) fn pod_names(world: &World) -> BTreeSet<String> {
     world
         .observed
+        .workload
         .pods
         .iter()
         .map(ResourceExt::name_any)
@@ -169,9 +185,10 @@ fn fences_standby_on_relabeled_node_and_replaces_it_in_region() {
     // A user deletes the retained PVC.
     world
         .observed
+        .workload
         .pvcs
         .retain(|c| c.name_any() != "consumers-2");
-    world.observed.volumes.remove("consumers-2");
+    world.observed.workload.volumes.remove("consumers-2");
     world.settle();
     assert_eq!(world.condition(conditions::READY).0, "True");
 }
@@ -225,7 +242,7 @@ fn stops_store_without_permitted_node_but_keeps_last_pvc() {
     world.local_volumes = true;
     let mut erasing = (*policy(&["us-west"], &["us-west"])).clone();
     erasing.spec.on_violation = OnViolation::FenceAndErase;
-    world.observed.policy = Some(Arc::new(erasing));
+    world.observed.residency.policy = Some(Arc::new(erasing));
     world.settle();
     for name in ["w1", "w2"] {
         relabel(&mut world, name, "eu-central");
@@ -236,7 +253,11 @@ fn stops_store_without_permitted_node_but_keeps_last_pvc() {
     assert_eq!(node_of(&world, "consumers-1"), None, "stopped");
     assert_eq!(world.condition(conditions::AVAILABLE).0, "False");
     assert_eq!(world.condition(conditions::RESIDENT).1, reasons::FENCED);
-    assert_eq!(world.observed.pvcs.len(), 1, "the last copy is kept");
+    assert_eq!(
+        world.observed.workload.pvcs.len(),
+        1,
+        "the last copy is kept"
+    );
     relabel(&mut world, "w1", "us-west");
     world.run_pods();
     world.settle();
@@ -247,9 +268,9 @@ fn stops_store_without_permitted_node_but_keeps_last_pvc() {
 #[test]
 fn fence_and_erase_deletes_pvc_once_another_copy_is_durable() {
     let mut world = spread_world();
-    let mut erasing = (**world.observed.policy.as_ref().unwrap()).clone();
+    let mut erasing = (**world.observed.residency.policy.as_ref().unwrap()).clone();
     erasing.spec.on_violation = OnViolation::FenceAndErase;
-    world.observed.policy = Some(Arc::new(erasing));
+    world.observed.residency.policy = Some(Arc::new(erasing));
     relabel(&mut world, "w2", "eu-central");
     reconcile(&mut world);
     // Nothing is erased while the primary lacks the standbys for durable commits.
@@ -277,7 +298,12 @@ fn fence_and_erase_deletes_pvc_once_another_copy_is_durable() {
     set_durable(&mut world, true);
     world.settle();
     assert_eq!(event_notes(&world, reasons::ERASED).len(), 1);
-    let pvcs = world.observed.pvcs.iter().map(ResourceExt::name_any);
+    let pvcs = world
+        .observed
+        .workload
+        .pvcs
+        .iter()
+        .map(ResourceExt::name_any);
     // The slot is free again, and the compliant replacement reuses it.
     let pvcs: BTreeSet<String> = pvcs.collect();
     assert_eq!(pvcs.len(), 3, "{pvcs:?}");
@@ -289,7 +315,7 @@ fn fence_and_erase_deletes_pvc_once_another_copy_is_durable() {
 #[test]
 fn shortens_grace_period_of_terminating_violating_pod_once() {
     let mut world = spread_world();
-    let mut terminating = world.observed.pods.remove(0);
+    let mut terminating = world.observed.workload.pods.remove(0);
     let name = terminating.name_any();
     terminating.metadata.deletion_timestamp =
         Some(serde_json::from_value("2026-01-01T00:00:00Z".into()).unwrap());
@@ -301,7 +327,7 @@ fn shortens_grace_period_of_terminating_violating_pod_once() {
         .node_name
         .clone()
         .unwrap();
-    world.observed.pods.insert(0, terminating);
+    world.observed.workload.pods.insert(0, terminating);
     let fenced = |world: &World| {
         let steps = world.plan().steps;
         steps
@@ -318,6 +344,7 @@ fn shortens_grace_period_of_terminating_violating_pod_once() {
     assert!(fenced(&world));
     let pod = world
         .observed
+        .workload
         .pods
         .iter_mut()
         .find(|p| p.name_any() == name)
@@ -336,6 +363,7 @@ fn volume_without_affinity_is_unverified_unless_class_is_annotated() {
     };
     world
         .observed
+        .workload
         .volumes
         .insert("consumers-2".into(), without_affinity(false));
     world.settle();
@@ -348,6 +376,7 @@ fn volume_without_affinity_is_unverified_unless_class_is_annotated() {
     assert_eq!(world.condition(conditions::READY).0, "True");
     world
         .observed
+        .workload
         .volumes
         .insert("consumers-2".into(), without_affinity(true));
     world.settle();
@@ -361,9 +390,10 @@ fn abandons_volume_reachable_only_from_forbidden_nodes() {
     // in a permitted one.
     world
         .observed
+        .workload
         .volumes
         .insert("consumers-2".into(), volume_on_node("c1"));
-    let pods = world.observed.pods.iter_mut();
+    let pods = world.observed.workload.pods.iter_mut();
     for pod in pods.filter(|p| p.name_any() == "consumers-2") {
         pod.spec.as_mut().unwrap().node_name = None;
         pod.status = None;
@@ -381,9 +411,10 @@ fn creates_no_pod_that_a_stale_region_label_would_attract() {
     let mut world = spread_world();
     let mut overlapping = (*region("us-west")).clone();
     overlapping.metadata.name = Some("twin".into());
-    world.observed.regions.push(Arc::new(overlapping));
+    world.observed.topology.regions.push(Arc::new(overlapping));
     world
         .observed
+        .workload
         .pods
         .retain(|p| p.name_any() == "consumers-1");
     let plan = world.plan();
@@ -393,7 +424,7 @@ fn creates_no_pod_that_a_stale_region_label_would_attract() {
             && steps.iter().any(|s| s.contains("consumers-3")),
         "{steps:?}"
     );
-    world.observed.regions.pop();
+    world.observed.topology.regions.pop();
     world.settle();
     assert_eq!(world.condition(conditions::READY).0, "True");
 }
@@ -401,9 +432,10 @@ fn creates_no_pod_that_a_stale_region_label_would_attract() {
 #[test]
 fn unknown_location_stops_no_instance() {
     let mut world = spread_world();
-    world.observed.nodes.retain(|n| n.name != "w2");
+    world.observed.topology.nodes.retain(|n| n.name != "w2");
     world
         .observed
+        .workload
         .volumes
         .insert("consumers-3".into(), volume_on_node("gone"));
     let before = pod_names(&world);
@@ -446,7 +478,7 @@ fn apply_drift(world: &mut World, drift: &Drift) {
     match drift {
         Drift::Relabel(n, r) => {
             let region_name = ["us-west", "us-east", "eu-central", "nowhere"][*r];
-            let name = world.observed.nodes[*n].name.clone();
+            let name = world.observed.topology.nodes[*n].name.clone();
             relabel(world, &name, region_name);
         }
         Drift::ChangePolicy(primary, standby) => {
@@ -454,25 +486,30 @@ fn apply_drift(world: &mut World, drift: &Drift) {
             new.spec.on_violation = OnViolation::FenceAndErase;
             let old = world
                 .observed
+                .residency
                 .policy
                 .as_ref()
                 .and_then(|p| p.metadata.generation);
             new.metadata.generation = Some(old.unwrap_or_default() + 1);
-            world.observed.policy = Some(Arc::new(new));
+            world.observed.residency.policy = Some(Arc::new(new));
         }
         Drift::OverlappingRegion(present) => {
-            world.observed.regions.retain(|r| r.name_any() != "twin");
+            world
+                .observed
+                .topology
+                .regions
+                .retain(|r| r.name_any() != "twin");
             if *present {
                 let mut overlapping = (*region("us-east")).clone();
                 overlapping.metadata.name = Some("twin".into());
-                world.observed.regions.push(Arc::new(overlapping));
+                world.observed.topology.regions.push(Arc::new(overlapping));
             }
             sync_region_labels(world);
         }
         Drift::KillPod(n) => {
-            if !world.observed.pods.is_empty() {
-                let n = n % world.observed.pods.len();
-                world.observed.pods.remove(n);
+            if !world.observed.workload.pods.is_empty() {
+                let n = n % world.observed.workload.pods.len();
+                world.observed.workload.pods.remove(n);
             }
         }
         Drift::Wait(half_seconds) => advance_time(
@@ -484,14 +521,19 @@ fn apply_drift(world: &mut World, drift: &Drift) {
 
 /// Returns the instances whose nodes have moved to a region that the current policy forbids.
 fn violating_instances(world: &World) -> Vec<String> {
-    let Some(policy) = &world.observed.policy else {
+    let Some(policy) = &world.observed.residency.policy else {
         return vec![];
     };
-    let regions = || world.observed.regions.iter().map(AsRef::as_ref);
+    let regions = || world.observed.topology.regions.iter().map(AsRef::as_ref);
     let permissions = domicile_rules::residency::ResidencyPermissions::resolve(policy, regions());
     let leader = primary_name(world);
     let region_of = |name: &str| {
-        let node: &NodeFacts = world.observed.nodes.iter().find(|n| n.name == name)?;
+        let node: &NodeFacts = world
+            .observed
+            .topology
+            .nodes
+            .iter()
+            .find(|n| n.name == name)?;
         locate_node(node, regions()).region().map(str::to_owned)
     };
     let data = |name: &str| {
@@ -504,7 +546,12 @@ fn violating_instances(world: &World) -> Vec<String> {
     let instances = pod_names(world).into_iter();
     instances
         .filter(|name| {
-            let pod = world.observed.pods.iter().find(|p| p.name_any() == *name);
+            let pod = world
+                .observed
+                .workload
+                .pods
+                .iter()
+                .find(|p| p.name_any() == *name);
             let placed = pod.unwrap().labels()[labels::REGION].clone();
             node_of(world, name)
                 .and_then(|node_name| region_of(&node_name))
@@ -515,11 +562,11 @@ fn violating_instances(world: &World) -> Vec<String> {
 
 /// Returns the fingerprint with which the operator detects topology changes that affect the store.
 fn topology_fingerprint(world: &World) -> u64 {
-    let policies: Vec<_> = world.observed.policy.iter().cloned().collect();
+    let policies: Vec<_> = world.observed.residency.policy.iter().cloned().collect();
     let topology = Topology {
-        regions: &world.observed.regions,
+        regions: &world.observed.topology.regions,
         policies: &policies,
-        nodes: &world.observed.nodes,
+        nodes: &world.observed.topology.nodes,
         namespaces: &BTreeMap::new(),
     };
     let fingerprints =
@@ -544,7 +591,7 @@ proptest! {
                 // The verified region labels are updated later, or never.
                 None => sync_region_labels(&mut world),
                 Some(Drift::Relabel(n, r)) => {
-                    let name = world.observed.nodes[*n].name.clone();
+                    let name = world.observed.topology.nodes[*n].name.clone();
                     set_topology_label(&mut world, &name, ["us-west", "us-east", "eu-central", "nowhere"][*r]);
                 }
                 Some(drift) => apply_drift(&mut world, drift),
@@ -596,7 +643,7 @@ proptest! {
                 }
             }
         }
-        for node in &mut world.observed.nodes {
+        for node in &mut world.observed.topology.nodes {
             node.usable = true;
         }
         advance_time(&mut world, FENCE_GRACE_PERIOD);
@@ -612,7 +659,11 @@ proptest! {
 fn new_node_does_not_move_instances() {
     let mut world = spread_world();
     let before = world.snapshot();
-    world.observed.nodes.push(node("w3", "us-west", "c"));
+    world
+        .observed
+        .topology
+        .nodes
+        .push(node("w3", "us-west", "c"));
     world.settle();
     assert_eq!(world.snapshot(), before);
 }

@@ -55,7 +55,7 @@ fn creates_updates_and_removes_external_services() {
     provision_load_balancers(&mut world);
     world.settle();
     assert_eq!(world.condition(READY).0, "True");
-    let names = &world.observed.certificates["consumers-2"].dns_names;
+    let names = &world.observed.secrets.certificates["consumers-2"].dns_names;
     assert!(
         names.iter().any(|n| n == "consumers-2.db.example.com"),
         "{names:?}"
@@ -63,6 +63,7 @@ fn creates_updates_and_removes_external_services() {
     assert!(
         world
             .observed
+            .secrets
             .variant_secret_hashes
             .contains_key(&ConnectionVariant::External)
     );

@@ -22,7 +22,8 @@ fn primary_and_term(world: &World) -> (String, i64) {
 
 fn world_with_two_primary_regions() -> World {
     let mut world = sample_world();
-    world.observed.policy = Some(policy(&["us-west", "us-east"], &["us-west", "us-east"]));
+    world.observed.residency.policy =
+        Some(policy(&["us-west", "us-east"], &["us-west", "us-east"]));
     world
 }
 
@@ -46,16 +47,22 @@ fn records_failover_and_recreates_old_primary_as_standby() {
     assert_eq!(primary_and_term(&world), ("consumers-1".into(), 2));
     world
         .observed
+        .workload
         .pods
         .retain(|p| p.name_any() != "consumers-1");
     world.run_pods();
     world.settle();
     assert_eq!(primary_and_term(&world), ("consumers-2".into(), 3));
-    assert_eq!(world.observed.pods.len(), 3);
+    assert_eq!(world.observed.workload.pods.len(), 3);
     let (status, _, message) = world.condition(conditions::READY);
     assert_eq!(status, "True", "{message}");
     let primary_term = |name: &str| {
-        let pvc = world.observed.pvcs.iter().find(|c| c.name_any() == name);
+        let pvc = world
+            .observed
+            .workload
+            .pvcs
+            .iter()
+            .find(|c| c.name_any() == name);
         pvc.unwrap().annotations()[labels::PRIMARY_TERM].clone()
     };
     assert_eq!(
@@ -70,6 +77,7 @@ fn keeps_last_primary_and_reports_instance_messages_during_outage() {
     world.settle();
     world
         .observed
+        .workload
         .pods
         .retain(|p| p.name_any() == "consumers-2");
     world.update_store(|s| {
@@ -178,8 +186,8 @@ fn primary_eligibility_changes_only_on_known_violation() {
     assert_eq!(eligibility(&world), [Some(true), Some(true), Some(false)]);
     // A second Region also matches the first node, which makes its location ambiguous.
     let mut other = (*super::world::region("us-gulf")).clone();
-    other.spec.nodes.labels = world.observed.regions[2].spec.nodes.labels.clone();
-    world.observed.regions.push(other.into());
+    other.spec.nodes.labels = world.observed.topology.regions[2].spec.nodes.labels.clone();
+    world.observed.topology.regions.push(other.into());
     let plan = world.plan();
     world.write_status(&plan);
     assert_eq!(
@@ -188,19 +196,21 @@ fn primary_eligibility_changes_only_on_known_violation() {
         "eligibility is unchanged"
     );
     // Only the first node is relabeled into a forbidden region.
-    world.observed.regions.pop();
+    world.observed.topology.regions.pop();
     let forbidden_label = (
         labels::NODE_TOPOLOGY_REGION.to_owned(),
         "eu-central".to_owned(),
     );
-    world.observed.nodes[0].labels.extend([forbidden_label]);
+    world.observed.topology.nodes[0]
+        .labels
+        .extend([forbidden_label]);
     let plan = world.plan();
     world.write_status(&plan);
     assert!(eligibility(&world).contains(&Some(true)) && eligibility(&world)[0] == Some(false));
     // A briefly missing policy does not change eligibility.
     let mut world = sample_world();
     world.settle();
-    world.observed.policy = None;
+    world.observed.residency.policy = None;
     let plan = world.plan();
     world.write_status(&plan);
     assert_eq!(eligibility(&world), [Some(true), Some(true), Some(false)]);
@@ -323,7 +333,10 @@ fn deletes_surplus_instance_only_after_it_leaves_quorum() {
     world.update_store(|s| s.status.as_mut().unwrap().configuration = Some(configuration));
     assert!(deleted_objects(&world.plan()).contains(&"Pod consumers-3".to_owned()));
     world.settle();
-    assert_eq!((world.observed.pods.len(), leaving(&world)), (2, None));
+    assert_eq!(
+        (world.observed.workload.pods.len(), leaving(&world)),
+        (2, None)
+    );
 }
 
 #[test]
@@ -336,6 +349,7 @@ fn primary_in_unlisted_region_switches_over_and_is_removed() {
     assert_eq!(primary_and_term(&world).0, "consumers-3");
     let mut names: Vec<String> = world
         .observed
+        .workload
         .pods
         .iter()
         .map(ResourceExt::name_any)
@@ -350,20 +364,24 @@ fn primary_in_unlisted_region_switches_over_and_is_removed() {
 
 /// Simulates the permanent loss of an instance's node and its local volume.
 fn lose_node(world: &mut World, name: &str) {
-    world.observed.nodes.retain(|n| n.name != "w9");
+    world.observed.topology.nodes.retain(|n| n.name != "w9");
     // The recreated pod stays unscheduled.
-    world.observed.pods.retain(|p| p.name_any() != name);
+    world
+        .observed
+        .workload
+        .pods
+        .retain(|p| p.name_any() != name);
     for step in world.plan().steps {
         if matches!(step, Step::Create(ObjectKind::Pod, _)) {
             world.execute(&step);
         }
     }
-    let pods = world.observed.pods.iter_mut();
+    let pods = world.observed.workload.pods.iter_mut();
     for pod in pods.filter(|p| p.name_any() == name) {
         pod.metadata.creation_timestamp = Some(Time(NOW));
     }
     let lost_node = ("kubernetes.io/hostname".to_owned(), "w9".to_owned());
-    world.observed.volumes.insert(
+    world.observed.workload.volumes.insert(
         name.to_owned(),
         VolumeInfo {
             disk_id: None,
@@ -390,15 +408,27 @@ fn recreates_pvc_lost_with_its_node() {
         deleted_objects(&plan),
         ["Pvc consumers-2", "Pod consumers-2"]
     );
-    let before: Vec<_> = world.observed.pvcs.iter().map(ResourceExt::uid).collect();
+    let before: Vec<_> = world
+        .observed
+        .workload
+        .pvcs
+        .iter()
+        .map(ResourceExt::uid)
+        .collect();
     for step in &plan.steps {
         world.execute(step);
     }
-    world.observed.volumes.clear();
+    world.observed.workload.volumes.clear();
     world.settle();
     assert_eq!(world.events[0].0, reasons::VOLUME_LOST);
     assert_eq!(world.condition(conditions::READY).0, "True");
-    let after: Vec<_> = world.observed.pvcs.iter().map(ResourceExt::uid).collect();
+    let after: Vec<_> = world
+        .observed
+        .workload
+        .pvcs
+        .iter()
+        .map(ResourceExt::uid)
+        .collect();
     assert_ne!(before, after);
     assert_eq!(after.len(), 3);
 }
@@ -429,8 +459,12 @@ fn never_deletes_pvc_that_may_be_the_last_good_copy() {
     // The PVC is kept if the other standby is missing, commits are not durable, or the primary is
     // not ready.
     for degrade in [
-        (|w: &mut World| w.observed.pods.retain(|p| p.name_any() != "consumers-3"))
-            as fn(&mut World),
+        (|w: &mut World| {
+            w.observed
+                .workload
+                .pods
+                .retain(|p| p.name_any() != "consumers-3")
+        }) as fn(&mut World),
         |w| w.update_store(|s| s.status.as_mut().unwrap().instances[0].durable = Some(false)),
         |w| w.update_store(|s| s.status.as_mut().unwrap().instances[0].ready = Some(false)),
     ] {
@@ -578,9 +612,9 @@ proptest! {
         let placements: [&[(&str, i32)]; 3] =
             [&[("us-west", 2), ("us-east", 1)], &[("us-east", 2)], &[("us-west", 3)]];
         for (event, index) in events {
-            let name = world.observed.pods.get(index).map(ResourceExt::name_any);
+            let name = world.observed.workload.pods.get(index).map(ResourceExt::name_any);
             match (event, name) {
-                (0, Some(name)) => world.observed.pods.retain(|p| p.name_any() != name),
+                (0, Some(name)) => world.observed.workload.pods.retain(|p| p.name_any() != name),
                 (1, Some(name)) => lose_node(&mut world, &name),
                 (2, _) => {
                     let spec = store(placements[index]).spec;
@@ -593,7 +627,7 @@ proptest! {
             for round in 0..3 {
                 let (old, term) = primary_and_term(&world);
                 let plan = plan_at(&world, NOW + SignedDuration::from_secs(100));
-                let ready = |name: &str| world.observed.pods.iter().any(|p| p.name_any() == name && crate::common::pods::is_pod_ready(Some(p)));
+                let ready = |name: &str| world.observed.workload.pods.iter().any(|p| p.name_any() == name && crate::common::pods::is_pod_ready(Some(p)));
                 let leaving = |name: &str| {
                     let status = world.observed.store.status.as_ref().unwrap();
                     status.instances.iter().any(|i| i.name == name && i.leaving == Some(true))
@@ -606,7 +640,7 @@ proptest! {
                     if let Step::Delete { object, name, .. } = step {
                         if *object == ObjectKind::Pvc {
                             prop_assert!(*name != old, "deleted the primary's PVC");
-                            prop_assert!(world.observed.volumes.contains_key(name), "{} isn't lost", name);
+                            prop_assert!(world.observed.workload.volumes.contains_key(name), "{} isn't lost", name);
                         }
                         disrupted += usize::from(*object == ObjectKind::Pod && ready(name) && !leaving(name));
                     }
@@ -615,7 +649,7 @@ proptest! {
                 for step in &plan.steps {
                     world.execute(step);
                     if let Step::Delete { object: ObjectKind::Pvc, name, .. } = step {
-                        world.observed.volumes.remove(name);
+                        world.observed.workload.volumes.remove(name);
                     }
                 }
                 world.write_status(&plan);

@@ -178,7 +178,7 @@ fn restarts_once_if_started_with_parameters_from_volume() {
     let mut world = world_with_changed_parameter();
     // The pods were created after the change, like all pods of a store that adopts retained
     // volumes.
-    world.observed.pods.clear();
+    world.observed.workload.pods.clear();
     world.settle();
     report_status(&mut world, &INSTANCES, mark_pending_restart);
     assert_eq!(reconcile(&mut world), ["Pod consumers-2"]);

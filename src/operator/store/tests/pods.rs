@@ -7,8 +7,8 @@ use serde_json::json;
 use super::super::app_secret::{AppSecret, UnusablePassword};
 use super::super::build;
 use super::super::child_kinds::ChildKind;
-use super::super::instances::sites;
 use super::super::node_affinity::NodeRequirements;
+use super::super::placement::sites;
 use super::world::{World, sample_world, store};
 use crate::common::settings::Settings;
 use domicile_api::conditions::{self, reasons};
@@ -24,7 +24,7 @@ fn app_secret_lists_primary_eligible_hosts_first() {
             region: r.into(),
             instances: n,
         }),
-        &sites(&world.observed),
+        &sites(&world.observed.topology),
         &[],
         None,
     )
@@ -42,21 +42,21 @@ fn missing_password_secret_stalls_new_store_and_degrades_running_one() {
             has_fallback,
         })
     };
-    world.observed.unusable_password = missing(false);
+    world.observed.secrets.unusable_password = missing(false);
     world.settle();
-    assert!(world.observed.pods.is_empty());
+    assert!(world.observed.workload.pods.is_empty());
     let stalled = world.condition(conditions::STALLED);
     assert_eq!(
         (stalled.0.as_str(), stalled.1.as_str()),
         ("True", reasons::PASSWORD_UNUSABLE)
     );
 
-    world.observed.unusable_password = None;
+    world.observed.secrets.unusable_password = None;
     world.settle();
-    world.observed.unusable_password = missing(true);
-    world.observed.pods.pop();
+    world.observed.secrets.unusable_password = missing(true);
+    world.observed.workload.pods.pop();
     world.settle();
-    assert_eq!(world.observed.pods.len(), 3);
+    assert_eq!(world.observed.workload.pods.len(), 3);
     let ready = world.condition(conditions::READY);
     assert_eq!(
         (ready.0.as_str(), ready.1.as_str()),
@@ -183,6 +183,7 @@ fn only_first_primary_restores_and_only_once() {
     let mounted_keys = |world: &World| {
         let specs = world
             .observed
+            .workload
             .pods
             .iter()
             .filter_map(|pod| pod.spec.clone());
@@ -198,9 +199,9 @@ fn only_first_primary_restores_and_only_once() {
         keys
     };
     assert_eq!(mounted_keys(&world), ["old-backup-keys"]);
-    world.observed.pods.clear();
+    world.observed.workload.pods.clear();
     world.settle();
-    assert_eq!(world.observed.pods.len(), 3);
+    assert_eq!(world.observed.workload.pods.len(), 3);
     assert_eq!(mounted_keys(&world), Vec::<String>::new());
 }
 
@@ -217,7 +218,12 @@ fn canceling_pending_restore_replaces_waiting_pod() {
             let init_containers = pod.spec.iter().flat_map(|spec| &spec.init_containers);
             init_containers.flatten().any(|c| c.name == "restore")
         };
-        let pods = world.observed.pods.iter().filter(has_restore_container);
+        let pods = world
+            .observed
+            .workload
+            .pods
+            .iter()
+            .filter(has_restore_container);
         pods.map(ResourceExt::name_any).collect()
     };
     // The first pod is created and waits for its restore request.
@@ -262,19 +268,19 @@ fn only_restoring_pod_is_protected_from_autoscalers() {
             assert_eq!(both[0], both[1], "{}", pod.name_any());
             both[0]
         };
-        let pods = world.observed.pods.iter().filter(is_protected);
+        let pods = world.observed.workload.pods.iter().filter(is_protected);
         pods.map(ResourceExt::name_any).collect()
     };
     let restore = json!({ "locationRef": { "name": "west" }, "store": "old" });
     world.update_store(|s| s.spec.restore = Some(serde_json::from_value(restore).unwrap()));
     world.settle();
-    assert_eq!(world.observed.pods.len(), 3);
+    assert_eq!(world.observed.workload.pods.len(), 3);
     let status = world.observed.store.status.as_ref().unwrap();
     assert_eq!(protected_pods(&world), [status.primary.clone().unwrap()]);
     // Pods created after the restore are not protected.
-    world.observed.pods.clear();
+    world.observed.workload.pods.clear();
     world.settle();
-    assert_eq!(world.observed.pods.len(), 3);
+    assert_eq!(world.observed.workload.pods.len(), 3);
     assert_eq!(protected_pods(&world), Vec::<String>::new());
     let mut never_restored = sample_world();
     never_restored.settle();
@@ -313,13 +319,18 @@ fn pdb_blocks_eviction_that_would_block_commits() {
     };
     assert!(!durable_message(&mut world).contains("evicted"));
     // A user cordons the standby's node.
-    let node = world.observed.pods[1]
+    let node = world.observed.workload.pods[1]
         .spec
         .clone()
         .unwrap()
         .node_name
         .unwrap();
-    let cordoned = world.observed.nodes.iter_mut().find(|n| n.name == node);
+    let cordoned = world
+        .observed
+        .topology
+        .nodes
+        .iter_mut()
+        .find(|n| n.name == node);
     cordoned.unwrap().usable = false;
     let message = durable_message(&mut world);
     assert!(
@@ -339,8 +350,15 @@ fn image_of_other_major_version_restarts_no_pod() {
     let mut world = World::new(&[("us-west", 2)]);
     world.settle();
     world.report_version("17.6");
-    let uids =
-        |world: &World| -> Vec<_> { world.observed.pods.iter().map(ResourceExt::uid).collect() };
+    let uids = |world: &World| -> Vec<_> {
+        world
+            .observed
+            .workload
+            .pods
+            .iter()
+            .map(ResourceExt::uid)
+            .collect()
+    };
     let before = uids(&world);
     world.update_store(|s| s.spec.postgres.image = "postgres:18".into());
     world.settle();
@@ -353,7 +371,7 @@ fn image_of_other_major_version_restarts_no_pod() {
     assert!(message.contains("keep running postgres:17"), "{message}");
     assert_eq!(world.condition(conditions::AVAILABLE).0, "True");
     // A pod that is lost in the meantime is recreated with the working image.
-    world.observed.pods.clear();
+    world.observed.workload.pods.clear();
     world.settle();
     let images = world.images();
     assert_eq!(images, ["postgres:17", "postgres:17"]);

@@ -67,14 +67,15 @@ fn poolers_run_in_permitted_regions_and_are_removed_completely() {
         "{affinity}"
     );
     assert!(
-        world.observed.secret_uids.contains_key("consumers-pooler")
+        world.observed.secrets.uids.contains_key("consumers-pooler")
             && world
                 .observed
-                .secret_uids
+                .secrets
+                .uids
                 .contains_key("consumers-pooler-tls")
     );
     assert_eq!(
-        world.observed.certificates["consumers-pooler"]
+        world.observed.secrets.certificates["consumers-pooler"]
             .dns_names
             .len(),
         4,

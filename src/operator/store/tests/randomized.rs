@@ -24,13 +24,15 @@ use kube::ResourceExt;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-use super::super::assess::{AssessmentInput, available};
+use super::super::assess::available;
+use super::super::effective_store::EffectiveStore;
+use super::super::instances::collect_instances;
 use super::super::lifecycle::ensure_pvc_and_pod;
-use super::super::plan::build_plan_basis;
-use super::super::primary::{self, Leader};
-use super::super::removal::InstanceRemovals;
+use super::super::plan::basis::PlanBasis;
+use super::super::primary;
 use super::super::residency_violations::FENCE_GRACE_PERIOD;
 use super::super::step::{ObjectKind, Step};
+use super::super::validate::{ValidationInput, validate};
 use super::world::{World, settings};
 use domicile_api::conditions::{self, ConditionDraft, reasons};
 use domicile_api::labels;
@@ -114,9 +116,15 @@ impl<'a> Oracle<'a> {
 
     /// Returns whether all policies that apply to the store exist.
     fn has_policies(&self) -> bool {
-        let namespace_policy = self.world.observed.namespace_labels.get(labels::RESIDENCY);
-        self.world.observed.policy.is_some()
-            && (namespace_policy.is_none() || self.world.observed.namespace_policy.is_some())
+        let namespace_policy = self
+            .world
+            .observed
+            .residency
+            .namespace_labels
+            .get(labels::RESIDENCY);
+        self.world.observed.residency.policy.is_some()
+            && (namespace_policy.is_none()
+                || self.world.observed.residency.namespace_policy.is_some())
     }
 
     fn permits(&self, data: Data, region: &str) -> bool {
@@ -124,11 +132,12 @@ impl<'a> Oracle<'a> {
             let permits = policy.spec.permits.iter().filter(|p| p.data == data);
             permits.flat_map(|p| &p.regions).any(|r| r == region)
         };
-        let policy = self.world.observed.policy.as_deref();
+        let policy = self.world.observed.residency.policy.as_deref();
         policy.is_some_and(listed)
             && self
                 .world
                 .observed
+                .residency
                 .namespace_policy
                 .as_deref()
                 .is_none_or(listed)
@@ -136,25 +145,36 @@ impl<'a> Oracle<'a> {
 
     /// Returns the Region that matches this node, if exactly one does.
     fn region(&self, node: &NodeFacts) -> Option<String> {
-        let matching = self.world.observed.regions.iter().filter(|region| {
-            let selector = &region.spec.nodes;
-            let provider = selector.provider_id_prefix.as_deref();
-            selector
-                .labels
-                .iter()
-                .all(|(k, v)| node.labels.get(k) == Some(v))
-                && provider.is_none_or(|p| {
-                    node.provider_id
-                        .as_deref()
-                        .is_some_and(|id| id.starts_with(p))
-                })
-        });
+        let matching = self
+            .world
+            .observed
+            .topology
+            .regions
+            .iter()
+            .filter(|region| {
+                let selector = &region.spec.nodes;
+                let provider = selector.provider_id_prefix.as_deref();
+                selector
+                    .labels
+                    .iter()
+                    .all(|(k, v)| node.labels.get(k) == Some(v))
+                    && provider.is_none_or(|p| {
+                        node.provider_id
+                            .as_deref()
+                            .is_some_and(|id| id.starts_with(p))
+                    })
+            });
         let names: Vec<String> = matching.map(|r| r.name_any()).collect();
         (names.len() == 1).then(|| names.concat())
     }
 
     fn node(&self, name: &str) -> Option<&NodeFacts> {
-        self.world.observed.nodes.iter().find(|n| n.name == name)
+        self.world
+            .observed
+            .topology
+            .nodes
+            .iter()
+            .find(|n| n.name == name)
     }
 
     fn is_single_instance(&self) -> bool {
@@ -185,6 +205,7 @@ impl<'a> Oracle<'a> {
         let pod = self
             .world
             .observed
+            .workload
             .pods
             .iter()
             .find(|p| p.name_any() == instance);
@@ -219,7 +240,7 @@ impl<'a> Oracle<'a> {
                 ResidencyState::Moved
             });
         }
-        let volume = self.world.observed.volumes.get(instance);
+        let volume = self.world.observed.workload.volumes.get(instance);
         let Some(pinned) = volume.and_then(|v| v.affinity.as_ref()) else {
             return Some(ResidencyState::Compliant);
         };
@@ -239,6 +260,7 @@ impl<'a> Oracle<'a> {
 fn node_of(world: &World, instance: &str) -> Option<String> {
     let pod = world
         .observed
+        .workload
         .pods
         .iter()
         .find(|p| p.name_any() == instance)?;
@@ -258,56 +280,35 @@ struct PartialPlan {
 impl PartialPlan {
     /// Returns `None` if the operator leaves the store's instances untouched.
     fn compute(world: &World) -> Option<Self> {
-        let observed = &world.observed;
-        let basis = build_plan_basis(observed, world.now).ok()?;
-        let leader = Leader {
-            name: &basis.primary,
-            term: basis.term,
-        };
-        let validated = &basis.validated;
+        let ObservedState {
+            workload,
+            topology,
+            residency,
+            ..
+        } = &world.observed;
+        let (pods, pvcs) = (&workload.pods, &workload.pvcs);
+        let (settings, now) = (settings(), world.now);
+        let effective = EffectiveStore::unchanged(&world.observed.store);
+        let spec = validate(&effective.store, &ValidationInput::new(&world.observed)).ok()?;
+        let basis = PlanBasis::decide(&effective, spec, workload, topology, residency, now).ok()?;
+        let (store, leader, violations) = (basis.store, basis.leader(), &basis.violations);
+        let instances = collect_instances(store, pods, pvcs, &basis.placement.assignments);
         let mut steps: Vec<Step> = basis.record_primary.clone().into_iter().collect();
-        basis
-            .violations
-            .plan_fencing(observed, leader, world.now, &mut steps);
-        basis
-            .violations
-            .plan_pvc_annotations(observed, world.now, &mut steps);
-        for instance in &basis.instances {
-            ensure_pvc_and_pod(
-                observed,
-                validated,
-                instance,
-                leader,
-                &settings(),
-                &mut steps,
-            );
+        violations.plan_fencing(store, workload, leader, now, &mut steps);
+        violations.plan_pvc_annotations(store, pvcs, now, &mut steps);
+        let lifecycle = basis.lifecycle_input(workload, topology, &settings);
+        for instance in &instances {
+            ensure_pvc_and_pod(&lifecycle, instance, &mut steps);
         }
-        let instances = &basis.instances;
-        let removals = InstanceRemovals::compute(
-            observed,
-            validated,
-            &basis.placement,
-            instances,
-            &basis.violations,
-            leader,
-        );
+        let removals = basis.removals(pods);
+        let assessment =
+            basis.assessment_input(&world.observed, &instances, &removals, &settings, now);
         Some(Self {
             steps,
-            instances: AssessmentInput {
-                observed,
-                validated,
-                placement: &basis.placement,
-                instances,
-                violations: &basis.violations,
-                departures: &removals,
-                leader,
-                settings: &settings(),
-                now: world.now,
-            }
-            .instance_statuses(),
-            resident: basis.violations.resident_condition(observed, validated),
-            available: available::available_condition(observed, Some(leader.name)),
-            primary: basis.primary,
+            instances: assessment.instance_statuses(),
+            resident: violations.resident_condition(store, &basis.validated),
+            available: available::available_condition(store, pods, Some(leader.name)),
+            primary: leader.name.to_owned(),
         })
     }
 
@@ -397,7 +398,7 @@ fn check_placement(world: &World, partial_plan: &PartialPlan, coverage: &mut Cov
         coverage.created += 1;
         if *object == ObjectKind::Pod {
             created_pods += 1;
-            for node in schedulable_nodes(value, &world.observed.nodes) {
+            for node in schedulable_nodes(value, &world.observed.topology.nodes) {
                 assert_eq!(
                     oracle.region(node).as_deref(),
                     Some(region),
@@ -408,7 +409,7 @@ fn check_placement(world: &World, partial_plan: &PartialPlan, coverage: &mut Cov
     }
     let placement = &world.observed.store.spec.placement;
     let desired: i32 = placement.iter().map(|p| p.instances).sum();
-    let existing = world.observed.pods.len() + created_pods;
+    let existing = world.observed.workload.pods.len() + created_pods;
     coverage.withheld += u64::from(usize::try_from(desired).unwrap() > existing);
 }
 
@@ -418,6 +419,7 @@ fn check_enforcement(world: &mut World, partial_plan: &PartialPlan, coverage: &m
     let oracle = Oracle::new(world);
     let names: Vec<String> = world
         .observed
+        .workload
         .pods
         .iter()
         .map(ResourceExt::name_any)
@@ -480,6 +482,7 @@ fn check_enforcement(world: &mut World, partial_plan: &PartialPlan, coverage: &m
     });
     world
         .observed
+        .workload
         .pods
         .retain(|p| !fenced_at_once.contains(&p.name_any()));
     let steps = partial_plan.steps.iter();
@@ -496,6 +499,7 @@ fn check_enforcement(world: &mut World, partial_plan: &PartialPlan, coverage: &m
     if leader.is_some_and(|l| fenced.contains(&l)) {
         world
             .observed
+            .workload
             .pods
             .retain(|p| !fenced.contains(&p.name_any()));
         let after_fencing = PartialPlan::compute(world).unwrap();

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use kube::ResourceExt;
 
-use super::super::observe::ObservedStorageClass;
+use super::super::observed_state::ObservedStorageClass;
 use super::world::{World, policy, sample_world};
 use domicile_api::conditions::{self, reasons};
 use domicile_api::{ResidencyPolicy, labels};
@@ -15,9 +15,10 @@ use domicile_rules::residency::storage_class::StorageClassFacts;
 fn limit_namespace(world: &mut World, namespace_policy: Option<ResidencyPolicy>, name: &str) {
     world
         .observed
+        .residency
         .namespace_labels
         .insert(labels::RESIDENCY.to_owned(), name.to_owned());
-    world.observed.namespace_policy = namespace_policy.map(|mut policy| {
+    world.observed.residency.namespace_policy = namespace_policy.map(|mut policy| {
         policy.metadata.name = Some(name.to_owned());
         Arc::new(policy)
     });
@@ -42,7 +43,7 @@ fn stalls_store_that_exceeds_namespace_policy() {
         message.contains("permits more than ResidencyPolicy west-only"),
         "{message}"
     );
-    assert!(world.observed.pods.is_empty() && world.observed.pvcs.is_empty());
+    assert!(world.observed.workload.pods.is_empty() && world.observed.workload.pvcs.is_empty());
 }
 
 #[test]
@@ -60,7 +61,7 @@ fn missing_namespace_policy_permits_nothing() {
         message.starts_with("namespace ns is limited to ResidencyPolicy typo by its label"),
         "{message}"
     );
-    assert!(world.observed.pods.is_empty());
+    assert!(world.observed.workload.pods.is_empty());
 }
 
 #[test]
@@ -91,12 +92,14 @@ fn later_namespace_policy_prevents_recreating_forbidden_pods() {
     );
     world
         .observed
+        .workload
         .pods
         .retain(|p| p.name_any() != "consumers-3");
     world.settle();
     assert!(
         world
             .observed
+            .workload
             .pods
             .iter()
             .all(|p| p.labels()[labels::REGION] == "us-west"),
@@ -105,6 +108,7 @@ fn later_namespace_policy_prevents_recreating_forbidden_pods() {
     assert!(
         world
             .observed
+            .workload
             .pods
             .iter()
             .any(|p| p.labels()[labels::REGION] == "us-west"),
@@ -134,15 +138,15 @@ fn rejects_immediate_or_missing_storage_class_before_creating_pvc() {
         ),
     ] {
         let mut world = sample_world();
-        world.observed.storage_class = observed_class;
+        world.observed.storage_classes.for_new_pvcs = observed_class;
         world.settle();
         let (status, reason, message) = world.condition(conditions::STALLED);
         assert_eq!((status.as_str(), reason.as_str()), ("True", expected));
         assert!(message.contains("StorageClass"), "{message}");
-        assert!(world.observed.pvcs.is_empty());
+        assert!(world.observed.workload.pvcs.is_empty());
     }
     let mut world = sample_world();
-    world.observed.storage_class = storage_class(false);
+    world.observed.storage_classes.for_new_pvcs = storage_class(false);
     world.settle();
     assert_eq!(world.condition(conditions::READY).0, "True");
 }

@@ -17,7 +17,7 @@ fn size(pvc: &PersistentVolumeClaim) -> String {
 }
 
 fn sizes(world: &World) -> Vec<String> {
-    world.observed.pvcs.iter().map(size).collect()
+    world.observed.workload.pvcs.iter().map(size).collect()
 }
 
 /// Returns three instances with 1Gi volumes of the StorageClass `fast`.
@@ -43,7 +43,7 @@ fn expands_pvcs_one_at_a_time_starting_with_primary() {
     let mut world = settled_world();
     assert_eq!(provisioned(&mut world).0, "True");
     set_spec_size(&mut world, "2Gi");
-    world.observed.expandable_classes = [("fast".to_owned(), true)].into();
+    world.observed.storage_classes.expandable = [("fast".to_owned(), true)].into();
     let steps = world.plan().steps;
     let [Step::ExpandPvc { name, size, .. }] = steps.as_slice() else {
         panic!("{steps:?}");
@@ -65,7 +65,7 @@ fn report_required_size(world: &mut World, size: Option<&str>) {
 #[test]
 fn expands_pvcs_automatically_up_to_limit() {
     let mut world = settled_world();
-    world.observed.expandable_classes = [("fast".to_owned(), true)].into();
+    world.observed.storage_classes.expandable = [("fast".to_owned(), true)].into();
     report_required_size(&mut world, Some("2Gi"));
     assert!(world.plan().steps.is_empty(), "growTo is not set");
     world.update_store(|s| s.spec.storage.grow_to = Some("3Gi".into()));
@@ -76,7 +76,7 @@ fn expands_pvcs_automatically_up_to_limit() {
     assert_eq!(world.observed.store.spec.storage.size, "1Gi");
     // Even if the next primary requests no more space, all PVCs follow the largest one.
     report_required_size(&mut world, None);
-    set_size(&mut world.observed.pvcs[2], "2560Mi");
+    set_size(&mut world.observed.workload.pvcs[2], "2560Mi");
     world.settle();
     assert_eq!(sizes(&world), ["2560Mi"; 3]);
     report_required_size(&mut world, Some("4Gi"));
@@ -98,7 +98,7 @@ fn expands_pvcs_automatically_up_to_limit() {
 fn advises_freeing_space_if_automatic_expansion_is_impossible() {
     let mut world = settled_world();
     world.update_store(|s| s.spec.storage.grow_to = Some("3Gi".into()));
-    world.observed.expandable_classes = [("fast".to_owned(), false)].into();
+    world.observed.storage_classes.expandable = [("fast".to_owned(), false)].into();
     report_required_size(&mut world, Some("2Gi"));
     let message = provisioned(&mut world).2;
     assert!(
@@ -111,7 +111,7 @@ fn advises_freeing_space_if_automatic_expansion_is_impossible() {
 fn reports_storage_class_that_does_not_allow_expansion() {
     let mut world = settled_world();
     set_spec_size(&mut world, "2Gi");
-    world.observed.expandable_classes = [("fast".to_owned(), false)].into();
+    world.observed.storage_classes.expandable = [("fast".to_owned(), false)].into();
     assert!(world.plan().steps.is_empty());
     let (status, reason, message) = provisioned(&mut world);
     assert_eq!(
@@ -133,7 +133,7 @@ fn reports_storage_class_that_does_not_allow_expansion() {
 fn reports_driver_error_during_expansion() {
     let mut world = settled_world();
     set_spec_size(&mut world, "2Gi");
-    for pvc in &mut world.observed.pvcs {
+    for pvc in &mut world.observed.workload.pvcs {
         set_size(pvc, "2Gi");
         pvc.status = serde_json::from_value(serde_json::json!({
             "capacity": { "storage": "1024Mi" },
@@ -194,7 +194,9 @@ fn recreates_unbound_pvc_when_storage_class_is_unset() {
         "volume.kubernetes.io/storage-provisioner".to_owned(),
         "driver.example".to_owned(),
     );
-    world.observed.pvcs[0].annotations_mut().extend([driver]);
+    world.observed.workload.pvcs[0]
+        .annotations_mut()
+        .extend([driver]);
     let plan = world.plan();
     world.write_status(&plan);
     let expected =
@@ -207,7 +209,7 @@ fn recreates_unbound_pvc_when_storage_class_is_unset() {
     );
     world.update_store(|s| s.spec.storage.storage_class_name = None);
     world.settle();
-    let spec = world.observed.pvcs[0].spec.clone().unwrap();
+    let spec = world.observed.workload.pvcs[0].spec.clone().unwrap();
     assert_eq!(spec.storage_class_name, None);
     assert_eq!(world.condition(READY).0, "True");
 }
@@ -216,17 +218,18 @@ fn recreates_unbound_pvc_when_storage_class_is_unset() {
 fn new_pvc_is_as_large_as_largest_existing_one() {
     let mut world = settled_world();
     // The first PVC was expanded manually.
-    set_size(&mut world.observed.pvcs[0], "5Gi");
+    set_size(&mut world.observed.workload.pvcs[0], "5Gi");
     // The driver rounded up the second PVC's capacity, which does not indicate more data.
-    world.observed.pvcs[1].status = serde_json::from_value(
+    world.observed.workload.pvcs[1].status = serde_json::from_value(
         serde_json::json!({ "capacity": { "storage": Quantity("9Gi".into()) } }),
     )
     .unwrap();
     world
         .observed
+        .workload
         .pods
         .retain(|p| p.metadata.name.as_deref() != Some("consumers-3"));
-    world.observed.pvcs.remove(2);
+    world.observed.workload.pvcs.remove(2);
     world.settle();
     assert_eq!(sizes(&world), ["5Gi", "1Gi", "5Gi"]);
     assert_eq!(provisioned(&mut world).0, "True");
@@ -237,13 +240,13 @@ fn new_pvc_is_as_large_as_largest_existing_one() {
 fn never_deletes_restored_unbound_pvc() {
     for origin in ["from a snapshot", "a primary's"] {
         let mut world = settled_world();
-        world.observed.pods.clear();
-        for pvc in &mut world.observed.pvcs {
+        world.observed.workload.pods.clear();
+        for pvc in &mut world.observed.workload.pvcs {
             set_size(pvc, "20Gi");
             pvc.annotations_mut().clear();
             pvc.spec.as_mut().unwrap().volume_name = None;
         }
-        let first = &mut world.observed.pvcs[0];
+        let first = &mut world.observed.workload.pvcs[0];
         if origin == "a primary's" {
             let term = (labels::PRIMARY_TERM.to_owned(), "4".to_owned());
             first.annotations_mut().extend([term]);

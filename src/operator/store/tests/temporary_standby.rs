@@ -12,7 +12,11 @@ use domicile_api::privacy_data_store::{DeletionPolicy, Durability};
 fn two_instance_world() -> World {
     let mut world = World::new(&[("us-west", 2)]);
     world.local_volumes = true;
-    world.observed.nodes.push(node("w3", "us-west", "c"));
+    world
+        .observed
+        .topology
+        .nodes
+        .push(node("w3", "us-west", "c"));
     world.update_store(|s| {
         s.spec.durability = Durability::Required;
         s.spec.deletion_policy = DeletionPolicy::Retain;
@@ -25,6 +29,7 @@ fn two_instance_world() -> World {
 fn pvc_names(world: &World) -> Vec<String> {
     let mut names: Vec<String> = world
         .observed
+        .workload
         .pvcs
         .iter()
         .map(ResourceExt::name_any)
@@ -36,6 +41,7 @@ fn pvc_names(world: &World) -> Vec<String> {
 fn node_of(world: &World, instance: &str) -> String {
     let pod = world
         .observed
+        .workload
         .pods
         .iter()
         .find(|p| p.name_any() == instance);
@@ -55,15 +61,20 @@ fn settle_after_uncordon(world: &mut World) {
 fn set_cordoned(world: &mut World, name: &str, cordoned: bool) {
     let node = world
         .observed
+        .topology
         .nodes
         .iter_mut()
         .find(|n| n.name == name)
         .unwrap();
     node.usable = !cordoned;
     if cordoned {
-        world.observed.cordoned_nodes.insert(name.to_owned());
+        world
+            .observed
+            .topology
+            .cordoned_nodes
+            .insert(name.to_owned());
     } else {
-        world.observed.cordoned_nodes.remove(name);
+        world.observed.topology.cordoned_nodes.remove(name);
     }
 }
 
@@ -77,10 +88,14 @@ fn min_available(world: &World) -> i64 {
 
 fn evict(world: &mut World, instance: &str) {
     assert!(
-        i64::try_from(world.observed.pods.len()).unwrap() > min_available(world),
+        i64::try_from(world.observed.workload.pods.len()).unwrap() > min_available(world),
         "the PodDisruptionBudget blocks the eviction"
     );
-    world.observed.pods.retain(|p| p.name_any() != instance);
+    world
+        .observed
+        .workload
+        .pods
+        .retain(|p| p.name_any() != instance);
 }
 
 #[test]
@@ -104,7 +119,7 @@ fn adds_temporary_standby_for_drain_and_deletes_its_pvc() {
     set_cordoned(&mut world, &node, false);
     settle_after_uncordon(&mut world);
     assert_eq!(pvc_names(&world), ["consumers-1", "consumers-2"]);
-    assert_eq!(world.observed.pods.len(), 2);
+    assert_eq!(world.observed.workload.pods.len(), 2);
     assert_eq!(world.condition(READY).0, "True");
 }
 
@@ -131,7 +146,7 @@ fn promoted_temporary_standby_becomes_permanent() {
     let is_temporary = |c: &k8s_openapi::api::core::v1::PersistentVolumeClaim| {
         c.annotations().contains_key(labels::SPARE)
     };
-    assert!(!world.observed.pvcs.iter().any(is_temporary));
+    assert!(!world.observed.workload.pvcs.iter().any(is_temporary));
 }
 
 #[test]
@@ -148,7 +163,7 @@ fn skips_standby_without_free_node_or_if_unneeded_or_too_large() {
     assert_no_standby(&|world| set_cordoned(world, "w3", true));
     assert_no_standby(&|world| world.update_store(|s| s.spec.durability = Durability::Preferred));
     assert_no_standby(&|world| {
-        for pvc in &mut world.observed.pvcs {
+        for pvc in &mut world.observed.workload.pvcs {
             super::world::set_size(pvc, "200Gi");
         }
     });

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use kube::ResourceExt;
 
-use super::super::plan::StopMode;
 use super::super::residency_violations::FENCE_GRACE_PERIOD;
+use super::super::stop_limiter::StopMode;
 use super::drift::{
     advance_time, event_notes, name_set, node_of, pod_names, primary_name, reconcile, relabel,
     spread_world, sync_region_labels,
@@ -20,8 +20,8 @@ use domicile_api::labels;
 fn narrowed_policy_stops_forbidden_instance_after_grace_period() {
     let mut world = spread_world();
     let before = world.snapshot();
-    let wide = world.observed.policy.clone();
-    world.observed.policy = Some(policy(&["us-west"], &["us-west"]));
+    let wide = world.observed.residency.policy.clone();
+    world.observed.residency.policy = Some(policy(&["us-west"], &["us-west"]));
     reconcile(&mut world);
     advance_time(
         &mut world,
@@ -44,12 +44,12 @@ fn narrowed_policy_stops_forbidden_instance_after_grace_period() {
             .replace("WORD", message.rsplit('=').next().unwrap())
     );
     // Reverting the policy in time leaves the store unchanged.
-    let narrow = std::mem::replace(&mut world.observed.policy, wide);
+    let narrow = std::mem::replace(&mut world.observed.residency.policy, wide);
     world.settle();
     assert_eq!(world.snapshot(), before);
     assert_eq!(world.condition(conditions::READY).0, "True");
     // The next violation gets the full grace period again.
-    world.observed.policy = narrow;
+    world.observed.residency.policy = narrow;
     reconcile(&mut world);
     advance_time(&mut world, FENCE_GRACE_PERIOD + FENCE_GRACE_PERIOD);
     world.settle();
@@ -87,7 +87,7 @@ fn narrowed_policy_stops_forbidden_instance_after_grace_period() {
 #[test]
 fn stops_instances_needed_for_writes_only_after_confirmation() {
     let mut world = spread_world();
-    world.observed.policy = Some(policy(&["us-east"], &["us-east"]));
+    world.observed.residency.policy = Some(policy(&["us-east"], &["us-east"]));
     world.settle();
     assert_eq!(primary_name(&world), "consumers-3");
     for _ in 0..3 {
@@ -123,25 +123,34 @@ fn stops_instances_needed_for_writes_only_after_confirmation() {
 fn rolling_update_skips_pods_that_could_not_be_recreated() {
     type Mistake = fn(&mut World);
     let mistakes: [Mistake; 2] = [
-        |world| world.observed.policy = Some(policy(&["eu-central"], &["eu-central"])),
-        |world| world.observed.regions.clear(),
+        |world| world.observed.residency.policy = Some(policy(&["eu-central"], &["eu-central"])),
+        |world| world.observed.topology.regions.clear(),
     ];
     for mistake in mistakes {
         let mut world = spread_world();
         let uids = |world: &World| -> Vec<Option<String>> {
-            world.observed.pods.iter().map(ResourceExt::uid).collect()
+            world
+                .observed
+                .workload
+                .pods
+                .iter()
+                .map(ResourceExt::uid)
+                .collect()
         };
         let before = uids(&world);
         let (policy, regions) = (
-            world.observed.policy.clone(),
-            world.observed.regions.clone(),
+            world.observed.residency.policy.clone(),
+            world.observed.topology.regions.clone(),
         );
         mistake(&mut world);
         sync_region_labels(&mut world);
         world.update_store(|s| s.spec.postgres.image = "postgres:18".into());
         world.settle();
         assert_eq!(uids(&world), before);
-        (world.observed.policy, world.observed.regions) = (policy, regions);
+        (
+            world.observed.residency.policy,
+            world.observed.topology.regions,
+        ) = (policy, regions);
         sync_region_labels(&mut world);
         world.settle();
         assert!(uids(&world).iter().all(|uid| !before.contains(uid)));
@@ -154,8 +163,8 @@ fn rolling_update_skips_pods_that_could_not_be_recreated() {
 fn typo_in_region_stops_nothing_and_store_recovers_after_fix() {
     let mut world = spread_world();
     let before = (pod_names(&world), 3);
-    let correct_regions = world.observed.regions.clone();
-    for region in &mut world.observed.regions {
+    let correct_regions = world.observed.topology.regions.clone();
+    for region in &mut world.observed.topology.regions {
         let mut mistyped = (**region).clone();
         for value in mistyped.spec.nodes.labels.values_mut() {
             *value = value.replace("us-west", "uswest");
@@ -178,17 +187,21 @@ fn typo_in_region_stops_nothing_and_store_recovers_after_fix() {
     // node.
     world
         .observed
+        .workload
         .pods
         .retain(|p| p.name_any() != "consumers-1");
     world.settle();
     assert_eq!(primary_name(&world), "consumers-2");
     assert_eq!(node_of(&world, "consumers-1"), None);
-    world.observed.regions = correct_regions;
+    world.observed.topology.regions = correct_regions;
     sync_region_labels(&mut world);
     world.settle();
     assert_eq!(world.condition(conditions::READY).0, "True");
     assert_eq!(node_of(&world, "consumers-1").as_deref(), Some("w1"));
-    assert_eq!((pod_names(&world), world.observed.pvcs.len()), before);
+    assert_eq!(
+        (pod_names(&world), world.observed.workload.pvcs.len()),
+        before
+    );
 }
 
 /// The operator has just reached its rate limit for stopping stores.
@@ -199,7 +212,7 @@ fn rate_limited_store_keeps_running_until_stop_is_confirmed() {
     world.settle();
     relabel(&mut world, "w1", "eu-central");
     assert_eq!(world.plan().stop_mode, Some(StopMode::RateLimited));
-    world.observed.stop_deferred = true;
+    world.observed.residency.stop_deferred = true;
     for _ in 0..3 {
         reconcile(&mut world);
         advance_time(&mut world, FENCE_GRACE_PERIOD);
@@ -209,10 +222,10 @@ fn rate_limited_store_keeps_running_until_stop_is_confirmed() {
     let (_, reason, message) = world.condition(conditions::RESIDENT);
     assert_eq!(reason, reasons::OUTSIDE);
     // The pod fails a probe in the meantime.
-    let ready = world.observed.pods[0].status.take();
+    let ready = world.observed.workload.pods[0].status.take();
     assert_eq!(world.plan().stop_mode, Some(StopMode::RateLimited));
     assert!(event_notes(&world, reasons::FENCED).is_empty());
-    world.observed.pods[0].status = ready;
+    world.observed.workload.pods[0].status = ready;
     let token = message.rsplit('=').next().unwrap().to_owned();
     world.update_store(|s| {
         drop(
@@ -224,7 +237,7 @@ fn rate_limited_store_keeps_running_until_stop_is_confirmed() {
     // The confirmation is consumed once. After that, the store holds a permit from the rate
     // limiter.
     reconcile(&mut world);
-    world.observed.stop_deferred = false;
+    world.observed.residency.stop_deferred = false;
     advance_time(&mut world, FENCE_GRACE_PERIOD);
     reconcile(&mut world);
     assert_eq!(node_of(&world, "consumers-1"), None);

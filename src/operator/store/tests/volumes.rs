@@ -14,7 +14,7 @@ use domicile_api::privacy_data_store::{InstanceRole, InstanceStatus};
 fn reports_manually_deleted_pvc_and_keeps_its_pod() {
     let mut world = sample_world();
     world.settle();
-    for pvc in &mut world.observed.pvcs {
+    for pvc in &mut world.observed.workload.pvcs {
         pvc.metadata.deletion_timestamp = Some(Time(NOW));
     }
     world.update_store(|s| s.spec.postgres.image = "postgres:17.9".into());
@@ -32,8 +32,8 @@ fn reports_manually_deleted_pvc_and_keeps_its_pod() {
 fn never_replaces_last_lost_volume_with_empty_one() {
     let mut world = World::new(&[("us-west", 1), ("us-east", 1)]);
     world.settle();
-    world.observed.pvcs.clear();
-    world.observed.pods.clear();
+    world.observed.workload.pvcs.clear();
+    world.observed.workload.pods.clear();
     world.update_store(|s| {
         s.status.as_mut().unwrap().instances[1].system_identifier = None;
     });
@@ -45,6 +45,7 @@ fn never_replaces_last_lost_volume_with_empty_one() {
     assert!(
         world
             .observed
+            .workload
             .pvcs
             .iter()
             .all(|c| c.name_any() != "consumers-1")
@@ -53,7 +54,7 @@ fn never_replaces_last_lost_volume_with_empty_one() {
     assert_eq!(world.condition(conditions::STALLED).0, "True");
     // A recreated store does not start from an arbitrary remaining volume.
     let mut recreated = sample_world();
-    recreated.observed.pvcs = world.observed.pvcs.clone();
+    recreated.observed.workload.pvcs = world.observed.workload.pvcs.clone();
     assert!(recreated.plan().steps.is_empty());
 }
 
@@ -64,7 +65,7 @@ fn annotates_primary_term_only_once_pvc_holds_data() {
         world.execute(&step);
     }
     let primary_term = |world: &World| {
-        world.observed.pvcs[0]
+        world.observed.workload.pvcs[0]
             .annotations()
             .get(labels::PRIMARY_TERM)
             .cloned()
@@ -82,11 +83,17 @@ fn unbound_pvc_follows_its_instance_to_another_zone() {
         world.execute(&step);
     }
     // The first zone becomes unschedulable before any volume is bound.
-    for node in world.observed.nodes.iter_mut().filter(|n| n.name == "w1") {
+    for node in world
+        .observed
+        .topology
+        .nodes
+        .iter_mut()
+        .filter(|n| n.name == "w1")
+    {
         node.usable = false;
     }
     world.settle();
-    for pvc in &world.observed.pvcs {
+    for pvc in &world.observed.workload.pvcs {
         assert_ne!(
             (
                 pvc.labels()[labels::REGION].as_str(),
@@ -104,15 +111,16 @@ fn store_deletion_keeps_user_created_pvc() {
         s.spec.deletion_policy = serde_json::from_value(json!("Delete")).unwrap()
     });
     world.settle();
-    let mut user_pvc = world.observed.pvcs[0].clone();
+    let mut user_pvc = world.observed.workload.pvcs[0].clone();
     user_pvc.metadata.name = Some("restored".into());
-    world.observed.pvcs.push(user_pvc);
+    world.observed.workload.pvcs.push(user_pvc);
     world.update_store(|s| s.metadata.deletion_timestamp = Some(Time(NOW)));
     for step in world.plan().steps {
         world.execute(&step);
     }
     let remaining: Vec<String> = world
         .observed
+        .workload
         .pvcs
         .iter()
         .map(ResourceExt::name_any)
@@ -132,7 +140,7 @@ fn store_deletion_follows_deletion_policy() {
         for step in world.plan().steps {
             world.execute(&step);
         }
-        assert_eq!(world.observed.pvcs.len(), remaining, "{policy}");
+        assert_eq!(world.observed.workload.pvcs.len(), remaining, "{policy}");
         assert!(world.observed.store.finalizers().is_empty());
         assert!(world.plan().steps.is_empty());
     }
@@ -143,12 +151,12 @@ fn adopts_retained_pvcs_starting_with_last_primary() {
     let mut world = sample_world();
     world.settle();
     let mut recreated = sample_world();
-    recreated.observed.pvcs = world.observed.pvcs.clone();
+    recreated.observed.workload.pvcs = world.observed.workload.pvcs.clone();
     // The last primary is not the instance with the lowest slot.
-    for pvc in &mut recreated.observed.pvcs {
+    for pvc in &mut recreated.observed.workload.pvcs {
         pvc.annotations_mut().remove(labels::PRIMARY_TERM);
     }
-    recreated.observed.pvcs[1]
+    recreated.observed.workload.pvcs[1]
         .annotations_mut()
         .insert(labels::PRIMARY_TERM.into(), "4".into());
     recreated.settle();
@@ -159,8 +167,8 @@ fn adopts_retained_pvcs_starting_with_last_primary() {
     );
 
     let mut unannotated = sample_world();
-    unannotated.observed.pvcs = world.observed.pvcs.clone();
-    for pvc in &mut unannotated.observed.pvcs {
+    unannotated.observed.workload.pvcs = world.observed.workload.pvcs.clone();
+    for pvc in &mut unannotated.observed.workload.pvcs {
         pvc.annotations_mut().remove(labels::PRIMARY_TERM);
     }
     let plan = unannotated.plan();
@@ -176,8 +184,12 @@ fn adopts_retained_pvcs_starting_with_last_primary() {
 /// `last_primary` has the highest term.
 fn recreate_store(before: &World, placement: &[(&str, i32)], last_primary: &str) -> World {
     let mut recreated = World::new(placement);
-    recreated.observed.pvcs.clone_from(&before.observed.pvcs);
-    for pvc in &mut recreated.observed.pvcs {
+    recreated
+        .observed
+        .workload
+        .pvcs
+        .clone_from(&before.observed.workload.pvcs);
+    for pvc in &mut recreated.observed.workload.pvcs {
         let term = if pvc.name_any() == last_primary {
             "4"
         } else {
@@ -197,13 +209,18 @@ fn smaller_recreated_store_starts_from_last_primary_in_any_slot() {
     recreated.settle();
     let pods: Vec<String> = recreated
         .observed
+        .workload
         .pods
         .iter()
         .map(ResourceExt::name_any)
         .collect();
     assert_eq!(pods, ["consumers-2"]);
     assert_eq!(recreated.condition(conditions::READY).0, "True");
-    assert_eq!(recreated.observed.pvcs.len(), 2, "no PVC is deleted");
+    assert_eq!(
+        recreated.observed.workload.pvcs.len(),
+        2,
+        "no PVC is deleted"
+    );
 }
 
 /// The result is the same as if the placement of the original store had been changed.
@@ -211,10 +228,10 @@ fn smaller_recreated_store_starts_from_last_primary_in_any_slot() {
 fn recreated_store_starts_in_last_primary_region_and_then_moves() {
     let both = policy(&["us-west", "us-east"], &["us-west", "us-east"]);
     let mut world = World::new(&[("us-west", 1)]);
-    world.observed.policy = Some(both.clone());
+    world.observed.residency.policy = Some(both.clone());
     world.settle();
     let mut recreated = recreate_store(&world, &[("us-east", 1)], "consumers-1");
-    recreated.observed.policy = Some(both);
+    recreated.observed.residency.policy = Some(both);
     for step in recreated.plan().steps {
         if let Step::RecordPrimary { name, term, .. } = &step {
             assert_eq!((name.as_str(), *term), ("consumers-1", 5));
@@ -242,11 +259,11 @@ fn annotates_last_primary_pvc_before_removing_finalizer() {
     for step in world.plan().steps {
         world.execute(&step);
     }
-    let terms = world.observed.pvcs.iter();
+    let terms = world.observed.workload.pvcs.iter();
     let terms = terms.map(|c| c.annotations().get(labels::PRIMARY_TERM).cloned());
     let last = terms.max_by_key(|m| m.as_ref().and_then(|t| t.parse::<i64>().ok()));
     assert_eq!(last.flatten().as_deref(), Some("9"));
-    let second = &world.observed.pvcs[1];
+    let second = &world.observed.workload.pvcs[1];
     assert_eq!(second.annotations()[labels::PRIMARY_TERM], "9");
 }
 
@@ -257,12 +274,18 @@ fn recreated_store_waits_for_predecessor_cleanup_and_starts_fresh() {
     let mut old = sample_world();
     old.settle();
     let mut new = sample_world();
-    new.observed.pods.clone_from(&old.observed.pods);
-    new.observed.pvcs.clone_from(&old.observed.pvcs);
-    for pvc in &mut new.observed.pvcs {
+    new.observed
+        .workload
+        .pods
+        .clone_from(&old.observed.workload.pods);
+    new.observed
+        .workload
+        .pvcs
+        .clone_from(&old.observed.workload.pvcs);
+    for pvc in &mut new.observed.workload.pvcs {
         pvc.metadata.deletion_timestamp = Some(Time(NOW));
     }
-    new.observed.predecessor_objects = vec!["pod consumers-1".into()];
+    new.observed.blockers.predecessor_objects = vec!["pod consumers-1".into()];
     let reports = old.observed.store.status.clone().unwrap().instances;
     new.update_store(|s| {
         let status = s.status.get_or_insert_default();
@@ -289,9 +312,9 @@ fn recreated_store_waits_for_predecessor_cleanup_and_starts_fresh() {
         "{message}"
     );
     // The pods are deleted first, then the PVCs that they used.
-    new.observed.pods.clear();
-    new.observed.predecessor_objects.clear();
-    new.observed.pvcs.clear();
+    new.observed.workload.pods.clear();
+    new.observed.blockers.predecessor_objects.clear();
+    new.observed.workload.pvcs.clear();
     let steps = new.plan().steps;
     let removes_status = |s: &Step| matches!(s, Step::RemoveInstanceStatus { .. });
     assert!(
@@ -329,7 +352,7 @@ fn reports_retained_pvcs_with_deletion_advice() {
     assert_eq!(retained(&world), ["consumers-2", "consumers-3"]);
     // While the primary is unavailable, the retained PVCs may be the ones that hold the data.
     world.update_store(|s| s.spec.placement = store(&[("us-west", 1)]).spec.placement);
-    world.observed.pods.clear();
+    world.observed.workload.pods.clear();
     let plan = world.plan();
     world.write_status(&plan);
     let message = world.condition(conditions::PROVISIONED).2;

@@ -6,23 +6,22 @@ use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, PodCondition, PodSt
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kube::ResourceExt;
 use serde_json::json;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::super::instances::is_bound;
 use super::super::lost_volumes::VolumeInfo;
-use super::super::observe::ObservedState;
+use super::super::observed_state::ObservedState;
 use super::super::plan::{Plan, plan};
 use super::super::primary::{self, Leader};
+use super::super::pvc::is_bound;
 use super::super::remote_clusters;
 use super::super::report;
-use super::super::role_secrets::RoleSecrets;
 use super::super::step::{ObjectKind, Step};
-use super::super::tolerated_violations::ViolationMark;
+use super::super::violation_mark::ViolationMark;
 use crate::common::certificates::{CaInfo, CaSet, CertificateInfo};
 use crate::common::pods::is_pod_ready;
 use crate::common::selectors;
-use crate::common::settings::{EnforcementLimits, Settings};
+use crate::common::settings::Settings;
 use domicile_api::privacy_data_store::{AgreedConfiguration, InstanceRole, InstanceStatus};
 use domicile_api::region::{NodeCriteria, RegionSpec};
 use domicile_api::{PrivacyDataStore, Region, ResidencyPolicy, labels, names};
@@ -121,43 +120,13 @@ impl World {
             node("e1", "us-east", "a"),
             node("c1", "eu-central", "a"),
         ];
+        let mut state = ObservedState::new(store(placement));
+        state.residency.policy = Some(policy(&["us-west"], &["us-west", "us-east"]));
+        state.topology.regions = ["eu-central", "us-east", "us-west"].map(region).into();
+        state.topology.nodes = nodes;
+        state.secrets.roles.passwords_synced = true;
         Self {
-            observed: ObservedState {
-                store: Arc::new(store(placement)),
-                namespace_labels: BTreeMap::new(),
-                cluster_mismatch: None,
-                shared_secret: None,
-                witness: None,
-                namespace_terminating: false,
-                policy: Some(policy(&["us-west"], &["us-west", "us-east"])),
-                namespace_policy: None,
-                storage_class: super::super::observe::ObservedStorageClass::NotNeeded,
-                expandable_classes: BTreeMap::new(),
-                regions: ["eu-central", "us-east", "us-west"].map(region).into(),
-                nodes,
-                cordoned_nodes: BTreeSet::new(),
-                adding_temporary_standby: false,
-                pods: vec![],
-                pvcs: vec![],
-                children: BTreeMap::new(),
-                cas: None,
-                certificates: BTreeMap::new(),
-                app_secret_hash: None,
-                variant_secret_hashes: BTreeMap::new(),
-                unusable_password: None,
-                roles: RoleSecrets {
-                    passwords_synced: true,
-                    ..RoleSecrets::default()
-                },
-                secret_uids: BTreeMap::new(),
-                volumes: BTreeMap::new(),
-                refused_image: None,
-                predecessor_objects: vec![],
-                reported_failover_term: None,
-                enforcement_limits: EnforcementLimits::default(),
-                stop_deferred: false,
-                blocking_workflows: vec![],
-            },
+            observed: state,
             settings: settings(),
             uid_counter: 0,
             now: NOW,
@@ -183,7 +152,7 @@ impl World {
             .into_iter()
             .chain(next_id)
             .chain(old.clone());
-        self.observed.cas = Some(CaSet {
+        self.observed.secrets.cas = Some(CaSet {
             bundle_fingerprint: ids.collect::<Vec<_>>().join("+"),
             active,
             next,
@@ -233,85 +202,115 @@ impl World {
             }),
             Step::CreateCa => {
                 let active = self.new_ca();
-                let certificates = self.observed.certificates.values();
+                let certificates = self.observed.secrets.certificates.values();
                 let old: BTreeSet<String> = certificates
                     .flat_map(|f| f.bundle_fingerprint.split('+').map(str::to_owned))
                     .collect();
                 self.set_cas(active, None, old.into_iter().collect());
                 self.observed
-                    .secret_uids
+                    .secrets
+                    .uids
                     .insert(names::ca_secret(&self.observed.store.name_any()), uid);
             }
             Step::AddNextCa { switch_after } => {
-                let cas = self.observed.cas.clone().unwrap();
+                let cas = self.observed.secrets.cas.clone().unwrap();
                 assert_eq!(cas.next, None, "a CA rotation is already in progress");
                 let next = self.new_ca();
                 self.set_cas(cas.active, Some(next), cas.old);
-                self.observed.cas.as_mut().unwrap().switch_after = Some(switch_after);
+                self.observed.secrets.cas.as_mut().unwrap().switch_after = Some(switch_after);
             }
             Step::ActivateNextCa { next } => {
-                let mut cas = self.observed.cas.clone().unwrap();
+                let mut cas = self.observed.secrets.cas.clone().unwrap();
                 let successor = cas.next.take().unwrap();
                 assert_eq!(successor.id, next);
                 cas.old.push(cas.active.id);
                 self.set_cas(successor, None, cas.old);
             }
             Step::RetireOldCas { active } => {
-                let cas = self.observed.cas.clone().unwrap();
+                let cas = self.observed.secrets.cas.clone().unwrap();
                 assert_eq!(cas.active.id, active);
                 self.set_cas(cas.active, cas.next, vec![]);
             }
             Step::UpdateCaBundle { instance } => {
                 let bundle = self
                     .observed
+                    .secrets
                     .cas
                     .as_ref()
                     .unwrap()
                     .bundle_fingerprint
                     .clone();
                 self.observed
+                    .secrets
                     .certificates
                     .get_mut(&instance)
                     .unwrap()
                     .bundle_fingerprint = bundle;
             }
             Step::IssueCertificate { instance, names } => {
-                let cas = self.observed.cas.as_ref();
+                let cas = self.observed.secrets.cas.as_ref();
                 let cas = cas.expect("the CA must exist before a certificate is issued");
                 let mut certificate = certificate_info(cas, &names);
                 certificate.not_before = self.now;
                 certificate.not_after = self.now + SignedDuration::from_hours(24 * 90);
                 self.observed
+                    .secrets
                     .certificates
                     .insert(instance.clone(), certificate);
                 self.observed
-                    .secret_uids
+                    .secrets
+                    .uids
                     .insert(names::tls_secret(&instance), uid);
             }
             Step::WriteAppSecret(secret) => {
-                let bundle = &self.observed.cas.as_ref().unwrap().bundle_fingerprint;
-                self.observed.app_secret_hash = Some(secret.hash(bundle));
+                let bundle = &self
+                    .observed
+                    .secrets
+                    .cas
+                    .as_ref()
+                    .unwrap()
+                    .bundle_fingerprint;
+                self.observed.secrets.app_secret_hash = Some(secret.hash(bundle));
                 self.observed
-                    .secret_uids
+                    .secrets
+                    .uids
                     .insert(names::app_secret(&self.observed.store.name_any()), uid);
             }
             Step::WriteVariantSecret(secret) => {
-                let bundle = &self.observed.cas.as_ref().unwrap().bundle_fingerprint;
+                let bundle = &self
+                    .observed
+                    .secrets
+                    .cas
+                    .as_ref()
+                    .unwrap()
+                    .bundle_fingerprint;
                 let hash = secret.hash(bundle);
                 self.observed
+                    .secrets
                     .variant_secret_hashes
                     .insert(secret.variant, hash);
                 let name = secret.variant.secret_name(&self.observed.store.name_any());
-                self.observed.secret_uids.insert(name, uid);
+                self.observed.secrets.uids.insert(name, uid);
             }
             Step::WriteRoleSecret(secret) => {
-                let bundle = &self.observed.cas.as_ref().unwrap().bundle_fingerprint;
-                let role_entry = self.observed.roles.by_role.entry(secret.username.clone());
+                let bundle = &self
+                    .observed
+                    .secrets
+                    .cas
+                    .as_ref()
+                    .unwrap()
+                    .bundle_fingerprint;
+                let role_entry = self
+                    .observed
+                    .secrets
+                    .roles
+                    .by_role
+                    .entry(secret.username.clone());
                 role_entry.or_default().secret_hash = Some(secret.hash(bundle));
-                self.observed.roles.passwords_synced = false;
+                self.observed.secrets.roles.passwords_synced = false;
             }
-            Step::SyncRolePasswords => self.observed.roles.passwords_synced = true,
-            Step::WriteWitnessSecret => self.observed.witness = Some(Ok(true)),
+            Step::SyncRolePasswords => self.observed.secrets.roles.passwords_synced = true,
+            Step::WriteWitnessSecret => self.observed.secrets.witness = Some(Ok(true)),
             Step::Create(object, mut value) => {
                 value["metadata"]["uid"] = json!(uid);
                 self.create(object, *value);
@@ -326,6 +325,7 @@ impl World {
             Step::AnnotatePrimaryPvc { name, term, .. } => {
                 let pvc = self
                     .observed
+                    .workload
                     .pvcs
                     .iter_mut()
                     .find(|c| c.name_any() == name)
@@ -334,7 +334,7 @@ impl World {
                     .insert(labels::PRIMARY_TERM.into(), term.to_string());
             }
             Step::AnnotateViolation { name, mark, .. } => {
-                let pvcs = self.observed.pvcs.iter_mut();
+                let pvcs = self.observed.workload.pvcs.iter_mut();
                 for pvc in pvcs.filter(|c| c.name_any() == name) {
                     for (key, value) in ViolationMark::annotations(mark) {
                         match value {
@@ -345,13 +345,14 @@ impl World {
                 }
             }
             Step::MakePvcPermanent { name, .. } => {
-                let mut pvcs = self.observed.pvcs.iter_mut();
+                let mut pvcs = self.observed.workload.pvcs.iter_mut();
                 let pvc = pvcs.find(|c| c.name_any() == name).unwrap();
                 pvc.annotations_mut().remove(labels::SPARE).unwrap();
             }
             Step::SetPvcZone { name, zone, .. } => {
                 let pvc = self
                     .observed
+                    .workload
                     .pvcs
                     .iter_mut()
                     .find(|c| c.name_any() == name)
@@ -360,10 +361,10 @@ impl World {
             }
             Step::DeleteUnboundPvc { name, .. } => {
                 let should_keep = |c: &PersistentVolumeClaim| c.name_any() != name || is_bound(c);
-                self.observed.pvcs.retain(should_keep);
+                self.observed.workload.pvcs.retain(should_keep);
             }
             Step::ExpandPvc { name, size, .. } => {
-                let mut pvcs = self.observed.pvcs.iter_mut();
+                let mut pvcs = self.observed.workload.pvcs.iter_mut();
                 set_size(pvcs.find(|c| c.name_any() == name).unwrap(), &size);
             }
             Step::EmitEvent { reason, note, .. } => self.events.push((reason.to_owned(), note)),
@@ -409,6 +410,7 @@ impl World {
                 );
                 assert!(
                     self.observed
+                        .workload
                         .pvcs
                         .iter()
                         .any(|c| c.name_any() == pod.name_any()),
@@ -416,17 +418,19 @@ impl World {
                 );
                 assert!(
                     self.observed
-                        .secret_uids
+                        .secrets
+                        .uids
                         .contains_key(&names::tls_secret(&pod.name_any())),
                     "the certificate must exist before its pod"
                 );
                 assert!(
                     self.observed
+                        .workload
                         .pods
                         .iter()
                         .all(|p| p.name_any() != pod.name_any())
                 );
-                self.observed.pods.push(pod);
+                self.observed.workload.pods.push(pod);
             }
             ObjectKind::Pvc => {
                 let pvc: PersistentVolumeClaim = serde_json::from_value(value).unwrap();
@@ -434,7 +438,7 @@ impl World {
                     pvc.owner_references().is_empty(),
                     "a PVC must have no owner, so that it outlives the store"
                 );
-                self.observed.pvcs.push(pvc);
+                self.observed.workload.pvcs.push(pvc);
             }
             ObjectKind::Secret => unreachable!("Secrets have steps of their own"),
             ObjectKind::Child(kind) => {
@@ -452,17 +456,17 @@ impl World {
             "a delete must have a UID precondition"
         );
         match object {
-            ObjectKind::Pod => self.observed.pods.retain(|p| p.name_any() != name),
+            ObjectKind::Pod => self.observed.workload.pods.retain(|p| p.name_any() != name),
             ObjectKind::Pvc => {
-                self.observed.pvcs.retain(|c| c.name_any() != name);
+                self.observed.workload.pvcs.retain(|c| c.name_any() != name);
                 if self.local_volumes {
-                    self.observed.volumes.remove(name);
+                    self.observed.workload.volumes.remove(name);
                 }
             }
             ObjectKind::Secret => {
-                self.observed.secret_uids.remove(name);
+                self.observed.secrets.uids.remove(name);
                 if let Some(instance) = name.strip_suffix("-tls") {
-                    self.observed.certificates.remove(instance);
+                    self.observed.secrets.certificates.remove(instance);
                 }
             }
             ObjectKind::Child(kind) => {
@@ -476,13 +480,20 @@ impl World {
     /// A pod starts if a usable node matches its affinity and can reach its volume. With local
     /// volumes, a scheduled pod stays on its node even if the node's labels change.
     pub(super) fn run_pods(&mut self) {
-        let nodes = self.observed.nodes.clone();
-        let volumes = self.observed.volumes.clone();
-        for pod in &mut self.observed.pods {
+        let nodes = self.observed.topology.nodes.clone();
+        let volumes = self.observed.workload.volumes.clone();
+        for pod in &mut self.observed.workload.pods {
             let name = pod.name_any();
             let required = selectors::required_node_affinity(pod);
             let current_node = pod.spec.as_ref().and_then(|s| s.node_name.clone());
-            if current_node.is_none() && self.observed.pvcs.iter().all(|c| c.name_any() != name) {
+            if current_node.is_none()
+                && self
+                    .observed
+                    .workload
+                    .pvcs
+                    .iter()
+                    .all(|c| c.name_any() != name)
+            {
                 continue;
             }
             let affinity = volumes.get(&name).and_then(|v| v.affinity.as_ref());
@@ -507,6 +518,7 @@ impl World {
             };
             if self.local_volumes {
                 self.observed
+                    .workload
                     .volumes
                     .entry(name)
                     .or_insert_with(|| volume_on_node(&node.name));
@@ -519,6 +531,7 @@ impl World {
             });
             for pvc in self
                 .observed
+                .workload
                 .pvcs
                 .iter_mut()
                 .filter(|c| c.name_any() == pod.metadata.name.clone().unwrap_or_default())
@@ -533,6 +546,7 @@ impl World {
     fn elect_and_report(&mut self) {
         let ready_pods: Vec<String> = self
             .observed
+            .workload
             .pods
             .iter()
             .filter(|p| is_pod_ready(Some(p)))
@@ -543,7 +557,7 @@ impl World {
         };
         let (old, term) = (name.to_owned(), term.max(2));
         let has_remote_primary = remote_clusters::is_remote(&self.observed.store, &old);
-        let certificates = self.observed.certificates.clone();
+        let certificates = self.observed.secrets.certificates.clone();
         let stale_tls = self.stale_tls.clone();
         self.update_store(|s| {
             let status = s.status.get_or_insert_default();
@@ -636,7 +650,7 @@ impl World {
 
     /// Returns the PostgreSQL image of each pod, ordered by pod name.
     pub(super) fn images(&self) -> Vec<String> {
-        let mut pods: Vec<&Pod> = self.observed.pods.iter().collect();
+        let mut pods: Vec<&Pod> = self.observed.workload.pods.iter().collect();
         pods.sort_by_key(|p| p.name_any());
         let image = |p: &&Pod| p.spec.as_ref().unwrap().containers[0].image.clone();
         pods.iter().filter_map(image).collect()
@@ -724,11 +738,12 @@ impl World {
     pub(super) fn snapshot(&self) -> Vec<String> {
         let mut lines: Vec<String> = self
             .observed
+            .workload
             .pods
             .iter()
             .map(|p| format!("pod {}", p.name_any()))
             .collect();
-        lines.extend(self.observed.pvcs.iter().map(|c| {
+        lines.extend(self.observed.workload.pvcs.iter().map(|c| {
             format!(
                 "pvc {} {:?} {:?}",
                 c.name_any(),
@@ -739,7 +754,8 @@ impl World {
         lines.extend(self.observed.children.keys().map(|k| format!("{k:?}")));
         lines.extend(
             self.observed
-                .secret_uids
+                .secrets
+                .uids
                 .keys()
                 .map(|s| format!("secret {s}")),
         );

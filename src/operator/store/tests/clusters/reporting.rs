@@ -105,7 +105,7 @@ fn ready_is_false_while_a_remote_primary_cannot_commit_durably() {
 #[test]
 fn multi_cluster_store_used_by_workflow_stalls_and_keeps_pods() {
     let mut east = ready_in_east();
-    let pods = east.observed.pods.clone();
+    let pods = east.observed.workload.pods.clone();
     east.update_store(|store| {
         store.status.as_mut().unwrap().rights = vec![RightsAccess {
             workflow: "requests".into(),
@@ -123,5 +123,5 @@ fn multi_cluster_store_used_by_workflow_stalls_and_keeps_pods() {
         message.contains("RightsWorkflow requests cannot use a multi-cluster store"),
         "{message}"
     );
-    assert_eq!(east.observed.pods, pods);
+    assert_eq!(east.observed.workload.pods, pods);
 }

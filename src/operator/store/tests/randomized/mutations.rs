@@ -33,7 +33,7 @@ pub fn scenarios() -> Vec<World> {
             let mut world = World::new(placement);
             world.local_volumes = local;
             let permissive = policy(&REGIONS, &REGIONS);
-            world.observed.policy = Some(permissive);
+            world.observed.residency.policy = Some(permissive);
             if provider {
                 require_provider_id(&mut world);
             }
@@ -50,7 +50,7 @@ pub fn scenarios() -> Vec<World> {
 
 /// Removes irrelevant data, because the world is cloned for every case.
 fn strip_irrelevant_data(world: &mut World) {
-    for pod in &mut world.observed.pods {
+    for pod in &mut world.observed.workload.pods {
         let spec = pod.spec.take().unwrap_or_default();
         let nodes = spec.affinity.and_then(|a| a.node_affinity);
         pod.spec = Some(PodSpec {
@@ -64,8 +64,8 @@ fn strip_irrelevant_data(world: &mut World) {
         });
     }
     world.observed.children.clear();
-    world.observed.secret_uids.clear();
-    world.observed.certificates.clear();
+    world.observed.secrets.uids.clear();
+    world.observed.secrets.certificates.clear();
 }
 
 /// Picks a random scenario. The newly created store is picked rarely, because it takes longest to
@@ -82,12 +82,12 @@ pub fn pick_scenario<'a>(scenarios: &'a [World], rng: &mut StdRng) -> &'a World 
 
 /// Makes the Regions also match on the node's provider ID.
 fn require_provider_id(world: &mut World) {
-    for region in &mut world.observed.regions {
+    for region in &mut world.observed.topology.regions {
         let mut new = (**region).clone();
         new.spec.nodes.provider_id_prefix = Some(format!("cloud://{}/", region.name_any()));
         *region = Arc::new(new);
     }
-    for node in &mut world.observed.nodes {
+    for node in &mut world.observed.topology.nodes {
         let region = node.labels[labels::NODE_TOPOLOGY_REGION].clone();
         node.provider_id = Some(format!("cloud://{region}/{}", node.name));
     }
@@ -95,8 +95,11 @@ fn require_provider_id(world: &mut World) {
 
 /// Updates the nodes' verified region labels, as the topology controller does.
 fn sync_region_labels(world: &mut World) {
-    for node in &mut world.observed.nodes {
-        let location = locate_node(node, world.observed.regions.iter().map(AsRef::as_ref));
+    for node in &mut world.observed.topology.nodes {
+        let location = locate_node(
+            node,
+            world.observed.topology.regions.iter().map(AsRef::as_ref),
+        );
         match location.region().map(str::to_owned) {
             Some(region) => node.labels.insert(labels::NODE_REGION.into(), region),
             None => node.labels.remove(labels::NODE_REGION),
@@ -114,16 +117,26 @@ fn random_subset<'a>(rng: &mut StdRng, items: &[&'a str]) -> Vec<&'a str> {
 
 /// Applies a random change to the world and returns its description.
 pub fn mutate(world: &mut World, rng: &mut StdRng) -> String {
-    let node_index = rng.random_range(0..world.observed.nodes.len().max(1));
+    let node_index = rng.random_range(0..world.observed.topology.nodes.len().max(1));
     let value = *LABEL_VALUES.choose(rng).unwrap();
-    let pod = world.observed.pods.choose(rng).map(ResourceExt::name_any);
-    let node_name = world.observed.nodes.get(node_index).map(|n| n.name.clone());
+    let pod = world
+        .observed
+        .workload
+        .pods
+        .choose(rng)
+        .map(ResourceExt::name_any);
+    let node_name = world
+        .observed
+        .topology
+        .nodes
+        .get(node_index)
+        .map(|n| n.name.clone());
     match (rng.random_range(0..20), node_name, pod) {
         // Node changes: a missing or changed topology label, with an updated or stale verified
         // region label; a forged or removed verified region label; a conflicting provider ID.
         (0..=3, Some(name), _) => {
             let missing = rng.random_ratio(1, 4);
-            let labels = &mut world.observed.nodes[node_index].labels;
+            let labels = &mut world.observed.topology.nodes[node_index].labels;
             if missing {
                 labels.remove(labels::NODE_TOPOLOGY_REGION);
             } else {
@@ -136,27 +149,28 @@ pub fn mutate(world: &mut World, rng: &mut StdRng) -> String {
             format!("{name} is labeled {value} (missing: {missing}, verified label stale: {stale})")
         }
         (4, Some(name), _) => {
-            let labels = &mut world.observed.nodes[node_index].labels;
+            let labels = &mut world.observed.topology.nodes[node_index].labels;
             labels.insert(labels::NODE_REGION.into(), value.into());
             format!("the verified region label of {name} is forged: {value}")
         }
         (5, Some(name), _) => {
-            world.observed.nodes[node_index]
+            world.observed.topology.nodes[node_index]
                 .labels
                 .remove(labels::NODE_REGION);
             format!("the verified region label of {name} is gone")
         }
         (6, Some(name), _) => {
-            world.observed.nodes[node_index].provider_id = Some(format!("cloud://{value}/{name}"));
+            world.observed.topology.nodes[node_index].provider_id =
+                Some(format!("cloud://{value}/{name}"));
             sync_region_labels(world);
             format!("{name} has a provider ID in {value}")
         }
         (7, Some(name), _) => {
             let removed = rng.random_ratio(1, 3);
             if removed {
-                world.observed.nodes.remove(node_index);
+                world.observed.topology.nodes.remove(node_index);
             } else {
-                world.observed.nodes[node_index].usable = false;
+                world.observed.topology.nodes[node_index].usable = false;
             }
             format!("{name} is removed or cordoned ({removed})")
         }
@@ -166,11 +180,11 @@ pub fn mutate(world: &mut World, rng: &mut StdRng) -> String {
             if rng.random_ratio(1, 2) {
                 new.spec.on_violation = OnViolation::FenceAndErase;
             }
-            world.observed.policy = Some(Arc::new(new));
+            world.observed.residency.policy = Some(Arc::new(new));
             format!("the policy permits {primary:?}, {standby:?}")
         }
         (11, ..) if rng.random_ratio(1, 4) => {
-            world.observed.policy = None;
+            world.observed.residency.policy = None;
             "the policy is deleted".to_owned()
         }
         (11 | 12, ..) => {
@@ -178,16 +192,20 @@ pub fn mutate(world: &mut World, rng: &mut StdRng) -> String {
             let mut namespace_policy = (*policy(&permitted, &permitted)).clone();
             namespace_policy.metadata.name = Some("ceiling".into());
             let label = (labels::RESIDENCY.to_owned(), "ceiling".to_owned());
-            world.observed.namespace_labels.extend([label]);
-            world.observed.namespace_policy = Some(Arc::new(namespace_policy));
+            world.observed.residency.namespace_labels.extend([label]);
+            world.observed.residency.namespace_policy = Some(Arc::new(namespace_policy));
             format!("the namespace stays within {permitted:?}")
         }
         (13, ..) => {
             let region_name = *REGIONS.choose(rng).unwrap();
             let mut overlapping = (*region(region_name)).clone();
             overlapping.metadata.name = Some("twin".into());
-            world.observed.regions.retain(|r| r.name_any() != "twin");
-            world.observed.regions.push(Arc::new(overlapping));
+            world
+                .observed
+                .topology
+                .regions
+                .retain(|r| r.name_any() != "twin");
+            world.observed.topology.regions.push(Arc::new(overlapping));
             if rng.random_ratio(1, 2) {
                 sync_region_labels(world);
             }
@@ -197,6 +215,7 @@ pub fn mutate(world: &mut World, rng: &mut StdRng) -> String {
             let region_name = *REGIONS.choose(rng).unwrap();
             world
                 .observed
+                .topology
                 .regions
                 .retain(|r| r.name_any() != region_name);
             sync_region_labels(world);
@@ -215,13 +234,14 @@ pub fn mutate(world: &mut World, rng: &mut StdRng) -> String {
             format!("new placement: {placement:?}")
         }
         (16, Some(node), Some(name)) => {
-            let pods = world.observed.pods.iter_mut();
+            let pods = world.observed.workload.pods.iter_mut();
             for pod in pods.filter(|p| p.name_any() == name) {
                 pod.spec.as_mut().unwrap().node_name = Some(node.clone());
             }
             if world.local_volumes {
                 world
                     .observed
+                    .workload
                     .volumes
                     .insert(name.clone(), volume_on_node(&node));
             }
@@ -230,12 +250,17 @@ pub fn mutate(world: &mut World, rng: &mut StdRng) -> String {
         (17, Some(node), Some(name)) => {
             world
                 .observed
+                .workload
                 .volumes
                 .insert(name.clone(), volume_on_node(&node));
             format!("the volume of {name} is on {node}")
         }
         (18, _, Some(name)) => {
-            world.observed.pods.retain(|p| p.name_any() != name);
+            world
+                .observed
+                .workload
+                .pods
+                .retain(|p| p.name_any() != name);
             format!("the pod {name} is killed")
         }
         (_, _, Some(name)) => {

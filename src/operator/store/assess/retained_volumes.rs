@@ -5,36 +5,35 @@
 
 use kube::ResourceExt;
 
-use super::assess::available::{available_condition, durable_condition};
-use super::assess::desired_instances;
-use super::instances::{Instance, is_bound};
-use super::lifecycle::is_pvc_terminating;
-use super::observe::ObservedState;
-use super::primary::Leader;
-use super::removal::is_managed_pvc;
-use super::validate::ValidatedSpec;
-use domicile_api::conditions::ConditionDraft;
+use super::available::{AvailabilityInput, available_condition, durable_condition};
+use crate::store::instances::Instance;
+use crate::store::observed_state::Workload;
+use crate::store::primary::Leader;
+use crate::store::pvc::{is_bound, is_managed_pvc, is_pvc_terminating};
+use crate::store::validate::ValidatedSpec;
+use domicile_api::PrivacyDataStore;
 use domicile_api::privacy_data_store::DeletionPolicy;
 
 /// Returns the sorted names of the retained PVCs.
-#[must_use]
-pub fn retained_volumes(
-    observed: &ObservedState,
+pub(super) fn retained_volumes(
+    store: &PrivacyDataStore,
+    workload: &Workload,
     validated: &ValidatedSpec,
     instances: &[Instance<'_>],
     leader: Leader<'_>,
 ) -> Vec<String> {
-    if observed.store.spec.deletion_policy == DeletionPolicy::Delete {
+    if store.spec.deletion_policy == DeletionPolicy::Delete {
         // The operator deletes these PVCs.
         return Vec::new();
     }
     let already_reported = |name: &String| {
-        let mut status = observed.store.status.iter();
+        let mut status = store.status.iter();
         status.any(|s| s.kept_volumes.contains(name))
     };
-    let pvcs = observed.pvcs.iter();
-    let candidates =
-        pvcs.filter(|c| is_managed_pvc(observed, c) && is_bound(c) && !is_pvc_terminating(c));
+    let candidates = workload
+        .pvcs
+        .iter()
+        .filter(|c| is_managed_pvc(store, c) && is_bound(c) && !is_pvc_terminating(c));
     let mut names: Vec<String> = candidates.map(ResourceExt::name_any).collect();
     names.retain(|name| {
         name != leader.name
@@ -42,28 +41,26 @@ pub fn retained_volumes(
             // report no new PVCs.
             && (validated.problems.is_empty() || already_reported(name))
             && instances.iter().all(|i| i.name != *name)
-            && observed.pods.iter().all(|p| p.name_any() != *name)
+            && workload.pods.iter().all(|p| p.name_any() != *name)
     });
     names.sort();
     names
 }
 
 /// Returns the user-facing message about the retained PVCs, or `None` if there are none.
-#[must_use]
-pub fn retained_volumes_message(
-    observed: &ObservedState,
+pub(super) fn retained_volumes_message(
+    input: &AvailabilityInput<'_>,
     retained: &[String],
     leader: Leader<'_>,
 ) -> Option<String> {
     if retained.is_empty() {
         return None;
     }
-    let namespace = observed.store.namespace().unwrap_or_default();
-    let is_true = |condition: fn(&ObservedState, Option<&str>) -> ConditionDraft| {
-        condition(observed, Some(leader.name)).status == Some(true)
-    };
-    let healthy = is_true(available_condition)
-        && (desired_instances(observed) < 2 || is_true(durable_condition));
+    let AvailabilityInput { store, pods, .. } = *input;
+    let namespace = store.namespace().unwrap_or_default();
+    let primary = Some(leader.name);
+    let healthy = available_condition(store, pods, primary).status == Some(true)
+        && (store.spec.instances() < 2 || durable_condition(input, primary).status == Some(true));
     let advice = if healthy {
         format!(
             "if the data is no longer needed, run: kubectl delete pvc -n {namespace} {}",

@@ -1,0 +1,143 @@
+//! Computes the region and zone of each of a store's instances.
+//!
+//! This module is pure. An instance whose volume exists is never moved.
+
+use std::collections::BTreeSet;
+
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use kube::ResourceExt;
+
+use super::node_affinity::NodeRequirements;
+use super::observed_state::NodeTopology;
+use super::pvc::is_bound;
+use super::residency_violations::ResidencyViolations;
+use super::validate::ValidatedSpec;
+use domicile_api::privacy_data_store::Cluster;
+use domicile_api::{PrivacyDataStore, labels, names};
+use domicile_rules::placement::{self, ExistingInstance, NodeLocation, SlotAssignment};
+use domicile_rules::residency::{NodeFacts, locate_node};
+
+/// Returns a placement site for each node whose region is verified.
+///
+/// Unless a Region's labels are sufficient, pod affinity requires the verified region label. While
+/// any usable node of a region lacks that label, the whole region is treated as unusable. Otherwise
+/// the instances would end up permanently on the first node that gets the label.
+#[must_use]
+pub fn sites(topology: &NodeTopology) -> Vec<NodeLocation> {
+    let located = |node| {
+        let location = locate_node(node, topology.regions.iter().map(AsRef::as_ref));
+        Some((node, location.region()?.to_owned()))
+    };
+    let located: Vec<(&NodeFacts, String)> = topology.nodes.iter().filter_map(located).collect();
+    let mut regions_awaiting_label: BTreeSet<&String> = located
+        .iter()
+        .filter(|(node, region)| {
+            node.usable && node.labels.get(labels::NODE_REGION) != Some(region)
+        })
+        .map(|(_, region)| region)
+        .collect();
+    regions_awaiting_label
+        .retain(|region| !NodeRequirements::for_region(&topology.regions, region).labels_suffice);
+    located
+        .iter()
+        .map(|(node, region)| NodeLocation {
+            usable: node.usable && !regions_awaiting_label.contains(region),
+            region: region.clone(),
+            zone: node
+                .labels
+                .get(labels::NODE_ZONE)
+                .cloned()
+                .unwrap_or_default(),
+        })
+        .collect()
+}
+
+/// Computes the placement of all instances. Existing instances keep their place.
+pub(super) fn compute_placement(
+    store: &PrivacyDataStore,
+    pvcs: &[PersistentVolumeClaim],
+    topology: &NodeTopology,
+    validated: &ValidatedSpec,
+    primary: Option<&str>,
+    violations: &ResidencyViolations,
+) -> placement::Placement {
+    let store_name = store.name_any();
+    let existing: Vec<ExistingInstance> = pvcs
+        .iter()
+        .filter_map(|pvc| {
+            let name = pvc.name_any();
+            let region = pvc.labels().get(labels::REGION)?;
+            // An abandoned volume counts toward no region, but its instance number stays reserved.
+            let abandoned = violations.is_volume_abandoned(&name, primary);
+            Some(ExistingInstance {
+                slot: names::slot(&store_name, &name)?,
+                region: if abandoned {
+                    String::new()
+                } else {
+                    region.clone()
+                },
+                zone: pvc.labels().get(labels::ZONE).cloned().unwrap_or_default(),
+                has_volume: is_bound(pvc),
+            })
+        })
+        .collect();
+    // While the spec has validation problems, request no more instances than already exist.
+    let requested = if validated.problems.is_empty() {
+        validated.placements.clone()
+    } else {
+        cap_at_existing(&validated.placements, &existing)
+    };
+    let primary_slot = primary.and_then(|p| names::slot(&store_name, p));
+    let first_slot = store.spec.cluster().map_or(1, Cluster::first);
+    let mut placement = placement::assign_slots_from(
+        first_slot,
+        &requested,
+        &sites(topology),
+        &existing,
+        primary_slot,
+    );
+    keep_primary(&mut placement, &existing, primary_slot);
+    if !validated.problems.is_empty() {
+        placement.surplus.clear();
+        placement.waiting.clear();
+    }
+    placement
+}
+
+/// Keeps the primary in the placement even if its region is no longer requested. It then stays in
+/// the application's URI, and its certificate is renewed, until a switchover or failover moves the
+/// role.
+fn keep_primary(
+    placement: &mut placement::Placement,
+    existing: &[ExistingInstance],
+    primary_slot: Option<u32>,
+) {
+    let Some(primary) = existing.iter().find(|e| Some(e.slot) == primary_slot) else {
+        return;
+    };
+    if placement.assignments.iter().all(|p| p.slot != primary.slot) {
+        placement.assignments.push(SlotAssignment {
+            slot: primary.slot,
+            region: primary.region.clone(),
+            zone: primary.zone.clone(),
+        });
+        placement.assignments.sort();
+        placement.surplus.retain(|slot| *slot != primary.slot);
+    }
+}
+
+fn cap_at_existing(
+    requested: &[placement::RegionRequest],
+    existing: &[ExistingInstance],
+) -> Vec<placement::RegionRequest> {
+    let count = |region: &str| {
+        u32::try_from(existing.iter().filter(|e| e.region == region).count()).unwrap_or(0)
+    };
+    requested
+        .iter()
+        .map(|w| placement::RegionRequest {
+            region: w.region.clone(),
+            instances: w.instances.min(count(&w.region)),
+        })
+        .collect()
+}

@@ -1,0 +1,15 @@
+//! Reads the scheduling state and the phase of an instance's pod.
+
+use k8s_openapi::api::core::v1::Pod;
+
+/// Returns whether a pod is waiting to be scheduled.
+pub fn is_unscheduled(pod: &Pod) -> bool {
+    let node = pod.spec.as_ref().and_then(|s| s.node_name.as_deref());
+    pod.metadata.deletion_timestamp.is_none() && node.is_none_or(str::is_empty)
+}
+
+/// Returns whether the pod is in a terminal phase, for example after an eviction.
+pub fn is_pod_finished(pod: &Pod) -> bool {
+    let phase = pod.status.as_ref().and_then(|s| s.phase.as_deref());
+    matches!(phase, Some("Failed" | "Succeeded"))
+}

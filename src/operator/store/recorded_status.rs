@@ -1,0 +1,54 @@
+//! Answers questions from a store's status: what an instance last reported, whether the database is
+//! initialized, and which instances are in the quorum.
+
+use super::primary::{Leader, instance_name};
+use domicile_api::PrivacyDataStore;
+use domicile_api::privacy_data_store::InstanceStatus;
+
+/// Returns the status entry of a local instance.
+pub fn instance_status<'a>(store: &'a PrivacyDataStore, name: &str) -> Option<&'a InstanceStatus> {
+    let status = store.status.as_ref()?;
+    status.instances.iter().find(|e| e.name == name)
+}
+
+/// Returns whether the status shows that the store has ever been initialized.
+#[must_use]
+pub fn is_initialized(store: &PrivacyDataStore) -> bool {
+    store.status.iter().any(|status| {
+        status.system_identifier.is_some()
+            || status
+                .instances
+                .iter()
+                .any(|i| i.system_identifier.is_some())
+    })
+}
+
+/// Returns whether an instance is, or may still be, a voter or synchronous standby of the current
+/// primary.
+///
+/// A configuration from an earlier term is stale, so it counts as true. Without any configuration
+/// the result is false.
+pub fn may_be_in_quorum(store: &PrivacyDataStore, leader: Leader<'_>, name: &str) -> bool {
+    let status = store.status.as_ref();
+    status
+        .and_then(|s| s.configuration.as_ref())
+        .is_some_and(|c| {
+            c.term < leader.term
+                || c.voters
+                    .iter()
+                    .chain(&c.sync_members)
+                    .any(|v| instance_name(v) == name)
+        })
+}
+
+/// Returns whether a leaving instance has definitely left the quorum.
+///
+/// This is false during a change of primary, when the old primary has withdrawn its configuration
+/// and the new one has reported none. The instance may then hold the latest acknowledged commits,
+/// or become the next primary.
+pub fn has_left_quorum(store: &PrivacyDataStore, leader: Leader<'_>, name: &str) -> bool {
+    let status = store.status.as_ref();
+    let is_configuration_known =
+        leader.term <= 1 || status.is_some_and(|s| s.configuration.is_some());
+    is_configuration_known && !may_be_in_quorum(store, leader, name)
+}

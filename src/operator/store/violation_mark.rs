@@ -1,0 +1,52 @@
+//! Records on an instance's PVC since when its residency violation has been tolerated or enforced.
+
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use kube::ResourceExt;
+
+use domicile_api::labels;
+
+/// The state of a residency violation, stored as an annotation on the instance's PVC.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ViolationMark {
+    /// The instance has violated the policy since this time, but keeps running.
+    Tolerated(Timestamp),
+    /// The eviction of the instance started at this time.
+    Evicting(Timestamp),
+}
+
+impl ViolationMark {
+    /// Reads the mark from the annotations of a PVC.
+    #[must_use]
+    pub fn from_pvc(pvc: &PersistentVolumeClaim) -> Option<Self> {
+        let parse_timestamp = |annotation: &str| pvc.annotations().get(annotation)?.parse().ok();
+        parse_timestamp(labels::LEAVES_SINCE)
+            .map(Self::Evicting)
+            .or_else(|| parse_timestamp(labels::TOLERATED_SINCE).map(Self::Tolerated))
+    }
+
+    /// Returns the annotations that represent `mark`. A value of `None` means that the annotation
+    /// must be removed.
+    #[must_use]
+    pub fn annotations(mark: Option<Self>) -> [(&'static str, Option<String>); 2] {
+        let (evicting, tolerated) = match mark {
+            Some(Self::Evicting(at)) => (Some(at), None),
+            Some(Self::Tolerated(at)) => (None, Some(at)),
+            None => (None, None),
+        };
+        let to_text = |at: Option<Timestamp>| at.map(|t| t.to_string());
+        [
+            (labels::LEAVES_SINCE, to_text(evicting)),
+            (labels::TOLERATED_SINCE, to_text(tolerated)),
+        ]
+    }
+
+    /// Returns whether the grace period has expired or the eviction has already started.
+    #[must_use]
+    pub fn is_grace_expired(self, grace: SignedDuration, now: Timestamp) -> bool {
+        match self {
+            Self::Evicting(_) => true,
+            Self::Tolerated(since) => now.duration_since(since) >= grace,
+        }
+    }
+}
