@@ -45,7 +45,7 @@ pub struct PlanFindings {
     pub missing_objects: Vec<String>,
     /// The `KeysPresent` condition. `None` if it cannot be determined now, which keeps the previous
     /// value.
-    pub keys_condition: Option<conditions::ConditionDraft>,
+    pub keys_condition: Option<ConditionDraft>,
 }
 
 /// The desired status, without transition times.
