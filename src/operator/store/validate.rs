@@ -234,7 +234,7 @@ fn check_storage_class(
             let regions = topology.regions.iter().map(AsRef::as_ref);
             let permitted = |region: &str| permissions.permits(data, region);
             let violation = storage_class::check_storage_class(class, permitted, &topology.nodes, regions).err()?;
-            (reasons::STORAGE_CLASS_NOT_PERMITTED, violation)
+            (reasons::STORAGE_CLASS_NOT_PERMITTED, violation.to_string())
         }
     };
     Some(Problem { reason, message })

@@ -21,12 +21,12 @@ use domicile_api::privacy_data_store::InstanceRole;
 use domicile_api::{PrivacyDataStore, names};
 use domicile_rules::residency::attestation::evaluate::evaluate_evidence;
 use domicile_rules::residency::attestation::evidence::{
-    ObservedEndpoint, ObservedVolume, ReplicationReport, StoreEvidence,
+    EvidenceError, ObservedEndpoint, ObservedVolume, ReplicationReport, StoreEvidence,
 };
 use domicile_rules::residency::attestation::{AttestationContent, AttestedKind, Unobserved};
 
 /// The report of each instance, or the reason why it is unavailable, by instance name.
-pub type InstanceReports = BTreeMap<String, Result<ReplicationReport, String>>;
+pub type InstanceReports = BTreeMap<String, Result<ReplicationReport, EvidenceError>>;
 
 /// Returns the PersistentVolumes that are bound to the store's PVCs.
 fn observed_volumes(workload: &Workload) -> Vec<ObservedVolume> {
@@ -38,9 +38,9 @@ fn observed_volumes(workload: &Workload) -> Vec<ObservedVolume> {
         .map(|(pvc, volume)| ObservedVolume {
             affinity: match workload.volumes.get(&pvc) {
                 Some(info) if !info.missing => Ok(info.affinity.clone()),
-                _ => Err(format!(
+                _ => Err(EvidenceError(format!(
                     "PersistentVolume {volume} was not found in the Kubernetes API"
-                )),
+                ))),
             },
             pvc,
             volume,
@@ -56,17 +56,17 @@ pub async fn fetch_reports(pods: &[Pod]) -> InstanceReports {
         .map(|pod| async move {
             let name = pod.name_any();
             let result = match pod_ip(pod) {
-                None => Err(
-                    "the instance was not queried because its pod has no IP address yet".to_owned(),
-                ),
+                None => {
+                    Err("the instance was not queried because its pod has no IP address yet".into())
+                }
                 // Omit the exact error, which varies between attempts and would make every
                 // attestation differ.
                 Some(address) => match fetch_status(address).await {
                     Ok(status) if status.instance == name => replication_report(&status),
-                    Ok(_) => Err(
-                        "a different instance responded at the IP address of the pod".to_owned(),
-                    ),
-                    Err(_) => Err("the instance did not respond to the status request".to_owned()),
+                    Ok(_) => {
+                        Err("a different instance responded at the IP address of the pod".into())
+                    }
+                    Err(_) => Err("the instance did not respond to the status request".into()),
                 },
             };
             (name, result)
@@ -75,9 +75,9 @@ pub async fn fetch_reports(pods: &[Pod]) -> InstanceReports {
 }
 
 /// Extracts the replication connections and slots from an instance status.
-fn replication_report(status: &Status) -> Result<ReplicationReport, String> {
+fn replication_report(status: &Status) -> Result<ReplicationReport, EvidenceError> {
     let Some(slots) = &status.slots else {
-        return Err("PostgreSQL on the instance did not respond".to_owned());
+        return Err("PostgreSQL on the instance did not respond".into());
     };
     let streams: BTreeSet<String> = status.replication.iter().map(|r| r.name.clone()).collect();
     let may_have_streams = status.role == InstanceRole::Primary || !streams.is_empty();
@@ -105,8 +105,8 @@ pub fn attestation_content(
     let validated = validate(&observed.store, &ValidationInput::new(observed));
     let policy = match (&validated, &observed.residency.policy) {
         (Ok(validated), Some(policy)) => Ok((policy.as_ref(), &validated.permissions)),
-        (Err(problem), _) => Err(problem.message.clone()),
-        (Ok(_), None) => Err("the store has no residency policy".to_owned()),
+        (Err(problem), _) => Err(problem.message.as_str().into()),
+        (Ok(_), None) => Err("the store has no residency policy".into()),
     };
     let scheduled_pods = observed
         .workload
