@@ -45,7 +45,8 @@ pub fn condition(store: &PrivacyDataStore) -> Option<ConditionDraft> {
     })
 }
 
-/// Counts the databases that the spec lets `role` connect to: the application's, and those that it owns directly or through `memberOf`.
+/// Counts the databases that the spec lets `role` connect to: the application's, and those that it
+/// owns directly or through `memberOf`.
 fn count_databases(spec: &PrivacyDataStoreSpec, role: &str) -> u64 {
     let (mut groups, mut pending) = (BTreeSet::new(), vec![role]);
     while let Some(name) = pending.pop() {
@@ -65,7 +66,8 @@ fn count_databases(spec: &PrivacyDataStoreSpec, role: &str) -> u64 {
         .sum::<u64>()
 }
 
-/// Counts the connections that applications cannot use. Until an instance reports its version, assumes one with `reserved_connections`.
+/// Counts the connections that applications cannot use. Until an instance reports its version,
+/// assumes one with `reserved_connections`.
 fn count_reserved(store: &PrivacyDataStore, max_connections: u64) -> u64 {
     let instances = store.status.iter().flat_map(|status| &status.instances);
     let reserved = match instances.filter_map(image::major_version).min() {

@@ -56,7 +56,8 @@ pub fn build_objects(
         ),
         (
             ChildKind::Service,
-            // Includes unready pods: a pooler becomes ready only after it is listed here, and a terminating one still has clients.
+            // Includes unready pods: a pooler becomes ready only after it is listed here, and a
+            // terminating one still has clients.
             json!({ "metadata": metadata(store, &names::pooler_peers(&store_name), &[]), "spec": {
                 "type": "ClusterIP", "clusterIP": "None", "publishNotReadyAddresses": true, "selector": pod_labels,
                 "ports": [port("postgres", names::POSTGRES_PORT)],

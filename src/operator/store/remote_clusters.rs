@@ -115,8 +115,8 @@ pub fn missing_witness_message(store: &PrivacyDataStore) -> Option<String> {
     })
 }
 
-/// Describes the workflows that would lose their roles at a failover to another cluster. The CRD refuses such an extension, but a store
-/// may have been extended under an older CRD.
+/// Describes the workflows that would lose their roles at a failover to another cluster. The CRD
+/// refuses such an extension, but a store may have been extended under an older CRD.
 #[must_use]
 pub fn workflow_conflict_message(store: &PrivacyDataStore) -> Option<String> {
     let grants = store.status.iter().flat_map(|status| &status.rights);

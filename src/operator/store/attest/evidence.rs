@@ -113,8 +113,8 @@ pub fn attestation_content(
         .pods
         .iter()
         .filter_map(|p| Some((p.name_any(), node_name(p)?)));
-    // Each cluster attests its own instances. A client chooses its own name, so only instances that their cluster has reported are
-    // left out.
+    // Each cluster attests its own instances. A client chooses its own name, so only instances that
+    // their cluster has reported are left out.
     let is_remote = |name: &str| {
         remote_clusters::is_remote(&observed.store, name)
             && remote_clusters::remote_status(&observed.store, name).is_some()

@@ -154,5 +154,5 @@ pub(super) fn append_patch(
             MAX_CHAIN_BYTES,
         )
     };
-    stored.append_patch(prune_count, (key, text), signer)
+    stored.append_patch(prune_count, key, text, signer)
 }
