@@ -7,6 +7,7 @@ mod bulk_import;
 mod cli_proxy;
 mod compliance_metrics;
 pub mod fixture;
+mod letters;
 mod overview;
 mod refusals;
 mod responses;
