@@ -316,7 +316,7 @@ fn current_names() -> Names {
 }
 
 /// Compares `current` with the golden file. With `record`, adds the new names to the file first.
-fn compare(file: &Path, current: &Names, record: bool) -> Result<(), String> {
+fn compare(file: &Path, current: &Names, record: bool) -> anyhow::Result<()> {
     let text = std::fs::read_to_string(file).expect("the golden file is readable");
     let mut recorded: Names = text.lines().map(str::to_owned).collect();
     let lines = |names: &Names| {
@@ -330,18 +330,16 @@ fn compare(file: &Path, current: &Names, record: bool) -> Result<(), String> {
         std::fs::write(file, lines(&recorded)).expect("the golden file is writable");
     }
     let (removed, added) = (&recorded - current, current - &recorded);
-    if !removed.is_empty() {
-        return Err(format!(
-            "public names were removed or renamed; restore them:\n{}",
-            lines(&removed)
-        ));
-    }
-    if !added.is_empty() {
-        return Err(format!(
-            "record these new public names with `{RECORD_ENV_VAR}=1 scripts/cargo test --test manifests -- public_names`:\n{}",
-            lines(&added)
-        ));
-    }
+    anyhow::ensure!(
+        removed.is_empty(),
+        "public names were removed or renamed; restore them:\n{}",
+        lines(&removed)
+    );
+    anyhow::ensure!(
+        added.is_empty(),
+        "record these new public names with `{RECORD_ENV_VAR}=1 scripts/cargo test --test manifests -- public_names`:\n{}",
+        lines(&added)
+    );
     Ok(())
 }
 
@@ -351,8 +349,8 @@ fn public_names_match_golden_file() {
     let checkout =
         std::env::var_os("CHECKOUT").map_or_else(|| repo_root().to_owned(), PathBuf::from);
     let record = std::env::var_os(RECORD_ENV_VAR).is_some();
-    if let Err(message) = compare(&checkout.join(GOLDEN_FILE), &current_names(), record) {
-        panic!("{message}");
+    if let Err(error) = compare(&checkout.join(GOLDEN_FILE), &current_names(), record) {
+        panic!("{error}");
     }
 }
 
@@ -366,13 +364,16 @@ fn recording_adds_names_and_does_not_hide_a_rename() {
             record,
         )
     };
-    assert!(compare(&["alert A"], false).is_err_and(|message| message.starts_with("record these")));
-    assert_eq!(compare(&["alert A"], true), Ok(()));
-    assert_eq!(compare(&["alert A"], false), Ok(()));
+    assert!(
+        compare(&["alert A"], false)
+            .is_err_and(|error| error.to_string().starts_with("record these"))
+    );
+    compare(&["alert A"], true).expect("the name is recorded");
+    compare(&["alert A"], false).expect("the name is recorded");
     for record in [true, false] {
         assert!(
             compare(&["alert B"], record)
-                .is_err_and(|message| message.ends_with("restore them:\nalert A\n"))
+                .is_err_and(|error| error.to_string().ends_with("restore them:\nalert A\n"))
         );
     }
 }

@@ -18,8 +18,8 @@ use std::time::Duration;
 use jiff::{Timestamp, ToSpan as _};
 use serde_json::{Value, json};
 
-use crate::gateway_client::GatewayResponse;
 use self::fixture::{CANARY, GatewayFixture};
+use crate::gateway_client::GatewayResponse;
 use crate::log::captured_logs;
 use crate::servers::wait_until;
 use crate::with_timeout;
@@ -68,8 +68,8 @@ fn assert_no_leak(fixture: &GatewayFixture) {
         assert!(log.len() > 100, "{source} is empty");
         for secret in [CANARY, "forms-token", "portal-token"] {
             // PostgreSQL logs `bytea` values in hexadecimal.
-            let hex: String = secret.bytes().map(|b| format!("{b:02x}")).collect();
-            for needle in [secret, &hex] {
+            let encoded = hex::encode(secret);
+            for needle in [secret, &encoded] {
                 let line = log.lines().find(|l| l.contains(needle));
                 assert!(line.is_none(), "{source}: {line:?}");
             }

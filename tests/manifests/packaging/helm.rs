@@ -24,20 +24,17 @@ fn helm_binary() -> Option<String> {
 }
 
 /// Runs Helm and returns its stdout, or its stderr if it fails.
-fn run_helm(binary: &str, arguments: &[&str]) -> Result<String, String> {
+fn run_helm(binary: &str, arguments: &[&str]) -> anyhow::Result<String> {
     let output = Command::new(binary)
         .args(arguments)
         .output()
         .expect("helm runs");
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    if output.status.success() {
-        Ok(text(&output.stdout))
-    } else {
-        Err(text(&output.stderr))
-    }
+    anyhow::ensure!(output.status.success(), "{}", text(&output.stderr));
+    Ok(text(&output.stdout))
 }
 
-fn render_chart(binary: &str, settings: &[&str]) -> Result<Vec<Value>, String> {
+fn render_chart(binary: &str, settings: &[&str]) -> anyhow::Result<Vec<Value>> {
     let chart = repo_path("charts/domicile").display().to_string();
     let mut arguments = vec![
         "template",
@@ -285,7 +282,7 @@ fn rejects_unknown_or_mistyped_values() {
         "crds.install=nope",
     ] {
         let error = render_chart(&binary, &[setting]).expect_err(setting);
-        assert!(error.contains("schema"), "{setting}: {error}");
+        assert!(error.to_string().contains("schema"), "{setting}: {error}");
     }
 }
 

@@ -6,7 +6,7 @@ use domicile::api::PrivacyDataStore;
 use domicile::operator::common::settings::Settings;
 use domicile::operator::store::build;
 use domicile::operator::store::child_kinds::ChildKind;
-use domicile::operator::workflow::child_kinds::ChildKind as RightsKind;
+use domicile::operator::workflow::child_kinds::ChildKind as WorkflowChildKind;
 use serde_json::{Value, json};
 
 use super::{find_object, kustomize, read_repo_file, samples};
@@ -18,37 +18,37 @@ const USED_PERMISSIONS: [(&str, &str, &str, &str); 39] = [
         "domicile.dev",
         "privacydatastores",
         "get list watch patch",
-        "store/observe, store/mod, store/apply (finalizer, annotations)",
+        "store/observe, store, store/apply (finalizer, annotations)",
     ),
     (
         "domicile.dev",
         "privacydatastores/status",
         "patch",
-        "store/report, store/apply, rights/apply",
+        "store/report, store/apply, workflow/apply",
     ),
     (
         "domicile.dev",
         "rightsworkflows/status",
         "patch",
-        "rights/report",
+        "workflow/report",
     ),
     (
         "domicile.dev",
         "rightsworkflows/finalizers",
         "update",
-        "rights/build: blockOwnerDeletion",
+        "workflow/build: blockOwnerDeletion",
     ),
     (
         "domicile.dev",
         "privacydatastores/finalizers",
         "update",
-        "build::owner: blockOwnerDeletion",
+        "store/build: blockOwnerDeletion",
     ),
     (
         "domicile.dev",
         "backuplocations",
         "get list watch",
-        "backup/location; get: common/unreadable",
+        "backup/location; get: common/unparsable",
     ),
     (
         "domicile.dev",
@@ -56,30 +56,35 @@ const USED_PERMISSIONS: [(&str, &str, &str, &str); 39] = [
         "patch",
         "backup/location",
     ),
-    ("domicile.dev", "regions", "list watch", "geography::start"),
+    (
+        "domicile.dev",
+        "regions",
+        "list watch",
+        "topology::start_watches",
+    ),
     (
         "domicile.dev",
         "regions/status",
         "patch",
-        "geography::execute",
+        "topology::execute_write",
     ),
     (
         "domicile.dev",
         "residencypolicies",
         "get list watch",
-        "geography::start; get: geography::execute (Bind), required by the API server",
+        "topology::start_watches; get: topology::execute_write (Bind), required by the API server",
     ),
     (
         "domicile.dev",
         "residencypolicies/status",
         "patch",
-        "geography::execute",
+        "topology::execute_write",
     ),
     (
         "domicile.dev",
         "rightsworkflows",
         "get list watch create patch delete",
-        "geography::start, rights/observe, rights/apply (finalizer), store/observe (workflows with a ledger in the store); create, delete (shadow workflows): domicile-operator-drills",
+        "topology::start_watches, workflow/observe, workflow/apply (finalizer), store/observe (workflows with a ledger in the store); create, delete (shadow workflows): domicile-operator-drills",
     ),
     (
         "domicile.dev",
@@ -98,13 +103,13 @@ const USED_PERMISSIONS: [(&str, &str, &str, &str); 39] = [
         "",
         "nodes",
         "list watch patch",
-        "geography::start, geography::execute (verified region label)",
+        "topology::start_watches, topology::execute_write (verified region label)",
     ),
     (
         "",
         "namespaces",
         "get list watch",
-        "store/observe, geography::start",
+        "store/observe, topology::start_watches",
     ),
     (
         "storage.k8s.io",
@@ -116,61 +121,61 @@ const USED_PERMISSIONS: [(&str, &str, &str, &str); 39] = [
         "admissionregistration.k8s.io",
         "validatingadmissionpolicies",
         "list watch",
-        "geography::start",
+        "topology::start_watches",
     ),
     (
         "admissionregistration.k8s.io",
         "validatingadmissionpolicybindings",
         "list watch create patch delete",
-        "geography::start, geography::execute (Bind, Unbind)",
+        "topology::start_watches, topology::execute_write (Bind, Unbind)",
     ),
     (
         "",
         "pods",
         "get list watch create patch delete",
-        "store/mod, store/observe, store/apply, rights/mod, rights/apply (residency violations); patch: rights/scaling (busy workers)",
+        "store, store/observe, store/apply, workflow, workflow/apply (residency violations); patch: workflow/scaling (busy workers)",
     ),
     (
         "",
         "persistentvolumeclaims",
         "get list watch create patch delete",
-        "store/mod, store/observe, store/apply",
+        "store, store/observe, store/apply",
     ),
     (
         "",
         "persistentvolumes",
         "get patch",
-        "store/observe, store/attest; patch: backup/store/drill_volume",
+        "store/observe, store/attest; patch: backup/store/restore_test_volume",
     ),
     (
         "",
         "secrets",
         "get list watch create update delete",
-        "store/mod, store/observe, store/apply, store/attest (its key)",
+        "store, store/observe, store/apply, store/attest (its key)",
     ),
     (
         "",
         "services",
         "get list watch create patch delete",
-        "store/mod, store/observe, store/apply, plan::retire",
+        "store, store/observe, store/apply, store/plan",
     ),
     (
         "",
         "serviceaccounts",
         "get list watch create patch",
-        "store/observe, store/apply, rights/watches",
+        "store/observe, store/apply, workflow/watches",
     ),
     (
         "",
         "configmaps",
         "get list watch create patch update",
-        "store/observe, store/apply, store/attest, rights/watches; update: granted to instances",
+        "store/observe, store/apply, store/attest, workflow/watches; update: granted to instances",
     ),
     (
         "discovery.k8s.io",
         "endpointslices",
         "get list watch create patch update",
-        "store/mod, store/apply; update: granted to instances",
+        "store, store/apply; update: granted to instances",
     ),
     (
         "rbac.authorization.k8s.io",
@@ -188,38 +193,38 @@ const USED_PERMISSIONS: [(&str, &str, &str, &str); 39] = [
         "policy",
         "poddisruptionbudgets",
         "get list watch create patch delete",
-        "store/observe, store/apply, rights/watches; delete: rights/plan (a pool's)",
+        "store/observe, store/apply, workflow/watches; delete: workflow/plan (a pool's)",
     ),
     (
         "apps",
         "deployments",
         "get list watch create patch delete",
-        "rights/mod, rights/observe, rights/apply, rights/watches, rights/scaling",
+        "workflow, workflow/observe, workflow/apply, workflow/watches, workflow/scaling",
     ),
-    ("apps", "deployments/scale", "patch", "rights/scaling"),
+    ("apps", "deployments/scale", "patch", "workflow/scaling"),
     (
         "autoscaling",
         "horizontalpodautoscalers",
         "get list watch create patch delete",
-        "rights/observe, rights/apply, rights/watches",
+        "workflow/observe, workflow/apply, workflow/watches",
     ),
     (
         "networking.k8s.io",
         "networkpolicies",
         "get list watch create patch delete",
-        "rights/observe, rights/apply, rights/watches, store/observe, store/apply; delete: store/plan",
+        "workflow/observe, workflow/apply, workflow/watches, store/observe, store/apply; delete: store/plan",
     ),
     (
         "rbac.authorization.k8s.io",
         "clusterrolebindings",
         "get list watch create delete",
-        "rights/observe, rights/apply, rights/watches (the gateway's and the desk's)",
+        "workflow/observe, workflow/apply, workflow/watches (the gateway's and the desk's)",
     ),
     (
         "rbac.authorization.k8s.io",
         "clusterroles",
         "bind",
-        "rights/apply (domicile-rights-gateway alone), required by the API server",
+        "workflow/apply (domicile-rights-gateway alone), required by the API server",
     ),
     (
         "events.k8s.io",
@@ -231,7 +236,7 @@ const USED_PERMISSIONS: [(&str, &str, &str, &str); 39] = [
         "coordination.k8s.io",
         "leases",
         "get create update",
-        "operator/mod: the election",
+        "lib: leader election",
     ),
 ];
 
@@ -318,7 +323,7 @@ fn operator_holds_every_permission_it_grants() {
 #[test]
 fn operator_can_create_and_reconcile_every_child_kind() {
     let granted = operator_permissions();
-    let workflow_children = RightsKind::ALL.map(RightsKind::resource);
+    let workflow_children = WorkflowChildKind::ALL.map(WorkflowChildKind::resource);
     for resource in &workflow_children {
         let verbs = &granted[&(resource.group.clone(), resource.plural.clone())];
         // The watch lets the operator recreate a deleted child immediately.

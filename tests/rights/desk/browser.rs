@@ -20,7 +20,7 @@ use tempfile::TempDir;
 use self::driver::{Browser, ENTER, ESCAPE, TAB};
 use self::scenario::{DeskServer, SampleRequests, sample_targets};
 use super::fixture::{CANARY, new_desk, read_only_user};
-use crate::ledger::ledger_fixture::LedgerFixture as Ledger;
+use crate::ledger::ledger_fixture::LedgerFixture;
 use crate::log::captured_logs;
 use crate::servers::wait_until;
 use crate::with_timeout;
@@ -41,7 +41,7 @@ pub fn load_axe_script() {
 
 /// A browser and a desk whose ledger holds the sample requests.
 struct BrowserFixture {
-    ledger: Ledger,
+    ledger: LedgerFixture,
     requests: SampleRequests,
     server: DeskServer,
     browser: Browser,
@@ -54,7 +54,8 @@ impl BrowserFixture {
 
     async fn with_user(user: User) -> Self {
         let targets = sample_targets();
-        let (browser, ledger) = tokio::join!(Browser::launch(), Ledger::with_targets(&targets));
+        let (browser, ledger) =
+            tokio::join!(Browser::launch(), LedgerFixture::with_targets(&targets));
         let requests = SampleRequests::seed(&ledger).await;
         let server = DeskServer::start(new_desk(&ledger, &[&ledger.postgres.address], user)).await;
         Self {
@@ -129,13 +130,13 @@ impl BrowserFixture {
 }
 
 const EXPAND_DETAILS_JS: &str =
-    "for (const it of document.querySelectorAll('details')) it.open = true";
+    "for (const details of document.querySelectorAll('details')) details.open = true";
 
 /// Returns the elements that extend beyond the right edge of the viewport.
 const FIND_OVERFLOW_JS: &str = "
     const width = document.documentElement.clientWidth
-    const wide = [...document.body.querySelectorAll('*')].filter(it => it.getBoundingClientRect().right > width + 1)
-    return wide.map(it => it.outerHTML.slice(0, 200))";
+    const wide = [...document.body.querySelectorAll('*')].filter(element => element.getBoundingClientRect().right > width + 1)
+    return wide.map(element => element.outerHTML.slice(0, 200))";
 
 /// Returns the paths of the files in Chromium's home directory that contain `text`, one per line.
 fn files_containing(home: &TempDir, text: &str) -> String {
@@ -151,7 +152,7 @@ fn files_containing(home: &TempDir, text: &str) -> String {
 /// small.
 const FIND_VIOLATIONS_JS: &str = "
     return axe.run(document, { resultTypes: ['violations'], rules: { 'target-size': { enabled: true } } })
-        .then(said => said.violations.flatMap(it => it.nodes.map(node => `${it.id}: ${node.html} ${node.failureSummary}`)))";
+        .then(result => result.violations.flatMap(rule => rule.nodes.map(node => `${rule.id}: ${node.html} ${node.failureSummary}`)))";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_page_fits_viewport_and_is_accessible() {
@@ -347,7 +348,8 @@ async fn browser_stores_no_subject_identifiers() {
 async fn open_page_shows_staleness_during_failover_and_recovers() {
     with_timeout(async {
         let targets = sample_targets();
-        let (browser, ledger) = tokio::join!(Browser::launch(), Ledger::with_targets(&targets));
+        let (browser, ledger) =
+            tokio::join!(Browser::launch(), LedgerFixture::with_targets(&targets));
         let requests = SampleRequests::seed(&ledger).await;
         let standby = ledger.postgres.start_standby().await;
         let hosts = [&*ledger.postgres.address, &standby.address];

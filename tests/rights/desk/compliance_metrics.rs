@@ -9,7 +9,7 @@ use uuid::Uuid;
 
 use super::canary_submission;
 use super::fixture::{CANARY, DeskFixture, auditor, read_only_user};
-use crate::ledger::ledger_fixture::LedgerFixture as Ledger;
+use crate::ledger::ledger_fixture::LedgerFixture;
 use crate::with_timeout;
 
 /// Builds a history of past requests, viewed by an auditor.
@@ -24,7 +24,7 @@ impl RequestHistory {
         Self { fixture }
     }
 
-    fn ledger(&self) -> &Ledger {
+    fn ledger(&self) -> &LedgerFixture {
         &self.fixture.ledger
     }
 

@@ -19,7 +19,7 @@ use futures::future::BoxFuture;
 use serde_json::json;
 use tower::ServiceExt as _;
 
-use crate::ledger::ledger_fixture::{LedgerFixture as Ledger, two_targets};
+use crate::ledger::ledger_fixture::{LedgerFixture, two_targets};
 
 /// Marker in the identifiers of test subjects. It must not appear in logs, or on a page unless the
 /// user requested the subject's data.
@@ -74,7 +74,7 @@ pub fn team_lead(name: &str) -> User {
 }
 
 pub struct DeskFixture {
-    pub ledger: Ledger,
+    pub ledger: LedgerFixture,
     pub desk: Arc<Desk>,
     app: Router,
 }
@@ -88,16 +88,16 @@ pub struct PageResponse {
 }
 
 /// Creates a desk that reads the ledger from the given PostgreSQL hosts.
-pub fn new_desk(ledger: &Ledger, hosts: &[&str], user: User) -> Arc<Desk> {
+pub fn new_desk(ledger: &LedgerFixture, hosts: &[&str], user: User) -> Arc<Desk> {
     Arc::new(new_owned_desk(ledger, hosts, user))
 }
 
-fn new_owned_desk(ledger: &Ledger, hosts: &[&str], user: User) -> Desk {
+fn new_owned_desk(ledger: &LedgerFixture, hosts: &[&str], user: User) -> Desk {
     desk_with_authenticator(ledger, hosts, Arc::new(FixedAuthenticator(user)))
 }
 
 pub fn desk_with_authenticator(
-    ledger: &Ledger,
+    ledger: &LedgerFixture,
     hosts: &[&str],
     authenticator: Arc<dyn Authenticator>,
 ) -> Desk {
@@ -106,7 +106,7 @@ pub fn desk_with_authenticator(
 
 /// Creates a desk whose workflow also declares `customerId`, which no target uses. One target
 /// requires `email`.
-pub fn desk_with_second_identifier(ledger: &Ledger, user: User) -> Arc<Desk> {
+pub fn desk_with_second_identifier(ledger: &LedgerFixture, user: User) -> Arc<Desk> {
     let mut workflow = default_workflow(ledger, &[&ledger.postgres.address]);
     workflow.identifiers.push("customerId".into());
     let system = json!({"type": "PostgreSQL", "erase": [{"table": "customer", "where": {"email": "email"}}]});
@@ -120,7 +120,7 @@ pub fn desk_with_second_identifier(ledger: &Ledger, user: User) -> Arc<Desk> {
 
 /// Creates the desk of a workflow with the given name, targets and laws, and with two identifiers.
 pub fn named_desk(
-    ledger: &Ledger,
+    ledger: &LedgerFixture,
     name: &str,
     targets: &[Target],
     laws: &[Regime],
@@ -139,7 +139,7 @@ pub fn named_desk(
     ))
 }
 
-fn default_workflow(ledger: &Ledger, hosts: &[&str]) -> Workflow {
+fn default_workflow(ledger: &LedgerFixture, hosts: &[&str]) -> Workflow {
     let mut database = ledger.postgres.database("w");
     database.hosts = hosts.iter().map(|host| (*host).to_owned()).collect();
     serde_json::from_value(json!({
@@ -150,7 +150,7 @@ fn default_workflow(ledger: &Ledger, hosts: &[&str]) -> Workflow {
 }
 
 fn desk_for_workflow(
-    ledger: &Ledger,
+    ledger: &LedgerFixture,
     workflow: &Workflow,
     authenticator: Arc<dyn Authenticator>,
 ) -> Desk {
@@ -160,7 +160,7 @@ fn desk_for_workflow(
 
 impl DeskFixture {
     pub async fn new() -> Self {
-        let ledger = Ledger::with_targets(&two_targets()).await;
+        let ledger = LedgerFixture::with_targets(&two_targets()).await;
         let desk = new_desk(
             &ledger,
             &[&ledger.postgres.address],

@@ -6,10 +6,10 @@ use axum::body::Body;
 use axum::http::Request;
 use serde_json::Value;
 
-use crate::gateway_client::{GatewayClient, post_request};
 use super::fake_api_server::ApiServerMode;
 use super::fixture::GatewayFixture;
 use super::{assert_no_leak, count_open_requests, deletion_request};
+use crate::gateway_client::{GatewayClient, post_request};
 use crate::servers::TestCa;
 use crate::with_timeout;
 
@@ -82,7 +82,10 @@ async fn rejects_unauthenticated_and_unauthorized_callers() {
                 401,
                 "{method} {path}"
             );
-            let response = gateway.client("stranger-token").send(new_request()).await;
+            let response = gateway
+                .client("unauthorized-token")
+                .send(new_request())
+                .await;
             assert_eq!(
                 (response.status, response.problem_type()),
                 (403, "forbidden"),
@@ -97,7 +100,7 @@ async fn rejects_unauthenticated_and_unauthorized_callers() {
             );
         }
         let response = gateway
-            .client("stranger-token")
+            .client("unauthorized-token")
             .submit(None, &submission)
             .await;
         assert!(
@@ -138,7 +141,7 @@ async fn rejects_unauthenticated_and_unauthorized_callers() {
                 .status,
             201
         );
-        let response = client_with_certificate(client_ca.issue_pem(&["cellar"]))
+        let response = client_with_certificate(client_ca.issue_pem(&["unlisted"]))
             .submit(None, &submission)
             .await;
         assert_eq!(

@@ -54,11 +54,18 @@ impl Default for State {
             }
         }
         // A user with the same verbs, but in another namespace.
-        let identity = ("stranger".to_owned(), "domicile".to_owned());
-        state.tokens.insert("stranger-token".to_owned(), identity);
+        let identity = ("unauthorized".to_owned(), "domicile".to_owned());
+        state
+            .tokens
+            .insert("unauthorized-token".to_owned(), identity);
         for verb in ["create", "get", "list", "update"] {
-            let grant =
-                ["stranger", "elsewhere", super::fixture::WORKFLOW, verb].map(str::to_owned);
+            let grant = [
+                "unauthorized",
+                "other-namespace",
+                super::fixture::WORKFLOW,
+                verb,
+            ]
+            .map(str::to_owned);
             let [user, namespace, name, verb] = grant;
             state.grants.insert((user, namespace, name, verb));
         }

@@ -15,7 +15,7 @@ use tempfile::TempDir;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-use super::{client, fake_api_server};
+use super::fake_api_server;
 use crate::TEST_PROCESS;
 use crate::gateway_client::{GatewayClient, plain_http_get};
 use crate::postgres_server::{PORT, PostgresServer, connect};

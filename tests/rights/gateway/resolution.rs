@@ -10,9 +10,9 @@ use domicile::ledger::{AttemptResult, FinishedStep, Ledger};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use crate::gateway_client::GatewayClient;
 use super::deletion_request;
 use super::fixture::{GatewayFixture, RunningGateway};
+use crate::gateway_client::GatewayClient;
 use crate::servers::wait_until;
 use crate::with_timeout;
 
@@ -87,7 +87,7 @@ async fn request_without_match_needs_review_unless_submitted_in_bulk() {
         let (_fixture, gateway, worker, mut client) = start().await;
         let unmatched = client.submit(None, &deletion_request("nobody")).await.id();
         let misspelled = client.submit(None, &deletion_request("Ada ")).await.id();
-        let bulk = json!({"requests": [{"request": deletion_request("stranger")}]});
+        let bulk = json!({"requests": [{"request": deletion_request("unknown")}]});
         let bulk = client.post("/v1/requests/bulk", &bulk).await;
         let bulk = bulk.body["results"][0]["id"].as_str().unwrap().to_owned();
 

@@ -69,13 +69,13 @@ impl PoolScaler {
 }
 
 /// Replaces `observer.demand()` with a function that runs `body`. The original must have been
-/// renamed to `observer.truth()`.
+/// renamed to `observer.real_demand()`.
 async fn override_demand(superuser: &Client, body: &str) {
     superuser
         .batch_execute(&format!(
             "DROP FUNCTION IF EXISTS observer.demand(); \
          CREATE FUNCTION observer.demand() RETURNS jsonb LANGUAGE plpgsql SECURITY DEFINER AS $$ \
-         DECLARE d jsonb := observer.truth(); BEGIN {body}; END $$; \
+         DECLARE d jsonb := observer.real_demand(); BEGIN {body}; END $$; \
          GRANT EXECUTE ON FUNCTION observer.demand() TO \"rights-w-observer\""
         ))
         .await
@@ -84,8 +84,8 @@ async fn override_demand(superuser: &Client, body: &str) {
 
 type ErrorMatcher = fn(BacklogError) -> bool;
 
-const IS_UNAVAILABLE: ErrorMatcher = |doubt| matches!(doubt, BacklogError::Unavailable(_));
-const IS_INCONSISTENT: ErrorMatcher = |doubt| matches!(doubt, BacklogError::Inconsistent(_));
+const IS_UNAVAILABLE: ErrorMatcher = |error| matches!(error, BacklogError::Unavailable(_));
+const IS_INCONSISTENT: ErrorMatcher = |error| matches!(error, BacklogError::Inconsistent(_));
 
 /// Faulty responses as (description, PL/pgSQL body, expected error). In the body, `d` is the
 /// correct response.
@@ -164,22 +164,22 @@ const FAULTY_RESPONSES: [(&str, &str, ErrorMatcher); 23] = [
     (
         "a response from a former primary",
         "RETURN d || '{\"timeline\": 0}'",
-        |doubt| doubt == BacklogError::FormerPrimary,
+        |error| error == BacklogError::FormerPrimary,
     ),
     (
         "a response from another ledger",
         "RETURN d || '{\"ledger\": \"1-1\", \"lanes\": [], \"steps\": 0}'",
-        |doubt| doubt == BacklogError::LedgerReplaced,
+        |error| error == BacklogError::LedgerReplaced,
     ),
     (
         "an hour later",
         "RETURN d || jsonb_build_object('at', (d ->> 'at')::float8 + 3600, 'lanes', '[]'::jsonb, 'steps', 0)",
-        |doubt| doubt == BacklogError::ClockJump,
+        |error| error == BacklogError::ClockJump,
     ),
     (
         "an hour earlier",
         "RETURN d || jsonb_build_object('at', (d ->> 'at')::float8 - 3600, 'lanes', '[]'::jsonb, 'steps', 0)",
-        |doubt| doubt == BacklogError::ClockJump,
+        |error| error == BacklogError::ClockJump,
     ),
 ];
 
@@ -196,7 +196,7 @@ async fn idle_ledger() -> (LedgerFixture, usize) {
         scale_down_samples > 2,
         "a single sample must not trigger a scale-down"
     );
-    let rename_original = "ALTER FUNCTION observer.demand() RENAME TO truth";
+    let rename_original = "ALTER FUNCTION observer.demand() RENAME TO real_demand";
     fixture
         .superuser
         .batch_execute(rename_original)
@@ -258,7 +258,7 @@ async fn faulty_response_never_scales_pool_down() {
         }
         // The ledger keeps returning the same valid response.
         let replay_response = async || {
-            superuser.batch_execute("CREATE TABLE observer.once AS SELECT observer.truth() AS d")
+            superuser.batch_execute("CREATE TABLE observer.once AS SELECT observer.real_demand() AS d")
                 .await
                 .unwrap();
             override_demand(superuser, "RETURN (SELECT o.d FROM observer.once o)").await;

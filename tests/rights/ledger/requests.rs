@@ -178,8 +178,7 @@ async fn closed_request_leaves_only_keyed_hashes_of_the_subject() {
             for row in rows {
                 let text: String = row.get(0);
                 for secret in [&request.ciphertext, &request.wrapped_key] {
-                    let hex: String = secret.iter().map(|b| format!("{b:02x}")).collect();
-                    assert!(!text.contains(&hex), "{table}");
+                    assert!(!text.contains(&hex::encode(secret)), "{table}");
                 }
                 assert!(!text.contains("canary"), "{table}");
             }

@@ -13,7 +13,7 @@ use mongodb::IndexModel;
 use mongodb::bson::{Document, doc};
 
 use super::{BATCH_SIZE, BenchmarkSystem, copy_credentials, identifier_value};
-use crate::connectors::mongodb::{self as worlds, MongoDbFixture};
+use crate::connectors::mongodb::{self as fixtures, MongoDbFixture};
 use crate::connectors::suite::TargetFixture as _;
 
 /// Each entry is (collection, field that identifies the data subject, identifier name).
@@ -42,7 +42,7 @@ impl BenchmarkSystem for MongoDbSystem {
             fields: [(field.to_owned(), identifier.to_owned())].into(),
             ..CollectionErasure::default()
         });
-        let mut target = worlds::target(rules.into());
+        let mut target = fixtures::target(rules.into());
         target.name = self.1.into();
         target
     }

@@ -11,9 +11,9 @@ use futures::FutureExt as _;
 use futures::future::LocalBoxFuture;
 
 use super::{BenchmarkSystem, copy_credentials, identifier_value, time_command};
-use crate::connectors::redis::{self as worlds, all_keys};
+use crate::connectors::redis::{self as fixtures, all_keys};
 
-struct RedisSystem(worlds::RedisFixture, &'static str);
+struct RedisSystem(fixtures::RedisFixture, &'static str);
 
 fn keys(subject: &Identifiers) -> [String; 2] {
     let (id, email) = (
@@ -24,14 +24,14 @@ fn keys(subject: &Identifiers) -> [String; 2] {
 }
 
 pub async fn start(credentials: &Path, name: &'static str) -> Box<dyn BenchmarkSystem> {
-    let fixture = worlds::RedisFixture::with_args(&[]).await;
+    let fixture = fixtures::RedisFixture::with_args(&[]).await;
     copy_credentials(fixture.credentials.path(), "cache", credentials, name);
     Box::new(RedisSystem(fixture, name))
 }
 
 impl BenchmarkSystem for RedisSystem {
     fn target(&self) -> Target {
-        worlds::target(self.1, &["profile:{customerId}", "mail:{email}"])
+        fixtures::target(self.1, &["profile:{customerId}", "mail:{email}"])
     }
 
     fn seed<'a>(&'a self, subjects: &'a [Identifiers], text: &'a str) -> LocalBoxFuture<'a, ()> {

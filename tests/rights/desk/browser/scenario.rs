@@ -23,7 +23,7 @@ use uuid::Uuid;
 use super::super::fixture::CANARY;
 use crate::ledger::REGION;
 use crate::ledger::fixture::{new_deletion, target};
-use crate::ledger::ledger_fixture::LedgerFixture as Ledger;
+use crate::ledger::ledger_fixture::LedgerFixture;
 
 /// A desk that listens on a local port until it is dropped.
 pub struct DeskServer {
@@ -78,7 +78,7 @@ pub const CORRECTION_MESSAGE: &str = "I have moved. My address is:\n4 Main Stree
 
 /// Submits a request that was received `days` ago.
 async fn submit(
-    ledger: &Ledger,
+    ledger: &LedgerFixture,
     kind: PrivacyRequestKind,
     days: i64,
     needs_approval: bool,
@@ -110,7 +110,7 @@ async fn submit(
 }
 
 impl SampleRequests {
-    pub async fn seed(ledger: &Ledger) -> Self {
+    pub async fn seed(ledger: &LedgerFixture) -> Self {
         let targets = sample_targets();
         // Closed requests: two completed deletions and a denied correction.
         let completed = submit(ledger, PrivacyRequestKind::Deletion, 9, false).await;

@@ -22,7 +22,7 @@ use super::driver::Browser;
 use super::scenario::{CORRECTION_MESSAGE, DeskServer, sample_targets};
 use crate::desk::fixture::{named_desk, team_lead};
 use crate::ledger::fixture::{new_deletion, now};
-use crate::ledger::ledger_fixture::LedgerFixture as Ledger;
+use crate::ledger::ledger_fixture::LedgerFixture;
 use crate::with_timeout;
 
 const WORKFLOW: &str = "consumers";
@@ -68,13 +68,13 @@ fn evidence(erased: &Value, read_at: Timestamp) -> Evidence {
 
 /// A ledger that is being filled with synthetic requests.
 struct ScreenshotFixture {
-    ledger: Ledger,
+    ledger: LedgerFixture,
     console: domicile::ledger::Ledger,
 }
 
 impl ScreenshotFixture {
     async fn new() -> Self {
-        let ledger = Ledger::named(WORKFLOW).await;
+        let ledger = LedgerFixture::named(WORKFLOW).await;
         ledger
             .worker
             .publish_targets(1, &sample_targets())

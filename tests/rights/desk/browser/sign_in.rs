@@ -17,7 +17,7 @@ use super::driver::Browser;
 use super::user_journeys::activate;
 use crate::desk::fixture::desk_with_authenticator;
 use crate::ledger::fixture::new_deletion;
-use crate::ledger::ledger_fixture::{LedgerFixture as Ledger, two_targets};
+use crate::ledger::ledger_fixture::{LedgerFixture, two_targets};
 use crate::servers::{temp_dir, wait_until};
 use crate::with_timeout;
 
@@ -25,7 +25,7 @@ use crate::with_timeout;
 async fn forms_survive_re_authentication() {
     with_timeout(async {
         let (dir, targets) = (temp_dir(), two_targets());
-        let (browser, ledger, provider) = tokio::join!(Browser::launch(), Ledger::with_targets(&targets), IdentityProvider::start(dir.path()));
+        let (browser, ledger, provider) = tokio::join!(Browser::launch(), LedgerFixture::with_targets(&targets), IdentityProvider::start(dir.path()));
         provider.with_state(|p| p.user.as_mut().unwrap()["groups"] = json!(["leads"]));
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let host = listener.local_addr().unwrap().to_string();

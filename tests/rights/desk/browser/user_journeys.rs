@@ -14,7 +14,7 @@ use super::driver::{Browser, ENTER, TAB};
 use super::scenario::{DeskServer, SampleRequests, sample_targets};
 use super::{BrowserFixture, files_containing};
 use crate::desk::fixture::{CANARY, new_desk, team_lead};
-use crate::ledger::ledger_fixture::LedgerFixture as Ledger;
+use crate::ledger::ledger_fixture::LedgerFixture;
 use crate::log::captured_logs;
 use crate::servers::{temp_dir, wait_until};
 use crate::with_timeout;
@@ -26,8 +26,8 @@ fn short_reference(id: Uuid) -> String {
 
 /// Presses Tab until the label or text of the focused element starts with `label`.
 async fn tab_to(browser: &Browser, label: &str) {
-    let focused_label_script = "const it = document.activeElement
-        return it && it !== document.body ? (it.labels?.[0] ?? it).innerText.trim() : ''";
+    let focused_label_script = "const focused = document.activeElement
+        return focused && focused !== document.body ? (focused.labels?.[0] ?? focused).innerText.trim() : ''";
     for _ in 0..200 {
         browser.press_keys(&[TAB]).await;
         if browser
@@ -87,7 +87,7 @@ impl UserJourneys {
     /// that the page is accessible.
     async fn check_page(&self, name: &str) {
         let browser = &self.fixture.browser;
-        let name = format!("story-{name}-{}", self.width);
+        let name = format!("journey-{name}-{}", self.width);
         if self.scripts_enabled {
             self.fixture.assert_accessible(&name).await;
         } else {
@@ -289,7 +289,8 @@ async fn journeys_work_on_narrow_screen_without_scripts() {
 async fn approval_during_failover_succeeds_after_promotion() {
     with_timeout(async {
         let targets = sample_targets();
-        let (browser, ledger) = tokio::join!(Browser::launch(), Ledger::with_targets(&targets));
+        let (browser, ledger) =
+            tokio::join!(Browser::launch(), LedgerFixture::with_targets(&targets));
         let requests = SampleRequests::seed(&ledger).await;
         let standby = ledger.postgres.start_standby().await;
         let hosts = [&*ledger.postgres.address, &standby.address];
@@ -307,7 +308,7 @@ async fn approval_during_failover_succeeds_after_promotion() {
         };
         let (_, ()) = tokio::join!(browser.press_keys(&[ENTER]), failover);
         wait_for_text(&browser, "you approved the request").await;
-        browser.save_screenshot("story-failover").await;
+        browser.save_screenshot("journey-failover").await;
     })
     .await;
 }
