@@ -117,7 +117,12 @@ async fn returns_not_modified_for_matching_etag() {
             .get_with_headers("/", &[("if-none-match", &etag)])
             .await;
         assert_eq!((unchanged.status, &*unchanged.text), (304, ""));
-        assert!(unchanged.headers["desk-true-at"] > first.headers["desk-true-at"]);
+        // Compared as timestamps, because the number of fractional digits varies.
+        let [first_at, unchanged_at] = [&first, &unchanged].map(|response| {
+            let header = response.headers["desk-true-at"].to_str().unwrap();
+            header.parse::<Timestamp>().unwrap()
+        });
+        assert!(unchanged_at > first_at);
         fixture
             .ledger
             .submit(

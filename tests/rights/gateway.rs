@@ -21,7 +21,6 @@ use serde_json::{Value, json};
 use self::fixture::{CANARY, GatewayFixture};
 use crate::gateway_client::GatewayResponse;
 use crate::log::captured_logs;
-use crate::servers::wait_until;
 use crate::with_timeout;
 
 fn deletion_request(customer_id: &str) -> Value {
@@ -76,6 +75,7 @@ fn assert_no_leak(fixture: &GatewayFixture) {
         }
     }
 }
+
 #[tokio::test(flavor = "multi_thread")]
 async fn serves_request_lifecycle_from_submission_to_closure() {
     with_timeout(async {
@@ -83,9 +83,16 @@ async fn serves_request_lifecycle_from_submission_to_closure() {
         let gateway = fixture.start_gateway(&[]).await;
         let mut client = gateway.client("forms-token");
 
+        // The listener signals once when it has connected.
+        let worker = fixture.worker();
+        let listener = worker.work_listener();
+        listener.notified().await;
+
         // A repeated idempotency key returns the original request.
         let first = client.submit(Some("key-1"), &canary_request(1)).await;
         assert_eq!(first.status, 201, "{first:?}");
+        // A submission notifies the workers.
+        listener.notified().await;
         let id = first.id();
         assert_eq!(first.headers["location"], format!("/v1/requests/{id}"));
         assert_eq!(first.headers["cache-control"], "no-store");
@@ -103,17 +110,6 @@ async fn serves_request_lifecycle_from_submission_to_closure() {
         let ids: BTreeSet<String> = keyless.iter().map(GatewayResponse::id).chain([id.clone(), other_client.id()]).collect();
         assert_eq!(ids.len(), 4);
         assert_eq!(count_open_requests(&fixture).await, 4);
-
-        // A submission notifies the workers.
-        let worker = fixture.worker();
-        let listener = worker.work_listener();
-        listener.notified().await;
-        let notified = tokio::spawn(async move { listener.notified().await });
-        wait_until("workers are notified of a submission", async || {
-            client.submit(None, &canary_request("wake")).await;
-            notified.is_finished()
-        })
-        .await;
 
         // Read, approve, withdraw, extend.
         let path = format!("/v1/requests/{id}");

@@ -30,7 +30,8 @@ use std::time::Duration;
 use domicile::ledger::model::{Evidence, FinalOutcome};
 use domicile::ledger::{AttemptResult, ClaimedStep, FinishedStep, Ledger};
 
-const LEASE_DURATION: Duration = Duration::from_secs(30);
+/// Longer than the test timeout, so that no lease expires by accident.
+const LEASE_DURATION: Duration = Duration::from_secs(600);
 /// The region of the test targets and workers.
 pub const REGION: &str = "here";
 

@@ -233,14 +233,7 @@ async fn action_is_applied_once_if_failover_loses_commit_response() {
         let path = format!("/requests/{id}");
         let page = fixture.get(&path).await;
         let server = &fixture.ledger.postgres;
-        let set_sync_standbys = async |names: &str| {
-            let root = server.superuser("postgres").await;
-            let sql = format!("ALTER SYSTEM SET synchronous_standby_names = '{names}'");
-            root.batch_execute(&sql).await.unwrap();
-            root.batch_execute("SELECT pg_reload_conf()").await.unwrap();
-        };
-        // With a synchronous standby that does not exist, every commit waits for an acknowledgment.
-        set_sync_standbys("ghost").await;
+        server.require_missing_standby().await;
         let path = format!("{path}/approve");
         let failover = async {
             wait_until("the action waits for the quorum", async || {
@@ -257,11 +250,11 @@ async fn action_is_applied_once_if_failover_loses_commit_response() {
         };
         let (response, ()) = tokio::join!(fixture.submit_form(&page, &path, ""), failover);
         assert_eq!(response.status, 303, "{response:?}");
-        let root = server
+        let superuser = server
             .superuser(&domicile::api::names::rights::database("w"))
             .await;
         let sql = "SELECT count(*) FROM ledger.record WHERE request = $1";
-        let row = root.query_one(sql, &[&id]).await.unwrap();
+        let row = superuser.query_one(sql, &[&id]).await.unwrap();
         assert_eq!(row.get::<_, i64>(0), 1);
         assert_eq!(fixture.ledger.state(id).await, RequestState::Open);
     })

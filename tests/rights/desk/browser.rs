@@ -106,6 +106,7 @@ impl BrowserFixture {
 
     async fn wait_for_path(&self, path: &str) {
         wait_until(path, async || self.current_path().await == path).await;
+        self.browser.wait_until_loaded().await;
     }
 
     fn pages(&self) -> Vec<(&'static str, String)> {
@@ -360,13 +361,13 @@ async fn open_page_shows_staleness_during_failover_and_recovers() {
         };
         wait_for_text("Updated ").await;
         ledger.postgres.signal(Signal::SIGSTOP);
-        wait_for_text("This page is out of date.").await;
+        wait_until("the page reports the unresponsive primary", async || {
+            let text = browser.text().await;
+            text.contains("This page is out of date.")
+                && text.contains("The primary database is not responding")
+        })
+        .await;
         browser.save_screenshot("failover").await;
-        let text = browser.text().await;
-        assert!(
-            text.contains("The primary database is not responding"),
-            "{text}"
-        );
         let has_row_script = format!(
             "return document.getElementById('r-{}') != null",
             requests.correction

@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use axum::body::Body;
 use axum::http::Request;
+use domicile::gateway::auth::cache::REFRESH_AFTER;
 use serde_json::Value;
 
 use super::fake_api_server::ApiServerMode;
@@ -166,13 +167,18 @@ async fn rejects_unauthenticated_and_unauthorized_callers() {
 
         // Reviews are cached per token and verb, and cached callers are still served while the API
         // server is unavailable.
-        let before = fixture.kube.request_count();
+        let (before, started_at) = (fixture.kube.request_count(), Instant::now());
         let mut client = gateway.client("portal-token");
         for _ in 0..20 {
             assert_eq!(client.submit(None, &submission).await.status, 201);
         }
         let reviews = fixture.kube.request_count() - before;
-        assert!(reviews <= 6, "{reviews} reviews for 20 requests");
+        // Each refresh of the cached decision takes a TokenReview and a SubjectAccessReview.
+        let refreshes = started_at.elapsed().as_secs() / REFRESH_AFTER.as_secs();
+        assert!(
+            reviews as u64 <= 6 + 2 * refreshes,
+            "{reviews} reviews for 20 requests"
+        );
         fixture.kube.set_mode(ApiServerMode::Failing);
         let path = format!("/v1/requests/{}/withdraw", accepted.id());
         let response = gateway

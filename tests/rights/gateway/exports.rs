@@ -112,11 +112,18 @@ async fn export_is_downloaded_once_and_survives_aborted_downloads() {
             (403, "forbidden")
         );
 
-        // Abort near the start, in the middle and just before the end.
-        for byte_count in [100, 1_000_000, 1_990_000] {
+        // Abort near the start, in the middle and near the end. More than the client's TLS buffers
+        // must remain unread, or its socket would close without a reset.
+        let connections = async || gateway.metric("rights_connections ").await.unwrap();
+        let idle_connections = connections().await;
+        for byte_count in [100, 1_000_000, 1_900_000] {
             abort_download(&gateway, &archive_path, byte_count).await;
         }
-        tokio::time::sleep(Duration::from_secs(2)).await;
+        // The gateway counts a connection until it has decided whether the export was delivered.
+        wait_until("the aborted connections are closed", async || {
+            connections().await <= idle_connections
+        })
+        .await;
         assert_eq!(forms.get(&path).await.body["state"], "ready");
 
         let fetched = officer.get(&archive_path).await;

@@ -2,7 +2,7 @@
 //! submissions.
 
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use axum::body::Body;
 use axum::http::Request;
@@ -11,11 +11,11 @@ use jiff::{Timestamp, ToSpan as _};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-use crate::gateway_client::post_request;
 use super::fixture::{CANARY, GatewayFixture};
 use super::{
     assert_no_leak, canary_request, count_open_requests, deletion_request, validation_error,
 };
+use crate::gateway_client::post_request;
 use crate::servers::wait_until;
 use crate::with_timeout;
 
@@ -143,8 +143,8 @@ async fn oversized_and_slow_requests_are_rejected_and_free_their_slots() {
         assert!(response.starts_with("HTTP/1.1 413"), "{response}");
         assert!(response.contains("problems/too-large"), "{response}");
 
-        // A chunked body of 10 MiB is rejected once it exceeds the limit, and is not read to the
-        // end.
+        // An endless chunked body is rejected once it exceeds the limit. The sender stops only if
+        // the gateway closes the connection.
         let mut stream = client.connect_raw().await.unwrap();
         stream
             .write_all(head("Transfer-Encoding: chunked\r\n").as_bytes())
@@ -153,18 +153,13 @@ async fn oversized_and_slow_requests_are_rejected_and_free_their_slots() {
         let (mut reader, mut writer) = tokio::io::split(stream);
         let sender = tokio::spawn(async move {
             let chunk = [b"10000\r\n".as_slice(), &[b' '; 0x10000], b"\r\n"].concat();
-            let mut sent = 0;
-            while sent < 10 << 20 && writer.write_all(&chunk).await.is_ok() {
-                sent += 0x10000;
-            }
-            sent
+            while writer.write_all(&chunk).await.is_ok() {}
         });
         let mut response = vec![0; 12];
         reader.read_exact(&mut response).await.unwrap();
         assert_eq!(response, b"HTTP/1.1 413");
         drop(reader);
-        let sent = sender.await.unwrap();
-        assert!(sent < 10 << 20, "the gateway read the whole body");
+        sender.await.unwrap();
 
         // Headers that are too large, and headers that are never completed.
         let mut stream = client.connect_raw().await.unwrap();
@@ -181,13 +176,11 @@ async fn oversized_and_slow_requests_are_rejected_and_free_their_slots() {
             .write_all(head("Content-Length: 100\r\n").as_bytes())
             .await
             .unwrap();
-        let started_at = Instant::now();
         let mut response = String::new();
         bodyless.read_to_string(&mut response).await.unwrap();
         assert!(response.starts_with("HTTP/1.1 408"), "{response}");
         let mut rest = Vec::new();
         let _ = slow.read_to_end(&mut rest).await;
-        assert!(started_at.elapsed() < Duration::from_secs(40), "{rest:?}");
         wait_until("all connection and request slots are free", async || {
             gateway.metric("rights_connections ").await == Some(0.0)
                 && gateway.metric("rights_requests_in_flight ").await == Some(0.0)

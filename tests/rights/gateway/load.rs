@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use crate::gateway_client::post_request;
 use super::fixture::GatewayFixture;
 use super::{assert_no_leak, canary_request, count_open_requests};
+use crate::gateway_client::post_request;
 use crate::servers::wait_until;
 use crate::with_timeout;
 
@@ -101,8 +101,7 @@ async fn sheds_excess_load_and_drains_in_flight_requests_on_shutdown() {
             accepted.push(response.id());
         }
         let mut gateway = gateway;
-        let exit = tokio::time::timeout(Duration::from_secs(20), &mut gateway.task).await;
-        exit.expect("the gateway exits").unwrap().unwrap();
+        (&mut gateway.task).await.unwrap().unwrap();
         assert_eq!(count_open_requests(&fixture).await, 12);
         assert_no_leak(&fixture);
     })

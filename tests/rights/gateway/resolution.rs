@@ -180,7 +180,7 @@ async fn failing_request_reports_cause_and_next_retry() {
             .await;
         assert_eq!(reported, Ok(true));
         let failure = Some(("missing", "there is no table reader"));
-        let ttl = Duration::from_secs(60);
+        let ttl = Duration::from_secs(600);
         worker
             .report_target_health("sessions", "here", failure, ttl)
             .await

@@ -263,12 +263,12 @@ async fn concurrently_finished_last_steps_close_the_request() {
                 let worker = worker.clone();
                 tasks.push(tokio::spawn(async move {
                     let mut claimed = claim_steps(&worker, target, 100).await;
-                    // Finish the steps in a different order than they were claimed.
+                    // Finish the steps in a different order for each target.
                     claimed.sort_by_key(|c| {
                         c.step
                             .request
                             .as_u128()
-                            .wrapping_mul(u128::MAX / 3 + target.len() as u128)
+                            .wrapping_mul(u128::MAX / 3 + u128::from(target.as_bytes()[0]))
                     });
                     for batch in claimed.chunks(13) {
                         let batch: Vec<_> = batch.iter().map(absent_result).collect();
@@ -343,7 +343,7 @@ async fn counts_released_unverified_and_at_risk_steps() {
 
         // A target-wide failure counts every pending step of the target as failing and reports its
         // cause.
-        let ttl = Duration::from_secs(60);
+        let ttl = Duration::from_secs(600);
         let failure = Some(("credentials", "no password"));
         worker
             .report_target_health("crm", REGION, failure, ttl)

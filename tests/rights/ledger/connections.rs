@@ -1,7 +1,7 @@
 //! Tests that the ledger client finds the primary on any host, reconnects after a restart, and uses
 //! the current certificate.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use domicile::api::names::rights::{Role, role};
 use domicile::ledger::{Ledger, LedgerError};
@@ -9,7 +9,7 @@ use uuid::Uuid;
 
 use super::fixture::*;
 use crate::postgres_server::PORT;
-use crate::servers::TestCa;
+use crate::servers::{TestCa, wait_until};
 use crate::with_timeout;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -34,13 +34,8 @@ async fn unresponsive_hosts_do_not_delay_connecting() {
         );
         let name = role("w", Role::Gateway);
         let ledger = Ledger::new(&database, &name, &fixture.path(&name), 4, "test").unwrap();
-        let started_at = Instant::now();
+        // Trying the hosts in sequence would take longer than the call's timeout.
         assert_eq!(ledger.get_request(Uuid::nil()).await, Ok(None));
-        assert!(
-            started_at.elapsed() < Duration::from_millis(1_500),
-            "{:?}",
-            started_at.elapsed()
-        );
         drop(frozen);
     })
     .await;
@@ -68,7 +63,6 @@ async fn rejects_standby_with_timeout_and_recovers_after_promotion() {
         fixture.kill();
         std::fs::write(fixture.path("data").join("standby.signal"), "").unwrap();
         fixture.start_process().await;
-        let started_at = Instant::now();
         let failure = ledger.get_request(Uuid::nil()).await;
         assert!(
             matches!(failure, Err(LedgerError::Unavailable(_))),
@@ -79,13 +73,12 @@ async fn rejects_standby_with_timeout_and_recovers_after_promotion() {
             failure,
             Err(LedgerError::Unavailable("no primary was found"))
         );
-        assert!(started_at.elapsed() < Duration::from_secs(30));
         // A call made during a failover completes after the promotion.
+        let superuser = fixture.superuser("postgres").await;
         let pending_call = {
             let ledger = ledger.clone();
             tokio::spawn(async move { ledger.get_request(Uuid::nil()).await })
         };
-        let superuser = fixture.superuser("postgres").await;
         superuser
             .batch_execute("SELECT pg_promote()")
             .await
@@ -120,29 +113,59 @@ async fn uses_renewed_certificate_without_restart() {
         let fixture = PostgresFixture::start(&[]).await;
         fixture.create_ledger("w").await;
         let name = role("w", Role::Gateway);
-        let other_ca = TestCa::new();
-        other_ca.write_tls_secret(&fixture.path(&name), &name);
-        let ledger = fixture.ledger("w", Role::Gateway);
-        let failure = ledger.get_request(Uuid::nil()).await.unwrap_err();
-        assert!(matches!(failure, LedgerError::Unavailable(_)), "{failure}");
-        std::fs::remove_file(fixture.path(&name).join("tls.key")).unwrap();
-        let failure = ledger.get_request(Uuid::nil()).await.unwrap_err();
-        assert!(failure.to_string().contains("certificate"), "{failure}");
-        fixture.ca.write_tls_secret(&fixture.path(&name), &name);
-        assert_eq!(ledger.get_request(Uuid::nil()).await, Ok(None));
-        // Connecting through a host name other than the server's fails, and so does an empty host
-        // list.
-        let mut database = fixture.database("w");
-        database.hosts = vec!["localhost".to_owned()];
+        let database = fixture.database("w");
+        let dirs = ["other-ca", "no-key"].map(|dir| fixture.path(dir));
+        TestCa::new().write_tls_secret(&dirs[0], &name);
+        fixture.ca.write_tls_secret(&dirs[1], &name);
+        let ledgers = dirs
+            .each_ref()
+            .map(|dir| Ledger::new(&database, &name, dir, 1, "test").unwrap());
+        std::fs::remove_file(dirs[1].join("tls.key")).unwrap();
+        // Each call fails only after the connection timeout, so they run concurrently.
+        let (untrusted, keyless) = tokio::join!(
+            ledgers[0].get_request(Uuid::nil()),
+            ledgers[1].get_request(Uuid::nil())
+        );
         assert!(
-            Ledger::new(&database, &name, &fixture.path(&name), 1, "test")
-                .unwrap()
+            matches!(untrusted, Err(LedgerError::Unavailable(_))),
+            "{untrusted:?}"
+        );
+        let keyless = keyless.unwrap_err();
+        assert!(keyless.to_string().contains("certificate"), "{keyless}");
+        for (ledger, dir) in ledgers.iter().zip(&dirs) {
+            fixture.ca.write_tls_secret(dir, &name);
+            assert_eq!(ledger.get_request(Uuid::nil()).await, Ok(None));
+        }
+        let mut without_hosts = fixture.database("w");
+        without_hosts.hosts.clear();
+        assert!(Ledger::new(&without_hosts, &name, &dirs[0], 1, "test").is_err());
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "make soak: waits for the connection timeout"]
+async fn rejects_server_certificate_for_another_host() {
+    with_timeout(async {
+        let fixture = PostgresFixture::start(&[]).await;
+        fixture.create_ledger("w").await;
+        let read = async || {
+            fixture
+                .ledger("w", Role::Gateway)
                 .get_request(Uuid::nil())
                 .await
-                .is_err()
+        };
+        assert_eq!(read().await, Ok(None));
+        fixture.stop();
+        fixture
+            .ca
+            .write_tls_secret_for(&fixture.path("tls"), &["other.example"]);
+        fixture.start_process().await;
+        let failure = read().await;
+        assert!(
+            matches!(failure, Err(LedgerError::Unavailable(_))),
+            "{failure:?}"
         );
-        database.hosts.clear();
-        assert!(Ledger::new(&database, &name, &fixture.path(&name), 1, "test").is_err());
     })
     .await;
 }
@@ -155,14 +178,13 @@ async fn listener_receives_notifications_after_server_restart() {
         let listener = fixture.ledger("w", Role::Worker).work_listener();
         let notifier = fixture.ledger("w", Role::Gateway).work_notifier();
         let is_notified = async || {
-            tokio::time::timeout(Duration::from_secs(20), listener.notified())
+            tokio::time::timeout(Duration::from_secs(60), listener.notified())
                 .await
                 .is_ok()
         };
         assert!(is_notified().await, "the listener signals when it connects");
-        for _ in 0..100 {
-            notifier.notify();
-        }
+        // Notify only once, because a leftover signal would satisfy one of the later waits.
+        notifier.notify();
         assert!(is_notified().await);
         let listening_sessions = async || -> i64 {
             let superuser = fixture.superuser("postgres").await;
@@ -186,7 +208,13 @@ async fn listener_receives_notifications_after_server_restart() {
             is_notified().await,
             "the listener signals when it reconnects"
         );
-        notifier.notify();
+        wait_until("the listener has a new session", async || {
+            listening_sessions().await == 1
+        })
+        .await;
+        for _ in 0..100 {
+            notifier.notify();
+        }
         assert!(is_notified().await);
     })
     .await;

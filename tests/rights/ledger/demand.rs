@@ -11,7 +11,6 @@ use domicile::ledger::workflow_file::Target;
 use domicile::ledger::{AttemptResult, BatchStats, RequestAction};
 use domicile::rules::scaling::{BacklogError, BacklogSample, StepDuration, TargetQueue};
 use jiff::SignedDuration;
-use tokio_postgres::Client;
 use uuid::Uuid;
 
 use super::fixture::*;
@@ -71,11 +70,6 @@ fn due_buckets(sample: &BacklogSample, target: &str) -> Vec<(i64, u64)> {
     let days = |by: f64| ((by - sample.at) / 86_400.0).round() as i64;
     let due = &target_queue(sample, target).due;
     due.iter().map(|d| (days(d.deadline), d.steps)).collect()
-}
-
-async fn database_time(superuser: &Client) -> f64 {
-    let sql = "SELECT extract(epoch FROM now())::float8";
-    superuser.query_one(sql, &[]).await.unwrap().get(0)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -314,21 +308,37 @@ async fn counts_recent_arrivals_including_finished_ones() {
         fixture.submit_due_in(30, &crm).await;
         fixture.submit_due_in(30, &crm).await;
         assert_eq!(recent_arrivals().await, 2);
-        let stats = BatchStats {
-            time: 1.0,
-            weight: 1.0,
-            longest: 1.0,
-            fresh: 40.0,
+        let report = async || {
+            let stats = BatchStats {
+                time: 1.0,
+                weight: 1.0,
+                longest: 1.0,
+                fresh: 40.0,
+            };
+            let before = database_time(&fixture.superuser).await;
+            fixture
+                .worker
+                .report_batch_stats("crm", REGION, stats)
+                .await
+                .unwrap();
+            let after = database_time(&fixture.superuser).await;
+            let sql = "SELECT extract(epoch FROM said_at)::float8 FROM ledger.pace";
+            let reported_at: f64 = fixture.superuser.query_one(sql, &[]).await.unwrap().get(0);
+            assert!(
+                (before..=after).contains(&reported_at),
+                "a report records the current time"
+            );
         };
-        fixture
-            .worker
-            .report_batch_stats("crm", REGION, stats)
-            .await
-            .unwrap();
-        assert!((41..=42).contains(&recent_arrivals().await));
-        let earlier = "UPDATE ledger.pace SET said_at = said_at - interval '10 minutes'";
-        fixture.superuser.batch_execute(earlier).await.unwrap();
+        report().await;
+        // The count decays with the age of the report, so the test sets that age.
+        let undecayed = "UPDATE ledger.pace SET said_at = now() + interval '1 hour'";
+        fixture.superuser.batch_execute(undecayed).await.unwrap();
+        assert_eq!(recent_arrivals().await, 42);
+        let decayed = "UPDATE ledger.pace SET said_at = now() - interval '10 minutes'";
+        fixture.superuser.batch_execute(decayed).await.unwrap();
         assert_eq!(recent_arrivals().await, 2);
+        // The first report inserted the row. A later one must update its time.
+        report().await;
     })
     .await;
 }

@@ -91,7 +91,12 @@ const IS_INCONSISTENT: ErrorMatcher = |error| matches!(error, BacklogError::Inco
 /// correct response.
 const FAULTY_RESPONSES: [(&str, &str, ErrorMatcher); 23] = [
     ("an error", "RAISE EXCEPTION 'no'", IS_UNAVAILABLE),
-    ("a timeout", "PERFORM pg_sleep(60)", IS_UNAVAILABLE),
+    // A cancellation has the same SQLSTATE as a statement timeout.
+    (
+        "a canceled statement",
+        "PERFORM pg_cancel_backend(pg_backend_pid()); PERFORM pg_sleep(60)",
+        IS_UNAVAILABLE,
+    ),
     (
         "a terminated backend",
         "PERFORM pg_terminate_backend(pg_backend_pid()); PERFORM pg_sleep(60)",

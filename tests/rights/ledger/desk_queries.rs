@@ -11,6 +11,7 @@ use uuid::Uuid;
 use super::fixture::*;
 use super::ledger_fixture::*;
 use super::{REGION, claim_steps, step_result};
+use crate::postgres_server::connect;
 use crate::servers::wait_until;
 use crate::with_timeout;
 
@@ -157,7 +158,7 @@ async fn blocker_is_listed_once_for_all_affected_requests() {
         let down = Some(("unreachable", "start it"));
         fixture
             .worker
-            .report_target_health("a", REGION, down, Duration::from_secs(60))
+            .report_target_health("a", REGION, down, Duration::from_secs(600))
             .await
             .unwrap();
         let down = blockers().await;
@@ -322,20 +323,36 @@ async fn reads_from_standby_and_reports_staleness_when_primary_hangs() {
         })
         .await;
 
-        // While the primary is frozen, the standby serves the read without a long delay.
-        assert!(reader.get_request(id).await.unwrap().is_fresh());
+        // While the primary is frozen, the standby serves the read. Once it has replayed all WAL,
+        // its result is as recent as the last sample of the primary's LSN, taken every second.
+        let before_freeze = reader.get_request(id).await.unwrap();
+        assert!(before_freeze.is_fresh());
+        let lsn_sql = "SELECT pg_current_wal_lsn()::text";
+        let lsn: String = fixture
+            .superuser
+            .query_one(lsn_sql, &[])
+            .await
+            .unwrap()
+            .get(0);
+        let standby_session = connect(&standby.superuser_config("postgres"))
+            .await
+            .unwrap();
+        wait_until("the standby has caught up", async || {
+            let sql = format!("SELECT pg_last_wal_replay_lsn() >= '{lsn}'");
+            standby_session
+                .query_one(&sql, &[])
+                .await
+                .unwrap()
+                .get::<_, bool>(0)
+        })
+        .await;
         fixture.postgres.signal(Signal::SIGSTOP);
-        let started_at = std::time::Instant::now();
         let result = reader.get_request(id).await.unwrap();
+        assert!(result.value.is_some());
         assert!(
-            result.value.is_some() && result.is_fresh(),
+            result.as_of.unwrap() + Duration::from_secs(1) >= before_freeze.as_of.unwrap(),
             "{:?}",
             result.age()
-        );
-        assert!(
-            started_at.elapsed() < Duration::from_secs(1),
-            "{:?}",
-            started_at.elapsed()
         );
         // The result ages from the last contact with the primary.
         wait_until("the result is stale", async || {

@@ -193,7 +193,7 @@ async fn submission_is_not_acknowledged_before_quorum_confirms() {
 async fn claims_commit_locally_but_results_wait_for_quorum() {
     with_timeout(async {
         let fixture = PostgresFixture::start(&[]).await;
-        let superuser = fixture.create_ledger("w").await;
+        fixture.create_ledger("w").await;
         let (_dir, keyring) = test_keyring();
         let (gateway, worker) = (
             fixture.ledger("w", Role::Gateway),
@@ -206,22 +206,7 @@ async fn claims_commit_locally_but_results_wait_for_quorum() {
             .submit(&submissions, &[target("crm", &[REGION])])
             .await
             .unwrap();
-        superuser
-            .batch_execute("ALTER SYSTEM SET synchronous_standby_names = 'ghost'")
-            .await
-            .unwrap();
-        superuser
-            .batch_execute("SELECT pg_reload_conf()")
-            .await
-            .unwrap();
-        wait_until("synchronous_standby_names is applied", async || {
-            let row = superuser
-                .query_one("SELECT current_setting('synchronous_standby_names')", &[])
-                .await
-                .unwrap();
-            row.get::<_, &str>(0) == "ghost"
-        })
-        .await;
+        fixture.require_missing_standby().await;
         let claimed = claim_steps(&worker, "crm", 1).await;
         assert_eq!(claimed.len(), 1);
         let renewed = worker

@@ -13,6 +13,7 @@ use domicile::ledger::model::{Channel, Identifiers, PrivacyRequestKind, Submissi
 use domicile::ledger::standby_reads::LedgerReader;
 use domicile::ledger::workflow_file::{System, Target};
 use domicile::ledger::{EncryptedSubmission, Ledger, MigrationOutcome, migrate, roles};
+use domicile::rules::scaling::BacklogError;
 use domicile::shared::postgres::StoreDatabase;
 use domicile::shared::postgres::{self, PgConnector};
 use jiff::Timestamp;
@@ -25,7 +26,7 @@ use uuid::Uuid;
 use crate::TEST_PROCESS;
 use crate::clusters;
 use crate::postgres_server::{PORT, PostgresServer};
-use crate::servers::{TestCa, postgres_bin_dir, temp_dir};
+use crate::servers::{TestCa, postgres_bin_dir, temp_dir, wait_until};
 
 /// The released schema versions. Each file holds the changes since the previous one.
 const RELEASED_SCHEMAS: [(usize, &str); 3] = [
@@ -82,10 +83,11 @@ impl PostgresFixture {
         Self { server, ca }
     }
 
-    /// Connects as the superuser, with the instance manager's session settings.
+    /// Connects as the superuser, with the instance manager's session settings but a longer lock
+    /// timeout.
     pub async fn superuser(&self, database: &str) -> Session {
         let mut config = self.superuser_config(database);
-        config.options("-c search_path=pg_catalog -c synchronous_commit=local -c lock_timeout=10s");
+        config.options("-c search_path=pg_catalog -c synchronous_commit=local -c lock_timeout=60s");
         let (client, connection) = config.connect(NoTls).await.unwrap();
         let driver = tokio::spawn(async move {
             let _ = connection.await;
@@ -221,13 +223,13 @@ impl PostgresFixture {
         standby.start_process().await;
     }
 
-    /// Connects to the primary as `ledger_role` in the way that the operator does, but with shorter
-    /// timeouts.
+    /// Connects to the primary as `ledger_role` in the way that the operator does, but with
+    /// timeouts that only guard against a hang.
     pub async fn connect_primary(
         &self,
         workflow: &str,
         ledger_role: Role,
-    ) -> Result<postgres::Session, &'static str> {
+    ) -> Result<postgres::Session, BacklogError> {
         let name = role(workflow, ledger_role);
         let address = PgConnector::for_store(
             &self.database(workflow),
@@ -235,10 +237,37 @@ impl PostgresFixture {
             &self.path(&name),
             "operator",
         );
-        let address = address.map_err(|_| "no certificate")?;
-        let address = address.with_options("-c search_path=pg_catalog -c statement_timeout=1s");
-        let session = address.connect_primary(Duration::from_secs(3)).await;
-        session.map_err(|_| "no instance answers as the primary")
+        let address = address.map_err(|_| BacklogError::Unavailable("no certificate"))?;
+        let address = address.with_options("-c search_path=pg_catalog -c statement_timeout=60s");
+        let session = address.connect_primary(Duration::from_secs(60)).await;
+        session.map_err(|_| BacklogError::Unavailable("no primary was found"))
+    }
+
+    /// Requires a synchronous standby that does not exist (`ghost`), and returns once commits block
+    /// on it.
+    pub async fn require_missing_standby(&self) {
+        let superuser = self.superuser("postgres").await;
+        for sql in [
+            "ALTER SYSTEM SET synchronous_standby_names = 'ghost'",
+            "SELECT pg_reload_conf()",
+        ] {
+            superuser.batch_execute(sql).await.unwrap();
+        }
+        // A new session inherits the setting only after the postmaster has signaled its children.
+        wait_until("the configuration is reloaded", async || {
+            let session = self.superuser("postgres").await;
+            let row = session
+                .query_one("SHOW synchronous_standby_names", &[])
+                .await;
+            row.unwrap().get::<_, &str>(0) == "ghost"
+        })
+        .await;
+        // Commits block only after the checkpointer has applied the setting too, which it does
+        // between two checkpoints at the latest.
+        superuser
+            .batch_execute("CHECKPOINT; CHECKPOINT")
+            .await
+            .unwrap();
     }
 
     /// Opens a connection as `user`, with the client certificate in `dir` and no session settings.
@@ -302,6 +331,12 @@ pub fn test_keyring() -> (tempfile::TempDir, Keyring) {
 /// PostgreSQL.
 pub fn now() -> Timestamp {
     Timestamp::now().round(jiff::Unit::Millisecond).unwrap()
+}
+
+/// Returns the database server's time in seconds since the Unix epoch.
+pub async fn database_time(client: &Client) -> f64 {
+    let sql = "SELECT extract(epoch FROM now())::float8";
+    client.query_one(sql, &[]).await.unwrap().get(0)
 }
 
 /// Returns a deletion request for the data subject with this email address.

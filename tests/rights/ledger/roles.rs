@@ -193,7 +193,8 @@ async fn only_worker_role_tracks_function_calls_from_first_session() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn role_setup_is_idempotent_and_reverts_drift() {
     with_timeout(async {
-        let fixture = PostgresFixture::start(&[]).await;
+        // An automatic ANALYZE would consume a transaction ID.
+        let fixture = PostgresFixture::start(&[("autovacuum", "off")]).await;
         fixture.create_ledger("w").await;
         let superuser = fixture.superuser("postgres").await;
         let xid = async || -> i64 {

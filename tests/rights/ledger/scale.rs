@@ -80,7 +80,8 @@ fn table_stats<'a>(stats: &'a [(String, i64, i64)], table: &str) -> &'a (String,
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn queries_do_not_scan_closed_leased_or_backed_off_rows() {
     with_timeout(async {
-        let fixture = PostgresFixture::start(&[("fsync", "off")]).await;
+        // An automatic ANALYZE would change the query plans.
+        let fixture = PostgresFixture::start(&[("autovacuum", "off")]).await;
         let mut superuser = fixture.create_ledger("w").await;
         seed_requests(&superuser, 20_000, 20_000, 10_000, 50_000).await;
         superuser.batch_execute(SEED_SEARCH_HASHES_SQL).await.unwrap();
@@ -212,7 +213,8 @@ async fn queries_do_not_scan_closed_leased_or_backed_off_rows() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn counts_read_only_a_few_contacts_per_epoch() {
     with_timeout(async {
-        let fixture = PostgresFixture::start(&[("fsync", "off")]).await;
+        // An automatic ANALYZE would change the query plans.
+        let fixture = PostgresFixture::start(&[("autovacuum", "off")]).await;
         let mut superuser = fixture.create_ledger("w").await;
         // The keys of three days are in use. All contacts of the oldest day have expired.
         let contacts = "INSERT INTO ledger.contact (request, due_at, expires_at, epoch, wrapped_key, sealed, encrypted_at) \

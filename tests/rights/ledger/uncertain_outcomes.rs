@@ -98,9 +98,15 @@ async fn repeats_finished_step_when_target_rules_change() {
             "the match under the old rules is preserved"
         );
         assert_eq!(prior_evidence.0.get("probed"), None);
+        let reported_at = database_time(&fixture.superuser).await;
         fixture
             .report_result(done_result(&reclaimed[0], &old, true))
             .await;
+        // The delay is only 10 seconds, so extend it to keep it from expiring during the test.
+        let extend_delay = "UPDATE ledger.step SET due_at = now() + interval '1 hour' \
+                            WHERE state = 'waiting' AND extract(epoch FROM due_at)::float8 > $1::float8 + 9";
+        let delayed = fixture.superuser.execute(extend_delay, &[&reported_at]).await;
+        assert_eq!(delayed.unwrap(), 1);
         assert_eq!(fixture.state(id).await, RequestState::Open);
         assert_eq!(claim_steps(&fixture.worker, "a", 1).await, []);
         assert_eq!(fixture.worker.retry_failed_steps("a").await, Ok(1));
@@ -303,7 +309,7 @@ async fn settling_clears_failure_and_moved_target_reports_its_failure() {
         assert_eq!(failing().await, (0, 0, false));
 
         let failure = Some(("unreachable", "nobody answers"));
-        let ttl = Duration::from_secs(60);
+        let ttl = Duration::from_secs(600);
         fixture
             .worker
             .report_target_health("a", REGION, failure, ttl)

@@ -15,7 +15,7 @@ use tempfile::TempDir;
 use tokio::io::{AsyncBufReadExt as _, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};
 
-use crate::servers::{TestCa, temp_dir};
+use crate::servers::{TestCa, temp_dir, wait_until};
 
 pub const TAB: char = '\u{e004}';
 pub const ENTER: char = '\u{e007}';
@@ -133,6 +133,14 @@ impl Browser {
     /// Opens a URL and waits until the page has loaded.
     pub async fn navigate(&self, url: &str) {
         self.post("/url", json!({"url": url})).await;
+    }
+
+    /// Waits until the page has loaded and run its scripts. The URL changes before that.
+    pub async fn wait_until_loaded(&self) {
+        wait_until("the page has loaded", async || {
+            self.execute_script("return document.readyState").await == "complete"
+        })
+        .await;
     }
 
     pub async fn current_url(&self) -> String {

@@ -28,6 +28,7 @@ fn short_reference(id: Uuid) -> String {
 async fn tab_to(browser: &Browser, label: &str) {
     let focused_label_script = "const focused = document.activeElement
         return focused && focused !== document.body ? (focused.labels?.[0] ?? focused).innerText.trim() : ''";
+    browser.wait_until_loaded().await;
     for _ in 0..200 {
         browser.press_keys(&[TAB]).await;
         if browser
