@@ -15,9 +15,9 @@ use std::fs::File;
 use std::io::Write as _;
 use std::sync::OnceLock;
 
-use domicile_test_support::bench_results::{BenchResult, format_table};
 use self::systems::KINDS;
 use crate::connectors::opensearch_faults;
+use domicile_test_support::bench_results::{BenchResult, format_table};
 
 /// The results file. scripts/bench passes its path in `DOMICILE_FIGURES`.
 static RESULTS_FILE: OnceLock<File> = OnceLock::new();
@@ -32,6 +32,10 @@ pub fn prepare() -> bool {
         File::create(&path).unwrap_or_else(|e| panic!("can't write {}: {e}", path.display()));
     RESULTS_FILE.set(file).unwrap();
     true
+}
+
+pub fn is_benchmark_run() -> bool {
+    RESULTS_FILE.get().is_some()
 }
 
 fn write_results(results: &[BenchResult]) {
@@ -81,7 +85,9 @@ async fn connectors() {
         let simulation =
             tokio::task::spawn_blocking(move || opensearch_faults::run_simulation(runs));
         let false_count = u32::try_from(simulation.await.unwrap().false_absences).unwrap();
-        results.push(BenchResult::new("false-completes", "people", &[f64::from(false_count)]).unwrap());
+        results.push(
+            BenchResult::new("false-completes", "people", &[f64::from(false_count)]).unwrap(),
+        );
     }
     assert!(
         !results.is_empty(),

@@ -1,5 +1,5 @@
 //! Tests the desk in Chromium: layout, accessibility, keyboard navigation, and what the browser
-//! stores on disk.
+//! stores on disk. Chromium is slow, so `make test` runs one journey and `make soak` runs the rest.
 //!
 //! `DOMICILE_AXE` names the axe-core script, and `make test` sets it. Without it, the accessibility
 //! checks are skipped. `DOMICILE_PICTURES` names a world-writable directory that receives a
@@ -156,6 +156,7 @@ const FIND_VIOLATIONS_JS: &str = "
         .then(result => result.violations.flatMap(rule => rule.nodes.map(node => `${rule.id}: ${node.html} ${node.failureSummary}`)))";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "make soak: runs axe-core on every page at two widths"]
 async fn every_page_fits_viewport_and_is_accessible() {
     with_timeout(async {
         let fixture = BrowserFixture::new().await;
@@ -180,6 +181,7 @@ async fn every_page_fits_viewport_and_is_accessible() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "make soak: starts Chromium"]
 async fn keyboard_shortcuts_navigate_and_can_be_disabled() {
     with_timeout(async {
         let fixture = BrowserFixture::new().await;
@@ -237,6 +239,7 @@ async fn keyboard_shortcuts_navigate_and_can_be_disabled() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "make soak: starts Chromium"]
 async fn pages_work_without_javascript() {
     with_timeout(async {
         let fixture = BrowserFixture::new().await;
@@ -263,6 +266,7 @@ async fn pages_work_without_javascript() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "make soak: starts Chromium"]
 async fn script_formats_times_like_the_server() {
     with_timeout(async {
         let fixture = BrowserFixture::new().await;
@@ -289,6 +293,7 @@ async fn script_formats_times_like_the_server() {
 
 /// The response lacks the form if, for example, the user's session has expired.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "make soak: starts Chromium"]
 async fn form_input_survives_error_response_without_form() {
     with_timeout(async {
         let fixture = BrowserFixture::with_user(super::fixture::team_lead("ada")).await;
@@ -315,6 +320,7 @@ async fn form_input_survives_error_response_without_form() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "make soak: loads every page in Chromium"]
 async fn browser_stores_no_subject_identifiers() {
     with_timeout(async {
         let fixture = BrowserFixture::new().await;
@@ -346,6 +352,7 @@ async fn browser_stores_no_subject_identifiers() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "make soak: starts Chromium and a standby"]
 async fn open_page_shows_staleness_during_failover_and_recovers() {
     with_timeout(async {
         let targets = sample_targets();

@@ -190,8 +190,21 @@ async fn rejects_unauthenticated_and_unauthorized_callers() {
             (503, "authentication-unavailable")
         );
         assert!(response.headers.contains_key("retry-after"));
-        // Run for longer than a review is cached. Even if the API server hangs, a cached caller
-        // must not wait for it.
+        assert_eq!(client.submit(None, &submission).await.status, 201);
+        assert_no_leak(&fixture);
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "make soak: runs for longer than a review is cached"]
+async fn cached_caller_does_not_wait_for_unresponsive_api_server() {
+    with_timeout(async {
+        let fixture = GatewayFixture::new().await;
+        let gateway = fixture.start_gateway(&[]).await;
+        let mut client = gateway.client("portal-token");
+        let submission = deletion_request("1");
+        assert_eq!(client.submit(None, &submission).await.status, 201);
         fixture.kube.set_mode(ApiServerMode::Unresponsive);
         let deadline = Instant::now() + Duration::from_secs(16);
         while Instant::now() < deadline {

@@ -241,6 +241,7 @@ async fn corrections_and_opt_outs_stay_in_review_until_closed_manually() {
             (no_export.status, no_export.problem_type()),
             (409, "wrong-state")
         );
+        let gateway = fixture.start_gateway_for_metrics().await;
         wait_until("the opt-out appears in the metrics", async || {
             let metric = r#"rights_other_requests{type="opt-out",state="in-review"} "#;
             gateway.metric(metric).await == Some(1.0)

@@ -145,6 +145,12 @@ impl GatewayFixture {
         <Cli as clap::Parser>::parse_from(base_args.into_iter().chain(extra_args)).args
     }
 
+    /// Starts another gateway, whose metrics reflect the current backlog. A running gateway counts
+    /// the backlog only every 10 seconds.
+    pub async fn start_gateway_for_metrics(&self) -> RunningGateway {
+        self.start_gateway(&[]).await
+    }
+
     /// Starts a gateway, and waits until it is ready.
     pub async fn start_gateway(&self, extra_args: &[&str]) -> RunningGateway {
         let (tx, rx) = tokio::sync::oneshot::channel();

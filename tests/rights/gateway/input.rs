@@ -11,7 +11,7 @@ use jiff::{Timestamp, ToSpan as _};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-use super::fixture::{CANARY, GatewayFixture};
+use super::fixture::{CANARY, GatewayFixture, RunningGateway};
 use super::{
     assert_no_leak, canary_request, count_open_requests, deletion_request, validation_error,
 };
@@ -119,24 +119,38 @@ async fn rejects_invalid_input_and_stores_valid_input_verbatim() {
     .await;
 }
 
+fn request_head(extra_headers: &str) -> String {
+    format!(
+        "POST /v1/requests HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer forms-token\r\n\
+         Content-Type: application/json\r\n{extra_headers}\r\n"
+    )
+}
+
+/// Asserts that the rejected requests hold no slot and were not stored.
+async fn assert_slots_are_freed(fixture: &GatewayFixture, gateway: &RunningGateway) {
+    wait_until("all connection and request slots are free", async || {
+        gateway.metric("rights_connections ").await == Some(0.0)
+            && gateway.metric("rights_requests_in_flight ").await == Some(0.0)
+    })
+    .await;
+    assert_eq!(count_open_requests(fixture).await, 0);
+}
+
 #[tokio::test(flavor = "multi_thread")]
-async fn oversized_and_slow_requests_are_rejected_and_free_their_slots() {
+async fn oversized_requests_are_rejected_and_free_their_slots() {
     with_timeout(async {
         let fixture = GatewayFixture::new().await;
         let gateway = fixture.start_gateway(&[]).await;
         let client = gateway.client("forms-token");
-        let head = |extra_headers: &str| {
-            format!(
-                "POST /v1/requests HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer forms-token\r\n\
-                 Content-Type: application/json\r\n{extra_headers}\r\n"
-            )
-        };
 
         // A declared length of 10 MiB is rejected from the header alone, before the client sends
         // the body.
         let mut stream = client.connect_raw().await.unwrap();
         let length = format!("Content-Length: {}\r\n", 10 << 20);
-        stream.write_all(head(&length).as_bytes()).await.unwrap();
+        stream
+            .write_all(request_head(&length).as_bytes())
+            .await
+            .unwrap();
         stream.flush().await.unwrap();
         let mut response = String::new();
         stream.read_to_string(&mut response).await.unwrap();
@@ -147,7 +161,7 @@ async fn oversized_and_slow_requests_are_rejected_and_free_their_slots() {
         // the gateway closes the connection.
         let mut stream = client.connect_raw().await.unwrap();
         stream
-            .write_all(head("Transfer-Encoding: chunked\r\n").as_bytes())
+            .write_all(request_head("Transfer-Encoding: chunked\r\n").as_bytes())
             .await
             .unwrap();
         let (mut reader, mut writer) = tokio::io::split(stream);
@@ -161,19 +175,37 @@ async fn oversized_and_slow_requests_are_rejected_and_free_their_slots() {
         drop(reader);
         sender.await.unwrap();
 
-        // Headers that are too large, and headers that are never completed.
+        // Headers that are too large.
         let mut stream = client.connect_raw().await.unwrap();
         let oversized = format!("X: {}\r\n", "x".repeat(1000)).repeat(60);
-        let _ = stream.write_all(head(&oversized).as_bytes()).await;
+        let _ = stream.write_all(request_head(&oversized).as_bytes()).await;
         let mut response = String::new();
         let _ = stream.read_to_string(&mut response).await;
-        assert!(response.is_empty() || response.starts_with("HTTP/1.1 431"), "{response}");
+        assert!(
+            response.is_empty() || response.starts_with("HTTP/1.1 431"),
+            "{response}"
+        );
+        assert_slots_are_freed(&fixture, &gateway).await;
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "make soak: waits for the body and header timeouts"]
+async fn slow_requests_are_rejected_and_free_their_slots() {
+    with_timeout(async {
+        let fixture = GatewayFixture::new().await;
+        let gateway = fixture.start_gateway(&[]).await;
+        let client = gateway.client("forms-token");
+        // Headers that are never completed.
         let mut slow = client.connect_raw().await.unwrap();
-        slow.write_all(b"GET /v1/counts HTTP/1.1\r\nHost: ").await.unwrap();
+        slow.write_all(b"GET /v1/counts HTTP/1.1\r\nHost: ")
+            .await
+            .unwrap();
         // A body that never arrives.
         let mut bodyless = client.connect_raw().await.unwrap();
         bodyless
-            .write_all(head("Content-Length: 100\r\n").as_bytes())
+            .write_all(request_head("Content-Length: 100\r\n").as_bytes())
             .await
             .unwrap();
         let mut response = String::new();
@@ -181,12 +213,7 @@ async fn oversized_and_slow_requests_are_rejected_and_free_their_slots() {
         assert!(response.starts_with("HTTP/1.1 408"), "{response}");
         let mut rest = Vec::new();
         let _ = slow.read_to_end(&mut rest).await;
-        wait_until("all connection and request slots are free", async || {
-            gateway.metric("rights_connections ").await == Some(0.0)
-                && gateway.metric("rights_requests_in_flight ").await == Some(0.0)
-        })
-        .await;
-        assert_eq!(count_open_requests(&fixture).await, 0);
+        assert_slots_are_freed(&fixture, &gateway).await;
     })
     .await;
 }

@@ -110,93 +110,100 @@ async fn sheds_excess_load_and_drains_in_flight_requests_on_shutdown() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn acknowledged_requests_survive_ledger_crash() {
-    with_timeout(async {
-        let fixture = GatewayFixture::new().await;
-        let gateway = Arc::new(fixture.start_gateway(&[]).await);
-        let stop = Arc::new(AtomicBool::new(false));
-        let mut tasks = tokio::task::JoinSet::new();
-        for client_index in 0..16 {
-            let (gateway, stop) = (gateway.clone(), stop.clone());
-            tasks.spawn(async move {
-                let mut client = gateway.client("forms-token");
-                let (mut acknowledged, mut unavailable) = (Vec::new(), 0u32);
-                for n in 0.. {
-                    if stop.load(Ordering::Relaxed) {
-                        break;
-                    }
-                    let key = format!("kill-{client_index}-{n}");
-                    // Retry with the same idempotency key until the request is acknowledged, as a
-                    // real client would.
-                    loop {
-                        let request =
-                            post_request("/v1/requests", Some(&key), &canary_request(&key));
-                        let response = client.try_send(request).await.expect("a response");
-                        match response.status {
-                            200 | 201 => break acknowledged.push(response.id()),
-                            503 => {
-                                assert_eq!(response.problem_type(), "ledger-unavailable");
-                                assert!(response.headers.contains_key("retry-after"));
-                                unavailable += 1;
-                            }
-                            429 => {}
-                            _ => panic!("{response:?}"),
-                        }
-                        tokio::time::sleep(Duration::from_millis(50)).await;
-                    }
+    with_timeout(submit_during_crashes(false)).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "make soak: waits for the gateway's ledger timeout"]
+async fn clients_get_503_during_long_ledger_outage() {
+    with_timeout(submit_during_crashes(true)).await;
+}
+
+/// Kills PostgreSQL three times while 16 clients submit requests.
+async fn submit_during_crashes(long_outage: bool) {
+    let fixture = GatewayFixture::new().await;
+    let gateway = Arc::new(fixture.start_gateway(&[]).await);
+    let stop = Arc::new(AtomicBool::new(false));
+    let mut tasks = tokio::task::JoinSet::new();
+    for client_index in 0..16 {
+        let (gateway, stop) = (gateway.clone(), stop.clone());
+        tasks.spawn(async move {
+            let mut client = gateway.client("forms-token");
+            let (mut acknowledged, mut unavailable) = (Vec::new(), 0u32);
+            for n in 0.. {
+                if stop.load(Ordering::Relaxed) {
+                    break;
                 }
-                (acknowledged, unavailable)
-            });
-        }
-        for round in 0..3 {
-            let before = count_open_requests(&fixture).await;
-            wait_until("submissions are stored", async || {
-                count_open_requests(&fixture).await > before + 100
-            })
-            .await;
-            fixture.postgres.kill();
-            if round == 1 {
-                // Keep PostgreSQL down for longer than a request waits. Clients must get a 503
-                // instead of hanging.
-                wait_until("a request is rejected as ledger-unavailable", async || {
-                    gateway
-                        .metric(r#"rights_refused_total{reason="ledger-unavailable"} "#)
-                        .await
-                        .is_some_and(|n| n > 0.0)
-                })
-                .await;
+                let key = format!("kill-{client_index}-{n}");
+                // Retry with the same idempotency key until the request is acknowledged, as a
+                // real client would.
+                loop {
+                    let request = post_request("/v1/requests", Some(&key), &canary_request(&key));
+                    let response = client.try_send(request).await.expect("a response");
+                    match response.status {
+                        200 | 201 => break acknowledged.push(response.id()),
+                        503 => {
+                            assert_eq!(response.problem_type(), "ledger-unavailable");
+                            assert!(response.headers.contains_key("retry-after"));
+                            unavailable += 1;
+                        }
+                        429 => {}
+                        _ => panic!("{response:?}"),
+                    }
+                    tokio::time::sleep(Duration::from_millis(50)).await;
+                }
             }
-            fixture.postgres.start_process().await;
-        }
+            (acknowledged, unavailable)
+        });
+    }
+    for round in 0..3 {
         let before = count_open_requests(&fixture).await;
         wait_until("submissions are stored", async || {
             count_open_requests(&fixture).await > before + 100
         })
         .await;
-        stop.store(true, Ordering::Relaxed);
-        let (mut ids, mut unavailable) = (Vec::new(), 0);
-        while let Some(joined) = tasks.join_next().await {
-            let (mut acknowledged, task_unavailable) = joined.unwrap();
-            ids.append(&mut acknowledged);
-            unavailable += task_unavailable;
+        fixture.postgres.kill();
+        if long_outage && round == 1 {
+            // Keep PostgreSQL down for longer than a request waits. Clients must get a 503
+            // instead of hanging.
+            wait_until("a request is rejected as ledger-unavailable", async || {
+                gateway
+                    .metric(r#"rights_refused_total{reason="ledger-unavailable"} "#)
+                    .await
+                    .is_some_and(|n| n > 0.0)
+            })
+            .await;
         }
-        assert!(unavailable > 0, "no client received a 503");
-        let distinct: BTreeSet<uuid::Uuid> = ids.iter().map(|id| id.parse().unwrap()).collect();
-        assert_eq!(distinct.len(), ids.len(), "two keys gave the same request");
-        let superuser = fixture.superuser().await;
-        let rows = superuser
-            .query("SELECT id FROM ledger.request", &[])
-            .await
-            .unwrap();
-        let stored: BTreeSet<uuid::Uuid> = rows.iter().map(|r| r.get(0)).collect();
-        let lost = distinct.difference(&stored).count();
-        assert_eq!(lost, 0, "of {} acknowledged", distinct.len());
-        // Retries created no duplicates: there is one request per idempotency key.
-        assert_eq!(stored.len(), distinct.len());
-        println!(
-            "{} acknowledged, {unavailable} responses with status 503",
-            distinct.len()
-        );
-        assert_no_leak(&fixture);
+        fixture.postgres.start_process().await;
+    }
+    let before = count_open_requests(&fixture).await;
+    wait_until("submissions are stored", async || {
+        count_open_requests(&fixture).await > before + 100
     })
     .await;
+    stop.store(true, Ordering::Relaxed);
+    let (mut ids, mut unavailable) = (Vec::new(), 0);
+    while let Some(joined) = tasks.join_next().await {
+        let (mut acknowledged, task_unavailable) = joined.unwrap();
+        ids.append(&mut acknowledged);
+        unavailable += task_unavailable;
+    }
+    assert!(!long_outage || unavailable > 0, "no client received a 503");
+    let distinct: BTreeSet<uuid::Uuid> = ids.iter().map(|id| id.parse().unwrap()).collect();
+    assert_eq!(distinct.len(), ids.len(), "two keys gave the same request");
+    let superuser = fixture.superuser().await;
+    let rows = superuser
+        .query("SELECT id FROM ledger.request", &[])
+        .await
+        .unwrap();
+    let stored: BTreeSet<uuid::Uuid> = rows.iter().map(|r| r.get(0)).collect();
+    let lost = distinct.difference(&stored).count();
+    assert_eq!(lost, 0, "of {} acknowledged", distinct.len());
+    // Retries created no duplicates: there is one request per idempotency key.
+    assert_eq!(stored.len(), distinct.len());
+    println!(
+        "{} acknowledged, {unavailable} responses with status 503",
+        distinct.len()
+    );
+    assert_no_leak(&fixture);
 }

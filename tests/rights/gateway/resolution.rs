@@ -84,7 +84,7 @@ async fn ids_in_state(client: &mut GatewayClient, state: &str) -> Vec<String> {
 #[tokio::test(flavor = "multi_thread")]
 async fn request_without_match_needs_review_unless_submitted_in_bulk() {
     with_timeout(async {
-        let (_fixture, gateway, worker, mut client) = start().await;
+        let (fixture, _gateway, worker, mut client) = start().await;
         let unmatched = client.submit(None, &deletion_request("nobody")).await.id();
         let misspelled = client.submit(None, &deletion_request("Ada ")).await.id();
         let bulk = json!({"requests": [{"request": deletion_request("unknown")}]});
@@ -107,6 +107,7 @@ async fn request_without_match_needs_review_unless_submitted_in_bulk() {
         let mut in_review = ids_in_state(&mut client, "in-review").await;
         in_review.sort();
         assert_eq!(in_review, [unmatched.clone(), misspelled.clone()]);
+        let gateway = fixture.start_gateway_for_metrics().await;
         wait_until("the metrics count both states", async || {
             gateway
                 .metric(r#"rights_open_requests{state="in-review"} "#)
@@ -172,7 +173,7 @@ async fn request_without_match_needs_review_unless_submitted_in_bulk() {
 #[tokio::test(flavor = "multi_thread")]
 async fn failing_request_reports_cause_and_next_retry() {
     with_timeout(async {
-        let (_fixture, gateway, worker, mut client) = start().await;
+        let (fixture, _gateway, worker, mut client) = start().await;
         let detail = "loan refers to patron: list loan in erase, too";
         let finding = Finding::new(Severity::Omission, "letters shows patron and isn't listed");
         let reported = worker
@@ -209,6 +210,7 @@ async fn failing_request_reports_cause_and_next_retry() {
         // The API and the CLI's probe endpoint report the same details, aggregated over all
         // requests.
         let api_counts = client.get("/v1/counts").await.body;
+        let gateway = fixture.start_gateway_for_metrics().await;
         wait_until("the probe endpoint has the same counts", async || {
             let probe_counts = gateway.probe("/counts").await.1;
             let probe_counts: Value = serde_json::from_str(&probe_counts).unwrap();
@@ -312,6 +314,7 @@ async fn retiring_removed_target_completes_its_steps() {
             detail.contains("POST /v1/targets/sessions/retire"),
             "{detail}"
         );
+        let gateway = fixture.start_gateway_for_metrics().await;
         wait_until("the metrics count the retired steps", async || {
             gateway
                 .metric(r#"rights_retired_steps{sink="sessions"} "#)
@@ -404,7 +407,7 @@ async fn supersede_closes_request_that_lacks_an_identifier() {
 #[tokio::test(flavor = "multi_thread")]
 async fn omission_holds_request_and_is_reported_with_its_remedy() {
     with_timeout(async {
-        let (fixture, gateway, worker, mut client) = start().await;
+        let (fixture, _gateway, worker, mut client) = start().await;
         let history = Finding::new(Severity::Omission, "trigger note fills it: list it");
         let history = history.with_object("audit.history");
         let rules = fixture.workflow().targets[0].rules_digest();
@@ -430,6 +433,7 @@ async fn omission_holds_request_and_is_reported_with_its_remedy() {
         let (status, body) = post_action(&mut client, &id, "close").await;
         assert_eq!(status, 409, "{body}");
         assert!(body["detail"].as_str().unwrap().ends_with(detail), "{body}");
+        let gateway = fixture.start_gateway_for_metrics().await;
         wait_until("the metrics count the held request", async || {
             gateway.metric("rights_held_requests ").await == Some(1.0)
         })

@@ -43,49 +43,80 @@ pub(super) async fn submit_spreadsheet(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn repeated_spreadsheet_import_creates_no_duplicates() {
-    with_timeout(async {
-        let fixture = GatewayFixture::new().await;
-        let gateway = fixture.start_gateway(&[]).await;
-        let workflow = fixture.workflow();
-        let now = Timestamp::now();
-        let requirements = workflow.targets.iter().map(|t| (t.name.clone(), t.system.requirements()));
-        let facts = WorkflowContext {
-            identifiers: workflow.identifiers.clone(),
-            regimes: workflow.regimes.clone(),
-            requirements: requirements.collect(),
-            max_age_days: 90,
-            now,
-        };
-        let today = now.strftime("%d.%m.%Y");
-        // More rows than one bulk call accepts, with one data subject listed twice.
-        let rows = (0..1200).map(|n| format!("{CANARY}-{n};{n}@{CANARY}.example;Löschung;{today}\n"));
-        let text = format!("Liste\n\nKundennummer;E-Mail;Art;Eingang\n{}{CANARY}-0;0@{CANARY}.example;löschen;{today}\n;nobody;;\n", rows.collect::<String>());
-        let parse = |text: &str| parse_spreadsheet(text.as_bytes(), &ImportSettings::default(), &facts).unwrap();
-        let sheet = parse(&text);
-        assert!(sheet.ambiguities.is_empty(), "{:?}", sheet.ambiguities);
+    with_timeout(import_repeatedly(20)).await;
+}
 
-        let first = submit_spreadsheet(&sheet, gateway.client("forms-token"), &facts, true).await;
-        assert_eq!(first.stopped, None);
-        assert_eq!(count_open_requests(&fixture).await, 1200);
-        let outcomes = results::outcomes_by_row(&sheet, &first.outcomes, "");
-        assert_eq!(outcomes[&1204].result, "same as row 4");
-        assert_eq!(outcomes[&1204].reference, outcomes[&4].reference);
-        assert_eq!(outcomes[&1205].result, "not filed");
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "make soak: submits more rows than one bulk call accepts"]
+async fn spreadsheet_import_spans_several_bulk_calls() {
+    with_timeout(import_repeatedly(1_200)).await;
+}
 
-        // A second spreadsheet with the columns in another order, one known data subject and one
-        // new one.
-        let second_text = format!("E-Mail;Kundennummer;Art;Eingang\nx@{CANARY}.example;{CANARY}-x;Löschung;{today}\n5@{CANARY}.example;{CANARY}-5;Löschung;{today}\n");
-        let sheet = parse(&second_text);
-        let second = submit_spreadsheet(&sheet, gateway.client("forms-token"), &facts, false).await;
-        let results: Vec<&str> = second.outcomes.values().map(|o| o.result.as_str()).collect();
-        assert_eq!(results, ["filed", "filed before"]);
-        assert_eq!(second.outcomes[&(3, PrivacyRequestKind::Deletion)].reference, outcomes[&9].reference);
-        assert_eq!(count_open_requests(&fixture).await, 1201);
+async fn import_repeatedly(subjects: u32) {
+    let fixture = GatewayFixture::new().await;
+    let gateway = fixture.start_gateway(&[]).await;
+    let workflow = fixture.workflow();
+    let now = Timestamp::now();
+    let requirements = workflow
+        .targets
+        .iter()
+        .map(|t| (t.name.clone(), t.system.requirements()));
+    let facts = WorkflowContext {
+        identifiers: workflow.identifiers.clone(),
+        regimes: workflow.regimes.clone(),
+        requirements: requirements.collect(),
+        max_age_days: 90,
+        now,
+    };
+    let today = now.strftime("%d.%m.%Y");
+    // The data starts in row 4. It ends with a duplicate of that row and an invalid row.
+    let rows =
+        (0..subjects).map(|n| format!("{CANARY}-{n};{n}@{CANARY}.example;Löschung;{today}\n"));
+    let text = format!(
+        "Liste\n\nKundennummer;E-Mail;Art;Eingang\n{}{CANARY}-0;0@{CANARY}.example;löschen;{today}\n;nobody;;\n",
+        rows.collect::<String>()
+    );
+    let parse = |text: &str| {
+        parse_spreadsheet(text.as_bytes(), &ImportSettings::default(), &facts).unwrap()
+    };
+    let sheet = parse(&text);
+    assert!(sheet.ambiguities.is_empty(), "{:?}", sheet.ambiguities);
 
-        let id = &second.outcomes[&(2, PrivacyRequestKind::Deletion)].reference;
-        let request = gateway.client("forms-token").get(&format!("/v1/requests/{id}")).await;
-        assert_eq!((&request.body["kind"], &request.body["channel"]), (&json!("deletion"), &json!("operator")));
-        assert_no_leak(&fixture);
-    })
-    .await;
+    let first = submit_spreadsheet(&sheet, gateway.client("forms-token"), &facts, true).await;
+    assert_eq!(first.stopped, None);
+    assert_eq!(count_open_requests(&fixture).await, i64::from(subjects));
+    let outcomes = results::outcomes_by_row(&sheet, &first.outcomes, "");
+    assert_eq!(outcomes[&(subjects + 4)].result, "same as row 4");
+    assert_eq!(outcomes[&(subjects + 4)].reference, outcomes[&4].reference);
+    assert_eq!(outcomes[&(subjects + 5)].result, "not filed");
+
+    // A second spreadsheet with the columns in another order, one known data subject and one
+    // new one.
+    let second_text = format!(
+        "E-Mail;Kundennummer;Art;Eingang\nx@{CANARY}.example;{CANARY}-x;Löschung;{today}\n5@{CANARY}.example;{CANARY}-5;Löschung;{today}\n"
+    );
+    let sheet = parse(&second_text);
+    let second = submit_spreadsheet(&sheet, gateway.client("forms-token"), &facts, false).await;
+    let results: Vec<&str> = second
+        .outcomes
+        .values()
+        .map(|o| o.result.as_str())
+        .collect();
+    assert_eq!(results, ["filed", "filed before"]);
+    assert_eq!(
+        second.outcomes[&(3, PrivacyRequestKind::Deletion)].reference,
+        outcomes[&9].reference
+    );
+    assert_eq!(count_open_requests(&fixture).await, i64::from(subjects) + 1);
+
+    let id = &second.outcomes[&(2, PrivacyRequestKind::Deletion)].reference;
+    let request = gateway
+        .client("forms-token")
+        .get(&format!("/v1/requests/{id}"))
+        .await;
+    assert_eq!(
+        (&request.body["kind"], &request.body["channel"]),
+        (&json!("deletion"), &json!("operator"))
+    );
+    assert_no_leak(&fixture);
 }

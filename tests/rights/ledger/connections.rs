@@ -42,6 +42,7 @@ async fn unresponsive_hosts_do_not_delay_connecting() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "make soak: waits for the connection timeout twice"]
 async fn rejects_standby_with_timeout_and_recovers_after_promotion() {
     with_timeout(async {
         let fixture = PostgresFixture::start(&[]).await;

@@ -300,7 +300,7 @@ async fn faulty_response_never_scales_pool_down() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn unavailable_server_never_scales_pool_down() {
+async fn killed_server_never_scales_pool_down() {
     with_timeout(async {
         let (fixture, scale_down_samples) = idle_ledger().await;
         let postgres = &fixture.postgres;
@@ -315,6 +315,16 @@ async fn unavailable_server_never_scales_pool_down() {
             recover,
         )
         .await;
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "make soak: waits for the query timeout"]
+async fn frozen_server_never_scales_pool_down() {
+    with_timeout(async {
+        let (fixture, scale_down_samples) = idle_ledger().await;
+        let postgres = &fixture.postgres;
         let freeze = async || postgres.signal(Signal::SIGSTOP);
         let recover = async || postgres.signal(Signal::SIGCONT);
         assert_no_scale_down(

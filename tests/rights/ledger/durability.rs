@@ -110,81 +110,82 @@ async fn disable_sync_replication(fixture: &PostgresFixture) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn submission_is_not_acknowledged_before_quorum_confirms() {
-    with_timeout(async {
-        let fixture = PostgresFixture::start(MISSING_SYNC_STANDBY).await;
-        let superuser = fixture.create_ledger("w").await;
-        let (_dir, keyring) = test_keyring();
-        let gateway = fixture.ledger("w", Role::Gateway);
-        let targets = Arc::new([target("crm", &[REGION])]);
-        let request = encrypt_submission(&keyring, &new_deletion("a@example.org"), 30);
-        let sync_rep_waiters = async || -> i64 {
-            superuser
-                .query_one(
-                    "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep'",
-                    &[],
-                )
-                .await
-                .unwrap()
-                .get(0)
-        };
-        let submit = || {
-            let (gateway, targets, request) = (gateway.clone(), targets.clone(), request.clone());
-            tokio::spawn(async move { gateway.submit(&[request], &targets[..]).await })
-        };
-        // If a statement is canceled while it waits for the standby, PostgreSQL reports success
-        // with a warning.
-        let first_attempt = submit();
-        wait_until("the commit waits for the standby", async || {
-            sync_rep_waiters().await == 1
-        })
-        .await;
+    with_timeout(submit_without_quorum(0)).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "make soak: waits for the submit timeout twice"]
+async fn abandoned_submissions_do_not_accumulate_backends() {
+    with_timeout(submit_without_quorum(40)).await;
+}
+
+async fn submit_without_quorum(abandoned_calls: usize) {
+    let fixture = PostgresFixture::start(MISSING_SYNC_STANDBY).await;
+    let superuser = fixture.create_ledger("w").await;
+    let (_dir, keyring) = test_keyring();
+    let gateway = fixture.ledger("w", Role::Gateway);
+    let targets = Arc::new([target("crm", &[REGION])]);
+    let request = encrypt_submission(&keyring, &new_deletion("a@example.org"), 30);
+    let sync_rep_waiters = async || -> i64 {
         superuser
-            .batch_execute(
-                "SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE wait_event = 'SyncRep'",
+            .query_one(
+                "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep'",
+                &[],
             )
             .await
-            .unwrap();
-        let result = first_attempt.await.unwrap();
-        assert_eq!(
-            result,
-            Err(LedgerError::Unavailable(
-                "the synchronous standbys did not confirm the commit"
-            ))
-        );
-        // The request is now visible, but a retry must also wait for the standby before it is
-        // acknowledged as a duplicate.
-        assert!(gateway.get_request(request.id).await.unwrap().is_some());
-        let retry = submit();
-        wait_until("the commit waits for the standby", async || {
-            sync_rep_waiters().await == 1
-        })
-        .await;
-        let result = retry.await.unwrap();
-        assert!(
-            matches!(result, Err(LedgerError::Unavailable(_))),
-            "{result:?}"
-        );
-        // Abandoned calls do not accumulate: their backends are limited to twice the pool size.
-        let mut tasks: Vec<_> = (0..40).map(|_| submit()).collect();
-        let mut failed = 0;
-        for task in tasks.drain(..) {
-            assert!(task.await.unwrap().is_err());
-            failed += 1;
-        }
-        assert_eq!(failed, 40);
-        assert!(
-            sync_rep_waiters().await <= 16,
-            "{}",
-            sync_rep_waiters().await
-        );
-        disable_sync_replication(&fixture).await;
-        wait_until("the retry is acknowledged", async || {
-            gateway
-                .submit(std::slice::from_ref(&request), &targets[..])
-                .await
-                == Ok(vec![SubmitResult::Duplicate(request.id)])
-        })
-        .await;
+            .unwrap()
+            .get(0)
+    };
+    let submit = || {
+        let (gateway, targets, request) = (gateway.clone(), targets.clone(), request.clone());
+        tokio::spawn(async move { gateway.submit(&[request], &targets[..]).await })
+    };
+    // If a statement is canceled while it waits for the standby, PostgreSQL reports success
+    // with a warning.
+    let first_attempt = submit();
+    wait_until("the commit waits for the standby", async || {
+        sync_rep_waiters().await == 1
+    })
+    .await;
+    superuser
+        .batch_execute(
+            "SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE wait_event = 'SyncRep'",
+        )
+        .await
+        .unwrap();
+    let result = first_attempt.await.unwrap();
+    assert_eq!(
+        result,
+        Err(LedgerError::Unavailable(
+            "the synchronous standbys did not confirm the commit"
+        ))
+    );
+    // The request is now visible, but a retry must also wait for the standby before it is
+    // acknowledged as a duplicate.
+    assert!(gateway.get_request(request.id).await.unwrap().is_some());
+    let retry = submit();
+    wait_until("the commit waits for the standby", async || {
+        sync_rep_waiters().await == 1
+    })
+    .await;
+    let result = retry.await.unwrap();
+    assert!(
+        matches!(result, Err(LedgerError::Unavailable(_))),
+        "{result:?}"
+    );
+    // Abandoned calls do not accumulate: their backends are limited to twice the pool size.
+    let tasks: Vec<_> = (0..abandoned_calls).map(|_| submit()).collect();
+    for task in tasks {
+        assert!(task.await.unwrap().is_err());
+    }
+    let waiters = sync_rep_waiters().await;
+    assert!(waiters <= 16, "{waiters}");
+    disable_sync_replication(&fixture).await;
+    wait_until("the retry is acknowledged", async || {
+        gateway
+            .submit(std::slice::from_ref(&request), &targets[..])
+            .await
+            == Ok(vec![SubmitResult::Duplicate(request.id)])
     })
     .await;
 }

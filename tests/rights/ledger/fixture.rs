@@ -74,6 +74,10 @@ impl PostgresFixture {
         let mut conf =
             "shared_buffers = '64MB'\nmax_wal_size = '1GB'\nlog_min_messages = warning\n"
                 .to_owned();
+        // Tests kill processes but not the kernel, so no write is lost without fsync.
+        if !crate::benchmarks::is_benchmark_run() {
+            conf.push_str("fsync = off\n");
+        }
         for (name, value) in settings {
             conf.push_str(&format!("{name} = '{value}'\n"));
         }

@@ -22,6 +22,7 @@ use crate::servers::{temp_dir, wait_until};
 use crate::with_timeout;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "make soak: signs in three times in Chromium"]
 async fn forms_survive_re_authentication() {
     with_timeout(async {
         let (dir, targets) = (temp_dir(), two_targets());

@@ -270,23 +270,45 @@ impl UserJourneys {
         self.reset_access_limit().await;
         self.submit_request().await;
         self.import_spreadsheet().await;
+        self.assert_no_personal_data_remains().await;
+    }
+
+    async fn assert_no_personal_data_remains(self) {
+        let visited = self.fixture.requests.unverified.to_string();
         let home = self.fixture.browser.close().await;
+        assert!(
+            files_containing(&home, &visited).contains("History"),
+            "the search must cover the browser's history"
+        );
         assert_eq!(files_containing(&home, CANARY), "");
         assert!(!captured_logs().contains(CANARY));
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn approval_works_by_keyboard_is_accessible_and_leaves_no_personal_data() {
+    with_timeout(async {
+        let journeys = UserJourneys::new(1440, true).await;
+        journeys.approve_request().await;
+        journeys.assert_no_personal_data_remains().await;
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "make soak: eight journeys in Chromium"]
 async fn journeys_work_by_keyboard_and_leave_no_personal_data() {
     with_timeout(async { UserJourneys::new(1440, true).await.run_all().await }).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "make soak: eight journeys in Chromium"]
 async fn journeys_work_on_narrow_screen_without_scripts() {
     with_timeout(async { UserJourneys::new(320, false).await.run_all().await }).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "make soak: starts Chromium and a standby"]
 async fn approval_during_failover_succeeds_after_promotion() {
     with_timeout(async {
         let targets = sample_targets();
