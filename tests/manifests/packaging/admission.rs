@@ -545,6 +545,6 @@ proptest! {
             ("namespaceObject", &namespace_object("records", &BTreeMap::new())),
         ]);
         let bound = binding::PodBinding { namespace: "records", node, region: region.filter(|_| is_labeled), kinds };
-        prop_assert_eq!(admission_message, binding::check_binding(&policy, &bound).err());
+        prop_assert_eq!(admission_message, binding::check_binding(&policy, &bound).err().map(|error| error.to_string()));
     }
 }

@@ -8,8 +8,8 @@ use domicile::api::residency_policy::ResidencyPolicyStatus;
 use domicile::api::{
     BackupLocation, FailoverDrill, PrivacyDataStore, Region, ResidencyPolicy, RightsWorkflow,
 };
-use domicile::operator::store::observe::{ObservedState, ObservedStorageClass};
-use domicile::operator::store::validate;
+use domicile::operator::store::observed_state::ObservedState;
+use domicile::operator::store::validate::{ValidationInput, validate};
 use domicile::rules::residency::binding::{self, POD_KINDS, PodBinding};
 use domicile::rules::residency::{NodeFacts, ResidencyPermissions};
 use serde::Serialize;
@@ -107,41 +107,13 @@ pub fn operator_rejection(
     regions: &[Region],
     namespace_labels: BTreeMap<String, String>,
 ) -> Option<String> {
-    let observed = ObservedState {
-        store: Arc::new(store.clone()),
-        namespace_labels,
-        cluster_mismatch: None,
-        shared_secret: None,
-        witness: None,
-        namespace_terminating: false,
-        policy: policy.cloned().map(Arc::new),
-        // The samples' namespace has the samples' policy as its ceiling.
-        namespace_policy: ceiling.or(policy).cloned().map(Arc::new),
-        storage_class: ObservedStorageClass::NotNeeded,
-        expandable_classes: BTreeMap::new(),
-        regions: regions.iter().cloned().map(Arc::new).collect(),
-        nodes: Vec::new(),
-        pods: Vec::new(),
-        pvcs: Vec::new(),
-        children: BTreeMap::new(),
-        cas: None,
-        certificates: BTreeMap::new(),
-        app_secret_hash: None,
-        variant_secret_hashes: BTreeMap::new(),
-        cordoned_nodes: std::collections::BTreeSet::new(),
-        adding_temporary_standby: false,
-        unusable_password: None,
-        roles: Default::default(),
-        secret_uids: BTreeMap::new(),
-        reported_failover_term: None,
-        enforcement_limits: Default::default(),
-        stop_deferred: false,
-        blocking_workflows: vec![],
-        volumes: BTreeMap::new(),
-        refused_image: None,
-        predecessor_objects: vec![],
-    };
-    let problems = match validate::validate(&observed) {
+    let mut observed = ObservedState::new(store.clone());
+    observed.residency.namespace_labels = namespace_labels;
+    observed.residency.policy = policy.cloned().map(Arc::new);
+    // The samples' namespace has the samples' policy as its ceiling.
+    observed.residency.namespace_policy = ceiling.or(policy).cloned().map(Arc::new);
+    observed.topology.regions = regions.iter().cloned().map(Arc::new).collect();
+    let problems = match validate(store, &ValidationInput::new(&observed)) {
         Ok(validated) => validated.problems,
         Err(problem) => vec![problem],
     };
@@ -198,7 +170,9 @@ fn pod_rejection(pod: &Value, policy: &ResidencyPolicy, regions: &[Region]) -> O
         region: Some("eu-central-1"),
         kinds: &POD_KINDS,
     };
-    binding::check_binding(&policy, &bound).err()
+    binding::check_binding(&policy, &bound)
+        .err()
+        .map(|error| error.to_string())
 }
 
 #[test]
