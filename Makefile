@@ -54,7 +54,7 @@ screenshots: setup ## Regenerate the screenshots in the manual
 fmt: ## Format the Rust sources
 	@bash -c 'source scripts/rust.sh && use_pinned_rust; cargo fmt --all'
 
-lint: setup ## Check formatting, Clippy lints (warnings are errors) and dependency licenses
+lint: setup ## Check formatting, Clippy and ShellCheck lints (warnings are errors) and dependency licenses
 	@SUITES=lint scripts/test
 
 bench-backup: setup ## Measure backup overhead and restore time against pgBackRest and pg_basebackup (RUNS=n, CASES=…)

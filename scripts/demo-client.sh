@@ -1,4 +1,5 @@
 # Sourced by the demo scripts. Provides a client pod that connects to the store consumers as an application would.
+# shellcheck shell=bash
 
 # start_client REGION: starts the client on a node in that region, with the Secret mounted at the path that its URI refers to.
 start_client() {

@@ -1,5 +1,5 @@
 # The last part of the demo, sourced by scripts/demo: the desk (web console), with requests that need manual action.
-# shellcheck shell=bash
+# shellcheck shell=bash disable=SC2154 # The other parts of the demo assign these variables.
 
 # Submits a request that needs manual action, and stores its ID in $request.
 file_for_desk() { # NAME WHAT

@@ -1,6 +1,6 @@
 # The failover drill of the demo, sourced by scripts/demo. It starts while the demo waits for the workers to scale down, because a store
 # must be healthy for 30 seconds before a drill injects its fault.
-# shellcheck shell=bash
+# shellcheck shell=bash disable=SC2154 # The other parts of the demo assign these variables.
 
 drill_pid='' drill_name=demo-${begin%.*}
 begin_drill() {

@@ -1,6 +1,6 @@
 # The privacy request part of the demo, sourced by scripts/demo: one erasure across several systems, one access request, and a thousand
 # erasures during a failover.
-# shellcheck shell=bash
+# shellcheck shell=bash disable=SC2154 # The other parts of the demo assign these variables.
 
 people=5000 leaving=1000 letters=100
 say
@@ -130,14 +130,14 @@ desk() { # METHOD PATH [curl options]
 id_of() { sed -n 's/.*"id": *"\([^"]*\)".*/\1/p' <<<"$1"; }
 # Waits until a request has the given state.
 await_state() { # REQUEST STATE
-  local said
+  local response
   for _ in $(seq 900); do
-    said=$(desk GET "/v1/requests/$1")
+    response=$(desk GET "/v1/requests/$1")
     # Match only the text before "steps", because each step has its own state field.
-    [[ ${said%%\"steps\"*} != *"\"state\":\"$2\""* ]] || return 0
+    [[ ${response%%\"steps\"*} != *"\"state\":\"$2\""* ]] || return 0
     sleep 0.1
   done
-  die "timed out waiting for request $1 to reach state $2: $said"
+  die "timed out waiting for request $1 to reach state $2: $response"
 }
 say
 say "Customer 1 requests erasure:"

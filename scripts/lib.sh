@@ -17,6 +17,7 @@ TARGET=$(uname -m)-unknown-linux-gnu
 # QUICK=1 selects an unoptimized build, which takes a third of the time, for the demo and the tests. Its artifacts go to a separate
 # directory, so that they are not mistaken for release artifacts.
 OUT=target${QUICK:+/quick}
+# shellcheck disable=SC2034 # Used by the scripts that source this file.
 ARCHIVE=$OUT/domicile-image.tar
 
 say() { printf '%s\n' "$*"; }
@@ -89,8 +90,8 @@ step() {
   since "$begin" "$what"
 }
 
-# loud WHAT COMMAND…: like step, but shows the command's output while it runs.
-loud() {
+# verbose_step WHAT COMMAND…: like step, but shows the command's output while it runs.
+verbose_step() {
   local what=$1 begin=$EPOCHREALTIME status=0
   shift
   printf '\n----  %s\n' "$what"
@@ -99,28 +100,28 @@ loud() {
   since "$begin" "$what"
 }
 
-# beside COMMAND…: runs the command in the background; several may run at once. join_beside waits for all of them and fails if any failed.
-# Callers must call stop_beside in their EXIT trap.
-beside_pids=()
-beside() {
+# in_background COMMAND…: runs the command in the background; several may run at once. wait_for_background waits for all of them and fails if any failed.
+# Callers must call stop_background in their EXIT trap.
+background_pids=()
+in_background() {
   # Use a separate process group, because a compiler outlives the cargo that started it. Do not use a separate session: the kernel would
   # schedule it as an equal of this session, regardless of `renice`.
   set -m
   "$@" </dev/null &
-  beside_pids+=($!)
+  background_pids+=($!)
   set +m
 }
-join_beside() {
+wait_for_background() {
   local pid status=0
-  for pid in "${beside_pids[@]}"; do
+  for pid in "${background_pids[@]}"; do
     wait "$pid" || status=$?
   done
-  beside_pids=()
+  background_pids=()
   return "$status"
 }
-stop_beside() {
+stop_background() {
   local pid
-  for pid in "${beside_pids[@]}"; do
+  for pid in "${background_pids[@]}"; do
     # Skip jobs that have exited, because their PID may have been reused.
     ! jobs -rp | grep -qx "$pid" || kill -- "-$pid" || true
   done
@@ -128,13 +129,14 @@ stop_beside() {
 
 # Always select the same packages and features. With another selection, Cargo would enable different features for the dependencies and
 # recompile them.
-whole=(--locked --workspace --all-features)
-build() { cargo build "${whole[@]}" "$@"; }
+workspace_flags=(--locked --workspace --all-features)
+build() { cargo build "${workspace_flags[@]}" "$@"; }
 
 # Builds with the release profile.
 optimised() { cargo build --locked --release "$@"; }
 
 # build_program: builds the domicile binary and sets $PROGRAM to its path.
+# shellcheck disable=SC2034
 build_program() {
   if [[ -n ${QUICK:-} ]]; then
     step "build domicile and the test bed" build --bins
@@ -151,9 +153,9 @@ testbed() { "$BUILT/testbed" "$@"; }
 # because neither job keeps all CPUs busy.
 build_all() { # COMMAND…: the command that compiles Domicile
   step "build the test bed" build --bin testbed
-  beside testbed prepare
+  in_background testbed prepare
   step "build domicile" "$@"
-  join_beside || die "failed to prepare the binaries and images of the test bed"
+  wait_for_background || die "failed to prepare the binaries and images of the test bed"
 }
 
 # use_testbed: selects the test bed's kubeconfig and its own kubectl and helm, which match the cluster version.

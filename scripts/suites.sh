@@ -1,12 +1,13 @@
 # Defines the test suites for scripts/test and scripts/soak. Sourced after lib.sh.
 # shellcheck shell=bash
 
-tests() { cargo test "${whole[@]}" "$@"; }
+# shellcheck disable=SC2154 # Assigned in lib.sh.
+tests() { cargo test "${workspace_flags[@]}" "$@"; }
 runner=CARGO_TARGET_${TARGET^^}_RUNNER
 export "${runner//-/_}=$SOURCE/scripts/time-tests"
 
 # Lists the failed tests at the end of a run, because their output has usually scrolled away.
-name_failed() {
+list_failed_tests() {
   ! grep --quiet ' FAILED$' "$TIMES" || printf '\nFailed tests, with their duration in seconds:\n%s\n' "$(sed -n 's/ FAILED$//p' "$TIMES" | sed 's/^/  /')"
 }
 
@@ -27,15 +28,9 @@ unit_tests() {
     tests --lib --bins --no-fail-fast -- "$@"
     return
   fi
-  # Use a fixed number of failover schedules. With a time limit, almost none might run while other tests use the CPUs.
-  export DOMICILE_SCHEDULES=${DOMICILE_SCHEDULES:-10000}
-  local status=0
-  # These make HTTP calls with timeouts of a few seconds, which a starved process misses.
-  tests --lib -- sign_in:: || status=$?
-  # Component and API tests mostly wait, so these CPU-bound tests run at low priority in the idle time.
+  # Component and API tests also wait for timers, so these CPU-bound tests run at low priority in the idle time.
   renice --priority 19 --pid "$BASHPID" >/dev/null
-  tests --lib --bins --no-fail-fast -- --skip sign_in:: || status=$?
-  return "$status"
+  tests --lib --bins --no-fail-fast
 }
 
 # fetch_axe FILE: downloads axe-core, an accessibility checker. It is licensed under the MPL, so tests fetch it and it is never committed.
