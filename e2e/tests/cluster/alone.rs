@@ -4,6 +4,10 @@
 //! They run in alphabetical order. `at_rest` must come first, before any node is disrupted.
 
 mod at_rest;
+// A drill refuses to inject its fault if commit latency rises during ramp-up, which parallel tests
+// cause.
+mod drill_spike;
+mod drills;
 mod failover;
 mod mistakes;
 mod nodes;

@@ -4,8 +4,6 @@
 mod backups;
 mod certificates;
 mod declared;
-mod drill_spike;
-mod drills;
 mod erasure_outcomes;
 mod external;
 mod lifecycle;
