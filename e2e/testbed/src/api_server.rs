@@ -20,6 +20,8 @@ use kube::{Api, Client};
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::fs;
+use std::os::linux::net::SocketAddrExt as _;
+use std::os::unix::net::{SocketAddr, UnixListener};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -176,23 +178,33 @@ fn pod_cidr(port: u16) -> String {
     format!("127.{high}.{low}.0/24")
 }
 
-/// Picks ports that are not in use and that this process has not allocated before.
+/// Picks ports that are not in use, and reserves them until this process exits.
 ///
 /// The ports are not probed by binding them: a concurrently forked child would briefly inherit the
 /// socket, and the server's own bind would then fail.
 fn allocate_ports() -> Result<[u16; 6]> {
-    static ALLOCATED: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
+    static RESERVATIONS: Mutex<Vec<UnixListener>> = Mutex::new(Vec::new());
     let in_use = ports_in_use()?;
-    let mut allocated = ALLOCATED.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut reservations = RESERVATIONS.lock().unwrap_or_else(PoisonError::into_inner);
     let mut ports = [0; 6];
     for port in &mut ports {
-        let free = (0..1000).find_map(|_| {
-            let port = rand::random_range(PORT_RANGE);
-            (!in_use.contains(&port) && allocated.insert(port)).then_some(port)
-        });
-        *port = free.context("failed to find a free port")?;
+        let (free_port, reservation) = (0..1000)
+            .map(|_| rand::random_range(PORT_RANGE))
+            .filter(|port| !in_use.contains(port))
+            .find_map(|port| Some((port, reserve_port(port).ok()?)))
+            .context("failed to find a free port")?;
+        *port = free_port;
+        reservations.push(reservation);
     }
     Ok(ports)
+}
+
+/// Reserves a port against all callers of this function, in any process, while the returned socket
+/// is open. An abstract socket has the same scope as a port, the network namespace, and leaves no
+/// file behind.
+fn reserve_port(port: u16) -> std::io::Result<UnixListener> {
+    let name = format!("domicile-testbed-port-{port}");
+    UnixListener::bind_addr(&SocketAddr::from_abstract_name(name)?)
 }
 
 /// Returns the local ports of all TCP sockets listed in `/proc/net`.
@@ -342,5 +354,6 @@ mod tests {
         let mut ports = allocate_ports().unwrap();
         ports.sort_unstable();
         assert!(ports.windows(2).all(|w| w[0] != w[1]));
+        assert!(ports.iter().all(|port| reserve_port(*port).is_err()));
     }
 }
