@@ -3,8 +3,6 @@
 //! Every residency violation must be rejected, and every permitted request accepted. The store
 //! cases are then repeated with only the operator enforcing residency.
 
-use std::time::Duration;
-
 use anyhow::{Context, Result, ensure};
 use domicile_test_support::bench_results::BenchResult;
 use domicile_test_support::corpus::{self, AdmissionCase, AdmissionOutcome, Impersonation};
@@ -171,7 +169,7 @@ async fn set_up_corpus(fixture: &ApiFixture, trials: &[AdmissionCase]) -> Result
         )
         .await?;
     }
-    fixture.start_operator("one", 18141)?;
+    fixture.start_operator("one")?;
     let policies = fixture.cluster_api("ResidencyPolicy");
     let records = Api::namespaced_with(
         fixture.client(),
@@ -228,7 +226,7 @@ async fn set_up_corpus(fixture: &ApiFixture, trials: &[AdmissionCase]) -> Result
     for canary in canaries {
         let probe = wait_until(
             "a binding to take effect",
-            Duration::from_secs(20),
+            WAIT_TIMEOUT,
             POLL_INTERVAL,
             || async {
                 match corpus::run(&client, canary).await? {
@@ -455,6 +453,8 @@ async fn operator_enforces_without_admission(
     for store in &stores {
         failures.extend(store.check_stalled_condition(&client).await?);
     }
+    // The operator writes the status after it has applied the steps of the same reconcile, so any
+    // pod or PVC exists by now.
     for store in stores
         .iter()
         .filter(|s| s.trial.expected_rejection.is_some())

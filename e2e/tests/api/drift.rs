@@ -86,7 +86,6 @@ impl DriftResults {
 /// halfway. Returns the false alarms.
 async fn run_churn(
     fixture: &ApiFixture,
-    port: u16,
     stores: u64,
     events: u32,
 ) -> Result<Vec<String>> {
@@ -112,7 +111,7 @@ async fn run_churn(
         early = &mut simulations => early,
         () = halfway.notified() => {
             fixture.kill_operator("one")?;
-            fixture.start_operator("one", port)?;
+            fixture.start_operator("one")?;
             println!("killed and restarted the operator");
             simulations.await
         }
@@ -136,12 +135,12 @@ fn read_base_manifest() -> Result<String> {
 #[tokio::test]
 async fn stops_residency_violations_and_nothing_else() -> Result<()> {
     let fixture = ApiFixture::new().await?;
-    fixture.start_operator("one", 18151)?;
+    fixture.start_operator("one")?;
     let drifts =
         drift::two_per_channel(&drift::load_drift_cases(&repo_root().join("tests/corpus/drift"))?);
     let results = step("two cases of each category", run_cases(&fixture, &drifts)).await?;
     results.ensure_no_failures()?;
-    let alarms = step("churn", run_churn(&fixture, 18151, 1, 8)).await?;
+    let alarms = step("churn", run_churn(&fixture, 1, 8)).await?;
     ensure!(alarms.is_empty(), "{}", alarms.join("\n"));
     fixture.shut_down()
 }
@@ -158,7 +157,7 @@ async fn handles_every_drift_case() -> Result<()> {
         );
     }
     let fixture = ApiFixture::new().await?;
-    fixture.start_operator("one", 18152)?;
+    fixture.start_operator("one")?;
     let results = run_cases(&fixture, &drifts).await?;
     let mut rows = vec![
         count_row("drift/missed", "cases", results.missed.len())?,
@@ -177,8 +176,8 @@ async fn handles_every_drift_case() -> Result<()> {
 #[ignore = "make soak: a day of churn takes minutes"]
 async fn routine_churn_raises_no_false_alarm() -> Result<()> {
     let fixture = ApiFixture::new().await?;
-    fixture.start_operator("one", 18153)?;
-    let alarms = run_churn(&fixture, 18153, 4, 25).await?;
+    fixture.start_operator("one")?;
+    let alarms = run_churn(&fixture, 4, 25).await?;
     publish_results(&[count_row("churn/false-alarms", "stores", alarms.len())?])?;
     ensure!(alarms.is_empty(), "{}", alarms.join("\n"));
     Ok(())

@@ -5,8 +5,8 @@
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::net::IpAddr;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
 
 use anyhow::{Context, Result};
 use domicile::api::drill_progress::{
@@ -28,15 +28,15 @@ use kube::{Api, ResourceExt};
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio::task::{AbortHandle, JoinSet};
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 use tokio_rustls::TlsAcceptor;
 
 use super::fixture::{POLL_INTERVAL, TestNamespace};
 
 /// The label on the objects that belong to a drill.
 pub(super) const DRILL_LABEL: &str = "domicile.dev/failover-drill";
-/// The time until a simulated client reaches its target commit rate.
-const RAMP_UP_TIME: Duration = Duration::from_millis(500);
+/// The number of heartbeats before a simulated client reaches its target commit rate.
+const RAMP_UP_HEARTBEATS: u32 = 2;
 
 /// The phase, if any, in which the simulated clients keep a drill from advancing.
 #[derive(Clone, Default)]
@@ -219,7 +219,7 @@ async fn run_client(secrets: Api<Secret>, run: String, ip: IpAddr, hold: PhaseHo
             Err(e) => return Err(e.into()),
         }
     };
-    let started_at = Instant::now();
+    let heartbeats = AtomicU32::new(0);
     loop {
         let (stream, _) = listener.accept().await?;
         let Ok(stream) = tls.accept(stream).await else {
@@ -227,10 +227,14 @@ async fn run_client(secrets: Api<Secret>, run: String, ip: IpAddr, hold: PhaseHo
         };
         let service = service_fn(|request: Request<Incoming>| {
             let phase = match request.uri().path() {
-                HEARTBEAT if hold.is_held_in("Loading") || started_at.elapsed() < RAMP_UP_TIME => {
-                    ClientPhase::Rising
+                HEARTBEAT => {
+                    let earlier_heartbeats = heartbeats.fetch_add(1, Ordering::Relaxed);
+                    if hold.is_held_in("Loading") || earlier_heartbeats < RAMP_UP_HEARTBEATS {
+                        ClientPhase::Rising
+                    } else {
+                        ClientPhase::Steady
+                    }
                 }
-                HEARTBEAT => ClientPhase::Steady,
                 CHECK if hold.is_held_in("Checking") => ClientPhase::Checking,
                 CHECK => ClientPhase::Done,
                 _ => ClientPhase::Failed,

@@ -32,7 +32,7 @@ struct DrillFixture {
 impl DrillFixture {
     async fn new() -> Result<Self> {
         let fixture = ApiFixture::new().await?;
-        fixture.start_operator("one", 18111)?;
+        fixture.start_operator("one")?;
         fixture.apply_regions().await?;
         fixture.apply_policy().await?;
         let hold = PhaseHold::default();
@@ -400,7 +400,7 @@ async fn restarted_operator_does_not_resume_drills(
 ) -> Result<()> {
     interrupt_in_each_phase(namespace, hold, phases, "replaced", async |name| {
         namespace.fixture.stop_operator("one").await?;
-        namespace.fixture.start_operator("one", 18111)?;
+        namespace.fixture.start_operator("one")?;
         let status = wait_for_verdict_and_cleanup(namespace, name, "Unclear").await?;
         let message = status["message"].as_str().unwrap_or_default();
         ensure!(

@@ -180,25 +180,21 @@ impl ApiFixture {
 
     /// Starts an operator process, with its Lease in the `default` namespace. It appends to the log
     /// of any earlier operator with the same identity.
-    pub(super) fn start_operator(&self, identity: &str, port: u16) -> Result<()> {
-        self.start_operator_with_env(identity, port, &[])
+    pub(super) fn start_operator(&self, identity: &str) -> Result<()> {
+        self.start_operator_with_env(identity, &[])
     }
 
     /// Starts an operator with additional environment variables, as the Helm chart would set them.
     pub(super) fn start_operator_with_env(
         &self,
         identity: &str,
-        port: u16,
         env: &[(&str, &str)],
     ) -> Result<()> {
-        let (http, grace) = (
-            format!("127.0.0.1:{port}"),
-            domicile_test_support::drift::GRACE_PERIOD.as_secs(),
-        );
+        let grace = domicile_test_support::drift::GRACE_PERIOD.as_secs();
         // Many cases run concurrently and each may stop a store, so raise the limit on stopped
         // stores and shorten the grace period.
         let arguments = format!(
-            "operator --image domicile:test --lease-namespace default --identity {identity} --http {http} \
+            "operator --image domicile:test --lease-namespace default --identity {identity} --http 127.0.0.1:0 \
              --residency-grace {grace}s --residency-most-stopped 100"
         );
         let kubeconfig = self.server.kubeconfig().display().to_string();
@@ -400,6 +396,16 @@ impl TestNamespace<'_> {
             .patch("consumers", &PatchParams::default(), &Patch::Merge(patch))
             .await?;
         Ok(())
+    }
+
+    /// Waits until there is an event with this reason, and returns the notes of all such events.
+    pub(super) async fn wait_for_events(&self, reason: &str) -> Result<Vec<String>> {
+        wait_until("an event", WAIT_TIMEOUT, POLL_INTERVAL, || async {
+            let notes = self.event_notes(reason).await?;
+            ensure!(!notes.is_empty(), "no event has the reason {reason}");
+            Ok(notes)
+        })
+        .await
     }
 
     pub(super) async fn event_notes(&self, reason: &str) -> Result<Vec<String>> {

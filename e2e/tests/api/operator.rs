@@ -23,7 +23,7 @@ const VERIFIED_REGION_LABEL: &str = "node-restriction.kubernetes.io/domicile-reg
 async fn reconciles_and_attests_stores_across_leader_change() -> Result<()> {
     let fixture = ApiFixture::new().await?;
     step("fake nodes", server::runs_pods_on_fake_nodes(&fixture)).await?;
-    fixture.start_operator("one", 18101)?;
+    fixture.start_operator("one")?;
     let namespace = fixture.create_namespace("stamped").await?;
     step(
         "node labeling",
@@ -43,7 +43,7 @@ async fn reconciles_and_attests_stores_across_leader_change() -> Result<()> {
     // workflow.
     let workflows = workflows::recreates_deleted_objects(&fixture);
     step("objects owned by workflows", workflows).await?;
-    fixture.start_operator_with_env("two", 18102, &[("DOMICILE_OPEN_NETWORK", "true")])?;
+    fixture.start_operator_with_env("two", &[("DOMICILE_OPEN_NETWORK", "true")])?;
     let namespace = fixture.create_namespace("succeeded").await?;
     // Run the sample checks concurrently, while the killed leader's Lease expires.
     let killed = step(
@@ -150,11 +150,12 @@ async fn labels_nodes_with_verified_region(namespace: &TestNamespace<'_>) -> Res
     tokio::time::timeout(WAIT_TIMEOUT, counted)
         .await
         .context("the Region should report one node")??;
-    let policy = fixture
-        .cluster_api("ResidencyPolicy")
-        .get("records")
-        .await?;
-    assert_eq!(policy.data["status"]["usedBy"], 1);
+    let is_used = wait_for(fixture.cluster_api("ResidencyPolicy"), "records", |p| {
+        p.data["status"]["usedBy"] == 1
+    });
+    tokio::time::timeout(WAIT_TIMEOUT, is_used)
+        .await
+        .context("the policy should report one store")??;
     Ok(())
 }
 
@@ -284,7 +285,7 @@ async fn tracks_instance_status(namespace: &TestNamespace<'_>) -> Result<()> {
     namespace
         .wait_for_store("consumers", is_annotation_removed)
         .await?;
-    let rejections = namespace.event_notes("PromoteRefused").await?;
+    let rejections = namespace.wait_for_events("PromoteRefused").await?;
     ensure!(
         rejections.len() == 1 && rejections[0].contains("us-east is not permitted for Primary"),
         "{rejections:?}"
@@ -298,7 +299,7 @@ async fn tracks_instance_status(namespace: &TestNamespace<'_>) -> Result<()> {
     assert_eq!(namespace.event_notes("PromoteRefused").await?.len(), 1);
     // After several reconciles there is still only one event, and the old primary's stale status
     // has changed nothing.
-    let failover_events = namespace.event_notes("Failover").await?;
+    let failover_events = namespace.wait_for_events("Failover").await?;
     ensure!(
         failover_events.len() == 1
             && failover_events[0]

@@ -35,7 +35,7 @@ async fn accepts_valid_specs_and_explains_invalid_ones() -> Result<()> {
     let drills = drill_command::follows_drill_to_completion(&namespace);
     step("kubectl domicile drill", drills).await?;
     fixture.apply_regions().await?;
-    fixture.start_operator("one", 18103)?;
+    fixture.start_operator("one")?;
     step(
         "volumes",
         expands_volumes_if_storage_class_allows(&namespace),
@@ -226,11 +226,19 @@ async fn ratchets_new_validation_rules(namespace: &TestNamespace<'_>) -> Result<
         .await?;
     let mut new = old.clone();
     new["metadata"]["name"] = json!("new");
+    // Probe with a dry run. A store that the relaxed CRD still admitted would be exempt from the
+    // rules, and never be rejected.
+    let (dry_run, new) = (PatchParams::apply("tests").dry_run(), Patch::Apply(new));
     wait_until(
         "the current CRD to take effect",
         WAIT_TIMEOUT,
         POLL_INTERVAL,
-        || async { expect_rejection(namespace, &new).await.map(drop) },
+        || async {
+            let result = namespace.stores().patch("new", &dry_run, &new).await;
+            let error = result.err().context("the invalid store was accepted")?;
+            ensure!(error.to_string().contains("as in 10Gi or 1Ti"), "{error}");
+            Ok(())
+        },
     )
     .await?;
     old["spec"]["failover"] = json!({ "detectionSeconds": 5 });
