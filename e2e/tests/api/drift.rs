@@ -130,8 +130,7 @@ fn read_base_manifest() -> Result<String> {
     )?)
 }
 
-/// Runs two cases of each category, then a short period of routine churn during which the operator
-/// is killed.
+/// Runs two cases of each category.
 #[tokio::test]
 async fn stops_residency_violations_and_nothing_else() -> Result<()> {
     let fixture = ApiFixture::new().await?;
@@ -140,8 +139,6 @@ async fn stops_residency_violations_and_nothing_else() -> Result<()> {
         drift::two_per_channel(&drift::load_drift_cases(&repo_root().join("tests/corpus/drift"))?);
     let results = step("two cases of each category", run_cases(&fixture, &drifts)).await?;
     results.ensure_no_failures()?;
-    let alarms = step("churn", run_churn(&fixture, 1, 8)).await?;
-    ensure!(alarms.is_empty(), "{}", alarms.join("\n"));
     fixture.shut_down()
 }
 

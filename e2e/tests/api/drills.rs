@@ -22,103 +22,66 @@ const DRILL_TIMEOUT: Duration = Duration::from_secs(240);
 /// The phases in which a drill owns objects that it has not yet removed.
 const ACTIVE_PHASES: [&str; 4] = ["Preparing", "Loading", "Broken", "Checking"];
 
-/// An API server with an operator, Regions and a policy, and the hold that controls the simulated
-/// clients.
-struct DrillFixture {
-    fixture: ApiFixture,
-    hold: PhaseHold,
-}
-
-impl DrillFixture {
-    async fn new() -> Result<Self> {
-        let fixture = ApiFixture::new().await?;
-        fixture.start_operator("one")?;
-        fixture.apply_regions().await?;
-        fixture.apply_policy().await?;
-        let hold = PhaseHold::default();
-        Ok(Self { fixture, hold })
-    }
-}
-
-#[tokio::test]
-async fn drills_clean_up_after_every_outcome() -> Result<()> {
-    let DrillFixture { fixture, hold } = DrillFixture::new().await?;
+/// Runs `cases` against a simulated three-instance store in a new fixture.
+async fn run_with_simulated_store(
+    cases: impl AsyncFnOnce(&TestNamespace<'_>, &PhaseHold) -> Result<()>,
+) -> Result<()> {
+    let fixture = ApiFixture::new().await?;
+    fixture.start_operator("one")?;
+    fixture.apply_regions().await?;
+    fixture.apply_policy().await?;
+    let hold = PhaseHold::default();
     let namespace = fixture.create_namespace("drilled").await?;
     namespace
         .apply_store("consumers", &[("us-west", 3)])
         .await?;
-    let cases = async {
-        step("unknown store", reports_unknown_store(&namespace)).await?;
-        Box::pin(step("two drills", runs_two_drills_sequentially(&namespace))).await?;
-        Box::pin(step(
-            "unsaved report",
-            unsaved_report_does_not_block_other_drills(&namespace),
-        ))
-        .await?;
-        step("frozen", frozen_primary_recovers(&namespace)).await?;
-        step(
-            "deleted",
-            deleted_drills_clean_up(&namespace, &hold, &["Loading"]),
-        )
-        .await?;
-        step(
-            "shadow workflow",
-            shadow_workflow_is_cleaned_up(&namespace, &hold),
-        )
-        .await?;
-        step(
-            "suspended",
-            suspended_drills_stop(&namespace, &hold, &["Preparing"]),
-        )
-        .await?;
-        step(
-            "operator restart",
-            restarted_operator_does_not_resume_drills(&namespace, &hold, &["Broken"]),
-        )
-        .await?;
-        step(
-            "unsafe fault",
-            does_not_inject_unsurvivable_fault(&namespace),
-        )
-        .await
-    };
     tokio::select! {
-        result = cases => result?,
-        simulator_result = run_simulators(&namespace, &hold) => simulator_result.context("the simulators")?,
+        result = Box::pin(cases(&namespace, &hold)) => result?,
+        result = Box::pin(run_simulators(&namespace, &hold)) => result.context("the simulators")?,
     }
     fixture.shut_down()
+}
+
+#[tokio::test]
+async fn passed_interrupted_and_unsafe_drills_clean_up() -> Result<()> {
+    run_with_simulated_store(async |namespace, hold| {
+        step("unknown store", reports_unknown_store(namespace)).await?;
+        step("switchover", switchover_drill_passes(namespace)).await?;
+        let restart = restarted_operator_does_not_resume_drills(namespace, hold, &["Broken"]);
+        step("operator restart", Box::pin(restart)).await?;
+        let unsafe_fault = does_not_inject_unsurvivable_fault(namespace);
+        step("unsafe fault", Box::pin(unsafe_fault)).await
+    })
+    .await
+}
+
+#[tokio::test]
+#[ignore = "make soak: six drills, each of which first waits for the store to be stable"]
+async fn queued_blocked_frozen_and_shadowed_drills_clean_up() -> Result<()> {
+    run_with_simulated_store(async |namespace, hold| {
+        let two_drills = runs_two_drills_sequentially(namespace);
+        step("two drills", Box::pin(two_drills)).await?;
+        let unsaved_report = unsaved_report_does_not_block_other_drills(namespace);
+        step("unsaved report", Box::pin(unsaved_report)).await?;
+        step("frozen", frozen_primary_recovers(namespace)).await?;
+        let shadow_workflow = shadow_workflow_is_cleaned_up(namespace, hold);
+        step("shadow workflow", shadow_workflow).await
+    })
+    .await
 }
 
 #[tokio::test]
 #[ignore = "make soak: interrupts a drill in each phase in three ways"]
 async fn drills_clean_up_when_interrupted_in_any_phase() -> Result<()> {
-    let DrillFixture { fixture, hold } = DrillFixture::new().await?;
-    let namespace = fixture.create_namespace("drilled").await?;
-    namespace
-        .apply_store("consumers", &[("us-west", 3)])
-        .await?;
-    let cases = async {
-        step(
-            "deleted",
-            deleted_drills_clean_up(&namespace, &hold, &ACTIVE_PHASES),
-        )
-        .await?;
-        step(
-            "suspended",
-            suspended_drills_stop(&namespace, &hold, &ACTIVE_PHASES),
-        )
-        .await?;
-        step(
-            "operator restart",
-            restarted_operator_does_not_resume_drills(&namespace, &hold, &ACTIVE_PHASES),
-        )
-        .await
-    };
-    tokio::select! {
-        result = cases => result?,
-        simulator_result = run_simulators(&namespace, &hold) => simulator_result.context("the simulators")?,
-    }
-    fixture.shut_down()
+    run_with_simulated_store(async |namespace, hold| {
+        let deleted = deleted_drills_clean_up(namespace, hold, &ACTIVE_PHASES);
+        step("deleted", deleted).await?;
+        let suspended = suspended_drills_stop(namespace, hold, &ACTIVE_PHASES);
+        step("suspended", suspended).await?;
+        let restart = restarted_operator_does_not_resume_drills(namespace, hold, &ACTIVE_PHASES);
+        step("operator restart", restart).await
+    })
+    .await
 }
 
 fn drills(namespace: &TestNamespace<'_>) -> Api<DynamicObject> {
@@ -227,6 +190,18 @@ async fn reports_unknown_store(namespace: &TestNamespace<'_>) -> Result<()> {
         .delete("typo", &DeleteParams::default())
         .await?;
     tokio::time::timeout(WAIT_TIMEOUT, wait_for_deletion(drills(namespace), "typo")).await?
+}
+
+async fn switchover_drill_passes(namespace: &TestNamespace<'_>) -> Result<()> {
+    create_drill(namespace, "passing", "consumers", "HandOver").await?;
+    let status = wait_for_verdict_and_cleanup(namespace, "passing", "Passed").await?;
+    let store = namespace.stores().get("consumers").await?;
+    ensure!(
+        status["broken"].is_string() && status["broken"] != store.data["status"]["primary"],
+        "{status}"
+    );
+    ensure!(status["measured"]["lost"] == 0, "{status}");
+    Ok(())
 }
 
 async fn runs_two_drills_sequentially(namespace: &TestNamespace<'_>) -> Result<()> {

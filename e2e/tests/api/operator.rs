@@ -18,9 +18,9 @@ use super::{pods, samples, server, store_report, workflows};
 const VERIFIED_REGION_LABEL: &str = "node-restriction.kubernetes.io/domicile-region";
 
 /// The steps share one fixture, each in its own namespace. Their order matters: node labeling must
-/// start without Regions, and the operator is killed only after the other steps that need it.
+/// start without Regions, and the samples install the admission policies.
 #[tokio::test]
-async fn reconciles_and_attests_stores_across_leader_change() -> Result<()> {
+async fn reconciles_and_attests_stores() -> Result<()> {
     let fixture = ApiFixture::new().await?;
     step("fake nodes", server::runs_pods_on_fake_nodes(&fixture)).await?;
     fixture.start_operator("one")?;
@@ -43,18 +43,21 @@ async fn reconciles_and_attests_stores_across_leader_change() -> Result<()> {
     // workflow.
     let workflows = workflows::recreates_deleted_objects(&fixture);
     step("objects owned by workflows", workflows).await?;
-    fixture.start_operator_with_env("two", &[("DOMICILE_OPEN_NETWORK", "true")])?;
-    let namespace = fixture.create_namespace("succeeded").await?;
-    // Run the sample checks concurrently, while the killed leader's Lease expires.
-    let killed = step(
-        "leader failover",
-        new_leader_completes_stores_after_crash(&namespace),
-    );
-    let samples = step(
-        "the samples",
-        samples::accepts_valid_and_rejects_invalid_samples(&fixture),
-    );
-    tokio::try_join!(killed, samples)?;
+    let samples = samples::accepts_valid_and_rejects_invalid_samples(&fixture);
+    step("the samples", samples).await?;
+    fixture.shut_down()
+}
+
+#[tokio::test]
+#[ignore = "make soak: waits for a killed leader's Lease to expire, with five stores"]
+async fn second_operator_takes_over_from_killed_leader() -> Result<()> {
+    let fixture = ApiFixture::new().await?;
+    fixture.start_operator("one")?;
+    // This step also creates the Regions and the policy.
+    let namespace = fixture.create_namespace("node-labels").await?;
+    labels_nodes_with_verified_region(&namespace).await?;
+    let namespace = fixture.create_namespace("leader-failover").await?;
+    new_leader_completes_stores_after_crash(&namespace).await?;
     fixture.shut_down()
 }
 
@@ -357,6 +360,9 @@ async fn new_leader_completes_stores_after_crash(namespace: &TestNamespace<'_>) 
     leader_is("one")
         .await
         .context("operator one did not become the leader")??;
+    namespace
+        .fixture
+        .start_operator_with_env("two", &[("DOMICILE_OPEN_NETWORK", "true")])?;
     let stores: Vec<String> = (0..5).map(|n| format!("s{n}")).collect();
     for store in &stores {
         let placement = [("us-west", 2), ("us-east", 1)];

@@ -9,7 +9,7 @@ use domicile::api::names::rights as names;
 use domicile::operator::workflow::scaling::pools::{self, ObservedPool};
 use domicile::operator::workflow::scaling::scale::{ScaleOutcome, ScaleRequest, scale};
 use domicile::rules::scaling::{DesiredWorkers, ScalingDriver, ScalingReason};
-use domicile_testbed::run::wait_until;
+use domicile_testbed::run::{step, wait_until};
 use futures::future::try_join_all;
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::Pod;
@@ -111,7 +111,8 @@ impl<'a> WorkerPool<'a> {
             busy,
             take_over: takes_over,
         };
-        // Status updates by the Deployment controller can use up all attempts. The operator then retries in its next reconcile.
+        // Status updates by the Deployment controller can use up all attempts. The operator then
+        // retries in its next reconcile.
         wait_until(
             "the write to be accepted",
             WAIT_TIMEOUT,
@@ -178,8 +179,11 @@ impl<'a> WorkerPool<'a> {
     }
 }
 
-async fn run_scale_ins(concurrency: u64, rounds: usize) -> Result<()> {
-    let fixture = ApiFixture::without_crds().await?;
+async fn scale_ins_keep_busy_workers(
+    fixture: &ApiFixture,
+    concurrency: u64,
+    rounds: usize,
+) -> Result<()> {
     let namespace = fixture.create_namespace("workers").await?;
     let runs = (0..concurrency).map(|n| {
         let namespace = &namespace;
@@ -192,25 +196,28 @@ async fn run_scale_ins(concurrency: u64, rounds: usize) -> Result<()> {
             anyhow::Ok(())
         }
     });
-    try_join_all(runs).await?;
-    fixture.shut_down()
+    try_join_all(runs).await.map(drop)
 }
 
 #[tokio::test]
-async fn scale_in_keeps_busy_workers() -> Result<()> {
-    run_scale_ins(10, 5).await
+async fn scaling_keeps_busy_workers_and_external_replica_counts() -> Result<()> {
+    let fixture = ApiFixture::without_crds().await?;
+    step("scale-ins", scale_ins_keep_busy_workers(&fixture, 4, 3)).await?;
+    let external = respects_external_replica_count_until_takeover(&fixture);
+    step("external replica count", Box::pin(external)).await?;
+    fixture.shut_down()
 }
 
 #[tokio::test]
 #[ignore = "make soak: a thousand scale-ins"]
 async fn thousand_scale_ins_keep_busy_workers() -> Result<()> {
-    run_scale_ins(20, 50).await
+    let fixture = ApiFixture::without_crds().await?;
+    scale_ins_keep_busy_workers(&fixture, 20, 50).await?;
+    fixture.shut_down()
 }
 
 /// The other field manager could be an autoscaler or a user who runs `kubectl scale`.
-#[tokio::test]
-async fn respects_external_replica_count_until_takeover() -> Result<()> {
-    let fixture = ApiFixture::without_crds().await?;
+async fn respects_external_replica_count_until_takeover(fixture: &ApiFixture) -> Result<()> {
     let namespace = fixture.create_namespace("owned").await?;
     let workers = WorkerPool::create(&namespace, "w").await?;
     let none_busy = BTreeSet::new();
@@ -240,5 +247,5 @@ async fn respects_external_replica_count_until_takeover() -> Result<()> {
     assert_eq!(workers.observed_pool().await?.external_manager, None);
     ensure!(workers.scale_to(1, &none_busy, false).await? == ScaleOutcome::Applied);
     assert_eq!(workers.observed_pool().await?.pool.workers, 1);
-    fixture.shut_down()
+    Ok(())
 }
