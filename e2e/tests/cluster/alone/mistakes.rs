@@ -14,7 +14,7 @@ use domicile_benchmarks::failover::inject::{operator_replicas, scale_operator};
 use domicile_test_support::harness::{DEFAULT_TIMEOUT, Harness, POLICY, TestNamespace, condition};
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
-use kube::api::{DynamicObject, ListParams};
+use kube::api::{DynamicObject, ListParams, Patch, PatchParams};
 use serde_json::{Value, json};
 
 use crate::{DEFAULT_PLACEMENT, relax_failure_detection};
@@ -22,8 +22,8 @@ use crate::{DEFAULT_PLACEMENT, relax_failure_detection};
 const STORE: &str = "consumers";
 const NAMESPACE: &str = "e2e-mistakes";
 const REGION_LABEL: &str = "topology.kubernetes.io/region";
-/// How long to check that no instance is stopped. Immediate enforcement would take two seconds plus
-/// one reconcile.
+/// How long to wait before checking that no instance is stopped. Immediate enforcement has a delay
+/// of two seconds.
 const OBSERVATION_PERIOD: Duration = Duration::from_secs(5);
 /// Twice the slowest switchover observed, and the longest acceptable gap even on a busy machine.
 const MAX_COMMIT_GAP: Duration = Duration::from_secs(30);
@@ -246,11 +246,31 @@ async fn store_survives_other_configuration_mistakes() -> Result<()> {
     run_mistakes(|mistake| mistake.concurrent_fault == ConcurrentFault::None).await
 }
 
-async fn run_mistakes(tried: fn(&Mistake) -> bool) -> Result<()> {
+async fn run_mistakes(is_selected: fn(&Mistake) -> bool) -> Result<()> {
     let harness = Harness::attach().await?;
-    // Remove the admission bindings that would reject most of these mistakes while a store exists.
-    harness.testbed.kubectl(&DELETE_REGION_GUARDS_ARGS).await?;
     let scope = harness.fresh_namespace(NAMESPACE).await?;
+    let outcome = async {
+        // Remove the admission bindings that would reject most of these mistakes while a store
+        // exists.
+        harness.testbed.kubectl(&DELETE_REGION_GUARDS_ARGS).await?;
+        Box::pin(run_mistakes_under_load(&scope, is_selected)).await
+    }
+    .await;
+    // Later tests need the bindings, whatever the outcome.
+    let guards = Path::new(env!("CARGO_MANIFEST_DIR")).join("../config/admission/regions.yaml");
+    let guards = guards.display().to_string();
+    let restored = harness.testbed.kubectl(&["apply", "-f", &guards]).await;
+    outcome?;
+    restored.context("failed to restore the admission bindings")?;
+    scope.remove_in_background().await
+}
+
+/// Creates the store and its client, and runs the selected mistakes. Must not panic, because the
+/// caller has to clean up.
+async fn run_mistakes_under_load(
+    scope: &TestNamespace,
+    is_selected: fn(&Mistake) -> bool,
+) -> Result<()> {
     scope
         .apply(&scope.store_manifest(STORE, &DEFAULT_PLACEMENT, relax_failure_detection))
         .await?;
@@ -260,22 +280,22 @@ async fn run_mistakes(tried: fn(&Mistake) -> bool) -> Result<()> {
         .client_sql("app", "create table wrote (at timestamptz default now())")
         .await?;
     let dir = tempfile::tempdir()?;
-    let manifests = ManifestPaths::prepare(&harness, dir.path()).await?;
+    let manifests = ManifestPaths::prepare(scope.harness(), dir.path()).await?;
     let longest_gap = Mutex::new(Duration::ZERO);
     let mut failures = Vec::new();
-    for mistake in all_mistakes(&manifests).into_iter().filter(tried) {
-        let tried = tokio::select! {
-            tried = Box::pin(run_mistake(&scope, &mistake)) => tried,
-            writer_result = write_continuously(&scope, &longest_gap) => writer_result,
+    for mistake in all_mistakes(&manifests).into_iter().filter(is_selected) {
+        let outcome = tokio::select! {
+            outcome = Box::pin(run_mistake(scope, &mistake)) => outcome,
+            writer_result = write_continuously(scope, &longest_gap) => writer_result,
         };
         let gap = std::mem::take(&mut *longest_gap.lock().map_err(|e| anyhow::anyhow!("{e}"))?);
-        match tried {
+        match outcome {
             Ok(()) if gap < MAX_COMMIT_GAP => {}
             Ok(()) => failures.push(format!("{}: no commit for {gap:.1?}", mistake.name)),
             Err(e) => {
                 failures.push(format!("{}: {e:#}", mistake.name));
                 // Restore a healthy cluster for the next mistake.
-                run_kubectl_commands(&scope, &mistake.revert).await?;
+                run_kubectl_commands(scope, &mistake.revert).await?;
                 scope
                     .wait_for_store(STORE, DEFAULT_TIMEOUT, is_healthy)
                     .await?;
@@ -287,11 +307,8 @@ async fn run_mistakes(tried: fn(&Mistake) -> bool) -> Result<()> {
             gap.as_secs_f64()
         );
     }
-    let guards = Path::new(env!("CARGO_MANIFEST_DIR")).join("../config/admission/regions.yaml");
-    let guards = guards.display().to_string();
-    harness.testbed.kubectl(&["apply", "-f", &guards]).await?;
     ensure!(failures.is_empty(), "{}", failures.join("\n"));
-    scope.remove().await
+    Ok(())
 }
 
 async fn run_kubectl_commands(scope: &TestNamespace, commands: &[Vec<String>]) -> Result<()> {
@@ -335,6 +352,22 @@ async fn pod_uids(scope: &TestNamespace) -> Result<BTreeMap<String, String>> {
         .collect())
 }
 
+/// Triggers a reconcile of the store and waits for its end, at which the operator restores
+/// `observedGeneration`.
+async fn wait_for_reconcile(scope: &TestNamespace) -> Result<()> {
+    let patch = Patch::Merge(json!({ "status": { "observedGeneration": null } }));
+    scope
+        .stores()
+        .patch_status(STORE, &PatchParams::default(), &patch)
+        .await?;
+    let is_reconciled = |s: &DynamicObject| s.data["status"]["observedGeneration"].is_i64();
+    scope
+        .wait_for_store(STORE, DEFAULT_TIMEOUT, is_reconciled)
+        .await
+        .context("the operator did not reconcile the store")
+        .map(drop)
+}
+
 async fn run_mistake(scope: &TestNamespace, mistake: &Mistake) -> Result<()> {
     let testbed = &scope.harness().testbed;
     let mut before = pod_uids(scope).await?;
@@ -342,12 +375,11 @@ async fn run_mistake(scope: &TestNamespace, mistake: &Mistake) -> Result<()> {
     if mistake.concurrent_fault == ConcurrentFault::OperatorRestart {
         scale_operator(testbed, 0).await?;
     }
-    run_kubectl_commands(scope, &mistake.apply)
-        .await
-        .context("failed to apply the mistake")?;
+    let applied = run_kubectl_commands(scope, &mistake.apply).await;
     if mistake.concurrent_fault == ConcurrentFault::OperatorRestart {
         scale_operator(testbed, replicas).await?;
     }
+    applied.context("failed to apply the mistake")?;
     let reports_problem =
         |s: &DynamicObject| condition(s, "Resident").is_some_and(|c| c.0 != "True");
     let store = scope
@@ -363,7 +395,10 @@ async fn run_mistake(scope: &TestNamespace, mistake: &Mistake) -> Result<()> {
             .await?;
         before.remove(&victim);
     }
+    // The reconcile that reported the problem would have started the enforcement delay, and one
+    // after the delay would stop the instances.
     tokio::time::sleep(OBSERVATION_PERIOD).await;
+    wait_for_reconcile(scope).await?;
     let after = pod_uids(scope).await?;
     let stopped: Vec<&String> = before
         .iter()
@@ -380,7 +415,7 @@ async fn run_mistake(scope: &TestNamespace, mistake: &Mistake) -> Result<()> {
         .context("failed to revert the mistake")?;
     let reverted_at = Instant::now();
     scope
-        .wait_for_store(STORE, Duration::from_secs(60), is_healthy)
+        .wait_for_store(STORE, DEFAULT_TIMEOUT, is_healthy)
         .await
         .context("the store did not recover")?;
     println!(
