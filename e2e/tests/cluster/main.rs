@@ -11,7 +11,8 @@ mod shared;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use domicile_test_support::harness::{Harness, TestNamespace};
+use domicile_test_support::harness::{DEFAULT_TIMEOUT, Harness, TestNamespace};
+use domicile_testbed::run::wait_until;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, Secret, Service, ServiceAccount};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
@@ -20,6 +21,8 @@ use serde_json::{Value, json};
 
 /// The region and instance count of most test stores.
 const DEFAULT_PLACEMENT: [(&str, i32); 2] = [("us-west", 2), ("us-east", 1)];
+/// The interval for polling state that cannot be watched.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Raises the failure detection time for tests that are not about failover, so that a brief stall
 /// of the machine does not cause one.
@@ -40,33 +43,42 @@ async fn shared_store(harness: &Harness) -> Result<TestNamespace> {
     Ok(scope)
 }
 
-/// Polls until `sql` returns `expected` on `instance`, for up to 60 seconds. WAL replay on a
-/// standby is asynchronous, and PostgreSQL does not signal it.
+/// Polls until `sql` returns `expected` on `instance`. PostgreSQL signals neither WAL replay on a
+/// standby nor the state of other sessions.
 async fn wait_for_sql_result(
     scope: &TestNamespace,
     instance: &str,
     sql: &str,
     expected: &str,
 ) -> Result<()> {
-    let deadline = tokio::time::Instant::now() + Duration::from_secs(60);
-    loop {
-        let result = scope.sql(instance, "app", sql).await;
-        match result {
-            Ok(ref result) if result == expected => return Ok(()),
-            _ if tokio::time::Instant::now() > deadline => {
-                anyhow::bail!(
-                    "{instance}: {sql} returned {result:?} instead of {expected} after 60 s"
-                )
-            }
-            _ => tokio::time::sleep(Duration::from_millis(200)).await,
-        }
-    }
+    let description = format!("{sql} on {instance}");
+    wait_until(&description, DEFAULT_TIMEOUT, POLL_INTERVAL, || async {
+        let result = scope.sql(instance, "app", sql).await?;
+        ensure!(result == expected, "{result:?} instead of {expected:?}");
+        Ok(())
+    })
+    .await
+}
+
+/// Waits until the store's status names an instance that accepts writes, and returns that instance.
+/// The status lags behind a switchover or failover.
+async fn wait_for_primary(scope: &TestNamespace, store: &str) -> Result<String> {
+    wait_until("the primary", DEFAULT_TIMEOUT, POLL_INTERVAL, || async {
+        let primary = scope.primary(store).await?;
+        let in_recovery = scope
+            .sql(&primary, "postgres", "select pg_is_in_recovery()")
+            .await?;
+        ensure!(in_recovery == "f", "{primary} is a standby");
+        Ok(primary)
+    })
+    .await
 }
 
 /// Waits until all objects of a deleted store are gone, including its PVCs.
 async fn wait_for_store_cleanup(scope: &TestNamespace, store: &str) -> Result<()> {
-    let deadline = tokio::time::Instant::now() + Duration::from_secs(90);
-    loop {
+    // The garbage collector does not signal completion, so poll.
+    let interval = Duration::from_millis(500);
+    wait_until("garbage collection", DEFAULT_TIMEOUT, interval, || async {
         let mut remaining = Vec::new();
         remaining.extend(scope.owned_names::<Pod>(store).await?);
         remaining.extend(scope.owned_names::<PersistentVolumeClaim>(store).await?);
@@ -77,14 +89,11 @@ async fn wait_for_store_cleanup(scope: &TestNamespace, store: &str) -> Result<()
         remaining.extend(scope.owned_names::<RoleBinding>(store).await?);
         remaining.extend(scope.owned_names::<ServiceAccount>(store).await?);
         remaining.extend(scope.owned_names::<PodDisruptionBudget>(store).await?);
-        if remaining.is_empty() {
-            return Ok(());
-        }
-        // The garbage collector does not signal completion, so poll.
         ensure!(
-            tokio::time::Instant::now() < deadline,
-            "objects of {store} remain after 90 s: {remaining:?}"
+            remaining.is_empty(),
+            "objects of {store} remain: {remaining:?}"
         );
-        tokio::time::sleep(Duration::from_millis(500)).await;
-    }
+        Ok(())
+    })
+    .await
 }

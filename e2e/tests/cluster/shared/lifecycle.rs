@@ -15,8 +15,8 @@ use kube::{Api, Client, ResourceExt};
 use serde_json::json;
 
 use crate::{
-    DEFAULT_PLACEMENT, relax_failure_detection, shared_store, wait_for_sql_result,
-    wait_for_store_cleanup,
+    DEFAULT_PLACEMENT, relax_failure_detection, shared_store, wait_for_primary,
+    wait_for_sql_result, wait_for_store_cleanup,
 };
 
 #[tokio::test]
@@ -136,6 +136,26 @@ async fn places_instances_and_replicates_to_every_standby() -> Result<()> {
     Ok(())
 }
 
+/// An instance of the `consumers` store, identified by its current role.
+#[derive(Clone, Copy)]
+enum Victim {
+    Primary,
+    WestStandby,
+    EastStandby,
+}
+
+impl Victim {
+    fn pod_name(self, primary: &str) -> String {
+        match self {
+            Self::Primary => primary,
+            Self::WestStandby if primary == "consumers-1" => "consumers-2",
+            Self::WestStandby => "consumers-1",
+            Self::EastStandby => "consumers-3",
+        }
+        .to_owned()
+    }
+}
+
 #[tokio::test]
 async fn replaced_pods_recover_on_their_volumes() -> Result<()> {
     let harness = Harness::attach().await?;
@@ -144,7 +164,8 @@ async fn replaced_pods_recover_on_their_volumes() -> Result<()> {
         .apply(&scope.store_manifest("consumers", &DEFAULT_PLACEMENT, |_| {}))
         .await?;
     scope.wait_for_ready("consumers").await?;
-    scope.sql("consumers-1", "app", "create table seen (id int primary key); insert into seen select generate_series(1, 100)").await?;
+    let mut primary = wait_for_primary(&scope, "consumers").await?;
+    scope.sql(&primary, "app", "create table seen (id int primary key); insert into seen select generate_series(1, 100)").await?;
     let pvcs = || async {
         let list = scope
             .api::<PersistentVolumeClaim>()
@@ -158,12 +179,13 @@ async fn replaced_pods_recover_on_their_volumes() -> Result<()> {
     };
     let before = pvcs().await?;
 
-    for (pod, grace) in [
-        ("consumers-3", None),
-        ("consumers-2", Some(0)),
-        ("consumers-1", None),
-        ("consumers-1", Some(0)),
+    for (victim, grace) in [
+        (Victim::EastStandby, None),
+        (Victim::WestStandby, Some(0)),
+        (Victim::Primary, None),
+        (Victim::Primary, Some(0)),
     ] {
+        let pod = &victim.pod_name(&primary);
         let system_identifier = scope
             .sql(
                 pod,
@@ -173,7 +195,7 @@ async fn replaced_pods_recover_on_their_volumes() -> Result<()> {
             .await?;
         let started_at = Instant::now();
         scope.replace_pod(pod, grace).await?;
-        let store = scope
+        scope
             .wait_for_store("consumers", DEFAULT_TIMEOUT, |s| {
                 condition(s, "Ready").is_some_and(|c| c.0 == "True")
                     // Losing the primary causes a switchover or failover, so either us-west
@@ -195,10 +217,7 @@ async fn replaced_pods_recover_on_their_volumes() -> Result<()> {
             system_identifier
         );
         // A write commits with synchronous replication, and reaches the replaced instance.
-        let primary = store.data["status"]["primary"]
-            .as_str()
-            .unwrap_or_default()
-            .to_owned();
+        primary = wait_for_primary(&scope, "consumers").await?;
         scope
             .sql(
                 &primary,
@@ -272,9 +291,10 @@ async fn runs_older_postgresql_and_rejects_major_version_change() -> Result<()> 
         "the store should remain available: {:#}",
         store.data["status"]
     );
+    let primary = wait_for_primary(&scope, "consumers").await?;
     scope
         .sql(
-            "consumers-1",
+            &primary,
             "app",
             "create table seen (id int); insert into seen values (1)",
         )
@@ -282,7 +302,7 @@ async fn runs_older_postgresql_and_rejects_major_version_change() -> Result<()> 
 
     scope.patch("consumers", image("postgres:15")).await?;
     scope.wait_for_ready("consumers").await?;
-    for instance in ["consumers-2", "consumers-3"] {
+    for instance in ["consumers-1", "consumers-2", "consumers-3"] {
         wait_for_sql_result(&scope, instance, "select count(*) from seen", "1").await?;
     }
     scope.remove().await
@@ -300,9 +320,10 @@ async fn deletion_policy_retains_or_deletes_volumes() -> Result<()> {
     scope.apply(&manifest).await?;
     let store = scope.wait_for_ready("consumers").await?;
     let term = store.data["status"]["term"].as_i64();
+    let primary = wait_for_primary(&scope, "consumers").await?;
     scope
         .sql(
-            "consumers-1",
+            &primary,
             "app",
             "create table seen (id int); insert into seen values (42)",
         )
