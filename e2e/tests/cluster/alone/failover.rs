@@ -4,8 +4,6 @@
 //! increase, another instance takes over, and the old primary rejoins. Failover time is measured by
 //! `make bench-failover` instead, because test machines are shared.
 
-use std::time::Duration;
-
 use anyhow::{Context, Result, ensure};
 use domicile_benchmarks::failover::bench::{clean_up, ensure_fixture, set_region_latency};
 use domicile_benchmarks::failover::cases::{FailoverCase, StoreTopology};
@@ -14,6 +12,8 @@ use domicile_benchmarks::failover::report::format_sample;
 use domicile_test_support::harness::{DEFAULT_TIMEOUT, Harness, TestNamespace};
 use domicile_testbed::run::{wait_until, workspace_binary};
 use kube::api::DynamicObject;
+
+use crate::POLL_INTERVAL;
 
 /// The longest acceptable gap between commits, even on a busy machine.
 const MAX_COMMIT_GAP_SECONDS: f64 = 30.0;
@@ -93,8 +93,8 @@ async fn ensure_failover_reported(scope: &TestNamespace, store: &str) -> Result<
     // The primary derives these metrics from the status that it wrote, so they lag behind it.
     wait_until(
         "the failover metrics",
-        Duration::from_secs(30),
-        Duration::from_millis(200),
+        DEFAULT_TIMEOUT,
+        POLL_INTERVAL,
         || async {
             let text = scope
                 .harness()

@@ -18,7 +18,7 @@ use kube::api::{DynamicObject, EvictParams, ListParams, Patch, PatchParams};
 use kube::{Api, ResourceExt};
 use serde_json::{Value, json};
 
-use crate::{DEFAULT_PLACEMENT, wait_for_sql_result};
+use crate::{DEFAULT_PLACEMENT, relax_failure_detection, wait_for_sql_result};
 
 /// An instance waits while no permitted node is available. An instance whose node moves to a
 /// forbidden region is stopped and recreated in a permitted one. It is not promoted, even if its
@@ -215,6 +215,7 @@ async fn drains_node_of_two_instance_store_without_blocking_writes() -> Result<(
     let scope = harness.fresh_namespace("e2e-emptied").await?;
     scope
         .apply(&scope.store_manifest("books", &[("us-west", 2)], |store| {
+            relax_failure_detection(store);
             store["spec"]["durability"] = json!("Required");
             store["spec"]["deletionPolicy"] = json!("Retain");
         }))

@@ -4,7 +4,9 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use domicile_test_support::harness::{Harness, POLICY, TestNamespace, wait_for_deletion};
+use domicile_test_support::harness::{
+    DEFAULT_TIMEOUT, Harness, POLICY, TestNamespace, wait_for_deletion,
+};
 use domicile_test_support::object_store::{ObjectStore, SIGNING_REGION, endpoint, secret_key_ref};
 use domicile_benchmarks::rights::gateway_client::GatewayEndpoint;
 use domicile_benchmarks::rights::workflow::{wait_for_workflow_condition, workflows};
@@ -61,12 +63,9 @@ async fn wait_for_status(
     store: &str,
     predicate: fn(&Value) -> bool,
 ) -> Result<Value> {
-    let result = domicile_test_support::harness::wait_for(scope.stores(), store, |store: &DynamicObject| {
-        predicate(&store.data["status"])
-    });
-    let result = tokio::time::timeout(domicile_test_support::harness::DEFAULT_TIMEOUT, result).await;
-    let mut store =
-        result.with_context(|| format!("{store}'s status did not reach the expected state"))??;
+    let mut store = scope
+        .wait_for_store(store, DEFAULT_TIMEOUT, |s| predicate(&s.data["status"]))
+        .await?;
     Ok(store.data["status"].take())
 }
 
@@ -104,8 +103,9 @@ async fn set_up_backed_up_store(scope: &TestNamespace) -> Result<BackupFixture> 
         .wait_for_condition("consumers", "BackedUp", "True", "")
         .await?;
 
-    let before = scope.client_sql("app", "SELECT now()::timestamptz(0) + '1 s', pg_sleep(1.1)");
-    let before = before.await?;
+    // Rounding puts the target up to 1.5 s ahead. It must have passed before the erasure starts.
+    let target_sql = "SELECT now()::timestamptz(0) + '1 s', pg_sleep(1.6)";
+    let before = scope.client_sql("app", target_sql).await?;
     let before = before.split('|').next().unwrap_or_default().to_owned();
     let recovery_target: jiff::Timestamp = before.replacen(' ', "T", 1).parse().context(before)?;
     let gateway = GatewayEndpoint::for_workflow(scope, "consumers").await?;

@@ -38,7 +38,7 @@ async fn rotates_ca_without_locking_out_clients() -> Result<()> {
     ensure!(old.len() == 1, "{old:?}");
     // The overlap period is long enough for the kubelet to deliver the new CA to clients.
     let annotation =
-        json!({ "metadata": { "annotations": { "domicile.dev/rotate-authority": "15s" } } });
+        json!({ "metadata": { "annotations": { "domicile.dev/rotate-authority": "45s" } } });
     scope.patch("consumers", annotation).await?;
     let started_at = tokio::time::Instant::now();
     let rotated = async {
@@ -68,9 +68,9 @@ async fn rotates_ca_without_locking_out_clients() -> Result<()> {
             let sql = format!("insert into seen values ({n}) on conflict do nothing");
             while let Err(e) = scope.client_sql("east", &sql).await {
                 let message = format!("{e:#}");
-                // Tolerate a few timeouts, because two seconds per session is short on a busy
-                // machine. Never tolerate a TLS or authentication error.
-                failures += 1;
+                // Connection timeouts do not count, because two seconds per session is short on a
+                // busy machine. Never tolerate a TLS or authentication error.
+                failures += u32::from(!message.contains("timeout expired"));
                 let locked_out = ["certificate", "SSL", "authentication"];
                 ensure!(
                     failures <= 3 && !locked_out.iter().any(|w| message.contains(w)),

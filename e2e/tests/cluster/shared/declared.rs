@@ -6,7 +6,7 @@ use domicile_test_support::harness::{Harness, TestNamespace, condition};
 use kube::api::{Patch, PatchParams};
 use serde_json::{Value, json};
 
-use crate::relax_failure_detection;
+use crate::{relax_failure_detection, wait_for_sql_result};
 
 /// A value that is placed in rows, statements and errors, and must not appear in any diagnostic
 /// output.
@@ -96,9 +96,9 @@ async fn ensure_diagnostics_leak_no_data(scope: &TestNamespace, primary: &str) -
         let result = scope.sql(primary, "app", &failing_sql).await;
         ensure!(result.is_err(), "{failing_sql} unexpectedly succeeded");
     }
-    // One session locks the row, and a second session then blocks on it.
+    // One session locks the row until the store is deleted, and a second session blocks on it.
     let locking_sql = format!(
-        "begin; update people set name = name where name = '{CANARY}'; select pg_sleep(60)"
+        "begin; update people set name = name where name = '{CANARY}'; select pg_sleep(3600)"
     );
     let blocked_sql = format!("update people set name = name where name = '{CANARY}'");
     let diagnostics = async {
@@ -119,9 +119,8 @@ async fn ensure_diagnostics_leak_no_data(scope: &TestNamespace, primary: &str) -
 }
 
 async fn wait_for_session(scope: &TestNamespace, primary: &str, filter: &str) -> Result<()> {
-    let sql = format!("select count(*) from pg_stat_activity where {filter}");
-    while scope.sql(primary, "app", &sql).await? == "0" {}
-    Ok(())
+    let sql = format!("select count(*) > 0 from pg_stat_activity where {filter}");
+    wait_for_sql_result(scope, primary, &sql, "t").await
 }
 
 /// Collects the output of every diagnostic command, log and metrics endpoint, and checks that none

@@ -310,21 +310,17 @@ async fn request_closes_only_after_data_is_erased() -> Result<()> {
         .context("the workflow was not deleted")?
 }
 
-/// Checks that the operator promptly recreates a deleted Service that the workflow owns.
+/// Checks that the operator recreates a deleted Service that the workflow owns. The API tests check
+/// that it does not wait for a resync.
 async fn deleted_service_is_recreated(scope: &TestNamespace) -> Result<()> {
     let services = scope.api::<Service>();
     let name = format!("{WORKFLOW}-gateway");
     let old_uid = services.get(&name).await?.metadata.uid;
     services.delete(&name, &DeleteParams::default()).await?;
     let is_recreated = |s: &Service| s.metadata.uid != old_uid;
-    let started_at = Instant::now();
-    tokio::time::timeout(DEFAULT_TIMEOUT, wait_for(services, &name, is_recreated)).await??;
-    let elapsed = started_at.elapsed();
-    // The periodic resync would take up to a minute.
-    ensure!(
-        elapsed < Duration::from_secs(20),
-        "recreating the Service took {elapsed:?}"
-    );
+    tokio::time::timeout(DEFAULT_TIMEOUT, wait_for(services, &name, is_recreated))
+        .await
+        .context("the Service was not recreated")??;
     Ok(())
 }
 

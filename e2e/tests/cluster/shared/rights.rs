@@ -15,12 +15,13 @@ use domicile_benchmarks::rights::gateway_client::{GatewayClient, GatewayEndpoint
 use domicile_benchmarks::rights::surge::{self, LoadProfile};
 use domicile_benchmarks::rights::workflow::{query_ledger, wait_for_workflow_condition, workflows};
 use domicile_benchmarks::rights::{sessions, subjects};
+use domicile_testbed::run::wait_until;
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use kube::api::{DeleteParams, DynamicObject, ListParams, LogParams, Patch, PatchParams};
 use serde_json::{Value, json};
 
-use crate::{DEFAULT_PLACEMENT, shared_store};
+use crate::{DEFAULT_PLACEMENT, POLL_INTERVAL, shared_store};
 
 /// Creates a workflow for the `consumers` store, waits until it is ready, and returns its gateway.
 async fn create_workflow(scope: &TestNamespace) -> Result<GatewayEndpoint> {
@@ -116,12 +117,13 @@ async fn deletions_close_with_evidence_during_surge_and_failover() -> Result<()>
         .api::<Pod>()
         .delete(CONNECTION_HOG_POD, &force_delete)
         .await?;
-    while scope.client_sql("app", "SELECT 1").await.is_err() {
-        ensure!(
-            started_at.elapsed() < DEFAULT_TIMEOUT,
-            "the abandoned sessions were not closed"
-        );
-    }
+    wait_until(
+        "the abandoned sessions to be closed",
+        DEFAULT_TIMEOUT,
+        POLL_INTERVAL,
+        || scope.client_sql("app", "SELECT 1"),
+    )
+    .await?;
     assert_eq!(
         subjects::count_remaining(&scope, "app", 1, 1).await?,
         [0, 0, 0]
