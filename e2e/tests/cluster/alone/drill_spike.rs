@@ -14,8 +14,7 @@ use serde_json::{Value, json};
 
 use crate::DEFAULT_PLACEMENT;
 
-/// Allows for queuing behind other tests' drills, and for the 30 seconds that the store must be
-/// healthy beforehand.
+/// Includes the 30 seconds that the store must be healthy before a drill starts.
 const DRILL_TIMEOUT: Duration = Duration::from_secs(900);
 const SPIKE_REQUESTS: i64 = 600;
 

@@ -10,12 +10,12 @@ use serde_json::{Value, json};
 
 use crate::DEFAULT_PLACEMENT;
 
-/// Allows for queuing behind other tests' drills, and for the 30 seconds that the store must be
-/// healthy beforehand.
+/// Includes the 30 seconds that the store must be healthy before a drill starts.
 const DRILL_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Kills the primary. No commit may be lost, and the drill must leave nothing behind in PostgreSQL.
 #[tokio::test]
+#[ignore = "make soak: takes over a minute, and the demo runs the same drill"]
 async fn pod_kill_drill_loses_no_commits_and_cleans_up() -> Result<()> {
     run_passing_drills("e2e-drills", &[("killed", json!({ "type": "PodKilled" }))]).await
 }

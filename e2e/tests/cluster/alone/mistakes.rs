@@ -234,16 +234,16 @@ impl ManifestPaths {
     }
 }
 
-/// Tests the most common mistake, once with a deleted pod and once with an operator restart.
+/// Tests the most common mistake, while a pod is deleted.
 #[tokio::test]
 async fn store_survives_typo_in_region() -> Result<()> {
-    run_mistakes(|mistake| mistake.concurrent_fault != ConcurrentFault::None).await
+    run_mistakes(|mistake| mistake.concurrent_fault == ConcurrentFault::PodDeleted).await
 }
 
 #[tokio::test]
-#[ignore = "make soak: applies and reverts ten more mistakes in sequence"]
+#[ignore = "make soak: applies and reverts eleven more mistakes in sequence"]
 async fn store_survives_other_configuration_mistakes() -> Result<()> {
-    run_mistakes(|mistake| mistake.concurrent_fault == ConcurrentFault::None).await
+    run_mistakes(|mistake| mistake.concurrent_fault != ConcurrentFault::PodDeleted).await
 }
 
 async fn run_mistakes(is_selected: fn(&Mistake) -> bool) -> Result<()> {

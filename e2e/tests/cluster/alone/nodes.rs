@@ -210,6 +210,7 @@ async fn violating_instance_is_fenced_and_replaced(
 /// Every commit needs both instances, and their volumes are node-local. The drain waits for a
 /// temporary standby, so that writes are never blocked.
 #[tokio::test]
+#[ignore = "make soak: clones and removes a temporary standby"]
 async fn drains_node_of_two_instance_store_without_blocking_writes() -> Result<()> {
     let harness = Harness::attach().await?;
     let scope = harness.fresh_namespace("e2e-emptied").await?;

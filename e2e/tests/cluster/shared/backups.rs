@@ -21,7 +21,12 @@ use serde_json::{Value, json};
 use super::rights::wait_for_closed;
 
 /// The namespaces of these tests, each with its own object store.
-const NAMESPACES: [&str; 3] = ["e2e-backups", "e2e-backup-keys", "e2e-old-name"];
+const NAMESPACES: [&str; 4] = [
+    "e2e-backups",
+    "e2e-restore-test",
+    "e2e-backup-keys",
+    "e2e-old-name",
+];
 
 /// Starts an object store with an empty bucket in us-west, and creates a BackupLocation for it.
 async fn create_backup_location(scope: &TestNamespace) -> Result<()> {
@@ -130,15 +135,12 @@ async fn set_up_backed_up_store(scope: &TestNamespace) -> Result<BackupFixture> 
 /// A data subject is erased after the recovery target. The restored store has all other data
 /// subjects. It stalls until a workflow lists it as a target, so that future erasures also reach
 /// it.
-#[tokio::test]
-async fn restore_replays_erasures_after_recovery_target() -> Result<()> {
-    let harness = Harness::attach().await?;
-    let scope = harness.fresh_namespace("e2e-backups").await?;
+async fn restore_to_before_erasure(scope: &TestNamespace) -> Result<()> {
     let BackupFixture {
         workflow,
         recovery_target,
         ..
-    } = set_up_backed_up_store(&scope).await?;
+    } = set_up_backed_up_store(scope).await?;
     let placement = [("us-west", 1)];
     let restored = scope.store_manifest("again", &placement, |store| {
         store["spec"]["durability"] = json!("Preferred");
@@ -165,12 +167,12 @@ async fn restore_replays_erasures_after_recovery_target() -> Result<()> {
         .context("no targets")?
         .push(restored_target);
     let patch = Patch::Merge(json!({ "spec": { "targets": targets } }));
-    workflows(&scope)
+    workflows(scope)
         .patch("consumers", &PatchParams::default(), &patch)
         .await?;
     scope.wait_for_ready("again").await?;
     let restored_status =
-        wait_for_status(&scope, "again", |status| status["restored"].is_object()).await?;
+        wait_for_status(scope, "again", |status| status["restored"].is_object()).await?;
     let record = &restored_status["restored"];
     ensure!(
         record["erased"] == 1 && record["left"] == 0,
@@ -178,15 +180,31 @@ async fn restore_replays_erasures_after_recovery_target() -> Result<()> {
     );
     scope.start_client("restored", "us-west-2", "again").await?;
     assert_eq!(
-        subjects::count_remaining(&scope, "restored", 1, 1).await?[..2],
+        subjects::count_remaining(scope, "restored", 1, 1).await?[..2],
         [0, 0]
     );
     assert_eq!(
-        subjects::count_remaining(&scope, "restored", 2, SUBJECT_COUNT).await?[..2],
+        subjects::count_remaining(scope, "restored", 2, SUBJECT_COUNT).await?[..2],
         [SUBJECT_COUNT - 1, (SUBJECT_COUNT - 1) * 4]
     );
+    Ok(())
+}
 
-    // Run a restore test, which restores a random point in time onto a temporary volume.
+#[tokio::test]
+async fn restore_replays_erasures_after_recovery_target() -> Result<()> {
+    let harness = Harness::attach().await?;
+    let scope = harness.fresh_namespace("e2e-backups").await?;
+    Box::pin(restore_to_before_erasure(&scope)).await?;
+    scope.remove_in_background().await
+}
+
+/// A restore test restores a random point in time onto a temporary volume.
+#[tokio::test]
+#[ignore = "make soak: restores a backup twice"]
+async fn restore_test_passes_after_erasure_and_restore() -> Result<()> {
+    let harness = Harness::attach().await?;
+    let scope = harness.fresh_namespace("e2e-restore-test").await?;
+    Box::pin(restore_to_before_erasure(&scope)).await?;
     let patch = json!({ "metadata": { "annotations": { "domicile.dev/backup": "drill" } } });
     let patch = Patch::Merge(patch);
     let stores = scope.stores();

@@ -48,6 +48,7 @@ async fn query_externally(
 }
 
 #[tokio::test]
+#[ignore = "make soak: creates a store behind load balancers and switches it over"]
 async fn external_clients_reach_primary_with_verified_hostnames() -> Result<()> {
     let harness = Harness::attach().await?;
     let scope = harness.fresh_namespace("e2e-external").await?;

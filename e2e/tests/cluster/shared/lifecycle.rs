@@ -157,6 +157,7 @@ impl Victim {
 }
 
 #[tokio::test]
+#[ignore = "make soak: replaces five pods in sequence"]
 async fn replaced_pods_recover_on_their_volumes() -> Result<()> {
     let harness = Harness::attach().await?;
     let scope = harness.fresh_namespace("e2e-pods").await?;

@@ -1,8 +1,6 @@
 //! Tests worker autoscaling: a burst of requests scales out, an empty backlog scales in, and an
 //! unreadable backlog changes nothing.
 
-use std::time::Duration;
-
 use anyhow::{Context, Result, ensure};
 use domicile_test_support::harness::{DEFAULT_TIMEOUT, Harness, POLICY, TestNamespace, wait_for};
 use domicile_benchmarks::rights::gateway_client::{GatewayClient, GatewayEndpoint};
@@ -11,21 +9,20 @@ use domicile_testbed::run::wait_until;
 use k8s_openapi::api::apps::v1::Deployment;
 use serde_json::{Value, json};
 
-use crate::shared_store;
+use crate::{DEFAULT_PLACEMENT, POLL_INTERVAL, relax_failure_detection};
 
 /// The name of the workflow, whose ledger is in the `consumers` store.
 const WORKFLOW: &str = "burst";
 /// The name of the application's client pod.
 const APP_POD: &str = "burst-app";
 const WORKER_DEPLOYMENT: &str = "burst-rights-worker-us-west";
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The number of deletion requests that are submitted at once.
 const BURST_SIZE: usize = 800;
 
 /// A trigger slows down each deletion, as many dependent rows would, so that one worker cannot keep
 /// up with the burst.
 const CREATE_TABLE_SQL: &str = "
-    DROP SCHEMA IF EXISTS burst CASCADE; CREATE SCHEMA burst;
+    CREATE SCHEMA burst;
     CREATE TABLE burst.member (id text PRIMARY KEY);
     CREATE FUNCTION burst.take_time() RETURNS trigger LANGUAGE plpgsql AS
         $$ BEGIN PERFORM pg_sleep(0.2); RETURN OLD; END $$;
@@ -41,10 +38,6 @@ fn workflow_manifest(scope: &TestNamespace) -> Value {
             "targets": [{ "name": "members", "type": "PostgreSQL", "postgresql": {
                 "storeRef": { "name": "consumers" }, "erase": [{ "table": "burst.member", "where": { "id": "customerId" } }],
             } }],
-            // Other tests create tables in the same store.
-            "acceptedOmissions": [
-                { "target": "members", "omission": "purchase", "reason": "ErasedOtherwise", "because": "by another workflow" },
-            ],
             "gateway": { "replicas": { "min": 1, "max": 1 } },
             "workers": { "pools": [{ "region": "us-west", "min": 0, "max": 3 }] },
         },
@@ -88,9 +81,14 @@ async fn wait_for_replicas(
 }
 
 #[tokio::test]
+#[ignore = "make soak: processes 800 slow requests, then waits a minute for the scale-in"]
 async fn scales_workers_out_for_burst_and_back_to_zero() -> Result<()> {
     let harness = Harness::attach().await?;
-    let scope = shared_store(&harness).await?;
+    let scope = harness.fresh_namespace("e2e-scaling").await?;
+    scope
+        .apply(&scope.store_manifest("consumers", &DEFAULT_PLACEMENT, relax_failure_detection))
+        .await?;
+    scope.wait_for_ready("consumers").await?;
     scope
         .start_client(APP_POD, "us-west-2", "consumers")
         .await?;
@@ -147,5 +145,5 @@ async fn scales_workers_out_for_burst_and_back_to_zero() -> Result<()> {
     scope.sql(&primary, &database, unhide).await?;
     wait_for_workflow_condition(&scope, WORKFLOW, "BacklogKnown", "True").await?;
     wait_for_replicas(&scope, "none in the end", |n| n == 0).await?;
-    Ok(())
+    scope.remove_in_background().await
 }
