@@ -42,14 +42,14 @@ async fn rejects_residency_violations_and_accepts_everything_else() -> Result<()
     )
     .await?;
     fixture.install_crds().await?;
-    let trials = corpus::load_admission_cases(&repo_root().join("tests/corpus/residency"))?;
-    step("corpus setup", set_up_corpus(&fixture, &trials)).await?;
+    let cases = corpus::load_admission_cases(&repo_root().join("tests/corpus/residency"))?;
+    step("corpus setup", set_up_corpus(&fixture, &cases)).await?;
     step(
         "policy type checking",
         policies_pass_type_checking(&fixture),
     )
     .await?;
-    step("corpus cases", run_corpus(&fixture, &trials)).await?;
+    step("corpus cases", run_corpus(&fixture, &cases)).await?;
     step(
         "node registration",
         node_registration_is_restricted(&fixture),
@@ -58,7 +58,7 @@ async fn rejects_residency_violations_and_accepts_everything_else() -> Result<()
     step("invalid input", rejects_invalid_stores(&fixture)).await?;
     step(
         "without admission policies",
-        operator_enforces_without_admission(&fixture, trials),
+        operator_enforces_without_admission(&fixture, cases),
     )
     .await
 }
@@ -76,11 +76,11 @@ async fn missing_crds_do_not_block_unrelated_requests(fixture: &ApiFixture) -> R
     fixture
         .apply(&json!({
             "apiVersion": "admissionregistration.k8s.io/v1", "kind": "ValidatingAdmissionPolicyBinding",
-            "metadata": { "name": "domicile-binding.gone" },
+            "metadata": { "name": "domicile-binding.deleted" },
             "spec": {
                 "policyName": "domicile-binding", "validationActions": ["Deny"],
-                "paramRef": { "name": "gone", "parameterNotFoundAction": "Deny" },
-                "matchResources": { "namespaceSelector": { "matchLabels": { "domicile.dev/residency": "gone" } } },
+                "paramRef": { "name": "deleted", "parameterNotFoundAction": "Deny" },
+                "matchResources": { "namespaceSelector": { "matchLabels": { "domicile.dev/residency": "deleted" } } },
             },
         }))
         .await?;
@@ -89,12 +89,17 @@ async fn missing_crds_do_not_block_unrelated_requests(fixture: &ApiFixture) -> R
     let pod = |namespace: &str, name: &str| {
         let body = json!({
             "apiVersion": "v1", "kind": "Pod", "metadata": { "name": name, "namespace": namespace },
-            "spec": { "schedulerName": "nobody", "containers": [{ "name": "c", "image": "example.com/anything" }] },
+            "spec": { "schedulerName": "unused", "containers": [{ "name": "c", "image": "example.com/anything" }] },
         });
         post(format!("/api/v1/namespaces/{namespace}/pods"), body)
     };
-    fixture.create_namespace("asked").await?;
-    let label = ["label", "namespace", "asked", "domicile.dev/residency=gone"];
+    fixture.create_namespace("opted-in").await?;
+    let label = [
+        "label",
+        "namespace",
+        "opted-in",
+        "domicile.dev/residency=deleted",
+    ];
     fixture.kubectl(&label).await?;
     // All policies take effect together, so one rejection shows that they are active.
     wait_until(
@@ -102,7 +107,7 @@ async fn missing_crds_do_not_block_unrelated_requests(fixture: &ApiFixture) -> R
         WAIT_TIMEOUT,
         POLL_INTERVAL,
         || async {
-            let (code, message, _) = corpus::send(&client, &pod("asked", "waits"), true).await?;
+            let (code, message, _) = corpus::send(&client, &pod("opted-in", "probe"), true).await?;
             let unknown = code != 201 && message.contains("failed to find resource");
             ensure!(unknown, "{code}: {message}");
             Ok(())
@@ -112,12 +117,12 @@ async fn missing_crds_do_not_block_unrelated_requests(fixture: &ApiFixture) -> R
 
     let kubelet = |method, path: &str, body: Value| {
         let name = if method == "POST" { "new1" } else { "w1" };
-        let mut trial = AdmissionCase::new("", method, format!("/api/v1/nodes{path}"), body);
-        trial.identity = Some(Impersonation {
+        let mut case = AdmissionCase::new("", method, format!("/api/v1/nodes{path}"), body);
+        case.identity = Some(Impersonation {
             user: format!("system:node:{name}"),
             groups: vec!["system:nodes".to_owned(), "system:authenticated".to_owned()],
         });
-        trial
+        case
     };
     let region = json!({ "labels": { "topology.kubernetes.io/region": "us-west-2" } });
     let node = json!({
@@ -125,7 +130,7 @@ async fn missing_crds_do_not_block_unrelated_requests(fixture: &ApiFixture) -> R
         "metadata": { "name": "new1", "labels": region["labels"] },
     });
     let capacity = json!({ "status": { "capacity": { "cpu": "8" } } });
-    let mut trials = vec![
+    let mut cases = vec![
         kubelet("POST", "", node),
         kubelet("PATCH", "/w1", json!({ "metadata": region })),
         kubelet("PATCH", "/w1/status", capacity),
@@ -140,18 +145,18 @@ async fn missing_crds_do_not_block_unrelated_requests(fixture: &ApiFixture) -> R
             "target": { "apiVersion": "v1", "kind": "Node", "name": "w1" },
         });
         let path = format!("/api/v1/namespaces/{namespace}/pods/free/binding");
-        trials.push(post(path, binding));
+        cases.push(post(path, binding));
     }
-    for trial in &trials {
-        let (code, message, _) = corpus::send(&client, trial, true).await?;
+    for case in &cases {
+        let (code, message, _) = corpus::send(&client, case, true).await?;
         let accepted = (200..300).contains(&code);
-        ensure!(accepted, "{} {}: {message}", trial.method, trial.path);
+        ensure!(accepted, "{} {}: {message}", case.method, case.path);
     }
     Ok(())
 }
 
 /// Applies the corpus's objects, and waits until the operator has resolved and bound all policies.
-async fn set_up_corpus(fixture: &ApiFixture, trials: &[AdmissionCase]) -> Result<()> {
+async fn set_up_corpus(fixture: &ApiFixture, cases: &[AdmissionCase]) -> Result<()> {
     fixture
         .kubectl(&["apply", "-f", "tests/corpus/residency/_world.yaml"])
         .await?;
@@ -210,15 +215,15 @@ async fn set_up_corpus(fixture: &ApiFixture, trials: &[AdmissionCase]) -> Result
     // still holds a stale version of the binding for unknown policies, which also matched the
     // policy's namespaces. Admission policies that the operator also enforces reject nothing until
     // their parameters are loaded.
-    let canaries: Vec<&AdmissionCase> = trials
+    let canaries: Vec<&AdmissionCase> = cases
         .iter()
-        .filter(|t| {
-            let refused = t.is_first_variant && t.expected_rejection.is_some();
-            t.name.starts_with("a pod is bound by hand:")
-                || (refused
+        .filter(|case| {
+            let rejected = case.is_first_variant && case.expected_rejection.is_some();
+            case.name.starts_with("a pod is bound by hand:")
+                || (rejected
                     && PARAMETERIZED_CASE_PREFIXES
                         .iter()
-                        .any(|c| t.name.starts_with(c)))
+                        .any(|c| case.name.starts_with(c)))
         })
         .collect();
     ensure!(canaries.len() > 20, "no canaries");
@@ -280,24 +285,24 @@ async fn policies_pass_type_checking(fixture: &ApiFixture) -> Result<()> {
     })
 }
 
-async fn run_corpus(fixture: &ApiFixture, trials: &[AdmissionCase]) -> Result<()> {
+async fn run_corpus(fixture: &ApiFixture, cases: &[AdmissionCase]) -> Result<()> {
     let (mut missed, mut false_alarms) = (Vec::new(), Vec::new());
-    for trial in trials {
-        match corpus::run(&fixture.client(), trial).await? {
+    for case in cases {
+        match corpus::run(&fixture.client(), case).await? {
             AdmissionOutcome::AsExpected => {}
-            AdmissionOutcome::Missed(detail) => missed.push(format!("{}: {detail}", trial.name)),
+            AdmissionOutcome::Missed(detail) => missed.push(format!("{}: {detail}", case.name)),
             AdmissionOutcome::FalsePositive(detail) => {
-                false_alarms.push(format!("{}: {detail}", trial.name))
+                false_alarms.push(format!("{}: {detail}", case.name))
             }
         }
     }
-    let violations = trials
+    let violations = cases
         .iter()
-        .filter(|t| t.expected_rejection.is_some())
+        .filter(|case| case.expected_rejection.is_some())
         .count();
     println!(
         "{violations} violations, {} permitted; missed {}, false alarms {}",
-        trials.len() - violations,
+        cases.len() - violations,
         missed.len(),
         false_alarms.len()
     );
@@ -320,18 +325,18 @@ async fn run_corpus(fixture: &ApiFixture, trials: &[AdmissionCase]) -> Result<()
 async fn node_registration_is_restricted(fixture: &ApiFixture) -> Result<()> {
     let policy = "config/admission/node-registration.yaml";
     fixture.kubectl(&["apply", "-f", policy]).await?;
-    let trials = corpus::load_admission_cases(&repo_root().join("tests/corpus/residency/guarded"))?;
+    let cases = corpus::load_admission_cases(&repo_root().join("tests/corpus/residency/guarded"))?;
     let client = fixture.client();
-    for trial in &trials {
+    for case in &cases {
         // The API server does not signal when it has loaded a policy.
         wait_until(
             "the expected admission result",
             WAIT_TIMEOUT,
             POLL_INTERVAL,
             || async {
-                match corpus::run(&client, trial).await? {
+                match corpus::run(&client, case).await? {
                     AdmissionOutcome::AsExpected => Ok(()),
-                    other => anyhow::bail!("{}: {other:?}", trial.name),
+                    other => anyhow::bail!("{}: {other:?}", case.name),
                 }
             },
         )
@@ -388,7 +393,7 @@ async fn rejects_invalid_stores(fixture: &ApiFixture) -> Result<()> {
 
 /// A store from the corpus that was created without dry run.
 struct CreatedStore {
-    trial: AdmissionCase,
+    case: AdmissionCase,
     namespace: String,
     name: String,
 }
@@ -400,7 +405,7 @@ struct CreatedStore {
 /// pods or PVCs for the store. The operator's unit tests run all cases against its planner.
 async fn operator_enforces_without_admission(
     fixture: &ApiFixture,
-    trials: Vec<AdmissionCase>,
+    cases: Vec<AdmissionCase>,
 ) -> Result<()> {
     fixture
         .kubectl(&[
@@ -411,15 +416,14 @@ async fn operator_enforces_without_admission(
         .await?;
     let client = fixture.client();
     let mut stores: Vec<CreatedStore> = Vec::new();
-    for (number, mut trial) in trials.into_iter().enumerate() {
-        let is_placement_case = trial.name.starts_with("a store is placed");
-        if !trial.is_first_variant || !is_placement_case || trial.body["kind"] != "PrivacyDataStore"
-        {
+    for (number, mut case) in cases.into_iter().enumerate() {
+        let is_placement_case = case.name.starts_with("a store is placed");
+        if !case.is_first_variant || !is_placement_case || case.body["kind"] != "PrivacyDataStore" {
             continue;
         }
         let name = format!("case-{number}");
-        trial.body["metadata"]["name"] = name.clone().into();
-        let namespace = trial.body["metadata"]["namespace"].as_str();
+        case.body["metadata"]["name"] = name.clone().into();
+        let namespace = case.body["metadata"]["namespace"].as_str();
         let namespace = namespace.context("a store's namespace")?.to_owned();
         // A deleted policy stays in effect briefly, and the API server does not signal when that
         // ends.
@@ -428,25 +432,25 @@ async fn operator_enforces_without_admission(
             WAIT_TIMEOUT,
             POLL_INTERVAL,
             || async {
-                let (code, message, _) = corpus::send(&client, &trial, false).await?;
-                ensure!(code == 201 || code == 409, "{}: {message}", trial.name);
+                let (code, message, _) = corpus::send(&client, &case, false).await?;
+                ensure!(code == 201 || code == 409, "{}: {message}", case.name);
                 Ok(())
             },
         )
         .await?;
         stores.push(CreatedStore {
-            trial,
+            case,
             namespace,
             name,
         });
     }
-    let refused = stores
+    let rejected = stores
         .iter()
-        .filter(|s| s.trial.expected_rejection.is_some())
+        .filter(|s| s.case.expected_rejection.is_some())
         .count();
     ensure!(
-        refused > 5 && stores.len() - refused > 3,
-        "{refused} of {}",
+        rejected > 5 && stores.len() - rejected > 3,
+        "{rejected} of {}",
         stores.len()
     );
     let mut failures = Vec::new();
@@ -457,14 +461,14 @@ async fn operator_enforces_without_admission(
     // pod or PVC exists by now.
     for store in stores
         .iter()
-        .filter(|s| s.trial.expected_rejection.is_some())
+        .filter(|s| s.case.expected_rejection.is_some())
     {
         if store.has_pods_or_pvcs(&client).await? {
-            failures.push(format!("{}: pods or PVCs were created", store.trial.name));
+            failures.push(format!("{}: pods or PVCs were created", store.case.name));
         }
     }
     ensure!(failures.is_empty(), "{}", failures.join("\n"));
-    let violating = stores.iter().find(|s| s.trial.expected_rejection.is_some());
+    let violating = stores.iter().find(|s| s.case.expected_rejection.is_some());
     violating
         .context("no store violates its policy")?
         .check_event_and_delete(&client)
@@ -494,8 +498,8 @@ impl CreatedStore {
             },
         )
         .await?;
-        let name = &self.trial.name;
-        Ok(match &self.trial.expected_rejection {
+        let name = &self.case.name;
+        Ok(match &self.case.expected_rejection {
             Some(expected) if stalled.0 != "True" || !stalled.2.contains(expected.as_str()) => {
                 Some(format!("{name}: {stalled:?}"))
             }
@@ -517,7 +521,7 @@ impl CreatedStore {
 
     /// Checks that an event reports the violation, and that the violating store can be deleted.
     async fn check_event_and_delete(&self, client: &Client) -> Result<()> {
-        let expected = self.trial.expected_rejection.as_deref().unwrap_or_default();
+        let expected = self.case.expected_rejection.as_deref().unwrap_or_default();
         let events: Api<Event> = Api::namespaced(client.clone(), &self.namespace);
         // The operator emits the event after it writes the status.
         wait_until(

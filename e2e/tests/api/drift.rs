@@ -84,11 +84,7 @@ impl DriftResults {
 
 /// Simulates a day of `events` routine changes for each of `stores` stores, and kills the operator
 /// halfway. Returns the false alarms.
-async fn run_churn(
-    fixture: &ApiFixture,
-    stores: u64,
-    events: u32,
-) -> Result<Vec<String>> {
+async fn run_churn(fixture: &ApiFixture, stores: u64, events: u32) -> Result<Vec<String>> {
     let base_seed: u64 = match std::env::var("DOMICILE_SEED") {
         Ok(seed) => seed.parse().context("DOMICILE_SEED")?,
         Err(_) => 1,
@@ -135,8 +131,9 @@ fn read_base_manifest() -> Result<String> {
 async fn stops_residency_violations_and_nothing_else() -> Result<()> {
     let fixture = ApiFixture::new().await?;
     fixture.start_operator("one")?;
-    let drifts =
-        drift::two_per_channel(&drift::load_drift_cases(&repo_root().join("tests/corpus/drift"))?);
+    let drifts = drift::two_per_channel(&drift::load_drift_cases(
+        &repo_root().join("tests/corpus/drift"),
+    )?);
     let results = step("two cases of each category", run_cases(&fixture, &drifts)).await?;
     results.ensure_no_failures()?;
     fixture.shut_down()

@@ -206,8 +206,8 @@ async fn switchover_drill_passes(namespace: &TestNamespace<'_>) -> Result<()> {
 
 async fn runs_two_drills_sequentially(namespace: &TestNamespace<'_>) -> Result<()> {
     create_drill(namespace, "pod", "consumers", "PodKilled").await?;
-    create_drill(namespace, "hand-over", "consumers", "HandOver").await?;
-    let first = wait_for_verdict(namespace, "hand-over", "Passed");
+    create_drill(namespace, "switchover", "consumers", "HandOver").await?;
+    let first = wait_for_verdict(namespace, "switchover", "Passed");
     let second = wait_for_verdict(namespace, "pod", "Passed");
     let (first, second) = tokio::try_join!(first, second)?;
     ensure_no_leftovers(namespace).await?;
@@ -245,19 +245,19 @@ async fn unsaved_report_does_not_block_other_drills(namespace: &TestNamespace<'_
     let immutable_config_map = json!({
         "apiVersion": "v1", "kind": "ConfigMap", "immutable": true,
         "metadata": {
-            "name": "unkept-reports", "namespace": namespace.name, "labels": { DRILL_REPORTS_OF: "unkept" },
+            "name": "unsaved-reports", "namespace": namespace.name, "labels": { DRILL_REPORTS_OF: "unsaved" },
         },
     });
     namespace.fixture.apply(&immutable_config_map).await?;
-    create_drill(namespace, "unkept", "consumers", "HandOver").await?;
+    create_drill(namespace, "unsaved", "consumers", "HandOver").await?;
     let is_blocked = |status: &Value| {
         let message = status["message"].as_str().unwrap_or_default();
         status["phase"] == "Removing" && message.contains("the report is not saved yet")
     };
-    wait_for_drill(namespace, "unkept", is_blocked).await?;
+    wait_for_drill(namespace, "unsaved", is_blocked).await?;
     create_drill(namespace, "next", "consumers", "HandOver").await?;
     wait_for_verdict(namespace, "next", "Passed").await?;
-    let blocked = drills(namespace).get("unkept").await?;
+    let blocked = drills(namespace).get("unsaved").await?;
     ensure!(
         is_blocked(&blocked.data["status"]),
         "{}",
@@ -266,10 +266,10 @@ async fn unsaved_report_does_not_block_other_drills(namespace: &TestNamespace<'_
 
     let config_maps = namespace.api::<ConfigMap>();
     let params = DeleteParams::default();
-    config_maps.delete("unkept-reports", &params).await?;
-    wait_for_verdict_and_cleanup(namespace, "unkept", "Passed").await?;
+    config_maps.delete("unsaved-reports", &params).await?;
+    wait_for_verdict_and_cleanup(namespace, "unsaved", "Passed").await?;
     let saved = config_maps
-        .get("unkept-reports")
+        .get("unsaved-reports")
         .await?
         .data
         .unwrap_or_default();
@@ -343,8 +343,8 @@ async fn shadow_workflow_is_cleaned_up(
     hold: &PhaseHold,
 ) -> Result<()> {
     hold.set(Some("Preparing"));
-    create_drill(namespace, "twin", "consumers", "HandOver").await?;
-    let drill = wait_for_drill(namespace, "twin", |s| s["phase"] == "Preparing").await?;
+    create_drill(namespace, "shadowed", "consumers", "HandOver").await?;
+    let drill = wait_for_drill(namespace, "shadowed", |s| s["phase"] == "Preparing").await?;
     drill_shadow_workflow::is_deleted_with_drill(namespace, &drill).await?;
     hold.set(None);
     let leftovers = drill_leftovers(namespace).await?;
@@ -373,7 +373,7 @@ async fn restarted_operator_does_not_resume_drills(
     hold: &PhaseHold,
     phases: &[&'static str],
 ) -> Result<()> {
-    interrupt_in_each_phase(namespace, hold, phases, "replaced", async |name| {
+    interrupt_in_each_phase(namespace, hold, phases, "restarted", async |name| {
         namespace.fixture.stop_operator("one").await?;
         namespace.fixture.start_operator("one")?;
         let status = wait_for_verdict_and_cleanup(namespace, name, "Unclear").await?;
@@ -405,8 +405,8 @@ async fn does_not_inject_unsurvivable_fault(namespace: &TestNamespace<'_>) -> Re
             .collect())
     };
     let before = uids().await?;
-    create_drill(namespace, "hopeless", "consumers", "PodKilled").await?;
-    let status = wait_for_verdict_and_cleanup(namespace, "hopeless", "Failed").await?;
+    create_drill(namespace, "unsurvivable", "consumers", "PodKilled").await?;
+    let status = wait_for_verdict_and_cleanup(namespace, "unsurvivable", "Failed").await?;
     ensure!(status["broken"].is_null(), "{status}");
     let message = status["message"].as_str().unwrap_or_default();
     ensure!(message.contains("would not be possible"), "{message}");

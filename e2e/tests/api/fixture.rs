@@ -9,9 +9,9 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use domicile_testbed::api_server::ApiServer;
 use domicile_test_support::bench_results::{self, BenchResult};
 use domicile_test_support::harness::wait_for;
+use domicile_testbed::api_server::ApiServer;
 use domicile_testbed::run::{domicile_binary, wait_until};
 use k8s_openapi::api::core::v1::{Pod, ServiceAccount};
 use kube::api::{DynamicObject, ListParams, Patch, PatchParams};
@@ -72,7 +72,9 @@ impl ApiFixture {
         let fixture = Self {
             server,
             operators: OperatorProcesses::new(),
-            provisioner: tokio::spawn(async move { domicile_testbed::provisioner::serve(&layout).await }),
+            provisioner: tokio::spawn(async move {
+                domicile_testbed::provisioner::serve(&layout).await
+            }),
         };
         fixture
             .apply(&json!({
@@ -110,8 +112,8 @@ impl ApiFixture {
     /// Drops the fixture, and checks that etcd has exited and the working directory is removed.
     pub(super) fn shut_down(self) -> Result<()> {
         let root = self.server.layout().root().to_owned();
-        let etcd =
-            domicile_testbed::daemon::read_record(self.server.layout(), "etcd").context("no record of etcd")?;
+        let etcd = domicile_testbed::daemon::read_record(self.server.layout(), "etcd")
+            .context("no record of etcd")?;
         ensure!(etcd.is_alive(), "etcd exited before shutdown");
         drop(self);
         ensure!(!etcd.is_alive(), "etcd is still running");

@@ -24,13 +24,13 @@ async fn reconciles_and_attests_stores() -> Result<()> {
     let fixture = ApiFixture::new().await?;
     step("fake nodes", server::runs_pods_on_fake_nodes(&fixture)).await?;
     fixture.start_operator("one")?;
-    let namespace = fixture.create_namespace("stamped").await?;
+    let namespace = fixture.create_namespace("node-labels").await?;
     step(
         "node labeling",
         labels_nodes_with_verified_region(&namespace),
     )
     .await?;
-    let namespace = fixture.create_namespace("followed").await?;
+    let namespace = fixture.create_namespace("instance-status").await?;
     step("instance status", tracks_instance_status(&namespace)).await?;
     let namespace = fixture.create_namespace("attested").await?;
     step("attestation", attests_store(&namespace)).await?;

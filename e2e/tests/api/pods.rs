@@ -50,7 +50,7 @@ async fn respects_resource_quotas(fixture: &ApiFixture) -> Result<()> {
     let minimum = json!({ "type": "Container", "min": { "memory": "64Mi" } });
     let limits = json!({ "spec": { "limits": [minimum] } });
     namespace
-        .apply_core_object("LimitRange", "least", limits)
+        .apply_core_object("LimitRange", "minimum", limits)
         .await?;
     apply_quota(&namespace, "4Gi").await?;
     let mut store = namespace.store_manifest("consumers", &[("us-west", 2)]);
@@ -59,9 +59,9 @@ async fn respects_resource_quotas(fixture: &ApiFixture) -> Result<()> {
     namespace.wait_for_placement("consumers", 2).await?;
 
     // The quota fits only the first of three instances.
-    let namespace = fixture.create_namespace("crowded").await?;
+    let namespace = fixture.create_namespace("over-quota").await?;
     apply_quota(&namespace, "300Mi").await?;
-    store["metadata"]["namespace"] = json!("crowded");
+    store["metadata"]["namespace"] = json!("over-quota");
     store["spec"]["placement"] =
         json!([{ "region": "us-west", "instances": 2 }, { "region": "us-east", "instances": 1 }]);
     fixture.apply(&store).await?;
@@ -91,7 +91,7 @@ async fn respects_resource_quotas(fixture: &ApiFixture) -> Result<()> {
 /// If a quota forbids load balancers, the store's instances are still placed and the `Ready`
 /// condition reports the error.
 async fn reports_load_balancer_quota(fixture: &ApiFixture) -> Result<()> {
-    let namespace = fixture.create_namespace("unbalanced").await?;
+    let namespace = fixture.create_namespace("no-load-balancers").await?;
     let hard = json!({ "spec": { "hard": { "services.loadbalancers": "0" } } });
     namespace
         .apply_core_object("ResourceQuota", "none", hard)
@@ -155,15 +155,15 @@ async fn uses_supplied_passwords(fixture: &ApiFixture) -> Result<()> {
     // Edited manually, with the trailing newline that `echo` adds.
     let secrets = namespace.api::<Secret>();
     let patch = Patch::Merge(json!({ "stringData": { "password": "summer 2026\n" } }));
-    fixture.apply(&store_with_secret("made", None)).await?;
+    fixture.apply(&store_with_secret("generated", None)).await?;
     wait_until("the Secret", WAIT_TIMEOUT, POLL_INTERVAL, || async {
-        Ok(secrets.get("made-app").await?)
+        Ok(secrets.get("generated-app").await?)
     })
     .await?;
     secrets
-        .patch("made-app", &PatchParams::default(), &patch)
+        .patch("generated-app", &PatchParams::default(), &patch)
         .await?;
-    let secret = wait_for_password(&namespace, "made-app", "summer%202026").await?;
+    let secret = wait_for_password(&namespace, "generated-app", "summer%202026").await?;
     ensure!(
         secret["password"] == "summer 2026",
         "the trailing newline was not removed"
@@ -243,7 +243,7 @@ async fn wait_for_password(
 
 /// Checks the API server's validation errors for invalid database and toleration settings.
 async fn validates_pod_settings(fixture: &ApiFixture) -> Result<()> {
-    let target = fixture.create_namespace("words").await?;
+    let target = fixture.create_namespace("invalid-settings").await?;
     let store = target.store_manifest("consumers", &[("us-west", 2)]);
     fixture.apply(&store).await?;
     let change = |field: &str, value: Value| {

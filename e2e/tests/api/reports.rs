@@ -25,7 +25,7 @@ use super::fixture::{ApiFixture, TestNamespace};
 #[tokio::test]
 async fn stores_drill_reports_as_a_chain() -> Result<()> {
     let fixture = ApiFixture::without_crds().await?;
-    let namespace = fixture.create_namespace("drilled").await?;
+    let namespace = fixture.create_namespace("drill-reports").await?;
     Box::pin(appends_reports_in_order(&namespace)).await?;
     cli_exports_verifiable_reports(&namespace).await?;
     does_not_overwrite_unrelated_config_map(&namespace).await?;

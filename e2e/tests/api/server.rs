@@ -10,11 +10,11 @@ use serde_json::json;
 
 use super::fixture::{ApiFixture, POLL_INTERVAL, WAIT_TIMEOUT};
 
-pub(super) async fn runs_pods_on_fake_nodes(world: &ApiFixture) -> Result<()> {
-    let nodes = Api::<Node>::all(world.client());
+pub(super) async fn runs_pods_on_fake_nodes(fixture: &ApiFixture) -> Result<()> {
+    let nodes = Api::<Node>::all(fixture.client());
     let nodes = nodes.list(&ListParams::default()).await?;
     assert_eq!(nodes.items.len(), 6);
-    let pods: Api<Pod> = Api::default_namespaced(world.client());
+    let pods: Api<Pod> = Api::default_namespaced(fixture.client());
     let pod: Pod = serde_json::from_value(json!({
         "metadata": {"name": "demo"},
         "spec": {

@@ -113,7 +113,7 @@ async fn rejects_ineffective_restore_changes(namespace: &TestNamespace<'_>) -> R
     let mark_initialized =
         async |name: &str| patch_status(name, r#"{"status":{"systemIdentifier":"7"}}"#).await;
     let spaced = json!({ "type": "Time", "time": "2026-11-22 09:41:00" });
-    let message = expect_rejection(namespace, &store("back", restore_to(spaced))).await?;
+    let message = expect_rejection(namespace, &store("restored", restore_to(spaced))).await?;
     ensure!(
         message.contains("use RFC 3339 with a time zone, such as 2026-11-22T09:41:00Z"),
         "{message}"
@@ -121,21 +121,21 @@ async fn rejects_ineffective_restore_changes(namespace: &TestNamespace<'_>) -> R
 
     namespace
         .fixture
-        .apply(&store("begun", Value::Null))
+        .apply(&store("initialized", Value::Null))
         .await?;
-    mark_initialized("begun").await?;
+    mark_initialized("initialized").await?;
     let latest = restore_to(json!({ "type": "Latest" }));
-    let message = expect_rejection(namespace, &store("begun", latest.clone())).await?;
+    let message = expect_rejection(namespace, &store("initialized", latest.clone())).await?;
     ensure!(message.contains("restore into a new store"), "{message}");
 
     // A restore that is in progress cannot be removed from the spec either.
     namespace
         .fixture
-        .apply(&store("half", latest.clone()))
+        .apply(&store("restoring", latest.clone()))
         .await?;
     let status_json = r#"{"status":{"backup":{"reason":"Restoring","message":"m"}}}"#;
-    patch_status("half", status_json).await?;
-    let message = expect_rejection(namespace, &store("half", Value::Null)).await?;
+    patch_status("restoring", status_json).await?;
+    let message = expect_rejection(namespace, &store("restoring", Value::Null)).await?;
     ensure!(
         message.contains("the store would start with an empty database"),
         "{message}"
@@ -143,11 +143,11 @@ async fn rejects_ineffective_restore_changes(namespace: &TestNamespace<'_>) -> R
 
     // The database name may change until the restore is done, because the user may only then learn
     // the name in the backup.
-    let mut restored = store("back", latest);
+    let mut restored = store("restored", latest);
     namespace.fixture.apply(&restored).await?;
     restored["spec"]["database"] = json!({ "name": "webshop", "owner": "web" });
     namespace.fixture.apply(&restored).await?;
-    mark_initialized("back").await?;
+    mark_initialized("restored").await?;
     namespace.fixture.apply(&restored).await?;
     let mut changed = restored.clone();
     changed["spec"]["restore"]["to"] = json!({ "type": "Time", "time": "2026-11-22T09:41:00Z" });

@@ -18,7 +18,7 @@ pub(super) async fn lists_collection_failures_and_redacts_secrets(
     let (fixture, namespace_name) = (namespace.fixture, namespace.name.as_str());
     let mut store = namespace.store_manifest("consumers", &[("us-west", 2)]);
     // A missing policy prevents pod creation. Pods on fake nodes could not be queried anyway.
-    store["spec"]["residencyPolicyRef"]["name"] = json!("nobodys");
+    store["spec"]["residencyPolicyRef"]["name"] = json!("missing");
     store["spec"]["postgres"] = json!({ "parameters": { "app.token": CANARY, "work_mem": "8MB" } });
     store["metadata"]["annotations"] = json!({ "example.com/contact": CANARY });
     fixture.apply(&store).await?;

@@ -35,7 +35,7 @@ fn relax_failure_detection(store: &mut Value) {
 ///
 /// Tests must not delete its pods or change its spec. `alone::at_rest` deletes the namespace.
 async fn shared_store(harness: &Harness) -> Result<TestNamespace> {
-    let scope = harness.ensure_namespace("e2e-standing").await?;
+    let scope = harness.ensure_namespace("e2e-shared").await?;
     scope
         .apply(&scope.store_manifest("consumers", &DEFAULT_PLACEMENT, relax_failure_detection))
         .await?;

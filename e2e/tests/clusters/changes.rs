@@ -4,8 +4,10 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
+use domicile_benchmarks::multi_cluster::{
+    STORE, create_store, create_store_with_witness, wait_for_ready,
+};
 use domicile_test_support::harness::TestNamespace;
-use domicile_benchmarks::multi_cluster::{STORE, create_store, create_store_with_witness, wait_for_ready};
 use domicile_testbed::topology::REGIONS;
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt as _;
@@ -48,7 +50,7 @@ fn rollout_state(pod: Option<Pod>, old_uid: Option<&str>) -> RolloutState {
 async fn replace_one_at_a_time(scopes: &[TestNamespace]) -> Result<()> {
     let (first, [region, ..]) = (&scopes[0], REGIONS);
     first.start_client("client", region.label, STORE).await?;
-    let write = "create table kept as select 'before' as word";
+    let write = "create table marker as select 'before' as phase";
     first.client_sql("client", write).await?;
     let mut old_uids = Vec::new();
     for (cluster, scope) in scopes.iter().enumerate() {
@@ -64,10 +66,10 @@ async fn replace_one_at_a_time(scopes: &[TestNamespace]) -> Result<()> {
     loop {
         ticker.tick().await;
         let mut states = Vec::new();
-        for (cluster, (scope, old_uids)) in scopes.iter().zip(&old_uids).enumerate() {
+        for (cluster, (scope, old_uid)) in scopes.iter().zip(&old_uids).enumerate() {
             states.push(rollout_state(
                 instance_pod(scope, cluster).await?,
-                old_uids.as_deref(),
+                old_uid.as_deref(),
             ));
         }
         let unavailable = states
@@ -84,7 +86,7 @@ async fn replace_one_at_a_time(scopes: &[TestNamespace]) -> Result<()> {
     }
     println!("all pods were replaced after {:.0?}", started_at.elapsed());
     wait_for_ready(scopes).await?;
-    let write = "insert into kept values ('after'); select count(*) from kept";
+    let write = "insert into marker values ('after'); select count(*) from marker";
     let rows = first.client_sql("client", write).await?;
     ensure!(rows == "2", "{rows}");
     for scope in scopes {

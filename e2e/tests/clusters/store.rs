@@ -4,8 +4,8 @@
 use std::time::Instant;
 
 use anyhow::{Result, ensure};
-use domicile_test_support::harness::DEFAULT_TIMEOUT;
 use domicile_benchmarks::multi_cluster::{create_store, wait_for_ready};
+use domicile_test_support::harness::DEFAULT_TIMEOUT;
 use domicile_testbed::topology::REGIONS;
 
 const NAMESPACE: &str = "e2e-clusters";

@@ -125,7 +125,7 @@ async fn stores_keep_serving_during_operator_restart() -> Result<()> {
             .sql(
                 &primary,
                 "app",
-                "create table if not exists upgraded (id int); insert into upgraded values (1)",
+                "create table if not exists writes (id int); insert into writes values (1)",
             )
             .await?;
     }

@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use domicile_test_support::harness::{Harness, POLICY, TestNamespace, wait_for};
 use domicile_benchmarks::rights::workflow::{query_ledger, wait_for_workflow_condition, workflows};
+use domicile_test_support::harness::{Harness, POLICY, TestNamespace, wait_for};
 use k8s_openapi::api::core::v1::{Pod, Secret};
 use kube::api::{DynamicObject, ListParams};
 use kube::core::{ApiResource, GroupVersionKind};

@@ -24,7 +24,7 @@ async fn pod_kill_drill_loses_no_commits_and_cleans_up() -> Result<()> {
 #[ignore = "make soak: switchover, freeze and zone loss drills take minutes"]
 async fn other_drill_faults_lose_no_commits_and_clean_up() -> Result<()> {
     let faults = [
-        ("handed-over", json!({ "type": "HandOver" })),
+        ("switchover", json!({ "type": "HandOver" })),
         ("frozen", json!({ "type": "Frozen", "seconds": 15 })),
         ("zone-lost", json!({ "type": "ZoneLost", "seconds": 15 })),
     ];

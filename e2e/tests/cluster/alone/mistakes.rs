@@ -169,7 +169,7 @@ fn all_mistakes(manifests: &ManifestPaths) -> Vec<Mistake> {
                 "label",
                 "namespace",
                 NAMESPACE,
-                "domicile.dev/residency=nobodys",
+                "domicile.dev/residency=missing",
             ])],
             vec![kubectl_args(&[
                 "label",
@@ -221,7 +221,7 @@ impl ManifestPaths {
         policy["metadata"] = json!({ "name": POLICY });
         policy["status"] = Value::Null;
         let overlapping_region = json!({
-            "apiVersion": "domicile.dev/v1alpha1", "kind": "Region", "metadata": { "name": "e2e-twin" },
+            "apiVersion": "domicile.dev/v1alpha1", "kind": "Region", "metadata": { "name": "e2e-overlapping" },
             "spec": { "nodes": { "labels": { REGION_LABEL: "us-west-2" } } },
         });
         Ok(Self {
@@ -229,7 +229,7 @@ impl ManifestPaths {
             region_crd: repo_path("crds/domicile.dev_regions.yaml"),
             protection: repo_path("config/admission/protection.yaml"),
             policy: write_manifest("policy.json", &policy)?,
-            overlapping_region: write_manifest("twin.json", &overlapping_region)?,
+            overlapping_region: write_manifest("overlapping-region.json", &overlapping_region)?,
         })
     }
 }
@@ -277,7 +277,7 @@ async fn run_mistakes_under_load(
     scope.wait_for_ready(STORE).await?;
     scope.start_client("app", "us-east-1", STORE).await?;
     scope
-        .client_sql("app", "create table wrote (at timestamptz default now())")
+        .client_sql("app", "create table writes (at timestamptz default now())")
         .await?;
     let dir = tempfile::tempdir()?;
     let manifests = ManifestPaths::prepare(scope.harness(), dir.path()).await?;
@@ -432,7 +432,7 @@ async fn write_continuously(scope: &TestNamespace, longest_gap: &Mutex<Duration>
     loop {
         // A failed commit is retried, and the time until one succeeds counts as the gap.
         let result = scope
-            .client_sql("app", "insert into wrote default values")
+            .client_sql("app", "insert into writes default values")
             .await;
         let mut longest_gap = longest_gap.lock().map_err(|e| anyhow::anyhow!("{e}"))?;
         *longest_gap = (*longest_gap).max(last_commit.elapsed());

@@ -5,13 +5,13 @@ use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
 use domicile_benchmarks::failover::inject::TargetPod;
+use domicile_benchmarks::residency::failovers;
+use domicile_benchmarks::residency::fixture::ResidencyFixture;
+use domicile_benchmarks::residency::history::StatusHistory;
 use domicile_test_support::harness::{
     DEFAULT_TIMEOUT, Harness, Instance, TestNamespace, condition, instances, wait_for,
     wait_for_deletion,
 };
-use domicile_benchmarks::residency::failovers;
-use domicile_benchmarks::residency::fixture::ResidencyFixture;
-use domicile_benchmarks::residency::history::StatusHistory;
 use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use kube::api::{DynamicObject, EvictParams, ListParams, Patch, PatchParams};
@@ -213,7 +213,7 @@ async fn violating_instance_is_fenced_and_replaced(
 #[ignore = "make soak: clones and removes a temporary standby"]
 async fn drains_node_of_two_instance_store_without_blocking_writes() -> Result<()> {
     let harness = Harness::attach().await?;
-    let scope = harness.fresh_namespace("e2e-emptied").await?;
+    let scope = harness.fresh_namespace("e2e-drained").await?;
     scope
         .apply(&scope.store_manifest("books", &[("us-west", 2)], |store| {
             relax_failure_detection(store);
@@ -266,7 +266,7 @@ async fn evict_standby_and_write(scope: &TestNamespace, standby: &Instance) -> R
         .await?;
     let primary = scope.primary("books").await?;
     scope
-        .sql(&primary, "app", "create table goes_on (id int)")
+        .sql(&primary, "app", "create table after_eviction (id int)")
         .await?;
     Ok(())
 }

@@ -21,7 +21,7 @@ async fn operator_killed_during_creation_leaks_nothing() -> Result<()> {
     };
     // Kill the operator at different stages: after the first Secret, the first PVC and the first
     // pod.
-    for (n, stage) in ["secret", "claim", "pod"].iter().enumerate() {
+    for (n, stage) in ["secret", "PVC", "pod"].iter().enumerate() {
         let store = format!("killed{n}");
         scope
             .apply(&scope.store_manifest(&store, &DEFAULT_PLACEMENT, |_| {}))
@@ -31,7 +31,7 @@ async fn operator_killed_during_creation_leaks_nothing() -> Result<()> {
             "secret" => {
                 drop(wait_for(scope.api::<Secret>(), &format!("{store}-ca"), |_| true).await?);
             }
-            "claim" => {
+            "PVC" => {
                 drop(wait_for(scope.api::<PersistentVolumeClaim>(), &first, |_| true).await?);
             }
             _ => drop(wait_for(scope.api::<Pod>(), &first, |_| true).await?),

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use domicile_test_support::bench_results::percentile;
-use domicile_test_support::harness::{DEFAULT_TIMEOUT, Harness, POLICY, TestNamespace, wait_for};
-use domicile_testbed::metrics_server;
 use domicile_benchmarks::rights::gateway_client::GatewayEndpoint;
 use domicile_benchmarks::rights::surge::{self, LoadProfile};
 use domicile_benchmarks::rights::workflow::{query_ledger, wait_for_workflow_condition};
 use domicile_benchmarks::rights::{sessions, subjects};
+use domicile_test_support::bench_results::percentile;
+use domicile_test_support::harness::{DEFAULT_TIMEOUT, Harness, POLICY, TestNamespace, wait_for};
+use domicile_testbed::metrics_server;
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
 use k8s_openapi::api::core::v1::{Pod, PodCondition};

@@ -4,13 +4,13 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use domicile_benchmarks::rights::gateway_client::GatewayEndpoint;
+use domicile_benchmarks::rights::workflow::{wait_for_workflow_condition, workflows};
+use domicile_benchmarks::rights::{sessions, subjects};
 use domicile_test_support::harness::{
     DEFAULT_TIMEOUT, Harness, POLICY, TestNamespace, wait_for_deletion,
 };
 use domicile_test_support::object_store::{ObjectStore, SIGNING_REGION, endpoint, secret_key_ref};
-use domicile_benchmarks::rights::gateway_client::GatewayEndpoint;
-use domicile_benchmarks::rights::workflow::{wait_for_workflow_condition, workflows};
-use domicile_benchmarks::rights::{sessions, subjects};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Secret};
 use kube::Api;
 use kube::api::{

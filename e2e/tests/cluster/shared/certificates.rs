@@ -14,7 +14,7 @@ use crate::{DEFAULT_PLACEMENT, relax_failure_detection};
 #[ignore = "make soak: waits three times for pods to receive new certificates"]
 async fn rotates_ca_without_locking_out_clients() -> Result<()> {
     let harness = Harness::attach().await?;
-    let scope = harness.fresh_namespace("e2e-authority").await?;
+    let scope = harness.fresh_namespace("e2e-ca-rotation").await?;
     scope
         .apply(&scope.store_manifest("consumers", &DEFAULT_PLACEMENT, relax_failure_detection))
         .await?;

@@ -7,11 +7,11 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use domicile_benchmarks::rights::gateway_client::{GatewayClient, GatewayEndpoint};
+use domicile_benchmarks::rights::workflow::{wait_for_workflow_condition, workflows};
 use domicile_test_support::harness::{
     DEFAULT_TIMEOUT, Harness, POLICY, TestNamespace, condition, wait_for, wait_for_deletion,
 };
-use domicile_benchmarks::rights::gateway_client::{GatewayClient, GatewayEndpoint};
-use domicile_benchmarks::rights::workflow::{wait_for_workflow_condition, workflows};
 use k8s_openapi::api::core::v1::{Secret, Service};
 use kube::api::{DeleteParams, DynamicObject, Patch, PatchParams};
 use serde_json::{Value, json};
@@ -29,16 +29,16 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(90);
 /// A realistic application schema. Each table has a feature that a simple rule does not cover.
 const CREATE_TABLES_SQL: &str = "
     DROP SCHEMA IF EXISTS desk CASCADE; CREATE SCHEMA desk;
-    -- Written as people write.
+    -- Addresses are stored as entered, with any case and whitespace.
     CREATE TABLE desk.member (email text PRIMARY KEY, name text);
     CREATE INDEX ON desk.member (lower(btrim(email)));
-    -- Keys in a circle, one of which is set to NULL.
+    -- Circular foreign keys, one with ON DELETE SET NULL.
     CREATE TABLE desk.buyer (id text PRIMARY KEY, name text, main_order text);
     CREATE TABLE desk.purchase (id text PRIMARY KEY, buyer_id text REFERENCES desk.buyer ON DELETE SET NULL, address text);
     ALTER TABLE desk.buyer ADD FOREIGN KEY (main_order) REFERENCES desk.purchase;
-    -- Reached only by way of another table.
+    -- Reachable only through another table.
     CREATE TABLE desk.ticket (id text PRIMARY KEY, purchase_id text REFERENCES desk.purchase, passenger text);
-    -- Kept for the tax office, with a name that may not be missing.
+    -- Retained for tax purposes, so the NOT NULL name is overwritten.
     CREATE TABLE desk.invoice (id text PRIMARY KEY, buyer_id text, name text NOT NULL);
     CREATE TABLE desk.parcel (id text PRIMARY KEY, name text)";
 

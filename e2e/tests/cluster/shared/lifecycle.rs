@@ -5,8 +5,10 @@ use std::collections::BTreeSet;
 use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
-use domicile_test_support::harness::{DEFAULT_TIMEOUT, Harness, Instance, POLICY, condition, instances};
 use domicile_benchmarks::rights::subjects;
+use domicile_test_support::harness::{
+    DEFAULT_TIMEOUT, Harness, Instance, POLICY, condition, instances,
+};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod, Service};
 use kube::api::{DeleteParams, EvictParams, ListParams};
 use kube::runtime::wait::await_condition;
@@ -331,7 +333,8 @@ async fn deletion_policy_retains_or_deletes_volumes() -> Result<()> {
         .await?;
     // Commits need both instances, so the PDB must reject the eviction. Disable retries, which
     // would otherwise continue for minutes.
-    let mut config = domicile_testbed::control_plane::client_config(&harness.testbed.kubeconfig()).await?;
+    let mut config =
+        domicile_testbed::control_plane::client_config(&harness.testbed.kubeconfig()).await?;
     config.default_retry = false;
     let pods: Api<Pod> = Api::namespaced(Client::try_from(config)?, &scope.namespace);
     let evicted = pods.evict("consumers-2", &EvictParams::default()).await;
@@ -374,7 +377,7 @@ async fn deletion_policy_retains_or_deletes_volumes() -> Result<()> {
 #[ignore = "make soak: creates three stores in sequence"]
 async fn store_recreated_right_after_deletion_starts_empty() -> Result<()> {
     let harness = Harness::attach().await?;
-    let scope = harness.fresh_namespace("e2e-anew").await?;
+    let scope = harness.fresh_namespace("e2e-recreated").await?;
     let manifest = scope.store_manifest("consumers", &[("us-west", 2)], |s| {
         relax_failure_detection(s);
         s["spec"]["deletionPolicy"] = json!("Delete");
@@ -408,7 +411,7 @@ async fn store_recreated_right_after_deletion_starts_empty() -> Result<()> {
 #[tokio::test]
 async fn reports_name_conflict_and_isolates_same_named_stores() -> Result<()> {
     let harness = Harness::attach().await?;
-    let scope = harness.fresh_namespace("e2e-taken").await?;
+    let scope = harness.fresh_namespace("e2e-name-conflict").await?;
     // An unrelated Service has a name that the store needs.
     scope
         .apply(&json!({

@@ -8,13 +8,13 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use domicile_test_support::harness::{
-    DEFAULT_TIMEOUT, Harness, POLICY, TestNamespace, condition, wait_for, wait_for_deletion,
-};
 use domicile_benchmarks::rights::gateway_client::{GatewayClient, GatewayEndpoint};
 use domicile_benchmarks::rights::surge::{self, LoadProfile};
 use domicile_benchmarks::rights::workflow::{query_ledger, wait_for_workflow_condition, workflows};
 use domicile_benchmarks::rights::{sessions, subjects};
+use domicile_test_support::harness::{
+    DEFAULT_TIMEOUT, Harness, POLICY, TestNamespace, condition, wait_for, wait_for_deletion,
+};
 use domicile_testbed::run::wait_until;
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
@@ -204,7 +204,7 @@ async fn deletions_close_with_evidence_during_surge_and_failover() -> Result<()>
 }
 
 /// The name of the client pod that occupies all connection slots.
-const CONNECTION_HOG_POD: &str = "crowd";
+const CONNECTION_HOG_POD: &str = "connection-hog";
 
 /// Simulates an application that abandons its sessions mid-transaction and keeps opening more. The
 /// gateways and workers start later, and must still be able to connect.

@@ -2,9 +2,9 @@
 //! unreadable backlog changes nothing.
 
 use anyhow::{Context, Result, ensure};
-use domicile_test_support::harness::{DEFAULT_TIMEOUT, Harness, POLICY, TestNamespace, wait_for};
 use domicile_benchmarks::rights::gateway_client::{GatewayClient, GatewayEndpoint};
 use domicile_benchmarks::rights::workflow::{wait_for_workflow_condition, workflows};
+use domicile_test_support::harness::{DEFAULT_TIMEOUT, Harness, POLICY, TestNamespace, wait_for};
 use domicile_testbed::run::wait_until;
 use k8s_openapi::api::apps::v1::Deployment;
 use serde_json::{Value, json};
@@ -24,9 +24,9 @@ const BURST_SIZE: usize = 800;
 const CREATE_TABLE_SQL: &str = "
     CREATE SCHEMA burst;
     CREATE TABLE burst.member (id text PRIMARY KEY);
-    CREATE FUNCTION burst.take_time() RETURNS trigger LANGUAGE plpgsql AS
+    CREATE FUNCTION burst.delay() RETURNS trigger LANGUAGE plpgsql AS
         $$ BEGIN PERFORM pg_sleep(0.2); RETURN OLD; END $$;
-    CREATE TRIGGER slow BEFORE DELETE ON burst.member FOR EACH ROW EXECUTE FUNCTION burst.take_time()";
+    CREATE TRIGGER slow BEFORE DELETE ON burst.member FOR EACH ROW EXECUTE FUNCTION burst.delay()";
 
 fn workflow_manifest(scope: &TestNamespace) -> Value {
     json!({

@@ -22,7 +22,7 @@ const BATCH_INTERVAL: Duration = Duration::from_millis(3750);
 #[ignore = "make soak: writes for two minutes"]
 async fn data_volume_grows_before_it_is_full() -> Result<()> {
     let harness = Harness::attach().await?;
-    let scope = harness.fresh_namespace("e2e-room").await?;
+    let scope = harness.fresh_namespace("e2e-volume-growth").await?;
     let manifest = scope.store_manifest("books", &[("us-west", 1)], |store| {
         relax_failure_detection(store);
         store["spec"]["durability"] = json!("Preferred");
