@@ -26,10 +26,10 @@ async fn operator_view(backups: &BackupFixture) -> BackupInventory {
         keys: &keys,
         forget: false,
     };
-    let (mut catalogue, bucket) = (BackupCatalog::default(), backups.minio.bucket(STORE_PREFIX));
-    let refresh = catalogue.refresh(&bucket, &params, true, Timestamp::now());
+    let (mut catalog, bucket) = (BackupCatalog::default(), backups.minio.bucket(STORE_PREFIX));
+    let refresh = catalog.refresh(&bucket, &params, true, Timestamp::now());
     refresh.await.unwrap();
-    catalogue.inventory.unwrap()
+    catalog.inventory.unwrap()
 }
 
 /// Commits a row, completes its WAL segment, and returns the segment's name.
@@ -42,6 +42,7 @@ async fn commit_segment(node: &Node, id: u32) -> String {
 }
 
 #[tokio::test]
+#[ignore = "make soak: two restores, one of which waits for the gap to close"]
 async fn archive_gap_after_crash_blocks_restore_until_restart_fills_it() {
     let fixture = Fixture::new(1, "Preferred");
     let mut backups = BackupFixture::new(&fixture, 1).await;

@@ -7,9 +7,10 @@ use domicile::api::privacy_data_store::InstanceRole;
 use domicile::api::store_backup::{BackupStatus, WantedBackup};
 use domicile::backup::bucket::BackupBucket;
 use domicile::backup::erasure_journal::{ErasureJournalEntry, JournalBatch, JournalRow};
-use domicile::backup::layout::{self, WalObject, parse_lsn, parse_segment_name};
+use domicile::backup::layout::{self, WalObject, parse_segment_name};
 use domicile::backup::wal_index::WalIndex;
 use domicile::shared::encryption::KeyPair;
+use domicile::shared::lsn::parse_lsn;
 use tokio::process::Command;
 use uuid::Uuid;
 
@@ -116,6 +117,7 @@ async fn run_command(binary: &Path, arguments: &[&str]) -> String {
 }
 
 #[tokio::test]
+#[ignore = "make soak: a base backup, a switchover and a restore"]
 async fn manual_restore_recovers_commits_from_two_primaries() {
     let fixture = Fixture::new(2, "Preferred");
     let (minio, key) = start_bucket(&fixture, 2).await;
@@ -139,6 +141,7 @@ async fn manual_restore_recovers_commits_from_two_primaries() {
         .await
         .unwrap();
     let old_timeline = archived_wal(&lineage).await.latest_timeline();
+    fixture.wait_for_sync_standbys(&first, &[2]).await;
     first.stop().await;
     // The standby needs the old primary's vote for a majority.
     let _first = fixture.start(1);
@@ -226,6 +229,7 @@ async fn manual_restore_recovers_commits_from_two_primaries() {
 /// Attestations use this list. Any entry that is not an instance counts as an unauthorized
 /// replication client and a residency violation.
 #[tokio::test]
+#[ignore = "make soak: polls throughout a base backup at low CPU priority"]
 async fn own_base_backup_is_not_listed_as_replication_client() {
     let fixture = Fixture::new(1, "Preferred");
     let (minio, _) = start_bucket(&fixture, 1).await;
@@ -373,6 +377,7 @@ async fn writes_continue_during_bucket_outage_and_archive_catches_up() {
 }
 
 #[tokio::test]
+#[ignore = "make soak: takes a base backup at low CPU priority"]
 async fn reports_base_backup_failure_on_corrupt_page() {
     let fixture = Fixture::new(1, "Preferred");
     let (_minio, _) = start_bucket(&fixture, 1).await;

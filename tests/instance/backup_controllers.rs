@@ -30,6 +30,7 @@ use kube::runtime::watcher::Event;
 use serde_json::{Value, json};
 
 use crate::minio::{ACCESS_KEY_ID, BUCKET, Minio, SECRET_ACCESS_KEY};
+use crate::servers::wait_until;
 use crate::subnet::Subnet;
 
 pub const STORE_PATH: &str = "/apis/domicile.dev/v1alpha1/namespaces/n/privacydatastores/s";
@@ -151,9 +152,9 @@ impl OperatorFixture {
         let minio = Minio::start(&Subnet::new(), 1).await;
         let (server, recovery_key) = (FakeApiServer::default(), KeyPair::new());
         let key = |key: &str| json!({ "secretKeyRef": { "name": "s3", "key": key } });
-        let encode = |encode: &str| {
+        let encode = |text: &str| {
             use base64::Engine as _;
-            json!(base64::engine::general_purpose::STANDARD.encode(encode))
+            json!(base64::engine::general_purpose::STANDARD.encode(text))
         };
         for (path, object) in [
             (
@@ -332,10 +333,10 @@ impl OperatorFixture {
                 partial_len: upto,
             }
             .name();
-            lineage.put(&name, "log").await.unwrap();
+            lineage.put(&name, "wal").await.unwrap();
         }
         lineage
-            .put(&base_backup_chunk_path(id, 0), "piece")
+            .put(&base_backup_chunk_path(id, 0), "chunk")
             .await
             .unwrap();
         let now = Timestamp::now();
@@ -559,6 +560,12 @@ async fn reports_lost_backup_keys_until_secret_is_restored() {
                 .all(|(name, key)| escrow.get(name) == Some(key))
         );
         assert_eq!(escrow.len(), 4);
+        // Backup IDs have a resolution of one second, and the two backups need different ones.
+        let second = Timestamp::now().as_second();
+        wait_until("the next second has begun", async || {
+            Timestamp::now().as_second() > second
+        })
+        .await;
         // Once the instances have had time to receive the new keys, the operator requests another
         // base backup.
         fixture.server.update(&path, |secret| {

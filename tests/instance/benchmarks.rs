@@ -14,17 +14,17 @@ use std::path::Path;
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
+use domicile_test_support::bench_results::{BenchResult, format_table};
 use nix::sys::signal::Signal;
 use tokio::process::Command;
-use domicile_test_support::bench_results::{BenchResult, format_table};
 
 use self::pgbackrest::PgBackRest;
 use crate::backup::{mount_backup_secret, request_backup, wait_for_lineage};
 use crate::fixture::{Fixture, Node, PORT, postgres_bin_dir, wait_until};
 use crate::minio::Minio;
 use crate::subnet::Subnet;
-use domicile::backup::layout::parse_lsn;
 use domicile::instance::archiving::control::read_status;
+use domicile::shared::lsn::parse_lsn;
 
 /// The results file named by `DOMICILE_FIGURES`, which scripts/bench sets.
 static RESULTS_FILE: OnceLock<File> = OnceLock::new();

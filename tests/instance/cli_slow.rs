@@ -37,11 +37,17 @@ async fn shows_slowest_statements_without_personal_data() {
     assert!(response.contains("Kanarkey 3"), "{response}");
     let text = render("s", &serde_json::from_str(&response).unwrap());
     println!("{text}");
-    let mut lines = text.lines().skip(3);
-    let first = lines.next().unwrap();
+    // On a loaded machine any statement can be the slowest, so check only the order.
+    let statement = "  SELECT id, pg_sleep($1) FROM loan WHERE who = $2";
+    assert!(text.lines().any(|line| line.ends_with(statement)), "{text}");
+    let stats: serde_json::Value = serde_json::from_str(&response).unwrap();
+    let slowest = stats["slowest"].as_array().unwrap().iter();
+    let times: Vec<_> = slowest
+        .map(|s| s["milliseconds"].as_f64().unwrap())
+        .collect();
     assert!(
-        first.ends_with("  SELECT id, pg_sleep($1) FROM loan WHERE who = $2"),
-        "{text}"
+        times[0] >= 500.0 && times.is_sorted_by(|a, b| a >= b),
+        "{times:?}"
     );
     assert!(!text.contains(CANARY), "{text}");
     assert!(!captured_logs().contains(CANARY));

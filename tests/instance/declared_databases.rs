@@ -94,7 +94,7 @@ async fn creates_declared_objects_once_and_never_drops_them() {
 
     // The application's role owns the new database, and other roles cannot connect to it.
     let create_role = format!(
-        "CREATE ROLE stranger LOGIN PASSWORD '{}'",
+        "CREATE ROLE other LOGIN PASSWORD '{}'",
         PASSWORD.replace('\'', "''")
     );
     node.sql(&create_role).await.unwrap();
@@ -104,12 +104,10 @@ async fn creates_declared_objects_once_and_never_drops_them() {
     let create_table = "CREATE TABLE bill (id int); INSERT INTO bill VALUES (7)";
     query_as("billing", "app", create_table).await.unwrap();
     assert_eq!(
-        query_as("app", "stranger", "SELECT 1").await.as_deref(),
+        query_as("app", "other", "SELECT 1").await.as_deref(),
         Ok("1")
     );
-    let error = query_as("billing", "stranger", "SELECT 1")
-        .await
-        .unwrap_err();
+    let error = query_as("billing", "other", "SELECT 1").await.unwrap_err();
     assert!(error.contains("permission denied for database"), "{error}");
 
     let before = catalog_versions(&node).await;

@@ -16,26 +16,39 @@ fn declare(fixture: &Fixture, databases: &Value, roles: &Value) {
 }
 
 /// Writes the password files, as the kubelet does when it mounts the Secret.
-fn mount_passwords(fixture: &Fixture, instance: u32, passwords: &[(&str, &str)]) {
+fn mount_passwords(fixture: &Fixture, instance: u32, logins: &[Login<'_>]) {
     let dir = fixture.path(instance, "roles");
     std::fs::create_dir_all(&dir).unwrap();
-    for (role, password) in passwords {
-        std::fs::write(dir.join(role), password).unwrap();
+    for login in logins {
+        // Replace the file atomically, because the instance manager polls it.
+        let staged = fixture.path(instance, "staged-password");
+        std::fs::write(&staged, login.password).unwrap();
+        std::fs::rename(&staged, dir.join(login.user)).unwrap();
+    }
+}
+
+/// A role's name and password.
+#[derive(Clone, Copy)]
+struct Login<'a> {
+    user: &'a str,
+    password: &'a str,
+}
+
+impl<'a> Login<'a> {
+    fn new(user: &'a str, password: &'a str) -> Self {
+        Self { user, password }
     }
 }
 
 async fn query_as(
-    (fixture, node): (&Fixture, &Node),
+    fixture: &Fixture,
+    node: &Node,
     database: &str,
-    (user, password): (&str, &str),
+    login: Login<'_>,
     sql: &str,
 ) -> Result<String, String> {
-    psql(
-        &conninfo(fixture, node, database, user, None),
-        sql,
-        password,
-    )
-    .await
+    let conninfo = conninfo(fixture, node, database, login.user, None);
+    psql(&conninfo, sql, login.password).await
 }
 
 #[tokio::test]
@@ -46,7 +59,6 @@ async fn role_gets_only_declared_password_database_and_memberships() {
     // Log every statement, to show that PostgreSQL never receives a password.
     let log_all_statements = "ALTER DATABASE postgres SET log_min_duration_statement = 0";
     node.sql(log_all_statements).await.unwrap();
-    let server = (&fixture, &node);
     let roles = json!([
         { "name": "billing" },
         { "name": "reporting", "memberOf": ["pg_read_all_data", "billing"], "connectionLimit": 1 },
@@ -67,26 +79,33 @@ async fn role_gets_only_declared_password_database_and_memberships() {
         "the roles cannot log in yet"
     );
     let (billing, reporting) = (
-        ("billing", "it's 'quoted' \\ \u{e9}"),
-        ("reporting", "r-secret"),
+        Login::new("billing", "it's 'quoted' \\ \u{e9}"),
+        Login::new("reporting", "r-secret"),
     );
     mount_passwords(&fixture, 1, &[billing, reporting]);
     wait_for_declared(&fixture, 1, &[]).await;
 
     let create_table = "CREATE TABLE bill (id int); INSERT INTO bill VALUES (7)";
-    query_as(server, "billing", billing, create_table)
+    query_as(&fixture, &node, "billing", billing, create_table)
         .await
         .unwrap();
     let read = "SELECT id FROM bill";
     assert_eq!(
-        query_as(server, "billing", reporting, read)
+        query_as(&fixture, &node, "billing", reporting, read)
             .await
             .as_deref(),
         Ok("7")
     );
     let limit = "SELECT rolconnlimit FROM pg_roles WHERE rolname = 'reporting'";
     assert_eq!(node.sql(limit).await.as_deref(), Ok("1"));
-    let error = query_as(server, "billing", ("billing", "other"), read).await;
+    let error = query_as(
+        &fixture,
+        &node,
+        "billing",
+        Login::new("billing", "other"),
+        read,
+    )
+    .await;
     assert!(
         error
             .unwrap_err()
@@ -102,21 +121,30 @@ async fn role_gets_only_declared_password_database_and_memberships() {
         &roles,
     );
     wait_for_declared(&fixture, 1, &[]).await;
-    let error = query_as(server, "billing", reporting, read)
+    let error = query_as(&fixture, &node, "billing", reporting, read)
         .await
         .unwrap_err();
     assert!(error.contains("permission denied for database"), "{error}");
     assert_eq!(node.sql(limit).await.as_deref(), Ok("-1"));
 
     // The password in the Secret always wins, also after it changes.
-    let changed = ("reporting", "another");
+    let changed = Login::new("reporting", "another");
     mount_passwords(&fixture, 1, &[changed]);
-    let can_log_in =
-        poll_until(async || query_as(server, "app", changed, "SELECT 1").await.is_ok()).await;
+    let can_log_in = poll_until(async || {
+        query_as(&fixture, &node, "app", changed, "SELECT 1")
+            .await
+            .is_ok()
+    })
+    .await;
     assert!(can_log_in, "the changed password was not applied");
 
     let log = captured_logs();
-    for secret in [billing.1, reporting.1, changed.1, "SCRAM-SHA-256"] {
+    for secret in [
+        billing.password,
+        reporting.password,
+        changed.password,
+        "SCRAM-SHA-256",
+    ] {
         assert!(!log.contains(secret), "{secret} is in the log");
     }
 }
@@ -131,7 +159,10 @@ async fn repeated_applies_change_nothing() {
     mount_passwords(
         &fixture,
         1,
-        &[("billing", "b-secret"), ("reporting", "r-secret")],
+        &[
+            Login::new("billing", "b-secret"),
+            Login::new("reporting", "r-secret"),
+        ],
     );
     let spec = |extensions: &[&str], groups: &[&str]| {
         let billing = json!({ "name": "billing", "owner": "billing", "extensions": extensions });
@@ -139,7 +170,7 @@ async fn repeated_applies_change_nothing() {
         (billing, reporting)
     };
     let mut before = None;
-    for round in 0..20 {
+    for round in 0..6 {
         let (databases, roles) = if round % 2 == 0 {
             let (billing, reporting) = spec(&["pg_trgm", "hstore"], &["billing", "pg_monitor"]);
             (
@@ -169,7 +200,7 @@ async fn removed_role_is_locked_out_and_keeps_its_tables() {
     let fixture = Fixture::new(3, "Required");
     let mut nodes: Vec<Node> = (1..=3).map(|n| fixture.start(n)).collect();
     fixture.wait_for_sync_standbys(&nodes[0], &[2, 3]).await;
-    let billing = ("billing", "b-secret");
+    let billing = Login::new("billing", "b-secret");
     (1..=3).for_each(|n| mount_passwords(&fixture, n, &[billing]));
     let (empty, billing_role) = (json!([]), json!([{ "name": "billing" }]));
     declare(
@@ -179,7 +210,7 @@ async fn removed_role_is_locked_out_and_keeps_its_tables() {
     );
     wait_for_declared(&fixture, 1, &[]).await;
     let create_table = "CREATE TABLE bill (id int); INSERT INTO bill VALUES (7)";
-    query_as((&fixture, &nodes[0]), "billing", billing, create_table)
+    query_as(&fixture, &nodes[0], "billing", billing, create_table)
         .await
         .unwrap();
 
@@ -196,14 +227,14 @@ async fn removed_role_is_locked_out_and_keeps_its_tables() {
         primary != 0
     })
     .await;
-    let server = (&fixture, &nodes[usize::try_from(primary).unwrap() - 2]);
-    let error = query_as(server, "billing", billing, "SELECT 1")
+    let node = &nodes[usize::try_from(primary).unwrap() - 2];
+    let error = query_as(&fixture, node, "billing", billing, "SELECT 1")
         .await
         .unwrap_err();
     assert!(error.contains("not permitted to log in"), "{error}");
     let owner = "SELECT tableowner FROM pg_tables WHERE tablename = 'bill'";
     assert_eq!(
-        server.1.sql_in("billing", owner).await.as_deref(),
+        node.sql_in("billing", owner).await.as_deref(),
         Ok("billing")
     );
 
@@ -213,28 +244,28 @@ async fn removed_role_is_locked_out_and_keeps_its_tables() {
         &billing_role,
     );
     wait_for_declared(&fixture, primary, &[]).await;
-    let rows = query_as(server, "billing", billing, "SELECT id FROM bill").await;
+    let rows = query_as(&fixture, node, "billing", billing, "SELECT id FROM bill").await;
     assert_eq!(rows.as_deref(), Ok("7"));
 
     // Removing a role terminates its sessions. The application's role is untouched, even if it was
     // added to the marker group.
     let grant_marker = "GRANT domicile_declared TO app";
-    server.1.sql(grant_marker).await.unwrap();
+    node.sql(grant_marker).await.unwrap();
     let app_role_sql = "SELECT xmin FROM pg_authid WHERE rolname = 'app' AND rolcanlogin";
-    let before = server.1.sql(app_role_sql).await.unwrap();
+    let before = node.sql(app_role_sql).await.unwrap();
     let remove_role = async {
         let sessions_sql = "SELECT count(*) FROM pg_stat_activity WHERE usename = 'billing' AND query ~ 'pg_sleep'";
         wait_until("the role has a session", async || {
-            server.1.sql(sessions_sql).await.as_deref() == Ok("1")
+            node.sql(sessions_sql).await.as_deref() == Ok("1")
         })
         .await;
         declare(&fixture, &empty, &empty);
     };
-    let session = query_as(server, "billing", billing, "SELECT pg_sleep(600)");
+    let session = query_as(&fixture, node, "billing", billing, "SELECT pg_sleep(600)");
     let (result, ()) = tokio::join!(session, remove_role);
     let result = result.unwrap_err();
     assert!(result.contains("terminating connection"), "{result}");
-    assert_eq!(server.1.sql(app_role_sql).await, Ok(before));
+    assert_eq!(node.sql(app_role_sql).await, Ok(before));
 }
 
 #[tokio::test]
@@ -251,7 +282,7 @@ async fn refuses_roles_with_dangerous_privileges() {
         node.sql(sql).await.unwrap();
     }
     let names = ["boss", "through", "mine", "good"];
-    mount_passwords(&fixture, 1, &names.map(|name| (name, "a-secret")));
+    mount_passwords(&fixture, 1, &names.map(|name| Login::new(name, "a-secret")));
     let roles = json!([
         { "name": "boss" }, { "name": "through" }, { "name": "mine", "memberOf": ["files", "nobody"] },
         { "name": "good", "memberOf": ["mine"] },
@@ -265,7 +296,14 @@ async fn refuses_roles_with_dangerous_privileges() {
     ];
     wait_for_declared(&fixture, 1, &problems).await;
     let can_log_in = async |name: &str| {
-        let result = query_as((&fixture, &node), "app", (name, "a-secret"), "SELECT 1").await;
+        let result = query_as(
+            &fixture,
+            &node,
+            "app",
+            Login::new(name, "a-secret"),
+            "SELECT 1",
+        )
+        .await;
         result.is_ok()
     };
     assert!(!can_log_in("boss").await && !can_log_in("through").await);

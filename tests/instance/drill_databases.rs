@@ -22,8 +22,8 @@ async fn wait_for_drills(fixture: &Fixture, instance: u32, runs: &[&str]) {
 
 /// Lists the roles, databases and session users whose names start with `drill-`.
 async fn drill_objects(node: &Node) -> String {
-    let sql = "SELECT concat_ws(' ', (SELECT string_agg(rolname, ',' ORDER BY 1) FROM pg_roles WHERE rolname LIKE 'drill-%'), \
-        (SELECT string_agg(datname, ',' ORDER BY 1) FROM pg_database WHERE datname LIKE 'drill-%'), \
+    let sql = "SELECT concat_ws(' ', (SELECT string_agg(rolname, ',' ORDER BY rolname) FROM pg_roles WHERE rolname LIKE 'drill-%'), \
+        (SELECT string_agg(datname, ',' ORDER BY datname) FROM pg_database WHERE datname LIKE 'drill-%'), \
         (SELECT string_agg(usename, ',') FROM pg_stat_activity WHERE usename LIKE 'drill-%'))";
     node.sql(sql).await.unwrap()
 }
@@ -69,9 +69,8 @@ async fn drill_database_accepts_only_the_drill_role() {
     // Dropping the database terminates its sessions.
     let session = tokio::spawn(async move { psql(&drill_conninfo, "SELECT pg_sleep(600)").await });
     wait_until("the drill role has a session", async || {
-        drill_objects(&node)
-            .await
-            .ends_with(&format!(" {DRILL_RUN}"))
+        let sleeping = "SELECT usename FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
+        node.sql(sleeping).await.as_deref() == Ok(DRILL_RUN)
     })
     .await;
     set_drills(&fixture, &[other]);
@@ -81,6 +80,7 @@ async fn drill_database_accepts_only_the_drill_role() {
 }
 
 #[tokio::test]
+#[ignore = "make soak: waits for the backoff after each conflict"]
 async fn keeps_user_objects_with_drill_like_names() {
     let fixture = Fixture::new(1, "Preferred");
     let node = fixture.start(1);

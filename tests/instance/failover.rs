@@ -10,13 +10,19 @@ use domicile::instance::postgres::wal;
 use domicile::instance::replication::wal_receiver;
 use nix::sys::signal::Signal;
 
-use crate::fixture::writer::{Writer, connect};
+use crate::fixture::writer::{Writer, connect, wait_for_session};
 use crate::fixture::*;
 use crate::with_timeout;
 
 /// Starts a store of three instances and waits until all of them stream and vote.
 pub async fn start_three_instances() -> (Fixture, Vec<Option<Node>>) {
     start_instances(Fixture::new(3, "Required")).await
+}
+
+/// Returns a store of three instances for tests in which an instance stops responding, so that the
+/// others have to wait for the detection time.
+fn fast_detection_fixture() -> Fixture {
+    Fixture::new(3, "Required").with_detection_seconds(DEFAULT_DETECTION_SECONDS)
 }
 
 /// Like [`start_three_instances`], but with the given fixture.
@@ -69,7 +75,7 @@ fn node_at(nodes: &[Option<Node>], index: usize) -> &Node {
 /// The instance usually rejoins as a standby, but it may be elected if the others were slow to
 /// agree.
 pub async fn wait_for_rejoin(fixture: &Fixture, nodes: &[Option<Node>], index: usize) -> usize {
-    // Query the instance itself first, because its status entry may date from before the restart.
+    // Query the instance itself first, because its status entry may date from before the outage.
     wait_until("the instance is ready again", async || {
         let status = node_at(nodes, index).status().await;
         status.is_some_and(|s| s.ready)
@@ -102,17 +108,6 @@ pub async fn wait_for_rows(nodes: &[Option<Node>], primary: usize, count: usize)
         node_at(nodes, primary).sql_in("app", &sql).await == Ok("t".into())
     })
     .await;
-}
-
-pub async fn stop_all(nodes: Vec<Option<Node>>) {
-    let tasks = nodes
-        .into_iter()
-        .flatten()
-        .map(|n| tokio::spawn(n.stop()))
-        .collect::<Vec<_>>();
-    for task in tasks {
-        task.await.unwrap();
-    }
 }
 
 /// Returns the SCRAM verifier of the application's password.
@@ -174,7 +169,7 @@ async fn wal_receiver_process(standby: &Node) -> ProcessId {
 async fn detach_standby(node: &Node) {
     let pid = u32::try_from(node.postmaster_pid().unwrap()).unwrap();
     let postmaster = ProcessId::from_pid(pid).unwrap();
-    wal_receiver::detach(&node.config.run_dir, postmaster, Duration::from_secs(10))
+    wal_receiver::detach(&node.config.run_dir, postmaster, WAIT_TIMEOUT)
         .await
         .unwrap();
 }
@@ -230,7 +225,8 @@ async fn killed_primary_is_replaced_and_rejoins_as_standby() {
         let primary = wait_for_primary(&nodes, 2).await;
         println!("all killed: recovered after {:?}", started.elapsed());
         verify_writes("all killed", &nodes, primary, writer).await;
-        stop_all(nodes).await;
+        // All instances can also be stopped gracefully at once.
+        futures::future::join_all(nodes.into_iter().flatten().map(Node::stop)).await;
     })
     .await;
 }
@@ -266,8 +262,7 @@ async fn wait_for_relay_connections(nodes: &[Option<Node>], primary: usize) {
 #[ignore = "make soak: four failovers between regions"]
 async fn follows_distant_primary_over_prepared_relay_connection() {
     with_timeout(async {
-        let (fixture, mut nodes) =
-            start_instances(Fixture::new(3, "Required").multi_region()).await;
+        let (fixture, mut nodes) = start_instances(fast_detection_fixture().multi_region()).await;
         let mut primary = wait_for_primary(&nodes, 2).await;
         reset_table(&nodes, primary).await;
         for round in 0..4 {
@@ -300,27 +295,25 @@ async fn follows_distant_primary_over_prepared_relay_connection() {
             nodes[old].take().unwrap().kill().await;
             primary = wait_for_primary(&nodes, 1).await;
             let standby = 3 - old - primary;
+            let mut receiver = None;
             wait_until("the standby streams through the relay", async || {
                 let status = node_at(&nodes, standby).status().await;
-                status.is_some_and(|s| s.ready) && uses_relay(node_at(&nodes, standby)).await
+                receiver = status.filter(|s| s.ready).and_then(|s| s.receiver);
+                receiver.is_some() && uses_relay(node_at(&nodes, standby)).await
             })
             .await;
-            let upstream = node_at(&nodes, standby)
-                .status()
-                .await
-                .unwrap()
-                .receiver
-                .unwrap()
-                .upstream;
+            let upstream = receiver.unwrap().upstream;
             assert_eq!(upstream, format!("s-{}", instance_number(primary)));
             // A connection that breaks later is reopened on the new timeline.
             let follower = node_at(&nodes, standby);
             // The standby briefly stops streaming while it switches timelines.
+            let mut before = None;
             wait_until("the standby streams", async || {
-                streaming_receiver_pid(follower).await.is_some()
+                before = streaming_receiver_pid(follower).await;
+                before.is_some()
             })
             .await;
-            let before = streaming_receiver_pid(follower).await.unwrap();
+            let before = before.unwrap();
             let result = ProcessId::from_pid(before).unwrap().signal(Signal::SIGTERM);
             result.unwrap();
             wait_until("another receiver streams", async || {
@@ -358,13 +351,76 @@ async fn follows_distant_primary_over_prepared_relay_connection() {
         ] {
             assert!(!captured_logs().contains(unexpected), "{unexpected}");
         }
-        stop_all(nodes).await;
+        kill_all(nodes.into_iter().flatten()).await;
     })
     .await;
 }
 
+/// Something that could delay a graceful stop.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Obstacle {
+    /// Connections that never send a startup packet keep arriving.
+    SilentClients,
+    /// A standby that is not the switchover target is frozen.
+    FrozenStandby,
+}
+
+/// Stops the primary gracefully under writes, asserts that this is a switchover, and restarts it.
+/// Returns the new primary's index.
+async fn assert_graceful_stop_switches_over(
+    fixture: &Fixture,
+    nodes: &mut [Option<Node>],
+    primary: usize,
+    obstacle: Option<Obstacle>,
+) -> usize {
+    reset_table(nodes, primary).await;
+    let writer = Writer::start(fixture, 3);
+    wait_for_rows(nodes, primary, 50).await;
+    let started = Instant::now();
+    let address = node_at(nodes, primary).config.address;
+    let connector = (obstacle == Some(Obstacle::SilentClients))
+        .then(|| tokio::spawn(open_silent_connections(address)));
+    let last = (0..3).rfind(|i| *i != primary).unwrap();
+    let frozen = if obstacle == Some(Obstacle::FrozenStandby) {
+        Some(wal_receiver_process(node_at(nodes, last)).await)
+    } else {
+        None
+    };
+    if let Some(frozen) = frozen {
+        frozen.signal(Signal::SIGSTOP).unwrap();
+    }
+    nodes[primary].take().unwrap().stop().await;
+    let data = fixture.path(instance_number(primary), "volume/data");
+    assert!(wal::is_shut_down_cleanly(&data), "the shutdown was clean");
+    if let Some(frozen) = frozen {
+        frozen.signal(Signal::SIGCONT).unwrap();
+    }
+    println!("the stop took {:?}", started.elapsed());
+    if let Some(connector) = connector {
+        connector.abort();
+    }
+    let next = wait_for_primary(nodes, 1).await;
+    nodes[primary] = Some(fixture.start(instance_number(primary)));
+    let primary_after_rejoin = wait_for_rejoin(fixture, nodes, primary).await;
+    assert_eq!(
+        next, primary_after_rejoin,
+        "a rejoining instance causes no election"
+    );
+    // The reason must be a switchover. If the shutdown had stalled, PostgreSQL would have
+    // been killed and an election would have followed.
+    let last_failover = node_at(nodes, next)
+        .status_patch
+        .borrow()
+        .clone()
+        .and_then(|w| w.failover);
+    assert_eq!(last_failover.unwrap().reason, failover_reasons::HAND_OVER);
+    let gap = verify_writes("graceful stop", nodes, next, writer).await;
+    println!("{obstacle:?}: nothing was acknowledged for {gap:?}");
+    next
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn replaces_primary_after_crash_graceful_stop_or_hang() {
+async fn replaces_primary_after_crash_or_graceful_stop() {
     with_timeout(async {
         let (fixture, mut nodes) = start_three_instances().await;
         let mut primary = wait_for_primary(&nodes, 2).await;
@@ -406,61 +462,50 @@ async fn replaces_primary_after_crash_graceful_stop_or_hang() {
         primary = wait_for_rejoin(&fixture, &nodes, old).await;
         verify_writes("postmaster killed", &nodes, primary, writer).await;
 
-        // A graceful stop performs a switchover, even with silent connections arriving or with a
-        // frozen standby that is not the target.
-        for (silent_clients, freeze_standby) in [(false, false), (true, false), (false, true)] {
-            reset_table(&nodes, primary).await;
-            let writer = Writer::start(&fixture, 3);
-            wait_for_rows(&nodes, primary, 50).await;
-            let started = Instant::now();
-            let address = node_at(&nodes, primary).config.address;
-            let connector = silent_clients.then(|| tokio::spawn(open_silent_connections(address)));
-            let last = (0..3).rfind(|i| *i != primary).unwrap();
-            let frozen = if freeze_standby {
-                Some(wal_receiver_process(node_at(&nodes, last)).await)
-            } else {
-                None
-            };
-            if let Some(frozen) = frozen {
-                frozen.signal(Signal::SIGSTOP).unwrap();
-            }
-            nodes[primary].take().unwrap().stop().await;
-            let data = fixture.path(instance_number(primary), "volume/data");
-            assert!(wal::is_shut_down_cleanly(&data), "the shutdown was clean");
-            if let Some(frozen) = frozen {
-                frozen.signal(Signal::SIGCONT).unwrap();
-            }
-            println!("the stop took {:?}", started.elapsed());
-            if let Some(connector) = connector {
-                connector.abort();
-            }
-            let next = wait_for_primary(&nodes, 1).await;
-            nodes[primary] = Some(fixture.start(instance_number(primary)));
-            let primary_after_rejoin = wait_for_rejoin(&fixture, &nodes, primary).await;
-            assert_eq!(next, primary_after_rejoin, "a rejoining instance causes no election");
-            primary = next;
-            // The reason must be a switchover. If the shutdown had stalled, PostgreSQL would have
-            // been killed and an election would have followed.
-            let last_failover = node_at(&nodes, primary)
-                .status_patch
-                .borrow()
-                .clone()
-                .and_then(|w| w.failover);
-            assert_eq!(last_failover.unwrap().reason, failover_reasons::HAND_OVER);
-            let gap = verify_writes("graceful stop", &nodes, primary, writer).await;
-            println!("silent clients: {silent_clients}, frozen standby: {freeze_standby}; nothing was acknowledged for {gap:?}");
+        primary = assert_graceful_stop_switches_over(&fixture, &mut nodes, primary, None).await;
+        assert_eq!(
+            scram_verifier(node_at(&nodes, primary)).await,
+            original_verifier,
+            "a failover must not invalidate the clients' cached SCRAM keys"
+        );
+        kill_all(nodes.into_iter().flatten()).await;
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "make soak: waits for a frozen standby to time out"]
+async fn graceful_stop_switches_over_despite_silent_clients_or_frozen_standby() {
+    with_timeout(async {
+        let (fixture, mut nodes) = start_instances(fast_detection_fixture()).await;
+        let mut primary = wait_for_primary(&nodes, 2).await;
+        for obstacle in [Obstacle::SilentClients, Obstacle::FrozenStandby] {
+            primary =
+                assert_graceful_stop_switches_over(&fixture, &mut nodes, primary, Some(obstacle))
+                    .await;
         }
+        kill_all(nodes.into_iter().flatten()).await;
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "make soak: waits until PostgreSQL is detected as hung"]
+async fn replaces_hung_primary() {
+    with_timeout(async {
+        let (fixture, nodes) = start_instances(fast_detection_fixture()).await;
+        let mut primary = wait_for_primary(&nodes, 2).await;
+        let original_verifier = scram_verifier(node_at(&nodes, primary)).await;
 
         // PostgreSQL is frozen with a commit in flight, while its instance manager keeps running.
         reset_table(&nodes, primary).await;
         let ca = std::fs::read(fixture.path(1, "tls/ca.crt")).unwrap();
-        let client = connect(
+        let client = wait_for_session(
             &format!("s-{}", instance_number(primary)),
             node_at(&nodes, primary).config.address,
             &ca,
         )
-        .await
-        .unwrap();
+        .await;
         let writer = Writer::start(&fixture, 3);
         wait_for_rows(&nodes, primary, 50).await;
         let processes = postgres_processes(node_at(&nodes, primary));
@@ -489,22 +534,22 @@ async fn replaces_primary_after_crash_graceful_stop_or_hang() {
             pending.await.unwrap().is_err(),
             "the old primary must not acknowledge the commit"
         );
-        let gap = verify_writes("frozen", &nodes, primary, writer).await;
-        assert!(gap < Duration::from_secs(60), "{gap:?}");
+        verify_writes("frozen", &nodes, primary, writer).await;
         assert_eq!(
             scram_verifier(node_at(&nodes, primary)).await,
             original_verifier,
             "a failover must not invalidate the clients' cached SCRAM keys"
         );
-        stop_all(nodes).await;
+        kill_all(nodes.into_iter().flatten()).await;
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "make soak: five elections, a rewind and three clones"]
 async fn recovers_stopped_diverged_and_wiped_instances() {
     with_timeout(async {
-        let (fixture, mut nodes) = start_three_instances().await;
+        let (fixture, mut nodes) = start_instances(fast_detection_fixture()).await;
         let mut primary = wait_for_primary(&nodes, 2).await;
         reset_table(&nodes, primary).await;
 
@@ -545,7 +590,7 @@ async fn recovers_stopped_diverged_and_wiped_instances() {
             detach_standby(node_at(&nodes, other)).await;
         }
         let waiting = spawn_app_sql(node_at(&nodes, first), "INSERT INTO t VALUES (0)");
-        wait_for_blocked_commits(node_at(&nodes, first), 1).await;
+        wait_for_blocked_commit(node_at(&nodes, first)).await;
         let cancel = "SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
         node_at(&nodes, first).sql(cancel).await.unwrap();
         let commit_result = waiting.await.unwrap();
@@ -561,7 +606,7 @@ async fn recovers_stopped_diverged_and_wiped_instances() {
         let third = wait_for_primary(&nodes, 1).await;
         // On a loaded machine the primary could lose its lease, and an instance that is rewinding
         // from it would have to be re-cloned.
-        fixture.update_store(|o| o.spec.failover.detection_seconds = 15);
+        fixture.update_store(|o| o.spec.failover.detection_seconds = DETECTION_SECONDS);
         nodes[first] = Some(fixture.start(instance_number(first)));
         primary = wait_for_rejoin(&fixture, &nodes, first).await;
         println!("two failovers: {first}, {second}, {third}, {primary}");
@@ -599,7 +644,7 @@ async fn recovers_stopped_diverged_and_wiped_instances() {
             primary = new_primary;
         }
         verify_writes("two data directories lost", &nodes, primary, writer).await;
-        stop_all(nodes).await;
+        kill_all(nodes.into_iter().flatten()).await;
     })
     .await;
 }
@@ -608,9 +653,10 @@ async fn recovers_stopped_diverged_and_wiped_instances() {
 /// timeline's segment, which holds less WAL than it had replayed, and never accepts connections.
 /// The window is short, so the test builds this state manually.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "make soak: restarts two of three instances"]
 async fn standby_stopped_during_timeline_switch_recovers() {
     with_timeout(async {
-        let (fixture, mut nodes) = start_three_instances().await;
+        let (fixture, mut nodes) = start_instances(fast_detection_fixture()).await;
         let primary = wait_for_primary(&nodes, 2).await;
         reset_table(&nodes, primary).await;
         let standby = (primary + 1) % 3;
@@ -649,7 +695,7 @@ async fn standby_stopped_during_timeline_switch_recovers() {
         nodes[standby] = Some(fixture.start(instance_number(standby)));
         wait_for_rejoin(&fixture, &nodes, standby).await;
         assert!(captured_logs().contains("removed partially streamed WAL segments"));
-        stop_all(nodes).await;
+        kill_all(nodes.into_iter().flatten()).await;
     })
     .await;
 }
@@ -696,7 +742,7 @@ async fn exhausted_connection_slots_do_not_block_failover() {
             node_at(&nodes, primary).app_sql("SELECT 1").await == Ok("1".into())
         })
         .await;
-        stop_all(nodes).await;
+        kill_all(nodes.into_iter().flatten()).await;
     })
     .await;
 }

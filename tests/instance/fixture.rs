@@ -15,8 +15,9 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use domicile::api::PrivacyDataStore;
 use domicile::api::instance_status::Status;
@@ -41,6 +42,14 @@ use crate::subnet::Subnet;
 pub const PORT: u16 = 15432;
 pub const PASSWORD: &str = "it's a \\ \"secret\" é";
 
+/// The failure detection time of a store. A loaded machine can stall a process for seconds, which
+/// would expire a shorter lease and cause an election. A killed instance is detected at once.
+pub const DETECTION_SECONDS: i32 = 15;
+/// The product's default failure detection time.
+pub const DEFAULT_DETECTION_SECONDS: i32 = 3;
+/// Guards against a login that hangs.
+pub const CONNECT_TIMEOUT_SECONDS: u64 = 60;
+
 type StoreWatchers = Vec<watch::Sender<Option<Arc<PrivacyDataStore>>>>;
 
 /// A store, the configuration of its instances, and the fake API server that they share.
@@ -51,6 +60,9 @@ pub struct Fixture {
     store: Arc<Mutex<PrivacyDataStore>>,
     watchers: Arc<Mutex<StoreWatchers>>,
     api_writes_blocked: Arc<Mutex<bool>>,
+    /// Whether the status entry of each instance comes from its latest start. After a kill, the
+    /// entry still shows the instance as ready.
+    status_is_current: Mutex<BTreeMap<String, Arc<AtomicBool>>>,
     pub witness: witness::FakeWitness,
     /// Round-trip time from which an instance keeps a replication relay connection open to a peer.
     relay_rtt_threshold: Duration,
@@ -74,9 +86,7 @@ impl Fixture {
                 "placement": [{"region": "here", "instances": instances}],
                 "durability": durability,
                 "storage": {"size": "1Gi"},
-                // A single instance cannot fail over, and a loaded machine can stall for seconds,
-                // which would expire a short lease.
-                "failover": {"detectionSeconds": if instances == 1 { 15 } else { 3 }},
+                "failover": {"detectionSeconds": DETECTION_SECONDS},
                 "postgres": {"parameters": {"shared_buffers": "16MB"}},
             },
             "status": {"primary": "s-1", "term": 1,
@@ -91,6 +101,7 @@ impl Fixture {
             store: Arc::new(Mutex::new(store)),
             watchers: Arc::default(),
             api_writes_blocked: Arc::default(),
+            status_is_current: Mutex::default(),
             witness: witness::FakeWitness::default(),
             relay_rtt_threshold: InstanceTiming::default().relay_rtt_threshold,
             residue_check_interval: Duration::from_secs(1),
@@ -110,6 +121,12 @@ impl Fixture {
     /// started.
     pub fn multi_region(mut self) -> Self {
         self.relay_rtt_threshold = Duration::ZERO;
+        self
+    }
+
+    /// Sets `spec.failover.detectionSeconds`.
+    pub fn with_detection_seconds(self, seconds: i32) -> Self {
+        self.update_store(|store| store.spec.failover.detection_seconds = seconds);
         self
     }
 
@@ -204,23 +221,29 @@ impl Fixture {
             .unwrap()
     }
 
+    /// Waits until the instance has reported that it is ready since it was last started.
     pub async fn wait_for_ready(&self, instance: u32) {
-        wait_until(&format!("s-{instance} is ready"), async || {
-            self.instance_status(instance).ready == Some(true)
+        let name = format!("s-{instance}");
+        let is_current = Arc::clone(&self.status_is_current.lock().unwrap()[&name]);
+        wait_until(&format!("{name} is ready"), async || {
+            is_current.load(Ordering::SeqCst) && self.instance_status(instance).ready == Some(true)
         })
         .await;
     }
 
     /// Waits until the instance's status message contains `expected`, and returns the message.
     pub async fn wait_for_message(&self, instance: u32, expected: &str) -> String {
-        let message = || self.instance_status(instance).message;
-        let found = poll_until(async || message().is_some_and(|m| m.contains(expected))).await;
+        let mut message = None;
+        let found = poll_until(async || {
+            message = self.instance_status(instance).message;
+            message.as_ref().is_some_and(|m| m.contains(expected))
+        })
+        .await;
         assert!(
             found,
-            "s-{instance} never reported {expected}; its message is {:?}",
-            message()
+            "s-{instance} never reported {expected}; its message is {message:?}"
         );
-        message().unwrap()
+        message.unwrap()
     }
 
     pub fn config(&self, instance: u32, host: u8) -> InstanceConfig {
@@ -314,6 +337,11 @@ impl Fixture {
             self.watchers.clone(),
             self.api_writes_blocked.clone(),
         );
+        let is_current = Arc::new(AtomicBool::new(false));
+        self.status_is_current
+            .lock()
+            .unwrap()
+            .insert(config.instance.clone(), is_current.clone());
         let merger = tokio::spawn(async move {
             // Also wakes up periodically, because unblocking writes sends no event.
             loop {
@@ -322,18 +350,21 @@ impl Fixture {
                 if matches!(changed, Ok(Err(_))) {
                     return;
                 }
-                let patch_tx = patch_rx.borrow().clone();
-                if let Some(patch_tx) = patch_tx
+                let patch = patch_rx.borrow().clone();
+                if let Some(patch) = patch
                     && !*writes_blocked.lock().unwrap()
-                    && merge_status_patch(&shared_store, &patch_tx)
                 {
-                    broadcast(&shared_store, &watchers);
+                    if merge_status_patch(&shared_store, &patch) {
+                        broadcast(&shared_store, &watchers);
+                    }
+                    is_current.store(true, Ordering::SeqCst);
                 }
             }
         });
         let witness = Arc::new(self.witness.clone());
         let manager_config = config.clone();
         let task = tokio::spawn(async move {
+            let started_at = Instant::now();
             let result = loop {
                 let api = ApiChannels {
                     store: store.clone(),
@@ -346,7 +377,9 @@ impl Fixture {
                 // including the volume lock, until it calls exec.
                 let is_lock_error =
                     |e: &anyhow::Error| e.to_string().contains("another instance manager");
-                if !result.as_ref().is_err_and(is_lock_error) {
+                if !result.as_ref().is_err_and(is_lock_error)
+                    || started_at.elapsed() > WAIT_TIMEOUT / 4
+                {
                     break result;
                 }
                 tokio::time::sleep(Duration::from_millis(10)).await;
@@ -515,11 +548,14 @@ impl Node {
     }
 
     pub async fn wait_for_http_status(&self, path: &str, code: u16) -> String {
+        let mut body = String::new();
         wait_until(&format!("{path} returns {code}"), async || {
-            self.http_get(path).await.is_some_and(|(c, _)| c == code)
+            let (actual, text) = self.http_get(path).await.unwrap_or_default();
+            body = text;
+            actual == code
         })
         .await;
-        self.http_get(path).await.unwrap().1
+        body
     }
 
     /// Reads the postmaster's PID from `postmaster.pid`.
@@ -543,7 +579,7 @@ impl Node {
     pub fn app_conninfo(&self, extra_options: &str) -> String {
         format!(
             "host={} hostaddr={} port={PORT} user=app dbname=app sslmode=verify-full sslrootcert={} \
-             connect_timeout=5 {extra_options}",
+             connect_timeout={CONNECT_TIMEOUT_SECONDS} {extra_options}",
             self.config.instance,
             self.config.address,
             self.config.tls.join("ca.crt").display(),
@@ -553,6 +589,12 @@ impl Node {
     pub async fn app_sql(&self, sql: &str) -> Result<String, String> {
         psql(&self.app_conninfo(""), sql).await
     }
+}
+
+/// Kills the instances at the end of a test. A primary that is stopped gracefully would wait seconds
+/// for a successor.
+pub async fn kill_all(nodes: impl IntoIterator<Item = Node>) {
+    futures::future::join_all(nodes.into_iter().map(Node::kill)).await;
 }
 
 /// Returns `pid` and the PIDs of its direct children.
@@ -584,11 +626,12 @@ pub fn spawn_app_sql(node: &Node, sql: &str) -> JoinHandle<Result<String, String
     tokio::spawn(async move { psql(&conninfo, &sql).await })
 }
 
-/// Waits until `count` of the application's commits are waiting for a synchronous standby.
-pub async fn wait_for_blocked_commits(node: &Node, count: u32) {
+/// Waits until a commit of the application is waiting for a synchronous standby. The number of such
+/// commits varies: a writer that times out reconnects and leaves its backend blocked.
+pub async fn wait_for_blocked_commit(node: &Node) {
     wait_until("the commit waits for a standby", async || {
-        let sql = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep' AND usename = 'app'";
-        node.sql(sql).await == Ok(count.to_string())
+        let sql = "SELECT count(*) > 0 FROM pg_stat_activity WHERE wait_event = 'SyncRep' AND usename = 'app'";
+        node.sql(sql).await.as_deref() == Ok("t")
     })
     .await;
 }

@@ -9,12 +9,15 @@ use domicile::instance::postgres::procfs::ProcessId;
 use nix::sys::signal::Signal;
 
 use crate::failover::{
-    postgres_processes, reset_table, start_three_instances, stop_all, verify_writes,
-    wait_for_primary, wait_for_rejoin, wait_for_rows,
+    postgres_processes, reset_table, start_three_instances, verify_writes, wait_for_primary,
+    wait_for_rejoin, wait_for_rows,
 };
-use crate::fixture::writer::{Writer, connect};
+use crate::fixture::writer::{Writer, wait_for_session};
 use crate::fixture::*;
 use crate::with_timeout;
+
+/// A freeze that does not expire during a test.
+const LONG_FREEZE: Duration = Duration::from_secs(500);
 
 /// Sets the annotation that freezes the instances at these indexes for `duration`.
 fn request_freeze(fixture: &Fixture, instances: &[usize], duration: Duration, sessions_hang: bool) {
@@ -58,77 +61,82 @@ async fn wait_for_exit(processes: &BTreeSet<ProcessId>) {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn frozen_primary_is_replaced_and_never_acknowledges_again() {
+/// With `resume`, the processes are continued from outside while the freeze is still requested.
+async fn assert_frozen_primary_is_replaced(resume: bool) {
     with_timeout(async {
         let (fixture, nodes) = start_three_instances().await;
         let node = |index: usize| nodes[index].as_ref().unwrap();
-        let mut primary = wait_for_primary(&nodes, 2).await;
+        let primary = wait_for_primary(&nodes, 2).await;
         reset_table(&nodes, primary).await;
-        for resume in [false, true] {
-            let writer = Writer::start(&fixture, 3);
-            wait_for_rows(&nodes, primary, 50).await;
-            let old = node(primary);
-            let ca = std::fs::read(old.config.tls.join("ca.crt")).unwrap();
-            let session = connect(&old.config.instance, old.config.address, &ca).await;
-            let session = session.unwrap();
-            let processes = postgres_processes(old);
-            request_freeze(&fixture, &[primary], Duration::from_secs(60), true);
-            wait_for_freeze(&processes).await;
-            let insert =
-                tokio::spawn(
-                    async move { session.execute("INSERT INTO t VALUES (-1)", &[]).await },
-                );
-            // The old primary's last status may still be returned once.
-            wait_until("another instance is primary", async || {
-                wait_for_primary(&nodes, 1).await != primary
-            })
+        let writer = Writer::start(&fixture, 3);
+        wait_for_rows(&nodes, primary, 50).await;
+        let old = node(primary);
+        let ca = std::fs::read(old.config.tls.join("ca.crt")).unwrap();
+        let session = wait_for_session(&old.config.instance, old.config.address, &ca).await;
+        let processes = postgres_processes(old);
+        request_freeze(&fixture, &[primary], LONG_FREEZE, true);
+        wait_for_freeze(&processes).await;
+        let insert =
+            tokio::spawn(async move { session.execute("INSERT INTO t VALUES (-1)", &[]).await });
+        // The old primary's last status may still be returned once.
+        wait_until("another instance is primary", async || {
+            wait_for_primary(&nodes, 1).await != primary
+        })
+        .await;
+        let message = fixture
+            .wait_for_message(
+                u32::try_from(primary + 1).unwrap(),
+                "suspended by failover drill d until",
+            )
             .await;
-            let message = fixture
-                .wait_for_message(
-                    u32::try_from(primary + 1).unwrap(),
-                    "suspended by failover drill d until",
-                )
-                .await;
-            println!("{message}");
-            // The new primary is established, and the old one's sessions still hang, as in a real
-            // outage.
-            assert!(is_frozen(&processes) && !insert.is_finished());
-            if resume {
-                for process in &processes {
-                    process.signal(Signal::SIGCONT).unwrap();
-                }
-                wait_for_exit(&processes).await;
-                assert!(
-                    old.postmaster_pid()
-                        .is_none_or(|pid| processes.iter().any(|p| p.pid == pid)),
-                    "no postmaster is started during the freeze"
-                );
+        println!("{message}");
+        // The new primary is established, and the old one's sessions still hang, as in a real
+        // outage.
+        assert!(is_frozen(&processes) && !insert.is_finished());
+        if resume {
+            for process in &processes {
+                process.signal(Signal::SIGCONT).unwrap();
             }
-            cancel_freeze(&fixture);
             wait_for_exit(&processes).await;
             assert!(
-                insert.await.unwrap().is_err(),
-                "the old primary has acknowledged"
+                old.postmaster_pid()
+                    .is_none_or(|pid| processes.iter().any(|p| p.pid == pid)),
+                "no postmaster is started during the freeze"
             );
-            let new_primary = wait_for_rejoin(&fixture, &nodes, primary).await;
-            let gap = verify_writes("primary frozen", &nodes, new_primary, writer).await;
-            println!("resumed: {resume}; gap {gap:?}");
-            let sql = "SELECT count(*) FROM t WHERE v < 0";
-            assert_eq!(
-                node(new_primary).sql_in("app", sql).await.as_deref(),
-                Ok("0")
-            );
-            reset_table(&nodes, new_primary).await;
-            primary = new_primary;
         }
-        stop_all(nodes).await;
+        cancel_freeze(&fixture);
+        wait_for_exit(&processes).await;
+        assert!(
+            insert.await.unwrap().is_err(),
+            "the old primary has acknowledged"
+        );
+        let new_primary = wait_for_rejoin(&fixture, &nodes, primary).await;
+        let gap = verify_writes("primary frozen", &nodes, new_primary, writer).await;
+        println!("resumed: {resume}; gap {gap:?}");
+        let sql = "SELECT count(*) FROM t WHERE v < 0";
+        assert_eq!(
+            node(new_primary).sql_in("app", sql).await.as_deref(),
+            Ok("0")
+        );
+        kill_all(nodes.into_iter().flatten()).await;
     })
     .await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn frozen_primary_is_replaced_and_never_acknowledges_again() {
+    Box::pin(assert_frozen_primary_is_replaced(true)).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "make soak: waits for the detection time"]
+async fn frozen_primary_is_killed_when_freeze_is_canceled() {
+    Box::pin(assert_frozen_primary_is_replaced(false)).await;
+}
+
 /// Two of three instances are lost, so there is no primary until the freeze expires on its own.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "make soak: the store is down until the freeze expires"]
 async fn simulated_zone_loss_kills_postgres_and_recovers_on_expiry() {
     with_timeout(async {
         let (fixture, nodes) = start_three_instances().await;
@@ -141,7 +149,7 @@ async fn simulated_zone_loss_kills_postgres_and_recovers_on_expiry() {
             .iter()
             .flat_map(|i| postgres_processes(nodes[*i].as_ref().unwrap()))
             .collect();
-        request_freeze(&fixture, &lost, Duration::from_secs(15), false);
+        request_freeze(&fixture, &lost, LONG_FREEZE, false);
         wait_for_exit(&processes).await;
         for index in lost {
             fixture
@@ -151,9 +159,10 @@ async fn simulated_zone_loss_kills_postgres_and_recovers_on_expiry() {
                 )
                 .await;
         }
+        request_freeze(&fixture, &lost, Duration::from_secs(2), false);
         let new_primary = wait_for_primary(&nodes, 2).await;
         verify_writes("two of three lost", &nodes, new_primary, writer).await;
-        stop_all(nodes).await;
+        kill_all(nodes.into_iter().flatten()).await;
     })
     .await;
 }
@@ -161,36 +170,39 @@ async fn simulated_zone_loss_kills_postgres_and_recovers_on_expiry() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn freeze_resumes_within_lease_and_is_killed_if_manager_dies() {
     with_timeout(async {
-        let fixture = Fixture::new(1, "Preferred");
+        // The lease must outlast the first freeze.
+        let fixture = Fixture::new(1, "Preferred").with_detection_seconds(120);
         let node = fixture.start(1);
         fixture.wait_for_ready(1).await;
         // A freeze that has expired or exceeds the maximum duration is ignored.
-        for duration in [Duration::ZERO, Duration::from_secs(3600)] {
+        for (duration, work_mem) in [(Duration::ZERO, "5MB"), (Duration::from_secs(3600), "6MB")] {
             request_freeze(&fixture, &[0], duration, true);
-            assert_eq!(node.app_sql("SELECT 1").await.as_deref(), Ok("1"));
-        }
-        // Within the lease, PostgreSQL simply resumes. On a loaded machine the lease may expire
-        // first, so retry in that case.
-        loop {
-            let (postmaster, term) = (node.postmaster_pid(), fixture.instance_status(1).term);
-            let processes = postgres_processes(&node);
-            request_freeze(&fixture, &[0], Duration::from_secs(60), true);
-            wait_for_freeze(&processes).await;
-            cancel_freeze(&fixture);
-            wait_until("PostgreSQL responds again", async || {
-                node.app_sql("SELECT 1").await.as_deref() == Ok("1")
+            // A later change of the store shows that the manager has seen the annotation.
+            let fingerprint =
+                fixture.set_parameters(&[("shared_buffers", "16MB"), ("work_mem", work_mem)]);
+            wait_until("the parameters are loaded", async || {
+                fixture.instance_status(1).parameters.as_ref() == Some(&fingerprint)
             })
             .await;
-            fixture.wait_for_ready(1).await;
-            if node.postmaster_pid() == postmaster {
-                assert_eq!(fixture.instance_status(1).term, term);
-                break;
-            }
+            assert_eq!(node.app_sql("SELECT 1").await.as_deref(), Ok("1"));
         }
+        // Within the lease, PostgreSQL simply resumes.
+        let (postmaster, term) = (node.postmaster_pid(), fixture.instance_status(1).term);
+        let processes = postgres_processes(&node);
+        request_freeze(&fixture, &[0], LONG_FREEZE, true);
+        wait_for_freeze(&processes).await;
+        cancel_freeze(&fixture);
+        wait_until("PostgreSQL responds again", async || {
+            node.app_sql("SELECT 1").await.as_deref() == Ok("1")
+        })
+        .await;
+        fixture.wait_for_ready(1).await;
+        assert_eq!(node.postmaster_pid(), postmaster);
+        assert_eq!(fixture.instance_status(1).term, term);
 
         // If the instance manager dies, the watchdog kills the frozen PostgreSQL.
         let processes = postgres_processes(&node);
-        request_freeze(&fixture, &[0], Duration::from_secs(300), true);
+        request_freeze(&fixture, &[0], LONG_FREEZE, true);
         wait_for_freeze(&processes).await;
         drop(node);
         wait_for_exit(&processes).await;

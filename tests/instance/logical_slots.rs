@@ -16,12 +16,6 @@ const CREATE_PLAIN_SLOT_SQL: &str =
 const CONSUME_CHANGES_SQL: &str = "SELECT string_agg(split_part(data, ':', 4), ',') \
     FROM pg_logical_slot_get_changes('cdc', NULL, NULL) WHERE data LIKE 'table%'";
 
-/// Lost slots are reported for the last election only, so a busy machine must not cause further ones.
-async fn start_three(fixture: Fixture) -> (Fixture, Vec<Option<Node>>) {
-    fixture.update_store(|store| store.spec.failover.detection_seconds = 15);
-    start_instances(fixture).await
-}
-
 fn node_at(nodes: &[Option<Node>], index: usize) -> &Node {
     nodes[index].as_ref().unwrap()
 }
@@ -69,7 +63,7 @@ async fn wait_for_slot_sync(primary: &Node, standby: &Node) {
 async fn survives_switchover_and_failover(fixture: Fixture, multi_region: bool) {
     // An automatic ANALYZE would use a transaction ID, after which a slot is synchronized only when it is consumed.
     fixture.set_parameters(&[("shared_buffers", "16MB"), ("autovacuum", "off")]);
-    let (fixture, mut nodes) = start_three(fixture.on_postgres_17()).await;
+    let (fixture, mut nodes) = start_instances(fixture.on_postgres_17()).await;
     let first = wait_for_primary(&nodes, 2).await;
     let (second, third) = ((first + 1) % 3, (first + 2) % 3);
     let feedback = "SHOW hot_standby_feedback";
@@ -92,15 +86,12 @@ async fn survives_switchover_and_failover(fixture: Fixture, multi_region: bool) 
     }
     switch_over(&fixture, &nodes, first, second).await;
     let primary = node_at(&nodes, second);
-    assert_eq!(primary.sql(LIST_SLOTS_SQL).await.as_deref(), Ok("cdc"));
+    wait_for_result(primary, LIST_SLOTS_SQL, "cdc").await;
     assert_eq!(lost_slots(primary), Some(1));
     for standby in [first, third] {
         wait_for_slot_sync(primary, node_at(&nodes, standby)).await;
     }
-    assert_eq!(
-        node_at(&nodes, first).sql(LIST_SLOTS_SQL).await.as_deref(),
-        Ok("cdc")
-    );
+    wait_for_result(node_at(&nodes, first), LIST_SLOTS_SQL, "cdc").await;
     let holding = "SELECT count(*) FROM pg_replication_slots WHERE slot_type = 'physical' AND coalesce(xmin, catalog_xmin) IS NOT NULL";
     wait_for_result(node_at(&nodes, first), holding, "0").await;
     // On a busy machine, neighboring instances can measure a latency that selects the relay too.
@@ -167,7 +158,7 @@ async fn survives_switchover_and_failover(fixture: Fixture, multi_region: bool) 
         .await
         .unwrap();
     wait_for_result(standby, feedback, "off").await;
-    assert_eq!(standby.sql(LIST_SLOTS_SQL).await.as_deref(), Ok(""));
+    wait_for_result(standby, LIST_SLOTS_SQL, "").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -184,9 +175,10 @@ async fn failover_slot_is_synchronized_between_regions() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "make soak: two switchovers among three instances"]
 async fn plain_slot_is_reported_lost_and_dropped_on_former_primary() {
     with_timeout(async {
-        let (fixture, nodes) = start_three(Fixture::new(3, "Required")).await;
+        let (fixture, nodes) = start_instances(Fixture::new(3, "Required")).await;
         let old = wait_for_primary(&nodes, 2).await;
         let new = (old + 1) % 3;
         node_at(&nodes, old)

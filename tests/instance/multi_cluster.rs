@@ -5,6 +5,7 @@ use domicile::api::names;
 use domicile::api::privacy_data_store::{Durability, InstanceRole};
 use serde_json::json;
 
+use crate::failover::wait_for_rows;
 use crate::fixture::multi_cluster::first_instance;
 use crate::fixture::writer::Writer;
 use crate::fixture::*;
@@ -54,17 +55,6 @@ async fn start_store() -> (Vec<Fixture>, Vec<Option<Node>>, u32) {
     (fixtures, nodes, primary)
 }
 
-async fn stop_all(nodes: Vec<Option<Node>>) {
-    let tasks: Vec<_> = nodes
-        .into_iter()
-        .flatten()
-        .map(|n| tokio::spawn(n.stop()))
-        .collect();
-    for task in tasks {
-        task.await.unwrap();
-    }
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn bootstraps_once_all_clusters_respond_and_routes_from_each() {
     with_timeout(async {
@@ -83,14 +73,19 @@ async fn bootstraps_once_all_clusters_respond_and_routes_from_each() {
             fixtures[n as usize].wait_for_ready(first_instance(n)).await;
         }
         assert_eq!(wait_for_primary(&nodes, 2).await, 0);
-        let identifier = fixtures[0].store().status.unwrap().system_identifier;
-        assert!(identifier.is_some());
+        let recorded_identifier =
+            |fixture: &Fixture| fixture.store().status.unwrap().system_identifier;
         for (fixture, node) in fixtures.iter().zip(&nodes) {
-            let status = fixture.store().status.unwrap();
-            assert_eq!(
-                (status.system_identifier, status.elsewhere.len()),
-                (identifier.clone(), 2)
-            );
+            wait_until(
+                "the status has the identifier and both remote instances",
+                async || {
+                    let status = fixture.store().status.unwrap();
+                    status.system_identifier.is_some()
+                        && status.system_identifier == recorded_identifier(&fixtures[0])
+                        && status.elsewhere.len() == 2
+                },
+            )
+            .await;
             // Each cluster's read-write Service points to the primary, even if that is remote.
             let patch = node.as_ref().unwrap().status_patch.clone();
             wait_until("the read-write endpoints contain the primary", async || {
@@ -101,7 +96,7 @@ async fn bootstraps_once_all_clusters_respond_and_routes_from_each() {
             })
             .await;
         }
-        stop_all(nodes).await;
+        kill_all(nodes.into_iter().flatten()).await;
     })
     .await;
 }
@@ -109,7 +104,7 @@ async fn bootstraps_once_all_clusters_respond_and_routes_from_each() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn recreated_cluster_rejoins_without_second_initdb() {
     with_timeout(async {
-        let (fixtures, mut nodes, primary) = start_store().await;
+        let (mut fixtures, mut nodes, primary) = start_store().await;
         let create_table = "CREATE TABLE t (v bigint)";
         nodes[primary as usize]
             .as_ref()
@@ -118,6 +113,7 @@ async fn recreated_cluster_rejoins_without_second_initdb() {
             .await
             .unwrap();
         let writer = Writer::start_on(&fixtures[0], [1, 101, 201]);
+        wait_for_rows(&nodes, primary as usize, 50).await;
 
         // The cluster's API server is lost together with the instance.
         let lost = primary as usize;
@@ -140,6 +136,9 @@ async fn recreated_cluster_rejoins_without_second_initdb() {
         assert_eq!(configuration.map(|c| c.voters.len()), Some(3));
 
         fixtures[lost].recreate_cluster(primary, CLUSTER_COUNT);
+        // The worst order: the manager reads a store without data, and only then learns that every
+        // cluster has responded.
+        fixtures[lost].block_startup_until_clusters_respond(primary, CLUSTER_COUNT);
         fixtures[lost].block_api_writes(false);
         nodes[lost] = Some(start_instance(&fixtures, primary));
         fixtures[lost].wait_for_ready(first_instance(primary)).await;
@@ -154,7 +153,7 @@ async fn recreated_cluster_rejoins_without_second_initdb() {
             .as_ref()
             .unwrap();
         writer.finish("cluster lost and recreated", primary).await;
-        stop_all(nodes).await;
+        kill_all(nodes.into_iter().flatten()).await;
     })
     .await;
 }
@@ -162,11 +161,12 @@ async fn recreated_cluster_rejoins_without_second_initdb() {
 /// Disaster recovery often restores a whole cluster with its volumes from snapshots. The instance
 /// has then forgotten the votes and acknowledgments that it gave after the snapshot.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "make soak: copies a volume and restarts its instance twice"]
 async fn instance_restored_from_snapshot_gets_new_voter_id_and_catches_up() {
     with_timeout(async {
         let mut fixtures = Fixture::multi_cluster(CLUSTER_COUNT);
         for fixture in &mut fixtures {
-            fixture.disk = Some("last night".to_owned());
+            fixture.disk = Some("original-disk".to_owned());
         }
         let mut nodes: Vec<Option<Node>> = (0..CLUSTER_COUNT)
             .map(|n| Some(start_instance(&fixtures, n)))
@@ -195,6 +195,7 @@ async fn instance_restored_from_snapshot_gets_new_voter_id_and_catches_up() {
 
         // On the same disk, the instance keeps its voter ID.
         nodes[restored] = Some(start_instance(&fixtures, u32::try_from(restored).unwrap()));
+        fixtures[restored].wait_for_ready(number).await;
         wait_for_primary(&nodes, 2).await;
         assert_eq!(fixtures[restored].voter_id(number), voter);
         let sql = "CREATE TABLE t (v bigint); INSERT INTO t VALUES (7)";
@@ -204,7 +205,7 @@ async fn instance_restored_from_snapshot_gets_new_voter_id_and_catches_up() {
         std::fs::remove_dir_all(&volume).unwrap();
         std::fs::rename(&snapshot, &volume).unwrap();
         // The new disk's identity is not known until its pod exists.
-        fixtures[restored].disk = Some(format!("{}this-morning", names::env::NEW_DISK));
+        fixtures[restored].disk = Some(format!("{}restored-disk", names::env::NEW_DISK));
         nodes[restored] = Some(start_instance(&fixtures, u32::try_from(restored).unwrap()));
         wait_until("the instance votes under a new ID", async || {
             let entry = fixtures[restored].instance_status(number);
@@ -216,7 +217,7 @@ async fn instance_restored_from_snapshot_gets_new_voter_id_and_catches_up() {
             node.sql_in("app", "SELECT v FROM t").await == Ok("7".to_owned())
         })
         .await;
-        stop_all(nodes).await;
+        kill_all(nodes.into_iter().flatten()).await;
     })
     .await;
 }
@@ -224,6 +225,7 @@ async fn instance_restored_from_snapshot_gets_new_voter_id_and_catches_up() {
 /// Each cluster has half of the instances, so neither has a majority. The bucket holds only the
 /// witness's votes, no data.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "make soak: a failover and two reconfigurations through a bucket"]
 async fn two_clusters_fail_over_with_bucket_witness() {
     with_timeout(async {
         let minio = Minio::start(&Subnet::new(), 1).await;
@@ -279,7 +281,7 @@ async fn two_clusters_fail_over_with_bucket_witness() {
         })
         .await;
         new_primary.app_sql("INSERT INTO t VALUES (3)").await.unwrap();
-        stop_all(nodes).await;
+        kill_all(nodes.into_iter().flatten()).await;
     })
     .await;
 }

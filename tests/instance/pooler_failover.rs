@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use domicile::api::labels::PROMOTE;
 
-use crate::failover::{reset_table, start_instances, stop_all, wait_for_primary, wait_for_rejoin};
+use crate::failover::{reset_table, start_instances, wait_for_primary, wait_for_rejoin};
 use crate::fixture::pooler::{POOLER_HOST, Pooler, PoolerClients};
-use crate::fixture::writer::connect;
+use crate::fixture::writer::wait_for_session;
 use crate::fixture::*;
 use crate::with_timeout;
 
@@ -39,12 +39,7 @@ async fn pooler_hides_switchovers_and_recovers_from_failover() {
         reset_table(&nodes, primary).await;
         let pooler = Pooler::start(&fixture, 3, 4);
         let ca = std::fs::read(fixture.path(1, "tls/ca.crt")).unwrap();
-        wait_until("the pooler accepts clients", async || {
-            connect("s-pooler", fixture.address(POOLER_HOST), &ca)
-                .await
-                .is_some()
-        })
-        .await;
+        wait_for_session("s-pooler", fixture.address(POOLER_HOST), &ca).await;
 
         let clients = PoolerClients::start(&fixture, STATEMENT_INTERVAL);
         clients.wait_for_statements(100).await;
@@ -77,9 +72,7 @@ async fn pooler_hides_switchovers_and_recovers_from_failover() {
 
         // An open transaction survives the pooler's shutdown, even if it lasts longer than the
         // delay in which the pooler still accepts new clients.
-        let client = connect("s-pooler", fixture.address(POOLER_HOST), &ca)
-            .await
-            .unwrap();
+        let client = wait_for_session("s-pooler", fixture.address(POOLER_HOST), &ca).await;
         let (begin_result, mut rows) = (client.simple_query("BEGIN").await, Vec::new());
         begin_result.unwrap();
         let transaction = async {
@@ -88,7 +81,7 @@ async fn pooler_hides_switchovers_and_recovers_from_failover() {
         };
         tokio::join!(transaction, pooler.shut_down());
         assert!(!rows.is_empty());
-        stop_all(nodes).await;
+        kill_all(nodes.into_iter().flatten()).await;
     })
     .await;
 }

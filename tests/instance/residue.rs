@@ -119,11 +119,12 @@ async fn erased_data_leaves_all_files_of_all_instances() {
     let query_text_dirs = [1, 2].map(|i| fixture.path(i, "run/statements"));
     for (node, query_text_dirs) in [&primary, &standby].into_iter().zip(&query_text_dirs) {
         let commented_query = "SELECT count(*) /* for Kanarkey */ FROM customer";
-        node.app_sql(commented_query).await.unwrap();
-        assert_eq!(
-            files_with_canary(query_text_dirs).await,
-            ["./pg_stat_tmp/pgss_query_texts.stat"]
-        );
+        // A periodic reset may remove the text before it is read.
+        wait_until("the query text contains the canary", async || {
+            node.app_sql(commented_query).await.unwrap();
+            files_with_canary(query_text_dirs).await == ["./pg_stat_tmp/pgss_query_texts.stat"]
+        })
+        .await;
     }
 
     let started = Instant::now();
@@ -175,6 +176,7 @@ async fn erased_data_leaves_all_files_of_all_instances() {
 
 /// An election needs the disk immediately.
 #[tokio::test]
+#[ignore = "make soak: waits for several check intervals"]
 async fn standby_stops_restartpoints_after_primary_dies() {
     let mut fixture = Fixture::new(2, "Preferred").with_fixed_primary();
     fixture.residue_check_interval = Duration::from_secs(4);
@@ -192,7 +194,7 @@ async fn standby_stops_restartpoints_after_primary_dies() {
         let last = "SELECT redo_lsn FROM pg_control_checkpoint()";
         standby.sql(last).await.unwrap()
     };
-    let write = "INSERT INTO customer SELECT g, 'somebody' FROM generate_series(1, 1000) g";
+    let write = "INSERT INTO customer SELECT g, 'name' FROM generate_series(1, 1000) g";
     let before = restartpoint().await;
     wait_until(
         "the standby performs a restartpoint on its own",
@@ -242,15 +244,17 @@ async fn cleanup_yields_to_session_waiting_for_lock() {
         &fixture,
         consumers_access(vec![table_access("archive", true, &[])]),
     );
-    let analyzing_sql = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep' AND query LIKE '%ANALYZE public.archive'";
+    let analyzing_sql = "SELECT pid || ' ' || query_start FROM pg_stat_activity WHERE wait_event = 'PgSleep' AND query LIKE '%ANALYZE public.archive'";
+    let mut analyzing = String::new();
     wait_until("ANALYZE is running", async || {
-        node.sql(analyzing_sql).await.as_deref() == Ok("1")
+        analyzing = node.sql(analyzing_sql).await.unwrap_or_default();
+        !analyzing.is_empty()
     })
     .await;
-    let change = "SET lock_timeout = '20s'; ALTER TABLE archive ADD note text";
+    let change = "SET lock_timeout = '200s'; ALTER TABLE archive ADD note text";
     node.app_sql(change).await.unwrap();
-    // The cleanup backs off before it retries.
-    assert_eq!(node.sql(analyzing_sql).await.as_deref(), Ok("0"));
+    // The statement was canceled. The cleanup may have started another one since.
+    assert_ne!(node.sql(analyzing_sql).await.unwrap(), analyzing);
 }
 
 /// Rows that an open transaction can still see cannot be removed. The instance reports that

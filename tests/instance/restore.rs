@@ -5,13 +5,13 @@ mod released;
 
 use std::collections::BTreeMap;
 
+use domicile::api::privacy_data_store::InstanceRole;
 use domicile::api::store_backup::RestoreRecord;
 use domicile::backup::base_backup::{BaseBackup, RecoveryTarget};
 use domicile::backup::bucket::BackupBucket;
 use domicile::backup::erasure_journal::{JournalBatch, UNARCHIVED_ROWS_FILE, WATERMARK_FILE};
 use domicile::backup::layout::{
     BACKUP_METADATA_FILE, LINEAGE_FILE, LineageMetadata, parse_journal_number, parse_lineage_term,
-    parse_lsn,
 };
 use domicile::backup::mounted_secret::{SUSPENDED_FILE, SuspendedBackups};
 use domicile::backup::restore_request::{RESTORE_REQUEST_FILE, RestoreRequest};
@@ -21,8 +21,10 @@ use domicile::erasure::{
 use domicile::ledger::model::Identifiers;
 use domicile::operator::backup::store::source_journal;
 use domicile::shared::encryption::KeyPair;
+use domicile::shared::lsn::parse_lsn;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use tokio::process::Command;
 
 use crate::backup::{STORE_PREFIX, request_backup, wait_for_archive};
@@ -130,7 +132,7 @@ impl BackupFixture {
                 bytes = serde_json::to_vec(&metadata).unwrap();
             } else if object.name.ends_with(BACKUP_METADATA_FILE) {
                 let mut base_backup: BaseBackup = serde_json::from_slice(&bytes).unwrap();
-                base_backup.key = Some("its-own".into());
+                base_backup.key = Some("foreign-key".into());
                 base_backup.finished_at += jiff::SignedDuration::from_micros(1);
                 bytes = serde_json::to_vec(&base_backup).unwrap();
             }
@@ -247,8 +249,8 @@ pub async fn current_time_target(node: &Node) -> RecoveryTarget {
     RecoveryTarget::Time(node.sql(NOW_SQL).await.unwrap().parse().unwrap())
 }
 
-#[tokio::test]
-async fn restores_to_time_lsn_or_latest_across_failover() {
+/// Backs up a store across a failover, and restores it to the first `target_count` recovery targets.
+async fn assert_restores_across_failover(target_count: usize) {
     let fixture = Fixture::new(2, "Preferred");
     let backups = BackupFixture::new(&fixture, 2).await;
     let first = fixture.start(1);
@@ -273,23 +275,25 @@ async fn restores_to_time_lsn_or_latest_across_failover() {
         .unwrap();
     let by_lsn = RecoveryTarget::Position(parse_lsn(&by_lsn).unwrap());
     add(&first, "three").await;
+    fixture.wait_for_sync_standbys(&first, &[2]).await;
     first.stop().await;
     let _first = fixture.start(1);
     wait_until("the standby is promoted", async || {
-        second.app_sql("SELECT 1").await.is_ok()
-            && second.sql("SELECT pg_is_in_recovery()").await.as_deref() == Ok("f")
+        let status = second.status().await;
+        status.is_some_and(|status| status.role == InstanceRole::Primary && status.ready)
     })
     .await;
     add(&second, "four").await;
     wait_for_archive(&second, &lineage).await;
     backups.add_foreign_lineage(&lineage).await;
     let late = RecoveryTarget::Time("2100-01-01T00:00:00Z".parse().unwrap());
-    for (recovery_target, expected) in [
+    let targets = [
         (by_time, "one,two"),
-        (by_lsn, "one,two"),
         (RecoveryTarget::Latest, "one,two,three,four"),
+        (by_lsn, "one,two"),
         (late, "one,two,three,four"),
-    ] {
+    ];
+    for (recovery_target, expected) in targets.into_iter().take(target_count) {
         let (_fixture, node, record) = backups.restore_and_start(recovery_target, &[]).await;
         let rows = node
             .app_sql("SELECT string_agg(id, ',') FROM customer")
@@ -309,6 +313,17 @@ async fn restores_to_time_lsn_or_latest_across_failover() {
             .unwrap_err()
             .contains("no base backup completed before the recovery target")
     );
+}
+
+#[tokio::test]
+async fn restores_to_time_or_latest_across_failover() {
+    Box::pin(assert_restores_across_failover(2)).await;
+}
+
+#[tokio::test]
+#[ignore = "make soak: four restores"]
+async fn restores_to_every_kind_of_target_across_failover() {
+    Box::pin(assert_restores_across_failover(4)).await;
 }
 
 /// Erases one data subject as a worker does, including the probe that completes the step.
@@ -445,6 +460,7 @@ async fn restore_replays_erasures_and_keeps_latest_ledger() {
 }
 
 #[tokio::test]
+#[ignore = "make soak: takes a base backup and restores it"]
 async fn restore_reads_unarchived_erasures_from_source_store() {
     let fixture = Fixture::new(1, "Preferred");
     let address = fixture.address(1).to_string();
@@ -497,7 +513,7 @@ async fn restore_reads_unarchived_erasures_from_source_store() {
 
     let uri = format!(
         "postgresql://app:{}@{}:{PORT}/app?sslmode=verify-full&sslrootcert=/etc/domicile/s/ca.crt",
-        percent_encoded(PASSWORD),
+        utf8_percent_encode(PASSWORD, NON_ALPHANUMERIC),
         node.config.address
     );
     let ca = std::fs::read(node.config.tls.join("ca.crt")).unwrap();
@@ -520,11 +536,8 @@ async fn restore_reads_unarchived_erasures_from_source_store() {
     assert_eq!(restored.app_sql(names).await.as_deref(), Ok("eva"));
 }
 
-fn percent_encoded(text: &str) -> String {
-    text.bytes().map(|byte| format!("%{byte:02X}")).collect()
-}
-
 #[tokio::test]
+#[ignore = "make soak: takes a base backup and restores it"]
 async fn erasures_are_replayed_in_the_tenants_of_the_backup() {
     let fixture = Fixture::new(1, "Preferred");
     let backups = BackupFixture::new(&fixture, 1).await;

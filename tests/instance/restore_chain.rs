@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use domicile::backup::base_backup::RecoveryTarget;
-use domicile::backup::layout::parse_lsn;
+use domicile::shared::lsn::parse_lsn;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{Rng as _, SeedableRng as _};
@@ -104,16 +104,18 @@ async fn apply_random_changes(
             (3, _, _) => model.add_restore_point(node, rng.random()).await,
             _ => {
                 *next_id += 1;
-                let add = format!("INSERT INTO customer VALUES ('person-{next_id}')");
+                let add = format!("INSERT INTO customer VALUES ('subject-{next_id}')");
                 node.app_sql(&add).await.unwrap();
-                model.current.insert(format!("person-{next_id}"));
+                model.current.insert(format!("subject-{next_id}"));
             }
         }
     }
 }
 
 async fn run_restore_chain(rounds: u32) {
-    let seed = rand::random();
+    // Set `DOMICILE_SEED` to repeat a failed run.
+    let seed = std::env::var("DOMICILE_SEED")
+        .map_or_else(|_| rand::random(), |seed| seed.parse().unwrap());
     println!("seed {seed}");
     let rng = &mut StdRng::seed_from_u64(seed);
     let mut fixture = Fixture::new(1, "Preferred");
@@ -161,6 +163,7 @@ async fn run_restore_chain(rounds: u32) {
 }
 
 #[tokio::test]
+#[ignore = "make soak: two base backups and two restores"]
 async fn erasures_survive_chain_of_restores() {
     run_restore_chain(2).await;
 }

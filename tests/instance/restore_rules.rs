@@ -7,6 +7,7 @@ use crate::restore::{BackupFixture, current_time_target, erase_with_rules};
 use crate::workflow_access::{consumers_access, request_access, table_access};
 
 #[tokio::test]
+#[ignore = "make soak: takes a base backup and restores it"]
 async fn restore_skips_and_reports_wrong_rule_and_replays_others() {
     let fixture = Fixture::new(1, "Preferred");
     let backups = BackupFixture::new(&fixture, 1).await;

@@ -119,17 +119,13 @@ async fn shadow_workflow_is_isolated_in_drill_database() {
     // Worker autoscaling respects the database's connection limit.
     let limit = format!("ALTER DATABASE \"{DRILL_RUN}\" CONNECTION LIMIT 7");
     node.sql(&limit).await.unwrap();
-    let free_connections = "SELECT observer.demand()->>'room'";
-    let free_connections = psql(
-        &shadow_conninfo(&fixture, &node, DRILL_RUN, Role::Observer),
-        free_connections,
-    )
+    let observer = shadow_conninfo(&fixture, &node, DRILL_RUN, Role::Observer);
+    // The backends of the earlier psql calls exit asynchronously.
+    wait_until("only the observer's connection is in use", async || {
+        let free_connections = psql(&observer, "SELECT observer.demand()->>'room'").await;
+        free_connections.as_deref() == Ok("6")
+    })
     .await;
-    assert_eq!(
-        free_connections.as_deref(),
-        Ok("6"),
-        "the limit minus the observer's own connection"
-    );
 
     // When the drill ends, the shadow workflow leaves the store's status before the drill does, or
     // at the same time.
@@ -365,6 +361,7 @@ impl FakeOperator {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "make soak: processes 400 requests across a failover"]
 async fn loses_no_synthetic_request_when_primary_is_killed() {
     let fixture = Fixture::new(3, "Required");
     let mut nodes: Vec<Node> = (1..=3).map(|n| fixture.start(n)).collect();

@@ -7,6 +7,11 @@ use domicile::instance::postgres::data_directory;
 use crate::fixture::*;
 use crate::with_timeout;
 
+async fn wait_for_no_message(fixture: &Fixture) {
+    let cleared = poll_until(async || fixture.instance_status(1).message.is_none()).await;
+    assert!(cleared, "{:?}", fixture.instance_status(1).message);
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn new_store_accepts_clients_only_after_status_is_recorded() {
     with_timeout(async {
@@ -40,9 +45,9 @@ async fn new_store_accepts_clients_only_after_status_is_recorded() {
         fixture.block_api_writes(false);
         fixture.wait_for_ready(1).await;
         node.wait_for_http_status("/readyz", 200).await;
+        wait_for_no_message(&fixture).await;
         let entry = fixture.instance_status(1);
         assert_eq!(entry.role, Some(InstanceRole::Primary));
-        assert_eq!(entry.message, None);
         let identifier = node
             .sql("SELECT system_identifier FROM pg_control_system()")
             .await
@@ -187,9 +192,8 @@ async fn does_not_log_values_of_failed_statements() {
                 .is_some_and(|n| n.parse::<u64>().unwrap() >= 5)
         })
         .await;
-        let log = captured_logs();
-        assert!(log.contains("22007"), "the SQLSTATE is logged");
-        assert!(!log.contains("jane.roe"), "the value must not be logged");
+        wait_until("the SQLSTATE is logged", async || captured_logs().contains("22007")).await;
+        assert!(!captured_logs().contains("jane.roe"), "the value must not be logged");
         node.stop().await;
     })
     .await;
@@ -413,8 +417,8 @@ async fn stale_pid_file_and_parameters_do_not_delay_startup() {
             },
         )
         .await;
-        let entry = fixture.instance_status(1);
-        assert_eq!((entry.pending_restart, entry.message), (None, None));
+        assert_eq!(fixture.instance_status(1).pending_restart, None);
+        wait_for_no_message(&fixture).await;
         assert_eq!(node.app_sql("SHOW shared_buffers").await, Ok("24MB".into()));
         let text = node.http_get("/metrics").await.unwrap().1;
         assert!(
@@ -458,7 +462,14 @@ async fn reverts_manual_changes_to_managed_roles() {
         // derive their SCRAM keys again.
         let role_version_sql = "SELECT xmin::text || rolpassword FROM pg_authid WHERE rolname = 'app'";
         let before = node.sql(role_version_sql).await;
-        tokio::time::sleep(node.config.timing.file_poll_interval * 3).await;
+        // The second repair shows that the reconcile that made the first one has finished.
+        for _ in 0..2 {
+            node.sql("ALTER ROLE domicile_replication NOLOGIN").await.unwrap();
+            wait_until("the replication role is repaired again", async || {
+                node.sql(can_replicate_sql).await == Ok("t".into())
+            })
+            .await;
+        }
         assert_eq!(node.sql(role_version_sql).await, before);
         assert!(!captured_logs().contains("known-to-me"));
         node.stop().await;
@@ -508,7 +519,7 @@ async fn leaves_mismatched_volume_untouched() {
         });
 
         // The volume has lost its data.
-        let moved_data = fixture.path(1, "volume/elsewhere");
+        let moved_data = fixture.path(1, "volume/moved");
         std::fs::rename(&data, &moved_data).unwrap();
         let node = fixture.start(1);
         fixture

@@ -6,8 +6,7 @@ use domicile::instance::postgres::procfs::ProcessId;
 use nix::sys::signal::Signal;
 
 use crate::failover::{
-    reset_table, start_instances, stop_all, verify_writes, wait_for_primary, wait_for_rejoin,
-    wait_for_rows,
+    reset_table, start_instances, verify_writes, wait_for_primary, wait_for_rejoin, wait_for_rows,
 };
 use crate::fixture::writer::Writer;
 use crate::fixture::*;
@@ -26,6 +25,7 @@ async fn current_timeline(primary: &Node) -> u32 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "make soak: waits for a switchover to stall"]
 async fn slow_switchover_target_is_promoted_on_first_attempt() {
     with_timeout(async {
         let fixture = Fixture::new(3, "Required");
@@ -74,7 +74,7 @@ async fn slow_switchover_target_is_promoted_on_first_attempt() {
         );
         let gap = verify_writes("slow switchover target", &nodes, target, writer).await;
         println!("nothing was acknowledged for {gap:?}");
-        stop_all(nodes).await;
+        kill_all(nodes.into_iter().flatten()).await;
     })
     .await;
 }

@@ -7,6 +7,7 @@ use crate::fixture::{Fixture, psql, wait_until};
 use crate::workflow_access::{WORKFLOW, conninfo, consumers_access, request_access, table_access};
 
 #[tokio::test]
+#[ignore = "make soak: new tenants are checked for every 10 seconds"]
 async fn new_tenant_schema_is_granted_and_cleaned() {
     let fixture = Fixture::new(1, "Preferred");
     let node = fixture.start(1);

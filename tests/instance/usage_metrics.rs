@@ -47,12 +47,16 @@ async fn usage_metrics_omit_names_and_vanish_when_postgres_stops() {
             text.contains("_slot_held_bytes{slot=\"others\"}") && !text.contains(CANARY),
             "{text}"
         );
-        let used = metric_value(&node, "connections_used").await.unwrap();
+        let mut used = 0.0;
+        wait_until("both sessions are counted", async || {
+            used = metric_value(&node, "connections_used")
+                .await
+                .unwrap_or_default();
+            used >= 2.0
+        })
+        .await;
         let usable = metric_value(&node, "connections_usable").await.unwrap();
-        assert!(
-            2.0 <= used && used < usable && usable < 100.0,
-            "{used} of {usable}"
-        );
+        assert!(used < usable && usable < 100.0, "{used} of {usable}");
         assert!(metric_value(&node, "transaction_number_age").await > Some(0.0));
 
         fixture.set_parameters(&[("shared_buffers", "17MB")]);

@@ -28,6 +28,7 @@ async fn show_setting(node: &Node, name: &str) -> String {
 /// Loads 545 MB in one statement onto a 1 GiB volume. With PostgreSQL's default `max_wal_size`, the
 /// WAL alone would be as large again.
 #[tokio::test]
+#[ignore = "make soak: loads 800 MB"]
 async fn bulk_load_of_half_the_volume_fits() {
     let fixture = Fixture::new(1, "Preferred");
     let Some(_volume) = TmpfsVolume::mount(&fixture.path(1, "volume"), 1024) else {
@@ -50,9 +51,15 @@ async fn bulk_load_of_half_the_volume_fits() {
     let load = "CREATE TABLE article (id int, t text); \
                 INSERT INTO article SELECT g, repeat(md5(g::text), 30) FROM generate_series(1, 550000) g";
     node.app_sql(load).await.unwrap();
-    let wal_mib = dir_size_mib(&fixture.path(1, "volume/data/pg_wal"));
+    // `max_wal_size` is a soft limit, which the WAL exceeds while the checkpointer lags.
+    let mut wal_mib = 0;
+    wait_until("the WAL takes less than 300 MiB", async || {
+        node.sql("CHECKPOINT").await.unwrap();
+        wal_mib = dir_size_mib(&fixture.path(1, "volume/data/pg_wal"));
+        wal_mib < 300
+    })
+    .await;
     println!("{wal_mib} MiB of WAL for 545 MB of data");
-    assert!(wal_mib < 300, "{wal_mib} MiB");
     // With little free space left, the limit is lowered further.
     node.app_sql(
         "INSERT INTO article SELECT g, repeat(md5(g::text), 30) FROM generate_series(1, 250000) g",

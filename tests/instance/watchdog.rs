@@ -91,8 +91,46 @@ impl Drop for FakePostmaster {
     }
 }
 
-fn start_watchdog() -> Watchdog {
-    Watchdog::start(&ChildRegistry::default(), &domicile_binary()).unwrap()
+/// Starts a watchdog and waits until it processes commands.
+async fn start_watchdog() -> Watchdog {
+    let mut watchdog = Watchdog::start(&ChildRegistry::default(), &domicile_binary()).unwrap();
+    let tree = FakePostmaster::new();
+    watchdog.arm(tree.root(), boottime_ms()).unwrap();
+    wait_for_kill(&mut watchdog).await;
+    watchdog
+}
+
+fn watchdog_process(watchdog: &Watchdog) -> ProcessId {
+    ProcessId::from_pid(watchdog.pid().unwrap()).unwrap()
+}
+
+/// Returns a deadline that does not expire during a test.
+fn distant_deadline() -> u64 {
+    boottime_ms() + 3_600_000
+}
+
+/// Waits until the watchdog has processed all commands. Writing one wakes it, and it sleeps again
+/// only when its input is empty.
+async fn wait_for_idle(watchdog: ProcessId) {
+    wait_until("the watchdog is waiting", async || {
+        watchdog.stat().is_some_and(|s| s.state == 'S')
+    })
+    .await;
+}
+
+async fn freeze(watchdog: ProcessId) {
+    watchdog.signal(Signal::SIGSTOP).unwrap();
+    wait_until("the watchdog is stopped", async || {
+        watchdog.stat().is_some_and(|s| s.state == 'T')
+    })
+    .await;
+}
+
+async fn wait_past(deadline_ms: u64) {
+    wait_until("the deadline has passed", async || {
+        boottime_ms() > deadline_ms + 100
+    })
+    .await;
 }
 
 /// Waits until the watchdog has killed all processes, and returns how many there were. Returns
@@ -112,16 +150,13 @@ async fn wait_for_kill(watchdog: &mut Watchdog) -> Option<u32> {
 async fn kills_processes_only_after_deadline_expires() {
     with_timeout(async {
         let tree = FakePostmaster::new();
-        let mut watchdog = start_watchdog();
-        let mut deadline = 0;
-        for _ in 0..10 {
-            deadline = boottime_ms() + 2000;
-            watchdog.arm(tree.root(), deadline).unwrap();
-            tokio::time::sleep(Duration::from_millis(250)).await;
-            assert_eq!(tree.live_count(), 3, "renewed in time");
-        }
+        let mut watchdog = start_watchdog().await;
+        let deadline = boottime_ms() + 500;
+        watchdog.arm(tree.root(), deadline).unwrap();
         tree.wait_for_exit().await;
-        let delay_ms = boottime_ms().saturating_sub(deadline);
+        let delay_ms = boottime_ms()
+            .checked_sub(deadline)
+            .expect("nothing is killed before the deadline");
         println!("all gone {delay_ms} ms after the deadline");
         assert!(Duration::from_millis(delay_ms) < KILL_TIMEOUT);
         assert!(
@@ -147,14 +182,33 @@ async fn kills_processes_only_after_deadline_expires() {
 }
 
 #[tokio::test]
+async fn renewal_replaces_earlier_deadline() {
+    with_timeout(async {
+        let tree = FakePostmaster::new();
+        let mut watchdog = start_watchdog().await;
+        let process = watchdog_process(&watchdog);
+        let deadline = boottime_ms() + 1000;
+        watchdog.arm(tree.root(), deadline).unwrap();
+        wait_for_idle(process).await;
+        watchdog.arm(tree.root(), distant_deadline()).unwrap();
+        wait_for_idle(process).await;
+        let renewed_too_late = boottime_ms() >= deadline;
+        wait_past(deadline).await;
+        wait_for_idle(process).await;
+        assert!(tree.live_count() == 3 || renewed_too_late);
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn released_postmaster_survives_manager_exit() {
     with_timeout(async {
         let tree = FakePostmaster::new();
-        let mut watchdog = start_watchdog();
-        watchdog.arm(tree.root(), boottime_ms() + 100).unwrap();
+        let mut watchdog = start_watchdog().await;
+        let process = watchdog_process(&watchdog);
+        watchdog.arm(tree.root(), distant_deadline()).unwrap();
+        wait_for_idle(process).await;
         watchdog.disarm().unwrap();
-        tokio::time::sleep(Duration::from_millis(200)).await;
-        let process = ProcessId::from_pid(watchdog.pid().unwrap()).unwrap();
         drop(watchdog);
         wait_until("the watchdog has exited", async || !process.is_alive()).await;
         assert_eq!(tree.live_count(), 3);
@@ -170,7 +224,7 @@ async fn kills_primary_when_manager_is_killed() {
             pid,
             start_time: started,
         } = tree.root();
-        let text = format!("serve {pid} {started} {}", boottime_ms() + 3_600_000);
+        let text = format!("serve {pid} {started} {}", distant_deadline());
         let record = String::from_utf8(process::encode_record(&text).to_vec()).unwrap();
         // Stand in for the instance manager with a process that sends this record and then hangs.
         let mut manager = Command::new("sh")
@@ -184,7 +238,12 @@ async fn kills_primary_when_manager_is_killed() {
             .stdout(Stdio::null())
             .spawn()
             .unwrap();
-        tokio::time::sleep(Duration::from_millis(300)).await;
+        wait_until("the record is written", async || {
+            let name = std::fs::read_to_string(format!("/proc/{}/comm", manager.id()));
+            name.unwrap().trim() == "sleep"
+        })
+        .await;
+        wait_for_idle(ProcessId::from_pid(watchdog.id()).unwrap()).await;
         assert_eq!(tree.live_count(), 3);
         manager.kill().unwrap();
         let elapsed = tree.wait_for_exit().await;
@@ -200,20 +259,21 @@ async fn kills_primary_when_manager_is_killed() {
 async fn kills_immediately_when_resumed_after_deadline() {
     with_timeout(async {
         let tree = FakePostmaster::new();
-        let mut watchdog = start_watchdog();
-        let process = ProcessId::from_pid(watchdog.pid().unwrap()).unwrap();
-        watchdog.arm(tree.root(), boottime_ms() + 2000).unwrap();
-        tokio::time::sleep(Duration::from_millis(100)).await;
-        process.signal(Signal::SIGSTOP).unwrap();
+        let mut watchdog = start_watchdog().await;
+        let process = watchdog_process(&watchdog);
+        watchdog.arm(tree.root(), distant_deadline()).unwrap();
+        wait_for_idle(process).await;
+        freeze(process).await;
         tree.signal(Signal::SIGSTOP);
         // This renewal stays unread until the watchdog resumes, and has expired by then.
-        watchdog.arm(tree.root(), boottime_ms() + 300).unwrap();
-        tokio::time::sleep(Duration::from_millis(2500)).await;
+        let deadline = boottime_ms() + 300;
+        watchdog.arm(tree.root(), deadline).unwrap();
+        wait_past(deadline).await;
         assert_eq!(tree.live_count(), 3, "a frozen watchdog kills nothing");
         tree.signal(Signal::SIGCONT);
         process.signal(Signal::SIGCONT).unwrap();
         let elapsed = tree.wait_for_exit().await;
-        println!("all gone {elapsed:?} after the thaw");
+        println!("all gone {elapsed:?} after the watchdog resumed");
         assert!(elapsed < KILL_TIMEOUT);
         assert!(
             wait_for_kill(&mut watchdog)
@@ -224,14 +284,16 @@ async fn kills_immediately_when_resumed_after_deadline() {
         // Only the watchdog is frozen and the manager keeps renewing. On resume, the watchdog
         // honors the pending renewal.
         let tree = FakePostmaster::new();
-        watchdog.arm(tree.root(), boottime_ms() + 2000).unwrap();
-        tokio::time::sleep(Duration::from_millis(50)).await;
-        process.signal(Signal::SIGSTOP).unwrap();
-        tokio::time::sleep(Duration::from_millis(2200)).await;
-        watchdog.arm(tree.root(), boottime_ms() + 60_000).unwrap();
+        let deadline = boottime_ms() + 1000;
+        watchdog.arm(tree.root(), deadline).unwrap();
+        wait_for_idle(process).await;
+        freeze(process).await;
+        let frozen_too_late = boottime_ms() >= deadline;
+        wait_past(deadline).await;
+        watchdog.arm(tree.root(), distant_deadline()).unwrap();
         process.signal(Signal::SIGCONT).unwrap();
-        tokio::time::sleep(Duration::from_millis(200)).await;
-        assert_eq!(tree.live_count(), 3);
+        wait_for_idle(process).await;
+        assert!(tree.live_count() == 3 || frozen_too_late);
     })
     .await;
 }
@@ -240,7 +302,7 @@ async fn kills_immediately_when_resumed_after_deadline() {
 async fn ignores_process_that_reused_the_pid() {
     with_timeout(async {
         let tree = FakePostmaster::new();
-        let mut watchdog = start_watchdog();
+        let mut watchdog = start_watchdog().await;
         let other = ProcessId {
             start_time: tree.root().start_time - 1,
             ..tree.root()
@@ -256,11 +318,11 @@ async fn ignores_process_that_reused_the_pid() {
 async fn detects_and_replaces_hung_or_dead_watchdog() {
     with_timeout(async {
         let tree = FakePostmaster::new();
-        let mut watchdog = start_watchdog();
-        let first = ProcessId::from_pid(watchdog.pid().unwrap()).unwrap();
-        let renew = |w: &mut Watchdog| w.arm(tree.root(), boottime_ms() + 60_000);
+        let mut watchdog = start_watchdog().await;
+        let first = watchdog_process(&watchdog);
+        let renew = |w: &mut Watchdog| w.arm(tree.root(), distant_deadline());
         renew(&mut watchdog).unwrap();
-        first.signal(Signal::SIGSTOP).unwrap();
+        freeze(first).await;
         let missed = (0..1000)
             .take_while(|_| renew(&mut watchdog).is_ok())
             .count();
@@ -272,7 +334,7 @@ async fn detects_and_replaces_hung_or_dead_watchdog() {
         wait_until("the old watchdog has exited", async || !first.is_alive()).await;
         assert_eq!(tree.live_count(), 3);
 
-        let second = ProcessId::from_pid(watchdog.pid().unwrap()).unwrap();
+        let second = watchdog_process(&watchdog);
         assert_ne!(first, second);
         second.signal(Signal::SIGKILL).unwrap();
         assert!(matches!(
@@ -282,11 +344,8 @@ async fn detects_and_replaces_hung_or_dead_watchdog() {
         assert!(renew(&mut watchdog).is_err());
         watchdog.restart().unwrap();
         // The replacement watchdog guards the same postmaster.
-        let third = ProcessId::from_pid(watchdog.pid().unwrap()).unwrap();
-        wait_until("the new watchdog is waiting", async || {
-            third.stat().is_some_and(|s| s.state == 'S')
-        })
-        .await;
+        let third = watchdog_process(&watchdog);
+        wait_for_idle(third).await;
         let status = std::fs::read_to_string(format!("/proc/{}/status", third.pid)).unwrap();
         let rss: Vec<&str> = status
             .lines()
@@ -368,6 +427,7 @@ async fn kills_postgres_and_all_backends_at_deadline() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "make soak: three crash recoveries next to sessions that use all CPUs"]
 async fn immediate_stop_leaves_no_postgres_process() {
     with_timeout(async {
         let fixture = Fixture::new(1, "Preferred");

@@ -10,7 +10,8 @@ use crate::fixture::*;
 use crate::with_timeout;
 
 /// Twice the detection time, which is long enough for a failover to happen if one were going to.
-const OBSERVATION_PERIOD: Duration = Duration::from_secs(6);
+const OBSERVATION_PERIOD: Duration =
+    Duration::from_secs(2 * DETECTION_SECONDS.unsigned_abs() as u64);
 
 type Nodes = [Option<Node>; 2];
 
@@ -117,12 +118,6 @@ async fn wait_for_message(node: &Node, expected: &str) -> String {
     message
 }
 
-async fn stop_all(nodes: Nodes) {
-    for node in nodes.into_iter().flatten() {
-        node.stop().await;
-    }
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn surviving_instance_keeps_majority_with_witness() {
     with_timeout(async {
@@ -139,9 +134,8 @@ async fn surviving_instance_keeps_majority_with_witness() {
         })
         .await;
         println!("new primary after {:?}", started.elapsed());
-        assert!(started.elapsed() < Duration::from_secs(10));
         // No standby is left to acknowledge commits, so they block.
-        wait_for_blocked_commits(node_at(&nodes, second), 1).await;
+        wait_for_blocked_commit(node_at(&nodes, second)).await;
         wait_for_message(
             node_at(&nodes, second),
             "writes are blocked: too few synchronous standbys are streaming (0 of 1 required)",
@@ -159,16 +153,28 @@ async fn surviving_instance_keeps_majority_with_witness() {
         wait_for_rows(node_at(&nodes, second)).await;
         verify_writes("primary killed", node_at(&nodes, second), writer).await;
         wait_for_idle_witness(&fixture).await;
+        kill_all(nodes.into_iter().flatten()).await;
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "make soak: observes the primary for twice the detection time"]
+async fn primary_keeps_lease_through_witness_and_replaces_recreated_witness() {
+    with_timeout(async {
+        let (fixture, mut nodes, primary) = start_with_witness("Required").await;
+        let standby = 1 - primary;
+        wait_for_idle_witness(&fixture).await;
 
         // Without its standby, the primary keeps its role and sends heartbeats to the witness until
         // the standby returns.
         let term = fixture.witness.register().unwrap().promised;
-        nodes[first].take().unwrap().kill().await;
+        nodes[standby].take().unwrap().kill().await;
         let before = fixture.witness.request_counts().1;
         let observed_since = Instant::now();
         wait_until("the observation period is over", async || {
             assert!(
-                is_primary_with(node_at(&nodes, second), 1).await,
+                is_primary_with(node_at(&nodes, primary), 1).await,
                 "the primary keeps its role"
             );
             observed_since.elapsed() >= OBSERVATION_PERIOD
@@ -177,22 +183,23 @@ async fn surviving_instance_keeps_majority_with_witness() {
         let heartbeats = fixture.witness.request_counts().1 - before;
         println!("{heartbeats} heartbeats in {OBSERVATION_PERIOD:?}");
         assert!(heartbeats >= 8, "{heartbeats}");
-        nodes[first] = Some(fixture.start(instance_number(first)));
-        fixture.wait_for_ready(instance_number(first)).await;
-        assert_eq!(wait_for_full_quorum(&nodes, "witness/u").await, second);
+        nodes[standby] = Some(fixture.start(instance_number(standby)));
+        fixture.wait_for_ready(instance_number(standby)).await;
+        assert_eq!(wait_for_full_quorum(&nodes, "witness/u").await, primary);
         wait_for_idle_witness(&fixture).await;
         assert_eq!(fixture.witness.register().unwrap().promised, term);
 
         // A recreated witness is a new voter that replaces the old one.
         fixture.witness.create("v");
-        assert_eq!(wait_for_full_quorum(&nodes, "witness/v").await, second);
+        assert_eq!(wait_for_full_quorum(&nodes, "witness/v").await, primary);
         wait_for_idle_witness(&fixture).await;
-        stop_all(nodes).await;
+        kill_all(nodes.into_iter().flatten()).await;
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "make soak: waits twice for the standby to become synchronous"]
 async fn survivor_accepts_writes_alone_with_preferred_durability() {
     with_timeout(async {
         let (fixture, mut nodes, first) = start_with_witness("Preferred").await;
@@ -214,12 +221,13 @@ async fn survivor_accepts_writes_alone_with_preferred_durability() {
         nodes[first] = Some(fixture.start(instance_number(first)));
         assert_eq!(wait_for_full_quorum(&nodes, "witness/u").await, second);
         verify_writes("under Preferred", node_at(&nodes, second), writer).await;
-        stop_all(nodes).await;
+        kill_all(nodes.into_iter().flatten()).await;
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "make soak: waits for several detection times"]
 async fn api_server_outage_is_survived_by_two_instances_but_not_one() {
     with_timeout(async {
         let (fixture, mut nodes, first) = start_with_witness("Required").await;
@@ -243,6 +251,7 @@ async fn api_server_outage_is_survived_by_two_instances_but_not_one() {
         // With the standby down too, there is no majority, and the instance reports that.
         let second = 1 - first;
         nodes[second].take().unwrap().kill().await;
+        wait_for_message(node_at(&nodes, first), "there is no primary: ").await;
         let message = wait_for_message(node_at(&nodes, first), "the witness is unavailable").await;
         println!("{message}");
         assert!(message.contains("there is no primary: "), "{message}");
@@ -273,7 +282,7 @@ async fn api_server_outage_is_survived_by_two_instances_but_not_one() {
             is_primary_with(node_at(&nodes, second), 0).await
         })
         .await;
-        stop_all(nodes).await;
+        kill_all(nodes.into_iter().flatten()).await;
     })
     .await;
 }

@@ -6,7 +6,9 @@ use std::path::PathBuf;
 use domicile::api::names::rights::{Role, database, role};
 use domicile::api::privacy_data_store::{RightsAccess, TableAccess};
 
-use crate::fixture::{Fixture, Node, PASSWORD, PORT, postgres_bin_dir, psql, wait_until};
+use crate::fixture::{
+    CONNECT_TIMEOUT_SECONDS, Fixture, Node, PASSWORD, PORT, postgres_bin_dir, psql, wait_until,
+};
 
 pub const WORKFLOW: &str = "consumers";
 
@@ -51,7 +53,7 @@ pub fn conninfo(
 ) -> String {
     let mut conninfo = format!(
         "host={} hostaddr={} port={PORT} user={user} dbname={database} sslmode=verify-full sslrootcert={} \
-         connect_timeout=5",
+         connect_timeout={CONNECT_TIMEOUT_SECONDS}",
         node.config.instance,
         node.config.address,
         node.config.tls.join("ca.crt").display(),
@@ -185,13 +187,16 @@ async fn workflow_roles_have_only_requested_privileges() {
         );
     }
 
-    // A table that is created later is granted then, and privileges that are no longer requested
-    // are revoked. Privileges that a trigger needs are kept.
+    // Privileges that are no longer requested are revoked. Privileges that a trigger needs are kept.
     let manual_grants = format!(
         "CREATE SCHEMA audit; CREATE TABLE audit.log (id text); GRANT USAGE ON SCHEMA audit TO \"{worker}\"; \
          GRANT INSERT ON audit.log TO \"{worker}\"; GRANT SELECT ON payroll TO \"{worker}\"; CREATE TABLE later (id text)"
     );
     node.app_sql(&manual_grants).await.unwrap();
+    // A changed request is reconciled at once.
+    let mut changed = requested();
+    changed.push(table_access("missing", true, &[]));
+    request_access(&fixture, consumers_access(changed));
     wait_until("the new table is granted", async || {
         run("SELECT count(*) FROM later").await.is_ok()
     })
@@ -228,6 +233,26 @@ async fn workflow_roles_have_only_requested_privileges() {
     .await;
 }
 
+#[tokio::test]
+#[ignore = "make soak: a missing table is checked for every 30 seconds"]
+async fn grants_table_that_is_created_later() {
+    let fixture = Fixture::new(1, "Preferred");
+    let node = fixture.start(1);
+    fixture.wait_for_ready(1).await;
+    let access = consumers_access(vec![table_access("later", true, &[])]);
+    request_access(&fixture, access);
+    fixture
+        .wait_for_message(1, "table later does not exist")
+        .await;
+    node.app_sql("CREATE TABLE later (id text)").await.unwrap();
+    let worker = role(WORKFLOW, Role::Worker);
+    let as_worker = conninfo(&fixture, &node, "app", &worker, Some(&worker));
+    wait_until("the new table is granted", async || {
+        psql(&as_worker, "SELECT count(*) FROM later").await.is_ok()
+    })
+    .await;
+}
+
 /// The manager's own commits must not wait for a standby, or a store whose standbys are down could
 /// never become ready.
 #[tokio::test]
@@ -236,7 +261,7 @@ async fn workflow_setup_does_not_wait_for_standby() {
     let primary = fixture.start(1);
     fixture.wait_for_ready(1).await;
     let blocked_commit = crate::fixture::spawn_app_sql(&primary, "CREATE TABLE customer (id text)");
-    crate::fixture::wait_for_blocked_commits(&primary, 1).await;
+    crate::fixture::wait_for_blocked_commit(&primary).await;
     request_access(&fixture, consumers_access(Vec::new()));
     wait_for_ledger(&primary).await;
     let observer = role(WORKFLOW, Role::Observer);
@@ -350,11 +375,10 @@ async fn reclaims_schema_after_pg_restore_without_losing_app_data() {
 
     // If the schema contains the application's own objects, it is left alone and the conflict is
     // reported for the workflow.
-    let transfer_schema = "ALTER SCHEMA domicile OWNER TO app; GRANT ALL ON SCHEMA domicile TO app";
-    node.sql_in("app", transfer_schema).await.unwrap();
-    node.app_sql("CREATE TABLE domicile.mine (id int); INSERT INTO domicile.mine VALUES (7)")
-        .await
-        .unwrap();
+    // One transaction, because a reconcile would reclaim a schema without such objects.
+    let take_over_schema = "ALTER SCHEMA domicile OWNER TO app; GRANT ALL ON SCHEMA domicile TO app; \
+        SET ROLE app; CREATE TABLE domicile.mine (id int); INSERT INTO domicile.mine VALUES (7)";
+    node.sql_in("app", take_over_schema).await.unwrap();
     let changed_access = vec![
         table_access("customer", true, &[]),
         table_access("customer", false, &["id"]),

@@ -4,10 +4,10 @@
 use std::time::{Duration, Instant};
 
 use domicile::api::privacy_data_store::InstanceRole;
+use domicile_test_support::bench_results::{BenchResult, format_table};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tokio::process::Command;
-use domicile_test_support::bench_results::{BenchResult, format_table};
 
 use super::write_results;
 use crate::failover;
@@ -17,7 +17,8 @@ use crate::fixture::pooler::{
 };
 use crate::fixture::writer::connect;
 use crate::fixture::{
-    Fixture, Node, PASSWORD, PORT, pids_with_children, postgres_bin_dir, wait_until,
+    DEFAULT_DETECTION_SECONDS, Fixture, Node, PASSWORD, PORT, kill_all, pids_with_children,
+    postgres_bin_dir, wait_until,
 };
 use crate::pooler_failover::switch_over;
 
@@ -28,7 +29,10 @@ const STATEMENT_INTERVAL: Duration = Duration::from_millis(40);
 #[ignore = "make bench-clients"]
 async fn clients() {
     let runs = std::env::var("RUNS").map_or(200, |n| n.parse().expect("a number"));
-    let (fixture, mut nodes) = failover::start_instances(Fixture::new(3, "Required")).await;
+    let (fixture, mut nodes) = failover::start_instances(
+        Fixture::new(3, "Required").with_detection_seconds(DEFAULT_DETECTION_SECONDS),
+    )
+    .await;
     let mut primary = failover::wait_for_primary(&nodes, 2).await;
     let pooler = Pooler::start(&fixture, 3, 20);
     let ca = std::fs::read(fixture.path(1, "tls/ca.crt")).unwrap();
@@ -87,7 +91,7 @@ async fn clients() {
     results.push(BenchResult::new("wait", "s", &waits).unwrap());
     results.push(measure_frozen_primary(&fixture, &nodes, primary).await);
     pooler.shut_down().await;
-    failover::stop_all(nodes).await;
+    kill_all(nodes.into_iter().flatten()).await;
     print!("\n{}", format_table(&results));
     write_results(&results);
 }

@@ -3,13 +3,15 @@
 use std::time::{Duration, Instant};
 
 use domicile::backup::base_backup::RecoveryTarget;
-use domicile::backup::layout::parse_lsn;
-use tokio::process::Command;
+use domicile::shared::lsn::parse_lsn;
 use domicile_test_support::bench_results::BenchResult;
+use tokio::process::Command;
 
 use super::{BULK_LOAD_SQL, time_base_backup};
 use crate::backup::wait_for_archive;
-use crate::fixture::{Fixture, Node, PORT, postgres_bin_dir, wait_until};
+use crate::fixture::{
+    DEFAULT_DETECTION_SECONDS, Fixture, Node, PORT, postgres_bin_dir, wait_until,
+};
 use crate::restore::{BackupFixture, current_time_target, erase, erase_all};
 use crate::workflow_access::{consumers_access, request_access, table_access};
 
@@ -21,7 +23,7 @@ const ERASED_SUBJECTS: i64 = 10_000;
 /// Counts erased data subjects that reappear after a PITR, over a history with two failovers, two
 /// base backups and a lost ledger.
 pub async fn measure_resurrected_subjects(restores: usize) -> BenchResult {
-    let fixture = Fixture::new(2, "Preferred");
+    let fixture = Fixture::new(2, "Preferred").with_detection_seconds(DEFAULT_DETECTION_SECONDS);
     let backups = BackupFixture::new(&fixture, 2).await;
     let mut nodes = [Some(fixture.start(1)), None];
     fixture.wait_for_ready(1).await;
