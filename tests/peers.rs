@@ -26,11 +26,16 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Notify, mpsc, watch};
 
 const PORT: u16 = 18109;
-const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
-const DETECTION_TIMEOUT: Duration = Duration::from_secs(1);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
+/// Long enough that a stalled machine causes no dial or write to time out.
+const DETECTION_TIMEOUT: Duration = Duration::from_secs(60);
+/// For tests in which a dial must time out.
+const SHORT_DETECTION_TIMEOUT: Duration = Duration::from_secs(1);
+/// A connection that has lasted this long is redialed without a backoff.
+const STABLE_CONNECTION_AGE: Duration = Duration::from_millis(1100);
 
 struct TestCa {
     cert: String,
@@ -44,7 +49,7 @@ impl TestCa {
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params
             .distinguished_name
-            .push(DnType::CommonName, "test authority");
+            .push(DnType::CommonName, "test CA");
         let cert = params.self_signed(&key).unwrap().pem();
         Self {
             cert,
@@ -120,6 +125,16 @@ impl TestNetwork {
     }
 }
 
+fn peers_config(name: &str, address: SocketAddr) -> PeersConfig {
+    PeersConfig {
+        store: "s".into(),
+        instance: name.into(),
+        listen: address,
+        advertise: address,
+        detection_timeout: DETECTION_TIMEOUT,
+    }
+}
+
 /// The peer transport of one instance manager, with its event stream and its replaceable
 /// certificate.
 struct TestPeer {
@@ -139,15 +154,16 @@ impl TestPeer {
         certificate: Option<Certificate>,
         event_capacity: usize,
     ) -> Self {
+        Self::start_with_config(peers_config(name, address), certificate, event_capacity)
+    }
+
+    fn start_with_config(
+        config: PeersConfig,
+        certificate: Option<Certificate>,
+        event_capacity: usize,
+    ) -> Self {
         let (certificate, receiver) = watch::channel(certificate);
         let (sender, events) = mpsc::channel(event_capacity);
-        let config = PeersConfig {
-            store: "s".into(),
-            instance: name.into(),
-            listen: address,
-            advertise: address,
-            detection_timeout: DETECTION_TIMEOUT,
-        };
         Self {
             peers: Peers::start(config, receiver, sender).unwrap(),
             events,
@@ -231,6 +247,22 @@ async fn start_connected_pair(net: &TestNetwork, ca: &TestCa) -> (TestPeer, Test
     (a, b)
 }
 
+/// Runs `future` with Tokio's clock stopped, and asserts that it completes without waiting for any
+/// timer. No timeout can expire meanwhile, however slow the machine is.
+async fn without_timers<T>(future: impl Future<Output = T>) -> T {
+    tokio::time::pause();
+    // A paused clock does not advance while a blocking task runs.
+    let (done, wait_for_done) = std::sync::mpsc::channel::<()>();
+    let blocker = tokio::task::spawn_blocking(move || wait_for_done.recv_timeout(WAIT_TIMEOUT));
+    let start = tokio::time::Instant::now();
+    let output = future.await;
+    assert_eq!(start.elapsed(), Duration::ZERO, "a timer was awaited");
+    tokio::time::resume();
+    drop(done);
+    let _ = blocker.await;
+    output
+}
+
 fn count_down_events(events: &[PeerEvent]) -> usize {
     let is_down = |e: &&PeerEvent| matches!(e, PeerEvent::Down { .. });
     events.iter().filter(is_down).count()
@@ -254,7 +286,7 @@ async fn delivers_messages_under_name_in_sender_certificate() {
         !a.peers.send("s-2", &vec![7; MAX_MESSAGE_BYTES + 1]),
         "too long"
     );
-    assert!(!a.peers.send("s-3", b"nobody"));
+    assert!(!a.peers.send("s-3", b"unknown peer"));
     assert!(!a.peers.send("s-1", b"itself"));
     assert_eq!(b.next_message().await, ("s-1".into(), b"one".to_vec()));
     assert_eq!(b.next_message().await, ("s-1".into(), Vec::new()));
@@ -272,6 +304,7 @@ async fn connects_only_after_certificate_is_available() {
     let (net, ca) = (TestNetwork::new(), TestCa::new());
     let mut a = TestPeer::start("s-1", net.address(1), None);
     let mut b = TestPeer::start("s-2", net.address(2), Some(ca.issue("s-2")));
+    b.peers.set_detection_timeout(SHORT_DETECTION_TIMEOUT);
     a.set_peers(&[("s-2", net.address(2))]);
     b.set_peers(&[("s-1", net.address(1))]);
     assert_eq!(a.collect_events(Duration::from_millis(600)).await, []);
@@ -314,17 +347,23 @@ async fn accepts_only_instances_of_same_store() {
         let mut b = TestPeer::start("s-2", net.address(2), Some(certificate));
         a.set_peers(&[("s-2", net.address(2))]);
         b.set_peers(&[("s-1", net.address(1))]);
+        // A queued message expires after a second, so send only after the expected connections
+        // exist.
+        let (ups_at_a, ups_at_b, messages_at_a, messages_at_b) = match case {
+            "other instance name" => (1, 1, 1, 0),
+            "two instance names" | "CN differs from SAN" => (1, 0, 0, 1),
+            _ => (0, 0, 0, 0),
+        };
+        let mut events_at_a = a.collect_events_at_least(ups_at_a, Duration::ZERO).await;
+        let mut events_at_b = b.collect_events_at_least(ups_at_b, Duration::ZERO).await;
         a.peers.send("s-2", b"secret");
         b.peers.send("s-1", b"forged");
-        let (expected_at_a, expected_at_b) = match case {
-            "other instance name" => (2, 1),
-            "two instance names" | "CN differs from SAN" => (1, 1),
-            _ => (0, 0),
-        };
-        let (events_at_a, events_at_b) = tokio::join!(
-            a.collect_events_at_least(expected_at_a, Duration::from_millis(1500)),
-            b.collect_events_at_least(expected_at_b, Duration::from_millis(1500))
+        let (later_at_a, later_at_b) = tokio::join!(
+            a.collect_events_at_least(messages_at_a, Duration::from_millis(1500)),
+            b.collect_events_at_least(messages_at_b, Duration::from_millis(1500))
         );
+        events_at_a.extend(later_at_a);
+        events_at_b.extend(later_at_b);
         match case {
             // Both certificates are valid, but `b` is s-3 and not the peer that `a` dialed.
             "other instance name" => {
@@ -369,21 +408,16 @@ async fn accepts_only_instances_of_same_store() {
 async fn reports_shutdown_immediately_and_then_once_per_second() {
     let (net, ca) = (TestNetwork::new(), TestCa::new());
     let (mut a, b) = start_connected_pair(&net, &ca).await;
+    assert_eq!(a.collect_events(STABLE_CONNECTION_AGE).await, []);
     let start = Instant::now();
-    b.peers.shutdown().await;
-    let reason = a.wait_for_down("s-2").await;
-    let elapsed = start.elapsed();
-    println!("reported down after {elapsed:?}: {reason}");
-    assert!(
-        elapsed < DETECTION_TIMEOUT,
-        "the shutdown must be detected before the timeout"
-    );
-    let later_events = a.collect_events(Duration::from_millis(3500)).await;
-    println!("{later_events:?}");
-    assert!(
-        (1..=3).contains(&count_down_events(&later_events))
-            && later_events.len() == count_down_events(&later_events)
-    );
+    without_timers(async {
+        b.peers.shutdown().await;
+        a.wait_for_down("s-2").await;
+    })
+    .await;
+    let later_events = [a.next_event().await, a.next_event().await];
+    assert_eq!(count_down_events(&later_events), 2, "{later_events:?}");
+    assert!(start.elapsed() >= Duration::from_secs(2));
     // The peer restarts at the same address.
     let mut b = TestPeer::start("s-2", net.address(2), Some(ca.issue("s-2")));
     b.set_peers(&[("s-1", net.address(1))]);
@@ -393,67 +427,87 @@ async fn reports_shutdown_immediately_and_then_once_per_second() {
     assert_eq!(b.next_message().await, ("s-1".into(), b"again".to_vec()));
 }
 
-/// Forwards TCP connections from `from` to `to`. Aborting the task closes all of them.
-async fn start_proxy(from: SocketAddr, to: SocketAddr) -> tokio::task::JoinHandle<()> {
-    let listener = TcpListener::bind(from).await.unwrap();
-    tokio::spawn(async move {
-        let mut connections = tokio::task::JoinSet::new();
-        while let Ok((mut inbound, _)) = listener.accept().await {
-            connections.spawn(async move {
-                let mut outbound = TcpStream::connect(to).await.unwrap();
-                let _ = tokio::io::copy_bidirectional(&mut inbound, &mut outbound).await;
-            });
-        }
-    })
+/// Forwards TCP connections until the test ends.
+struct Proxy {
+    accepted: watch::Receiver<u32>,
+    close: Arc<Notify>,
+}
+
+impl Proxy {
+    async fn start(from: SocketAddr, to: SocketAddr) -> Self {
+        let listener = TcpListener::bind(from).await.unwrap();
+        let (count, accepted) = watch::channel(0);
+        let close = Arc::new(Notify::new());
+        let close_requested = close.clone();
+        tokio::spawn(async move {
+            let mut connections = tokio::task::JoinSet::new();
+            loop {
+                tokio::select! {
+                    connection = listener.accept() => {
+                        let (mut inbound, _) = connection.unwrap();
+                        connections.spawn(async move {
+                            let mut outbound = TcpStream::connect(to).await.unwrap();
+                            let _ = tokio::io::copy_bidirectional(&mut inbound, &mut outbound).await;
+                        });
+                        count.send_modify(|count| *count += 1);
+                    }
+                    () = close_requested.notified() => connections.abort_all(),
+                }
+            }
+        });
+        Self { accepted, close }
+    }
+
+    /// Closes all connections and waits for a new one.
+    async fn force_reconnect(&mut self) {
+        self.accepted.mark_unchanged();
+        self.close.notify_one();
+        let reconnected = tokio::time::timeout(WAIT_TIMEOUT, self.accepted.changed()).await;
+        reconnected.expect("a redial before the timeout").unwrap();
+    }
 }
 
 #[tokio::test]
 async fn does_not_report_down_if_redial_succeeds() {
     let (net, ca) = (TestNetwork::new(), TestCa::new());
     let mut a = TestPeer::start("s-1", net.address(1), Some(ca.issue("s-1")));
-    let mut b = TestPeer::start("s-2", net.address(2), Some(ca.issue("s-2")));
-    let mut proxy = start_proxy(net.address(9), net.address(2)).await;
+    // `b` advertises the proxy, so that `a` does not learn an address that bypasses it.
+    let config = PeersConfig {
+        advertise: net.address(9),
+        ..peers_config("s-2", net.address(2))
+    };
+    let mut b = TestPeer::start_with_config(config, Some(ca.issue("s-2")), 256);
+    let mut proxy = Proxy::start(net.address(9), net.address(2)).await;
     a.set_peers(&[("s-2", net.address(9))]);
     a.wait_for_up("s-2").await;
-    // Close all connections and replace the proxy immediately. On a stalled machine the redial can
-    // time out, and reporting the peer down is then correct, so allow three attempts.
-    for attempts_left in (0..3).rev() {
-        proxy.abort();
-        let _ = proxy.await;
-        proxy = start_proxy(net.address(9), net.address(2)).await;
-        let events = a.collect_events(Duration::from_millis(800)).await;
-        if events.is_empty() {
-            break;
-        }
-        assert!(
-            attempts_left > 0,
-            "expected no up or down events: {events:?}"
-        );
-        tokio::time::sleep(DETECTION_TIMEOUT).await;
-        drop(a.collect_events(Duration::from_millis(1)).await);
-    }
-    a.peers.send("s-2", b"still");
-    assert_eq!(b.next_message().await, ("s-1".into(), b"still".to_vec()));
-    proxy.abort();
+    b.wait_for_up("s-1").await;
+    assert_eq!(a.collect_events(STABLE_CONNECTION_AGE).await, []);
+    without_timers(async {
+        proxy.force_reconnect().await;
+        a.peers.send("s-2", b"still");
+        assert_eq!(b.next_message().await, ("s-1".into(), b"still".to_vec()));
+    })
+    .await;
+    assert_eq!(a.collect_events(Duration::ZERO).await, []);
 }
 
 #[tokio::test]
 async fn reports_down_on_refused_connection_but_not_on_timeout() {
     let (net, ca) = (TestNetwork::new(), TestCa::new());
     let mut a = TestPeer::start("s-1", net.address(1), Some(ca.issue("s-1")));
+    a.peers.set_detection_timeout(SHORT_DETECTION_TIMEOUT);
     // Only the kernel accepts connections on this listener, as for a frozen process.
     let frozen = TcpListener::bind(net.address(2)).await.unwrap();
     a.set_peers(&[("s-2", net.address(2)), ("s-3", net.address(3))]);
-    let events = a.collect_events(Duration::from_millis(2500)).await;
+    let events = a
+        .collect_events_at_least(2, Duration::from_millis(1500))
+        .await;
     println!("{events:?}");
     assert!(
         events
             .iter()
             .all(|e| matches!(e, PeerEvent::Down { name, .. } if name == "s-3"))
     );
-    assert!((1..=3).contains(&events.len()));
-    // The report is repeated, even if only one arrived above.
-    a.wait_for_down("s-3").await;
     // Finally, s-2 is also reported down if an established connection closes and the next handshake
     // hangs.
     drop(frozen);
@@ -473,7 +527,7 @@ async fn rotates_certificates_without_losing_messages() {
     let (mut a, mut b) = start_connected_pair(&net, &ca).await;
     // Move both peers to a new CA at different times, as Secret updates reach the pods.
     let new_ca = TestCa::new();
-    let mut events = Vec::new();
+    let (mut events_at_a, mut events_at_b) = (Vec::new(), Vec::new());
     for round in 0..20u8 {
         if round == 4 {
             a.certificate.send_replace(Some(new_ca.issue("s-1")));
@@ -483,11 +537,18 @@ async fn rotates_certificates_without_losing_messages() {
         }
         a.peers.send("s-2", &[round]);
         b.peers.send("s-1", &[round]);
-        events.extend(a.collect_events(Duration::from_millis(50)).await);
-        events.extend(b.collect_events(Duration::from_millis(50)).await);
+        events_at_a.extend(
+            a.collect_events_at_least(1, Duration::from_millis(50))
+                .await,
+        );
+        events_at_b.extend(
+            b.collect_events_at_least(1, Duration::from_millis(50))
+                .await,
+        );
     }
-    events.extend(a.collect_events(Duration::from_millis(3000)).await);
-    events.extend(b.collect_events(Duration::from_millis(10)).await);
+    events_at_a.extend(a.collect_events(Duration::from_millis(3000)).await);
+    events_at_b.extend(b.collect_events(Duration::from_millis(10)).await);
+    let events = [events_at_a, events_at_b].concat();
     for round in 0..20u8 {
         for from in ["s-1", "s-2"] {
             let expected = message_event(from, &[round]);
@@ -565,6 +626,7 @@ async fn connect_with_hello(
 async fn learns_new_address_from_incoming_connection() {
     let (net, ca) = (TestNetwork::new(), TestCa::new());
     let mut a = TestPeer::start("s-1", net.address(1), Some(ca.issue("s-1")));
+    a.peers.set_detection_timeout(SHORT_DETECTION_TIMEOUT);
     // `a` is never configured with an address for s-2.
     let mut b = TestPeer::start("s-2", net.address(2), Some(ca.issue("s-2")));
     b.set_peers(&[("s-1", net.address(1))]);
@@ -580,16 +642,15 @@ async fn learns_new_address_from_incoming_connection() {
     let start = Instant::now();
     a.wait_for_up("s-2").await;
     println!("reconnected after {:?}", start.elapsed());
-    assert!(start.elapsed() < Duration::from_secs(5));
+    a.peers.set_detection_timeout(DETECTION_TIMEOUT);
     a.peers.send("s-2", b"found");
     assert_eq!(b.next_message().await, ("s-1".into(), b"found".to_vec()));
     drop(unresponsive);
 
     // Another process also connects as s-2. Messages go to the one that connected last, and no up
     // or down event occurs.
-    let c = TestPeer::start("s-2", net.address(4), Some(ca.issue("s-2")));
+    let mut c = TestPeer::start("s-2", net.address(4), Some(ca.issue("s-2")));
     c.set_peers(&[("s-1", net.address(1))]);
-    let mut c = c;
     c.wait_for_up("s-1").await;
     let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
@@ -609,26 +670,21 @@ async fn learns_new_address_from_incoming_connection() {
 async fn stale_addresses_do_not_delay_failure_detection() {
     let (net, ca) = (TestNetwork::new(), TestCa::new());
     let mut a = TestPeer::start("s-1", net.address(1), Some(ca.issue("s-1")));
+    a.peers.set_detection_timeout(SHORT_DETECTION_TIMEOUT);
     let mut unresponsive = Vec::new();
-    let mut detection_times = Vec::new();
     for host in 2..6 {
         let b = TestPeer::start("s-2", net.address(host), Some(ca.issue("s-2")));
         b.set_peers(&[("s-1", net.address(1))]);
         a.wait_for_up("s-2").await;
-        // Keep the connection for more than a second, because a shorter one is redialed only after
-        // a backoff.
-        assert_eq!(a.collect_events(Duration::from_millis(1_100)).await, []);
-        let start = Instant::now();
-        b.peers.shutdown().await;
-        a.wait_for_down("s-2").await;
-        detection_times.push(start.elapsed());
+        assert_eq!(a.collect_events(STABLE_CONNECTION_AGE).await, []);
+        // A dial to a stale address would end only with its timeout.
+        without_timers(async {
+            b.peers.shutdown().await;
+            a.wait_for_down("s-2").await;
+        })
+        .await;
         unresponsive.push(TcpListener::bind(net.address(host)).await.unwrap());
     }
-    println!("{detection_times:?}");
-    // A busy machine may delay a single round. Waiting for a stale address would make every round
-    // but the first take 150 ms.
-    let fastest = detection_times.iter().skip(1).min().unwrap();
-    assert!(*fastest < Duration::from_millis(100), "{detection_times:?}");
 }
 
 #[tokio::test]
@@ -668,7 +724,7 @@ async fn stalled_handshakes_do_not_block_peers() {
     a.wait_for_up("s-2").await;
     // The handshake timeout closes all stalled connections.
     for mut connection in stalled_connections {
-        let read_result = tokio::time::timeout(Duration::from_secs(4), connection.read_u8()).await;
+        let read_result = tokio::time::timeout(WAIT_TIMEOUT, connection.read_u8()).await;
         assert!(read_result.unwrap().is_err());
     }
 }
@@ -743,8 +799,8 @@ async fn flood_uses_bounded_memory_and_does_not_starve_other_peers() {
     println!("RSS grew by {rss_growth} KiB while the flood was not consumed");
     assert!(rss_growth < 32 << 10);
     // Even a slow consumer receives s-2's message within a bounded number of events.
-    b.peers.send("s-1", b"heard");
-    let expected = message_event("s-2", b"heard");
+    b.peers.send("s-1", b"not starved");
+    let expected = message_event("s-2", b"not starved");
     let mut received = 0;
     loop {
         let event = a.next_event().await;

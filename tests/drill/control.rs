@@ -20,16 +20,14 @@ use crate::subnet::Subnet;
 async fn stops_load_and_verifies_commits_when_heartbeats_stop() {
     let ca = TestCa::new();
     let server = start_primary(&ca).await;
-    let client = DrillClientProcess::start(&ca, &[&server], 20);
-    let heartbeat = client.start_heartbeat();
-    client.wait_for_phase(ClientPhase::Steady).await;
+    let (client, heartbeat) = DrillClientProcess::start_steady(&ca, &[&server], &server, 20).await;
     execute_sql(&server, "delete from commits where number = 3").await;
     drop(heartbeat);
     let done = client.wait_for_phase(ClientPhase::Done).await;
     assert_eq!(done.measured.lost, 1);
     // A later command does not restart the load.
     let acknowledged = done.measured.acknowledged;
-    let after = client.control().continue_load().await.unwrap();
+    let after = client.continue_load().await;
     assert_eq!(
         (after.phase, after.measured.acknowledged),
         (ClientPhase::Done, acknowledged)
@@ -39,7 +37,9 @@ async fn stops_load_and_verifies_commits_when_heartbeats_stop() {
         .query_one("select count(*) from commits", &[])
         .await
         .unwrap();
-    assert_eq!(rows.get::<_, i64>(0), acknowledged - 1);
+    // A commit that timed out may have been written.
+    let expected = acknowledged - 1..=acknowledged - 1 + done.measured.unanswered;
+    assert!(expected.contains(&rows.get::<_, i64>(0)), "{done:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -52,7 +52,7 @@ async fn client_accepts_commands_only_with_run_certificate() {
     })
     .await;
     // Certificates from the same CA are rejected, even one with the same name.
-    for (tls_dir, name) in [("instance", "s-1"), ("twin", RUN_NAME)] {
+    for (tls_dir, name) in [("instance", "s-1"), ("same-name", RUN_NAME)] {
         let other_dir = client.dir.path().join(tls_dir);
         ca.write_tls_secret_for(&other_dir, &[name]);
         assert!(client.control_with(tls_dir).continue_load().await.is_err());
@@ -85,8 +85,10 @@ async fn client_accepts_commands_only_with_run_certificate() {
     stream.read_to_string(&mut response).await.unwrap();
     assert!(response.contains(" 404 "), "{response}");
 
-    client.control().continue_load().await.unwrap();
-    client.wait_for_phase(ClientPhase::Rising).await;
+    wait_until("the load has started", async || {
+        client.continue_load().await.measured.acknowledged > 0
+    })
+    .await;
 }
 
 /// Another pod may have taken over the client's IP address.

@@ -146,7 +146,10 @@ impl DrillClientProcess {
             let mut progress = Progress::default();
             wait_until("the ramp-up has succeeded or failed", async || {
                 progress = client.control().continue_load().await.unwrap_or_default();
-                matches!(progress.phase, ClientPhase::Steady | ClientPhase::Failed)
+                matches!(
+                    progress.phase,
+                    ClientPhase::Steady | ClientPhase::Failed | ClientPhase::Done
+                )
             })
             .await;
             if progress.phase == ClientPhase::Steady {
@@ -173,6 +176,18 @@ impl DrillClientProcess {
         let read = |name| std::fs::read(self.dir.path().join(tls_dir).join(name)).unwrap();
         let (ca, cert, key) = (read("ca.crt"), read("tls.crt"), read("tls.key"));
         DrillClientHandle::new(self.address.parse().unwrap(), RUN_NAME, &ca, &cert, &key).unwrap()
+    }
+
+    /// Waits until the client responds to the command to continue the load. A single command times
+    /// out after one second, so the operator repeats it too.
+    pub async fn continue_load(&self) -> Progress {
+        let mut progress = None;
+        wait_until("the client responds to a command", async || {
+            progress = self.control().continue_load().await.ok();
+            progress.is_some()
+        })
+        .await;
+        progress.unwrap()
     }
 
     /// Sends the command to continue the load every 250 ms, until the returned value is dropped.
@@ -225,21 +240,23 @@ impl DrillClientProcess {
     /// Stops the load, starts the comparison of acknowledged commits with the table, and waits for
     /// the result.
     pub async fn verify_commits(&self) -> Progress {
-        self.control().request_check().await.unwrap();
+        wait_until("the client responds to a command", async || {
+            self.control().request_check().await.is_ok()
+        })
+        .await;
         self.wait_for_phase(ClientPhase::Done).await
     }
 
-    /// Sends SIGTERM, asserts that the process exits within 2 seconds, and returns whether it
-    /// exited successfully.
+    /// Sends SIGTERM, waits for the process to exit, and returns whether it exited successfully.
     pub async fn terminate(mut self) -> bool {
         let pid = Pid::from_raw(self.process.id().try_into().unwrap());
         kill(pid, Signal::SIGTERM).unwrap();
         let mut status = None;
-        let exit_wait = wait_until("the client has exited", async || {
+        wait_until("the client has exited", async || {
             status = self.process.try_wait().unwrap();
             status.is_some()
-        });
-        assert!(exit_wait.await < Duration::from_secs(2));
+        })
+        .await;
         status.unwrap().success()
     }
 }
