@@ -3,7 +3,7 @@
 
 use serde_json::{Value, json};
 
-use crate::backup_controllers::{OperatorFixture, SECRETS_PATH, STORE_PATH};
+use crate::backup_controllers::fixture::{OperatorFixture, SECRETS_PATH, STORE_PATH};
 
 const PODS_PATH: &str = "/api/v1/namespaces/n/pods";
 const FIRST_TARGET: &str = "2026-11-22T09:41:00Z";
