@@ -40,6 +40,7 @@ mod redis_persistence;
 pub mod s3;
 mod s3_faults;
 mod s3_versions;
+mod signals;
 mod sql_withholding;
 pub mod suite;
 mod tls;
@@ -47,16 +48,69 @@ mod unrelated_rows;
 pub mod webhook;
 mod webhook_responses;
 
-use crate::conformance;
+/// Instantiates the conformance suite for one fixture. A leading attribute applies to every test,
+/// and the attribute after `stress:` only to the tests that take many rounds or restarts.
+macro_rules! conformance {
+    ($module:ident, $fixture:ty) => {
+        conformance!(@module [cfg(test)] [cfg(test)] $module, $fixture);
+    };
+    ($module:ident, $fixture:ty, stress: # $stress:tt) => {
+        conformance!(@module [cfg(test)] $stress $module, $fixture);
+    };
+    (# $attribute:tt $module:ident, $fixture:ty) => {
+        conformance!(@module $attribute $attribute $module, $fixture);
+    };
+    (@module $basic:tt $stress:tt $module:ident, $fixture:ty) => {
+        mod $module {
+            conformance!(@tests $basic $fixture:
+                erases_batch_and_keeps_other_subjects
+                erasure_is_idempotent
+                failure_of_one_subject_does_not_fail_batch
+                times_out_on_frozen_server
+                reconnects_after_server_restart
+                reports_invalid_credentials_and_recovers
+                fails_if_referenced_object_is_missing
+                rejects_subject_without_required_identifier
+                probe_detects_write_after_erasure
+                probe_detects_false_success
+                rejects_stale_replica
+                exports_exactly_the_subjects_data
+                export_fails_in_bounded_time_and_recovers
+                withheld_values_are_not_exported
+            );
+            conformance!(@tests $stress $fixture:
+                treats_hostile_identifiers_as_literals
+                survives_canceled_operations
+                reports_no_false_success_during_faults
+                recovers_from_server_kill_during_batch
+                picks_up_rotated_credentials
+                erases_concurrently_modified_data
+            );
+        }
+    };
+    (@tests $attribute:tt $fixture:ty: $($name:ident)*) => {
+        $(
+            # $attribute
+            #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+            async fn $name() {
+                $crate::connectors::suite::$name::<$fixture>().await;
+            }
+        )*
+    };
+}
 
 conformance!(mariadb_server, super::mysql::MariaDbFixture);
 conformance!(nats_server, super::nats::NatsFixture);
 conformance!(postgresql, super::postgres::PostgresFixture);
 conformance!(redis_server, super::redis::RedisFixture);
-conformance!(s3_store, super::s3::S3Fixture);
+conformance!(
+    s3_store,
+    super::s3::S3Fixture,
+    stress: #[ignore = "make soak: restarts MinIO or lists the whole bucket many times"]
+);
 conformance!(webhook_example, super::webhook::WebhookFixture);
 conformance!(
-    #[ignore = "make soak: MySQL isn't a package of Debian's"]
+    #[ignore = "make soak: Debian does not package MySQL"]
     mysql_server,
     super::mysql::MySqlFixture
 );

@@ -6,6 +6,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::Mutex;
+use std::time::Duration;
 
 use domicile::api::rights_targets::CollectionErasure;
 use domicile::connectors::{Connector, ConnectorLimits, build_connector};
@@ -288,9 +289,18 @@ fn start_member(address: String, key_dir: &Path) -> MongoServer {
     MongoServer::start("mongod", address, &options)
 }
 
+/// Shorter than the suite's timeouts. The driver waits out the connect timeout whenever it finds no
+/// primary, and a write must time out before a primary without a majority steps down (10 seconds).
+const MONGODB_LIMITS: ConnectorLimits = ConnectorLimits {
+    connect: Duration::from_secs(5),
+    response: Duration::from_secs(6),
+    replication: Duration::from_millis(1_500),
+    ..TEST_LIMITS
+};
+
 pub fn new_connector(target: &Target, credentials: &Path) -> Box<dyn Connector> {
     let no_tls_dir = Path::new("/nonexistent");
-    build_connector(target, no_tls_dir, credentials, "x", TEST_LIMITS).unwrap()
+    build_connector(target, no_tls_dir, credentials, "x", MONGODB_LIMITS).unwrap()
 }
 
 impl TargetFixture for MongoDbFixture {
@@ -326,6 +336,10 @@ impl TargetFixture for MongoDbFixture {
         invoices.await.unwrap();
         fixture.restore_credentials();
         fixture
+    }
+
+    fn connector(&self) -> Box<dyn Connector> {
+        self.connector_with(&[], MONGODB_LIMITS)
     }
 
     fn connector_with(&self, entries: &[&str], limits: ConnectorLimits) -> Box<dyn Connector> {

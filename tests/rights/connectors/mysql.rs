@@ -14,13 +14,13 @@ use domicile::ledger::model::{Evidence, Identifiers};
 use domicile::ledger::workflow_file::{System, Target};
 use mysql_async::prelude::Queryable as _;
 use mysql_async::{Conn, OptsBuilder, Value};
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
+use nix::sys::signal::Signal;
 use tempfile::TempDir;
 use tokio::sync::{MappedMutexGuard, Mutex as AsyncMutex, MutexGuard};
 
 use super::postgres::rule;
 use super::redis::write_url;
+use super::signals::send_signal;
 use super::suite::{
     CANARY, ExportItem, InjectedFault, SECRET, TEST_LIMITS, TargetFixture, identifiers,
     secret_document, with_withhold,
@@ -30,6 +30,7 @@ use crate::subnet::Subnet;
 
 const PORT: u16 = 13306;
 const PASSWORD: &str = "worker-pass-word";
+const ER_NO_SUCH_THREAD: u16 = 1094;
 
 const SCHEMA: &str = "
 CREATE TABLE customers (id bigint PRIMARY KEY, email varchar(200));
@@ -299,9 +300,7 @@ impl MySqlServer {
     }
 
     fn signal(&self, signal: Signal) {
-        let process = self.process.lock().unwrap();
-        let pid = i32::try_from(process.as_ref().unwrap().id()).unwrap();
-        kill(Pid::from_raw(pid), signal).unwrap();
+        send_signal(self.process.lock().unwrap().as_ref().unwrap(), signal);
     }
 }
 
@@ -457,7 +456,7 @@ impl<const IS_MYSQL: bool> TargetFixture for MySqlFamilyFixture<IS_MYSQL> {
             first_value(subject, "email"),
             first_value(subject, "account"),
         );
-        let email = format!("CAST(UNHEX('{}') AS BINARY)", hex(&email));
+        let email = format!("CAST(UNHEX('{}') AS BINARY)", hex::encode(&email));
         let count = self
             .server
             .query_column(&format!(
@@ -638,7 +637,12 @@ impl<const IS_MYSQL: bool> TargetFixture for MySqlFamilyFixture<IS_MYSQL> {
         self.write_credentials("shop", &self.server, new_password);
         let sessions_sql = "SELECT id FROM information_schema.PROCESSLIST WHERE user = 'worker'";
         for session in self.server.query_column(sessions_sql).await {
-            self.server.execute(&format!("KILL {session}")).await;
+            let mut conn = self.server.lock_admin_conn().await;
+            // The session may have ended since it was listed.
+            match conn.query_drop(format!("KILL {session}")).await {
+                Err(mysql_async::Error::Server(error)) if error.code == ER_NO_SUCH_THREAD => {}
+                result => result.unwrap(),
+            }
         }
         true
     }
@@ -655,7 +659,7 @@ impl<const IS_MYSQL: bool> TargetFixture for MySqlFamilyFixture<IS_MYSQL> {
             serde_json::Value::String(text) => STANDARD.decode(text).unwrap(),
             _ => record[name].as_str().unwrap().as_bytes().to_vec(),
         };
-        let hex = |name: &str| bytes(name).iter().map(|b| format!("{b:02X}")).collect();
+        let hex = |name: &str| hex::encode_upper(bytes(name));
         let table = table.strip_prefix("shop.").unwrap_or(table);
         let values: Vec<String> = match table {
             "customers" | "newsletters" => vec![plain("id"), hex("email")],
@@ -674,8 +678,4 @@ impl<const IS_MYSQL: bool> TargetFixture for MySqlFamilyFixture<IS_MYSQL> {
         };
         line == format!("{table}|{}", values.join("|"))
     }
-}
-
-fn hex(text: &str) -> String {
-    text.bytes().map(|b| format!("{b:02x}")).collect()
 }

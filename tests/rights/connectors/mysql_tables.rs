@@ -4,6 +4,8 @@
 use domicile::api::rights_targets::{Comparison, ComparisonMode, TableErasure};
 use domicile::connectors::{FailureReason, Presence};
 use domicile::ledger::model::{Identifiers, Severity};
+use jiff::{SignedDuration, Timestamp};
+use serde_json::json;
 
 use super::mysql::{MariaDbFixture, target};
 use super::postgres::{row_counts, rule};
@@ -262,6 +264,7 @@ async fn follows_references_and_clears_those_of_other_subjects() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "make soak: inserts and erases 45,000 rows"]
 async fn erases_large_row_set_in_chunks() {
     let fixture = MariaDbFixture::with_schema(
         &[],
@@ -392,14 +395,19 @@ async fn probe_waits_until_commit_is_flushed() {
     let schema = "CREATE TABLE a (id int PRIMARY KEY); INSERT INTO a VALUES (1)";
     let fixture = MariaDbFixture::with_schema(&["innodb-flush-log-at-trx-commit=0"], schema).await;
     let connector = fixture.connector_for_rules(vec![rule("a", "id", "id", &[])]);
-    let evidence = erase_ok(&*connector, &batch_with("id", "1")).await;
-    let presences = probe(&*connector, &batch_with("id", "1"), &evidence)
-        .await
-        .unwrap();
+    let batch = batch_with("id", "1");
+    let mut evidence = erase_ok(&*connector, &batch).await;
+    let erased_at: Timestamp = serde_json::from_value(evidence[0].0["erasedAt"].clone()).unwrap();
+    // Moving the erasure time makes the result independent of how soon the probe runs.
+    let hour = SignedDuration::from_hours(1);
+    evidence[0].0["erasedAt"] = json!(erased_at + hour);
+    let presences = probe(&*connector, &batch, &evidence).await.unwrap();
     assert!(
         matches!(presences[0], Ok(Presence::NotDurable { .. })),
         "{presences:?}"
     );
+    evidence[0].0["erasedAt"] = json!(erased_at - hour);
+    assert_absent(&*connector, &batch, &evidence).await;
 }
 
 /// A server that replaced the original one may never have had the erased data, or may still have

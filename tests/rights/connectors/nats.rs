@@ -4,18 +4,19 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::Mutex;
+use std::time::Duration;
 
 use async_nats::{Client, ConnectOptions};
 use domicile::connectors::{Connector, ConnectorLimits, build_connector};
 use domicile::ledger::model::{Evidence, Identifiers};
 use domicile::ledger::workflow_file::{System, Target};
 use futures::StreamExt as _;
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
+use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::redis::write_url;
+use super::signals::send_signal;
 use super::suite::{
     ExportItem, InjectedFault, TEST_LIMITS, TargetFixture, identifiers, secret_document,
     with_withhold,
@@ -25,6 +26,8 @@ use crate::subnet::Subnet;
 
 pub const PORT: u16 = 14222;
 const PASSWORD: &str = "worker-pass-word";
+/// The timeout of the fixture's own client, long enough for a stalled machine.
+const ADMIN_TIMEOUT: Duration = Duration::from_secs(60);
 pub const SUBJECT_TEMPLATES: [&str; 3] = [
     "orders.{customerId}.>",
     "profile.{customerId}",
@@ -130,7 +133,10 @@ impl NatsServer {
     }
 
     async fn try_connect_as_admin(&self) -> Result<Client, async_nats::ConnectError> {
-        let options = ConnectOptions::new().user_and_password("admin".into(), "admin".into());
+        let options = ConnectOptions::new()
+            .user_and_password("admin".into(), "admin".into())
+            .connection_timeout(ADMIN_TIMEOUT)
+            .request_timeout(Some(ADMIN_TIMEOUT));
         options.connect(format!("{}:{PORT}", self.address)).await
     }
 
@@ -139,9 +145,7 @@ impl NatsServer {
     }
 
     pub fn signal(&self, signal: Signal) {
-        let process = self.process.lock().unwrap();
-        let pid = i32::try_from(process.as_ref().unwrap().id()).unwrap();
-        kill(Pid::from_raw(pid), signal).unwrap();
+        send_signal(self.process.lock().unwrap().as_ref().unwrap(), signal);
     }
 
     pub fn stop(&self) {
@@ -258,16 +262,6 @@ impl NatsFixture {
     /// Returns a connector that uses the URL that is already in the credentials directory.
     pub fn connect(&self, target: &Target) -> Box<dyn Connector> {
         self.connect_with_limits(target, TEST_LIMITS)
-    }
-
-    /// Returns a connector with a long response timeout, for responses of several megabytes on a
-    /// loaded machine.
-    pub fn connector_with_long_timeout(&self) -> Box<dyn Connector> {
-        let limits = ConnectorLimits {
-            response: TEST_LIMITS.operation,
-            ..TEST_LIMITS
-        };
-        self.connect_with_limits(&target("orders", "ORDERS", &SUBJECT_TEMPLATES), limits)
     }
 
     fn connect_with_limits(&self, target: &Target, limits: ConnectorLimits) -> Box<dyn Connector> {

@@ -23,7 +23,7 @@ async fn exports_payloads_as_json_text_base64_or_file() {
     for (subject, bytes) in [
         ("orders.1.bytes", vec![0xff, 0]),
         ("orders.1.long", vec![7; 600_000]),
-        ("orders.2.text", b"somebody else's".to_vec()),
+        ("orders.2.text", b"another subject's".to_vec()),
     ] {
         client.request(subject, bytes.into()).await.unwrap();
     }

@@ -1,9 +1,9 @@
 //! Tests where NATS retains erased data: in files, in replicas, and in streams that mirror or
 //! source the target stream.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use domicile::connectors::{FailureReason, Presence, Residue};
+use domicile::connectors::{FailureReason, Presence, Residue, build_connector};
 use domicile::ledger::model::{Evidence, Severity};
 use domicile::ledger::workflow_file::{System, Target};
 use jiff::{SignedDuration, Timestamp};
@@ -13,8 +13,11 @@ use super::nats::{
     NatsFixture, NatsServer, PORT, SUBJECT_TEMPLATES, orders_stream_config, publish, target,
 };
 use super::redis::write_url;
-use super::suite::{TargetFixture, assert_absent, erase, erase_ok, is_absent, probe, test_subject};
-use crate::servers::wait_until;
+use super::suite::{
+    TEST_LIMITS, TargetFixture, UNRESPONSIVE_SERVER_LIMITS, assert_absent, erase, erase_ok,
+    is_absent, probe, test_subject,
+};
+use crate::servers::{temp_dir, wait_until};
 
 fn with_overrides(config: Value, overrides: &Value) -> Value {
     let mut config = config;
@@ -45,13 +48,14 @@ async fn erasure_removes_bytes_from_stream_files_immediately() {
     fixture.seed(&bystander).await;
     fixture.seed(&subjects[0]).await;
     let id = &subjects[0].values("customerId")[0];
-    publish(&client, &format!("orders.{id}.z"), "whatonlytheyhad").await;
+    publish(&client, &format!("orders.{id}.z"), "unique-payload").await;
     fixture.seed(&bystander).await;
-    assert!(fixture.server.has_on_disk("whatonlytheyhad") && fixture.server.has_on_disk(id));
+    assert!(fixture.server.has_on_disk("unique-payload") && fixture.server.has_on_disk(id));
     let connector = fixture.connector();
+    let started_at = Instant::now();
     let evidence = erase_ok(&*connector, &subjects).await;
     assert_eq!(evidence[0].0["messages"]["orders.{customerId}.>"], 5);
-    assert!(!fixture.server.has_on_disk("whatonlytheyhad"));
+    assert!(!fixture.server.has_on_disk("unique-payload"));
     assert!(!fixture.server.has_on_disk(id));
     assert!(
         fixture
@@ -63,7 +67,8 @@ async fn erasure_removes_bytes_from_stream_files_immediately() {
     let Ok(Presence::NotDurable { retry_after, .. }) = &presences[0] else {
         panic!("{presences:?}");
     };
-    assert!(*retry_after <= Duration::from_secs(60) && *retry_after > Duration::from_secs(50));
+    assert!(*retry_after <= Duration::from_secs(60));
+    assert!(*retry_after + started_at.elapsed() > Duration::from_secs(59));
     let presences = probe(&*connector, &subjects, &[]).await.unwrap();
     assert_eq!(
         presences[0].as_ref().unwrap_err().reason,
@@ -153,10 +158,10 @@ async fn reports_and_erases_mirroring_and_sourcing_streams() {
     fixture.server.create_stream(mirror).await;
     fixture.server.create_stream(aggregate).await;
     fixture.seed(&subjects[0]).await;
-    let planted = fixture.dump_contents().await;
+    let seeded = fixture.dump_contents().await;
     for copy in ["MIRROR", "ALL"] {
         wait_until("the messages are copied", async || {
-            fixture.server.stream_subjects(copy).await == planted
+            fixture.server.stream_subjects(copy).await == seeded
         })
         .await;
     }
@@ -193,6 +198,7 @@ async fn reports_and_erases_mirroring_and_sourcing_streams() {
 
 /// Uses a cluster of three servers, each with a replica of the stream.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "make soak: waits for the leader elections of a NATS cluster"]
 async fn unavailable_replica_keeps_step_open() {
     let servers: Vec<NatsServer> = (0..3)
         .map(|n| {
@@ -237,14 +243,25 @@ async fn unavailable_replica_keeps_step_open() {
         response["error"].is_null()
     })
     .await;
-    let fixture = NatsFixture::new().await;
-    write_url(fixture.credentials.path(), "orders", &url);
-    let (connector, subjects) = (fixture.connector(), [test_subject(1)]);
+    wait_until("the stream has a leader and current replicas", async || {
+        let info = servers[0].api_request("STREAM.INFO.ORDERS", json!({})).await;
+        let replicas = info["cluster"]["replicas"].as_array().into_iter().flatten();
+        replicas.filter(|replica| replica["current"] == true).count() == 2
+    })
+    .await;
+    let credentials = temp_dir();
+    write_url(credentials.path(), "orders", &url);
+    let orders = target("orders", "ORDERS", &SUBJECT_TEMPLATES);
+    let new_connector =
+        |limits| build_connector(&orders, credentials.path(), credentials.path(), "x", limits).unwrap();
+    let (connector, subjects) = (new_connector(TEST_LIMITS), [test_subject(1)]);
     let id = &subjects[0].values("customerId")[0];
     let client = servers[0].connect_as_admin().await;
     publish(&client, &format!("orders.{id}.1"), "x").await;
     let evidence = erase_ok(&*connector, &subjects).await;
     assert_eq!(evidence[0].found(), Some(true));
+    // A cluster does not respond while it elects a leader.
+    let connector = new_connector(UNRESPONSIVE_SERVER_LIMITS);
     let presence = async |evidence: &Evidence| {
         let presence = probe(&*connector, &subjects, std::slice::from_ref(evidence)).await;
         presence
@@ -270,16 +287,16 @@ async fn unavailable_replica_keeps_step_open() {
     })
     .await;
     let backdated = backdate(&evidence[0], 3600);
-    let Some(Presence::Absent {
-        residue_until,
-        evidence,
-    }) = presence(&backdated).await
-    else {
-        panic!("the probe still waits for the replica after an hour");
-    };
-    assert!(residue_until.is_some());
-    assert_eq!(
-        evidence.0["replicas"],
-        json!({"haveIt": 1, "awayOrBehind": 1})
-    );
+    wait_until("the probe gives up on the stopped replica only", async || {
+        let Some(Presence::Absent {
+            residue_until,
+            evidence,
+        }) = presence(&backdated).await
+        else {
+            return false;
+        };
+        assert!(residue_until.is_some());
+        evidence.0["replicas"] == json!({"haveIt": 1, "awayOrBehind": 1})
+    })
+    .await;
 }

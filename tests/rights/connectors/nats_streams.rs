@@ -7,6 +7,7 @@ use async_nats::Request;
 use domicile::connectors::{ConnectorLimits, FailureReason, Presence, build_connector};
 use domicile::ledger::model::Severity;
 use futures::future::join_all;
+use nix::sys::signal::Signal;
 use serde_json::json;
 
 use super::nats::{
@@ -17,25 +18,40 @@ use super::redis::write_url;
 use super::suite::{
     TEST_LIMITS, TargetFixture, assert_absent, erase, erase_ok, identifiers, probe, test_subject,
 };
-use crate::servers::{TestCa, temp_dir};
+use crate::servers::{TestCa, temp_dir, wait_until};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn erases_batch_from_stream_with_many_subjects() {
+    erase_batch_from_stream(60, 2_000).await;
+}
+
+/// The stream has more NATS subjects than fit in one page of stream info.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "make soak: publishes 120,000 messages"]
 async fn erases_large_batch_from_large_stream() {
+    erase_batch_from_stream(600, 120_000).await;
+}
+
+async fn erase_batch_from_stream(batch_size: u32, unrelated_messages: u32) {
     let fixture = NatsFixture::new().await;
     let client = fixture.server.connect_as_admin().await;
-    // Publish to more NATS subjects than fit in one page of stream info.
-    for n in 0..120_000 {
+    for n in 1..=unrelated_messages {
         let subject = format!("orders.x{n}.{n}");
-        client.publish(subject, "x".into()).await.unwrap();
+        // The server drops messages if too many are queued, so wait for it now and then.
+        if n.is_multiple_of(1_000) {
+            publish(&client, &subject, "x").await;
+        } else {
+            client.publish(subject, "x".into()).await.unwrap();
+        }
     }
-    let batch: Vec<_> = (0..600).map(test_subject).collect();
+    let batch: Vec<_> = (0..batch_size).map(test_subject).collect();
     for data_subject in &batch {
         let id = &data_subject.values("customerId")[0];
         let subjects = [format!("orders.{id}.a"), format!("orders.{id}.b.c")];
         let each_twice = subjects.iter().chain(&subjects);
         join_all(each_twice.map(|subject| publish(&client, subject, "x"))).await;
     }
-    let connector = fixture.connector_with_long_timeout();
+    let connector = fixture.connector();
     let presences = probe(&*connector, &batch, &[]).await.unwrap();
     assert!(presences.iter().all(|s| *s == Ok(Presence::Present)));
     let evidence = erase_ok(&*connector, &batch).await;
@@ -44,7 +60,7 @@ async fn erases_large_batch_from_large_stream() {
     }
     assert_absent(&*connector, &batch, &evidence).await;
     let info = jetstream_request(&client, "STREAM.INFO.ORDERS", json!({})).await;
-    assert_eq!(info["state"]["messages"], 120_000);
+    assert_eq!(info["state"]["messages"], unrelated_messages);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -109,7 +125,8 @@ async fn erased_unacknowledged_message_is_not_redelivered() {
     let created = jetstream_request(&client, "CONSUMER.DURABLE.CREATE.ORDERS.c", consumer).await;
     assert!(created["error"].is_null(), "{created}");
     fixture.seed(&batch[0]).await;
-    let fetch_delivers_message = async || {
+    // Returns the NATS subject of the next message, if the consumer has one to deliver.
+    let fetch_next = async || {
         let body = json!({"batch": 1, "no_wait": true});
         let subject = "$JS.API.CONSUMER.MSG.NEXT.ORDERS.c";
         // The message arrives with its original subject, not the reply subject, so use a dedicated
@@ -118,17 +135,24 @@ async fn erased_unacknowledged_message_is_not_redelivered() {
         let request = request.timeout(Some(Duration::from_secs(2)));
         let request = request.payload(body.to_string().into());
         let response = client.send_request(subject, request).await;
-        response.is_ok_and(|message| message.status.is_none())
+        let message = response.ok().filter(|message| message.status.is_none());
+        message.map(|message| message.subject.to_string())
     };
-    assert!(fetch_delivers_message().await);
+    wait_until("a message is delivered", async || fetch_next().await.is_some()).await;
     let connector = fixture.connector();
     let evidence = erase_ok(&*connector, &batch).await;
     assert_absent(&*connector, &batch, &evidence).await;
-    tokio::time::sleep(Duration::from_millis(500)).await;
-    assert!(
-        !fetch_delivers_message().await,
-        "an erased message was redelivered"
-    );
+    // The erased message is due for redelivery before any message that is delivered later.
+    publish(&client, "profile.bystander", "x").await;
+    let mut deliveries = 0;
+    wait_until("the later message is redelivered", async || {
+        if let Some(subject) = fetch_next().await {
+            assert_eq!(subject, "profile.bystander", "an erased message was redelivered");
+            deliveries += 1;
+        }
+        deliveries == 2
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -156,14 +180,12 @@ async fn check_reports_missing_permissions() {
     );
     assert_eq!(count_findings(Severity::Omission, "$JS.API.STREAM.LIST"), 1);
     assert_eq!(findings.len(), 3, "{findings:?}");
-    // The erasure fails at once, instead of waiting for a response that never arrives.
-    let started = std::time::Instant::now();
+    // The reason would be `Timeout` if the connector waited for a response that never arrives.
     let results = erase(&*connector, &[test_subject(1)]).await.unwrap();
     assert_eq!(
         results[0].as_ref().unwrap_err().reason,
         FailureReason::Refused
     );
-    assert!(started.elapsed() < TEST_LIMITS.response / 2);
     assert_eq!(fixture.dump_contents().await, before);
 }
 
@@ -177,9 +199,9 @@ async fn validates_url_without_leaking_password() {
         "",
         "http://x",
         "nats://",
-        "nats://geheim@",
-        "nats://u:geheim@127.0.0.1:1/x",
-        "nats://u:geheim@localhost:0",
+        "nats://hunter2@",
+        "nats://u:hunter2@127.0.0.1:1/x",
+        "nats://u:hunter2@localhost:0",
     ] {
         write_url(dir, "orders", invalid_url);
         let failure = erase(&*fixture.connector(), &batch).await.unwrap_err();
@@ -190,7 +212,7 @@ async fn validates_url_without_leaking_password() {
             ),
             "{invalid_url}: {failure}"
         );
-        assert!(!failure.detail.contains("geheim"), "{failure}");
+        assert!(!failure.detail.contains("hunter2"), "{failure}");
     }
     // Request TLS from a server that does not offer it.
     let tls_url = format!("tls://admin:admin@{}:{PORT}", fixture.server.address);
@@ -205,7 +227,7 @@ async fn validates_url_without_leaking_password() {
     write_url(dir, "orders", &multi_host_url);
     let presences = probe(&*fixture.connector(), &batch, &[]).await.unwrap();
     assert_eq!(presences, [Ok(Presence::Present)]);
-    assert!(!crate::log::captured_logs().contains("geheim"));
+    assert!(!crate::log::captured_logs().contains("hunter2"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -243,7 +265,7 @@ async fn verifies_tls_and_accepts_token_authentication() {
     set_url("tls", "t0ken");
     std::fs::write(dir.path().join("orders/ca.crt"), &ca.pem).unwrap();
     // `Missing` shows that authentication succeeded, since the stream does not exist.
-    crate::servers::wait_until("NATS accepts TLS connections", async || {
+    wait_until("NATS accepts TLS connections", async || {
         failure_reason().await == FailureReason::Missing
     })
     .await;
@@ -269,6 +291,8 @@ async fn erasure_respects_operation_timeout() {
         fixture.credentials.path(),
     );
     let connector = build_connector(&orders, dir, dir, "x", limits).unwrap();
+    // Otherwise the erasure could finish before the timer's first tick.
+    fixture.server.signal(Signal::SIGSTOP);
     let failure = erase(&*connector, &[test_subject(1)]).await.unwrap_err();
     assert_eq!(failure.reason, FailureReason::Timeout);
     assert!(failure.maybe_applied);

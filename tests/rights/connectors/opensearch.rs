@@ -248,8 +248,7 @@ struct AuthProxy {
     connections: JoinSet<()>,
 }
 
-async fn run_proxy(address: String, upstream: String, proxy: Arc<Mutex<AuthProxy>>) {
-    let listener = TcpListener::bind((address, PORT)).await.unwrap();
+async fn run_proxy(listener: TcpListener, upstream: String, proxy: Arc<Mutex<AuthProxy>>) {
     loop {
         let (client, _) = listener.accept().await.unwrap();
         let connection = proxy_connection(client, upstream.clone(), proxy.clone());
@@ -361,11 +360,10 @@ impl TargetFixture for OpenSearchFixture {
             busy: false,
             connections: JoinSet::new(),
         }));
-        tokio::spawn(run_proxy(
-            proxy_address.clone(),
-            address,
-            proxy_state.clone(),
-        ));
+        let listener = TcpListener::bind((proxy_address.as_str(), PORT))
+            .await
+            .unwrap();
+        tokio::spawn(run_proxy(listener, address, proxy_state.clone()));
         let keyword = json!({"type": "keyword"});
         let customer = json!({"properties": {"id": keyword}});
         let guests = json!({"type": "nested", "properties": {"id": keyword, "email": keyword}});

@@ -12,6 +12,7 @@ use super::opensearch::{OpenSearchFixture, rule};
 use super::suite::{
     ExportItem, TargetFixture, assert_absent, erase, erase_ok, export_ok, identifiers,
 };
+use crate::servers::wait_until;
 
 const ADA: &str = "canary7301994-ada@example.com";
 const BOB: &str = "canary7301994-bob@example.com";
@@ -187,7 +188,10 @@ async fn keeps_elements_that_are_appended_concurrently() {
         &[take_out_rule("rooms", "members.keyword", "members")],
     );
     // The concurrent writer can make the erasure fail with version conflicts, so retry.
-    while erase(&*connector, &batch_with_email(ADA)).await.unwrap()[0].is_err() {}
+    wait_until("the erasure meets no version conflict", async || {
+        erase(&*connector, &batch_with_email(ADA)).await.unwrap()[0].is_ok()
+    })
+    .await;
     writer.await.unwrap();
     let evidence = erase_ok(&*connector, &batch_with_email(ADA)).await;
     assert_absent(&*connector, &batch_with_email(ADA), &evidence).await;

@@ -145,6 +145,11 @@ impl FakeOpenSearch {
         self.state().documents.keys().copied().collect()
     }
 
+    /// Returns whether a recorded request has `text` in its method and URI.
+    pub fn has_received(&self, text: &str) -> bool {
+        self.state().requests.iter().any(|r| r.line.contains(text))
+    }
+
     /// Returns the requests received since the previous call.
     pub fn take_requests(&self) -> Vec<RecordedRequest> {
         std::mem::take(&mut self.state().requests)

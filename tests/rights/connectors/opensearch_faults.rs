@@ -5,7 +5,7 @@
 //! delayed, duplicated, replayed or falsified. Faults that no client can detect, such as a search
 //! that omits a subject but claims to be complete, are not injected.
 //!
-//! `DOMICILE_RUNS` sets the number of runs (default: 300). `DOMICILE_SEED` sets the seed of the
+//! `DOMICILE_RUNS` sets the number of runs (default: 48). `DOMICILE_SEED` sets the seed of the
 //! first run, which is printed at the start.
 
 use std::time::Duration;
@@ -156,7 +156,7 @@ impl RunStats {
             attempts += 1;
             assert!(attempts < 20, "DOMICILE_SEED={seed}");
             // Connections affected by earlier faults may still break, and a loaded machine may
-            // exceed the short timeout. Fall back to a new connector with the default timeouts.
+            // exceed the short timeout. Fall back to a new connector with long timeouts.
             if attempts > 5
                 && self
                     .erase_and_verify(fake, &*fake.connector(TEST_LIMITS), &subjects_by_id)
@@ -172,6 +172,7 @@ impl RunStats {
 
 async fn run_seeds(seeds: impl Iterator<Item = u64>) -> RunStats {
     let limits = ConnectorLimits {
+        connect: Duration::from_secs(1),
         response: Duration::from_millis(200),
         bisection: Duration::from_secs(1),
         ..TEST_LIMITS
@@ -210,7 +211,13 @@ async fn harness_counts_undetectable_false_response() {
 
 #[test]
 fn never_reports_false_erasure_under_injected_faults() {
-    assert_eq!(run_simulation(300).false_absences, 0);
+    assert_eq!(run_simulation(48).false_absences, 0);
+}
+
+#[test]
+#[ignore = "make soak: a thousand runs with injected faults"]
+fn never_reports_false_erasure_in_thousand_runs() {
+    assert_eq!(run_simulation(1_000).false_absences, 0);
 }
 
 /// Performs `DOMICILE_RUNS` runs, or `default_runs` if that is unset, and returns the totals.
@@ -241,7 +248,7 @@ pub fn run_simulation(default_runs: u64) -> RunStats {
         false_absences: a.false_absences + b.false_absences,
     });
     println!(
-        "false completes: {} of {} in {} runs",
+        "false absences: {} of {} in {} runs",
         totals.false_absences, totals.reported_absent, totals.runs
     );
     // Guard against a vacuous pass.

@@ -1,15 +1,15 @@
 //! Tests which requests the OpenSearch connector sends and how it handles the responses, using a
 //! fake server.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use domicile::connectors::{ConnectorLimits, FailureReason, Presence};
 use domicile::ledger::model::{Identifiers, Severity};
 
 use super::opensearch_fake::{FakeOpenSearch, ResponseOverride};
 use super::suite::{
-    ExportItem, TEST_LIMITS, as_subjects, assert_absent, erase, erase_ok, export, export_ok,
-    identifiers, is_absent, probe,
+    ExportItem, TEST_LIMITS, as_subjects, assert_absent, assert_finishes, erase, erase_ok,
+    expire_response_timeout, export, export_ok, identifiers, is_absent, probe,
 };
 
 fn subject_with_id(id: u64) -> Identifiers {
@@ -152,7 +152,7 @@ async fn maps_unexpected_responses_to_failure_reasons() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn cancels_deletion_task_after_timeout() {
     let fake = FakeOpenSearch::start(&[1]).await;
     fake.override_responses(|request| {
@@ -161,12 +161,11 @@ async fn cancels_deletion_task_after_timeout() {
             .contains("_delete_by_query")
             .then(|| (0, String::new()))
     });
-    let response = Duration::from_millis(500);
-    let connector = fake.connector(ConnectorLimits {
-        response,
-        ..TEST_LIMITS
-    });
-    let failure = erase(&*connector, &[subject_with_id(1)]).await.unwrap_err();
+    let (connector, subjects) = (fake.connector(TEST_LIMITS), [subject_with_id(1)]);
+    let is_deleting = async || fake.has_received("_delete_by_query");
+    let failure = expire_response_timeout(erase(&*connector, &subjects), is_deleting)
+        .await
+        .unwrap_err();
     assert_eq!(
         (failure.reason, failure.maybe_applied),
         (FailureReason::Timeout, true)
@@ -179,17 +178,16 @@ async fn cancels_deletion_task_after_timeout() {
 async fn probe_times_out_on_unresponsive_server() {
     let fake = FakeOpenSearch::start(&[1]).await;
     fake.override_responses(|_| Some((0, String::new())));
-    let operation = Duration::from_millis(500);
+    // Only the operation timeout can end the probe.
     let connector = fake.connector(ConnectorLimits {
-        operation,
+        response: Duration::from_secs(3_600),
+        operation: Duration::from_millis(500),
         ..TEST_LIMITS
     });
-    let started = Instant::now();
-    let failure = probe(&*connector, &[subject_with_id(1)], &[])
+    let failure = assert_finishes(probe(&*connector, &[subject_with_id(1)], &[]))
         .await
         .unwrap_err();
     assert_eq!(failure.reason, FailureReason::Timeout);
-    assert!(started.elapsed() < TEST_LIMITS.response);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -264,12 +262,7 @@ async fn check_reports_missing_permissions() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn export_pages_stay_within_response_size_limit() {
     let fake = FakeOpenSearch::start(&[2]).await;
-    // Transferring 17 MiB can be slow on a loaded machine.
-    let connector = fake.connector(ConnectorLimits {
-        response: 4 * TEST_LIMITS.operation,
-        operation: 4 * TEST_LIMITS.operation,
-        ..TEST_LIMITS
-    });
+    let connector = fake.connector(TEST_LIMITS);
     // A page of 100 large documents would exceed the size limit, but a single document does not.
     for (count, length) in [(250, 10), (5, 700_000), (0, 0)] {
         fake.insert_documents(1, count, length);
@@ -285,6 +278,13 @@ async fn export_pages_stay_within_response_size_limit() {
         assert_eq!(evidence.0["documents"]["orders"], count);
         assert_eq!(evidence.found(), Some(count > 0));
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "make soak: transfers a document of 17 MiB"]
+async fn export_rejects_document_above_response_size_limit() {
+    let fake = FakeOpenSearch::start(&[2]).await;
+    let connector = fake.connector(TEST_LIMITS);
     fake.insert_documents(1, 1, 17 << 20);
     let failure = export(&*connector, &subject_with_id(1), 9)
         .await

@@ -131,7 +131,7 @@ pub struct RedactedParam(pub String);
 
 impl std::fmt::Debug for RedactedParam {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Quiet")
+        f.write_str("<redacted>")
     }
 }
 
@@ -173,7 +173,9 @@ impl AppServer {
     /// the one that the other test servers share.
     pub async fn start_primary(ca: &TestCa, fresh_initdb: bool) -> Self {
         if !fresh_initdb {
-            return Self(postgres_server::PostgresServer::start(&TEST_PROCESS, ca, SETTINGS, PG_HBA).await);
+            return Self(
+                postgres_server::PostgresServer::start(&TEST_PROCESS, ca, SETTINGS, PG_HBA).await,
+            );
         }
         let server = postgres_server::PostgresServer::new(&TEST_PROCESS, ca);
         clusters::initdb(&server.data_dir());
@@ -638,7 +640,7 @@ impl TargetFixture for PostgresFixture {
         let database = self.database(&[&self.server.address]);
         wait_until("the server trusts the new CA", async || {
             let address =
-                PgConnector::for_store(&database, WORKER_ROLE, self.tls_dir.path(), "world")
+                PgConnector::for_store(&database, WORKER_ROLE, self.tls_dir.path(), "fixture")
                     .unwrap();
             address.connect_primary(TEST_LIMITS.connect).await.is_ok()
         })

@@ -5,8 +5,8 @@ use domicile::connectors::Presence;
 use domicile::ledger::erasure_journal::ErasureJournalEntry;
 use domicile::shared::encryption::{KeyPair, Keyring};
 
-use super::postgres::{postgres_with_schema, rule};
-use super::suite::{assert_absent, erase, erase_ok, identifiers, probe};
+use super::postgres::{postgres_with_schema, rule, target};
+use super::suite::{LAGGING_REPLICA_LIMITS, assert_absent, erase, erase_ok, identifiers, probe};
 
 /// Creates the journal table as the instance manager does.
 const CREATE_JOURNAL_SQL: &str = "CREATE TABLE domicile.erased (id uuid PRIMARY KEY, sealed bytea NOT NULL, \
@@ -43,10 +43,12 @@ async fn probe_waits_until_journal_entry_is_archived() {
 
     let key = KeyPair::new();
     fixture.server.execute(&enable_backups_sql(&key)).await;
-    let connector = fixture.connector_for_rules(rules.clone());
+    let database = fixture.database(&[&fixture.server.address]);
+    let target = target("app", Some(database), rules.clone());
+    let connector = fixture.connector_for_target(&target, LAGGING_REPLICA_LIMITS);
     let evidence = erase_ok(&*connector, &subjects).await;
-    let row = fixture.server.connect_as_superuser().await;
-    let row = row
+    let admin = fixture.server.connect_as_superuser().await;
+    let row = admin
         .query_one("SELECT sealed FROM domicile.erased", &[])
         .await;
     let keys = Keyring::new([key.private()]).unwrap();

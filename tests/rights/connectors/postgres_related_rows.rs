@@ -359,8 +359,7 @@ async fn erases_followed_row_that_is_updated_concurrently() {
         rule("ticket", "name", "id", &[]),
     ];
     let limits = ConnectorLimits {
-        lock: Duration::from_secs(20),
-        response: Duration::from_secs(30),
+        lock: Duration::from_secs(60),
         ..TEST_LIMITS
     };
     let database = fixture.database(&[&fixture.server.address]);
@@ -493,8 +492,7 @@ async fn keeps_row_that_is_reassigned_concurrently() {
     )
     .await;
     let limits = ConnectorLimits {
-        lock: Duration::from_secs(20),
-        response: Duration::from_secs(30),
+        lock: Duration::from_secs(60),
         ..TEST_LIMITS
     };
     // Test a single rule, and two rules of which one keeps its rows.

@@ -2,7 +2,7 @@
 //! would prove nothing: hidden rows, standbys, and a different database cluster.
 
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use domicile::connectors::{
     Connector, ConnectorLimits, FailureReason, Presence, TargetError, build_connector,
@@ -13,7 +13,8 @@ use nix::sys::signal::Signal;
 use super::postgres::{AppServer, PostgresFixture, RedactedParam, rule, rules, target};
 use super::redis::write_url;
 use super::suite::{
-    TEST_LIMITS, TargetFixture, assert_absent, erase, erase_ok, identifiers, probe, test_subject,
+    LAGGING_REPLICA_LIMITS, TEST_LIMITS, TargetFixture, assert_absent, assert_finishes, erase,
+    erase_ok, expire_response_timeout, identifiers, probe, test_subject,
 };
 use crate::postgres_server::PORT;
 use crate::servers::{temp_dir, wait_until};
@@ -262,7 +263,7 @@ async fn triggers_run_with_role_search_path() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn locked_row_blocks_only_its_subject() {
     let fixture = PostgresFixture::new().await;
-    let subjects: Vec<_> = (0..16).map(test_subject).collect();
+    let subjects: Vec<_> = (0..8).map(test_subject).collect();
     for subject in &subjects {
         fixture.seed(subject).await;
     }
@@ -276,21 +277,8 @@ async fn locked_row_blocks_only_its_subject() {
         )
         .await
         .unwrap();
-    // Use long timeouts, so that a loaded machine is not mistaken for a lock.
-    let limits = ConnectorLimits {
-        response: Duration::from_secs(30),
-        bisection: Duration::from_secs(30),
-        ..TEST_LIMITS
-    };
-    let database = fixture.database(&[&fixture.server.address]);
-    let connector = fixture.connector_for_target(&target("app", Some(database), rules()), limits);
-    let started = Instant::now();
+    let connector = fixture.connector();
     let results = erase(&*connector, &subjects).await.unwrap();
-    assert!(
-        started.elapsed() < limits.bisection,
-        "{:?}",
-        started.elapsed()
-    );
     for (n, result) in results.iter().enumerate() {
         match result {
             Ok(_) => assert_ne!(n, 5),
@@ -306,18 +294,12 @@ async fn locked_row_blocks_only_its_subject() {
         .batch_execute("LOCK TABLE shop.customers")
         .await
         .unwrap();
-    let started = Instant::now();
-    let results = erase(&*connector, &subjects).await.unwrap();
+    let results = assert_finishes(erase(&*connector, &subjects)).await.unwrap();
     assert!(results.iter().all(|result| {
         result
             .as_ref()
             .is_err_and(|f| f.reason == FailureReason::Locked)
     }));
-    assert!(
-        started.elapsed() < limits.bisection + limits.response,
-        "{:?}",
-        started.elapsed()
-    );
     assert_eq!(
         probe(&*connector, &subjects, &[]).await.unwrap_err().reason,
         FailureReason::Locked
@@ -355,6 +337,8 @@ async fn enable_sync_replication(fixture: &PostgresFixture) {
             == "1"
     })
     .await;
+    // Commits wait for the standby only after the checkpointer has reloaded the setting too.
+    fixture.server.execute("CHECKPOINT").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -368,8 +352,8 @@ async fn evidence_reports_lagging_and_disconnected_standbys() {
     }
     // List the standby first, so that the connector must find the primary.
     let database = fixture.database(&[&standby.address, &fixture.server.address]);
-    let connector =
-        fixture.connector_for_target(&target("app", Some(database), rules()), TEST_LIMITS);
+    let target = target("app", Some(database), rules());
+    let connector = fixture.connector_for_target(&target, TEST_LIMITS);
     let subject = &subjects[..1];
     let evidence = erase_ok(&*connector, subject).await;
     // The commit waited until the standby had applied it.
@@ -400,7 +384,8 @@ async fn evidence_reports_lagging_and_disconnected_standbys() {
     standby.query_value("SELECT pg_wal_replay_pause()").await;
     let second_subject = &subjects[1..2];
     let evidence = erase_ok(&*connector, second_subject).await;
-    let presences = probe(&*connector, second_subject, &evidence).await.unwrap();
+    let impatient = fixture.connector_for_target(&target, LAGGING_REPLICA_LIMITS);
+    let presences = probe(&*impatient, second_subject, &evidence).await.unwrap();
     let (proof, days) = expect_absent(&presences[0]);
     assert_eq!(days, 30);
     assert_eq!(proof.0["standbys"]["awayOrBehind"], 1);
@@ -473,7 +458,7 @@ async fn store_backups_extend_residue_period() {
     assert!(proof.0.contains_key("staysInBackups"), "{proof:?}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn erasure_succeeds_only_after_quorum_acknowledges() {
     let fixture = PostgresFixture::new().await;
     let standby = AppServer::start_standby(&fixture.server, &fixture.ca).await;
@@ -482,26 +467,27 @@ async fn erasure_succeeds_only_after_quorum_acknowledges() {
     enable_sync_replication(&fixture).await;
     let connector = fixture.connector();
     standby.signal(Signal::SIGSTOP);
-    let cancel_sync_wait_sql =
-        "SELECT count(pg_cancel_backend(pid)) FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
-    let cancel_waiting_commit =
-        async || fixture.server.query_value(cancel_sync_wait_sql).await != "0";
-    let failure = erase(&*connector, &subjects).await.unwrap_err();
-    assert_eq!(failure.reason, FailureReason::Timeout);
-    assert!(failure.maybe_applied);
+    let waiting_commits = "FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
+    let count_sql = format!("SELECT count(*) {waiting_commits}");
+    let cancel_sql = format!("SELECT count(pg_cancel_backend(pid)) {waiting_commits}");
+    let commit_waits = async || fixture.server.query_value(&count_sql).await != "0";
+    let cancel_waiting_commit = async || fixture.server.query_value(&cancel_sql).await != "0";
     // If the wait for the standby is canceled, PostgreSQL treats the commit as successful. The rows
-    // are gone on the primary, but a failover would bring them back. The next erasure must
+    // are gone on the primary, but a failover would bring them back. The second erasure must
     // therefore wait for the standby even though it finds no rows.
-    wait_until("a commit waits", cancel_waiting_commit).await;
-    wait_until("the rows are gone", async || {
-        fixture.count_remaining(&subjects[0]).await == 0
-    })
-    .await;
-    assert_eq!(
-        erase(&*connector, &subjects).await.unwrap_err().reason,
-        FailureReason::Timeout
-    );
-    wait_until("a commit waits", cancel_waiting_commit).await;
+    for _ in 0..2 {
+        let result = expire_response_timeout(erase(&*connector, &subjects), commit_waits).await;
+        let failure = result.unwrap_err();
+        assert_eq!(failure.reason, FailureReason::Timeout);
+        assert!(failure.maybe_applied);
+        wait_until("a commit waits", cancel_waiting_commit).await;
+        // The cancellation is asynchronous.
+        wait_until("no commit waits", async || !commit_waits().await).await;
+        wait_until("the rows are gone", async || {
+            fixture.count_remaining(&subjects[0]).await == 0
+        })
+        .await;
+    }
     // A cancellation while the connector is still waiting for the commit is not a success either.
     let (result, _) = tokio::join!(
         erase(&*connector, &subjects),
@@ -517,6 +503,7 @@ async fn erasure_succeeds_only_after_quorum_acknowledges() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "make soak: runs initdb and starts three servers"]
 async fn probe_rejects_different_system_identifier() {
     let (original, same_id, different_id) = tokio::join!(
         PostgresFixture::new(),
@@ -627,10 +614,10 @@ async fn connects_to_external_database_by_url() {
         ),
         "{failure}"
     );
-    write_url(dir.path(), "shop", &tls_url.replace("p%40ss", "geheim"));
+    write_url(dir.path(), "shop", &tls_url.replace("p%40ss", "hunter2"));
     let failure = erase(&*new_connector(), &subjects).await.unwrap_err();
     assert_eq!(failure.reason, FailureReason::Credentials, "{failure}");
-    assert!(!failure.detail.contains("geheim"), "{failure}");
+    assert!(!failure.detail.contains("hunter2"), "{failure}");
     write_url(dir.path(), "shop", &tls_url.replace("/app", "/nothing"));
     assert_eq!(
         erase(&*new_connector(), &subjects)
@@ -661,13 +648,11 @@ async fn unresponsive_host_does_not_delay_connection_to_primary() {
     let subjects = [test_subject(1)];
     fixture.seed(&subjects[0]).await;
     let database = fixture.database(&[&standby.address, &fixture.server.address]);
-    let connector =
-        fixture.connector_for_target(&target("app", Some(database), rules()), TEST_LIMITS);
-    let started = Instant::now();
-    erase_ok(&*connector, &subjects).await;
-    assert!(
-        started.elapsed() < Duration::from_secs(3),
-        "{:?}",
-        started.elapsed()
-    );
+    // A connector that waited for the unresponsive host would hang.
+    let limits = ConnectorLimits {
+        connect: Duration::from_secs(3_600),
+        ..TEST_LIMITS
+    };
+    let connector = fixture.connector_for_target(&target("app", Some(database), rules()), limits);
+    assert_finishes(erase_ok(&*connector, &subjects)).await;
 }

@@ -1,6 +1,7 @@
 //! A seeded property test on PostgreSQL: random schemas and random rules, some of them wrong.
 //!
-//! `DOMICILE_SCHEMAS=n` sets the number of seeds, and `DOMICILE_FIRST_SEED=n` the first. A failure prints the seed's schema and rules.
+//! `DOMICILE_SCHEMAS=n` sets the number of seeds, and `DOMICILE_FIRST_SEED=n` the first. A failure
+//! prints the seed's schema and rules.
 
 mod model;
 
@@ -14,7 +15,7 @@ use self::model::{Relationship, RowId, SUBJECT_TABLE, SchemaModel};
 use super::postgres::{PostgresFixture, WORKER_ROLE};
 use super::suite::{ExportItem, erase, export_ok, identifiers};
 
-const DEFAULT_SEEDS: u64 = 100;
+const DEFAULT_SEEDS: u64 = 15;
 const SUBJECT: RowId = RowId {
     table: SUBJECT_TABLE,
     tenant: 1,

@@ -15,6 +15,7 @@ use redis::AsyncCommands as _;
 use redis::aio::MultiplexedConnection;
 use tempfile::TempDir;
 
+use super::signals::send_signal;
 use super::suite::{
     CANARY, ExportItem, InjectedFault, SECRET, TEST_LIMITS, TargetFixture, identifiers,
     secret_document, test_subject, with_withhold,
@@ -72,6 +73,8 @@ impl RedisServer {
                 "--dir",
             ])
             .arg(self.dir.path())
+            // By default, a primary waits five seconds for more replicas before it sends a snapshot.
+            .args(["--repl-diskless-sync-delay", "0"])
             .args(&self.extra_args)
             .stdin(Stdio::null())
             .stdout(Stdio::null())
@@ -95,9 +98,14 @@ impl RedisServer {
     }
 
     pub fn signal(&self, signal: Signal) {
-        let process = self.process.lock().unwrap();
-        let pid = i32::try_from(process.as_ref().unwrap().id()).unwrap();
-        kill(Pid::from_raw(pid), signal).unwrap();
+        send_signal(self.process.lock().unwrap().as_ref().unwrap(), signal);
+    }
+
+    /// Sends a signal to the child process that is writing a snapshot.
+    pub fn signal_snapshot_process(&self, signal: Signal) {
+        let pid = self.process.lock().unwrap().as_ref().unwrap().id();
+        let child = std::fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap();
+        kill(Pid::from_raw(child.trim().parse().unwrap()), signal).unwrap();
     }
 
     pub fn stop(&self) {
@@ -442,7 +450,12 @@ impl TargetFixture for RedisFixture {
                     endless_script.arg("while true do end").arg(0);
                     let _: redis::RedisResult<()> = endless_script.query_async(&mut admin).await;
                 });
-                wait_until("Redis is busy", async || !server.is_ready().await).await;
+                wait_until("Redis is busy", async || {
+                    let ping = redis::cmd("PING");
+                    let reply = ping.exec_async(&mut server.admin().await).await;
+                    reply.is_err_and(|error| error.code() == Some("BUSY"))
+                })
+                .await;
             }
         }
         true

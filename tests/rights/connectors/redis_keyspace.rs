@@ -9,20 +9,31 @@ use domicile::ledger::model::Severity;
 
 use super::redis::{KEY_TEMPLATES, RedisFixture, RedisServer, all_keys, target, write_url};
 use super::suite::{
-    TEST_LIMITS, TargetFixture, assert_absent, erase, erase_ok, identifiers, probe, test_subject,
+    TEST_LIMITS, TargetFixture, UNRESPONSIVE_SERVER_LIMITS, assert_absent, erase, erase_ok,
+    identifiers, probe, test_subject,
 };
 use crate::servers::temp_dir;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn erases_batch_in_keyspace_of_several_scan_pages() {
+    erase_batch_in_keyspace(60, 5_000).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "make soak: scans 50,000 keys for 600 subjects"]
 async fn erases_large_batch_in_large_keyspace() {
+    erase_batch_in_keyspace(600, 50_000).await;
+}
+
+async fn erase_batch_in_keyspace(batch_size: u32, unrelated_keys: usize) {
     let fixture = RedisFixture::new().await;
     let mut admin = fixture.server.admin().await;
     let mut pipeline = redis::pipe();
-    for n in 0..50_000 {
+    for n in 0..unrelated_keys {
         pipeline.set(format!("session:x{n}:{n}"), 1).ignore();
     }
     let _: () = pipeline.query_async(&mut admin).await.unwrap();
-    let subjects: Vec<_> = (0..600).map(test_subject).collect();
+    let subjects: Vec<_> = (0..batch_size).map(test_subject).collect();
     let mut pipeline = redis::pipe();
     for subject in &subjects {
         let id = &subject.values("customerId")[0];
@@ -39,7 +50,7 @@ async fn erases_large_batch_in_large_keyspace() {
         assert_eq!(evidence.0["keys"]["profile:{customerId}"], 1);
     }
     assert_absent(&*connector, &subjects, &evidence).await;
-    assert_eq!(all_keys(&mut admin).await.len(), 50_000);
+    assert_eq!(all_keys(&mut admin).await.len(), unrelated_keys);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -145,7 +156,7 @@ async fn rejects_invalid_urls_without_leaking_credentials() {
         "redis://",
         "rediss://localhost:1#insecure",
         "unix:///run/x",
-        "rediss://geheim@",
+        "rediss://hunter2@",
     ] {
         write_url(dir, "cache", invalid_url);
         let failure = erase(&*fixture.connector(), &subjects).await.unwrap_err();
@@ -156,16 +167,17 @@ async fn rejects_invalid_urls_without_leaking_credentials() {
             ),
             "{invalid_url}: {failure}"
         );
-        assert!(!failure.detail.contains("geheim"), "{failure}");
+        assert!(!failure.detail.contains("hunter2"), "{failure}");
     }
     std::fs::remove_file(dir.join("cache/url")).unwrap();
     let failure = erase(&*fixture.connector(), &subjects).await.unwrap_err();
     assert_eq!(failure.reason, FailureReason::Credentials);
     assert!(failure.detail.contains("cache/url"), "{failure}");
-    // A TLS URL for a server without TLS.
+    // A TLS URL for a server without TLS, which may never respond to the handshake.
     let tls_url = fixture.server.url().replace("redis://", "rediss://");
     write_url(dir, "cache", &tls_url);
-    let failure = erase(&*fixture.connector(), &subjects).await.unwrap_err();
+    let impatient = fixture.connector_with(&[], UNRESPONSIVE_SERVER_LIMITS);
+    let failure = erase(&*impatient, &subjects).await.unwrap_err();
     assert!(
         matches!(
             failure.reason,

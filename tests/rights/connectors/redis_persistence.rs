@@ -6,10 +6,11 @@ use std::time::Duration;
 use domicile::connectors::{Connector, Presence};
 use domicile::ledger::model::{Evidence, Identifiers};
 use jiff::{SignedDuration, Timestamp};
+use nix::sys::signal::Signal;
 use serde_json::json;
 
 use super::redis::RedisFixture;
-use super::suite::{TargetFixture, erase_ok, probe, test_subject};
+use super::suite::{LAGGING_REPLICA_LIMITS, TargetFixture, erase_ok, probe, test_subject};
 use crate::servers::wait_until;
 
 /// Probes a single subject.
@@ -128,10 +129,11 @@ async fn snapshot_started_before_erasure_still_holds_subject() {
     for subject in (1..40).map(test_subject) {
         fixture.seed(&subject).await;
     }
-    // The delay is in microseconds per key. It makes the snapshot outlast the erasure.
+    // The delay is in microseconds per key. It leaves time to suspend the snapshot.
     let slow_down_snapshots = ["CONFIG", "SET", "rdb-key-save-delay", "10000"];
     fixture.server.run_command(&slow_down_snapshots).await;
     fixture.server.run_command(&["BGSAVE"]).await;
+    fixture.server.signal_snapshot_process(Signal::SIGSTOP);
     let connector = fixture.connector();
     let evidence = erase_ok(&*connector, &subjects).await;
     assert_eq!(
@@ -139,6 +141,7 @@ async fn snapshot_started_before_erasure_still_holds_subject() {
         "1"
     );
     expect_not_durable(&*connector, &subjects, &evidence).await;
+    fixture.server.signal_snapshot_process(Signal::SIGCONT);
     fixture.server.wait_for_save().await;
     expect_not_durable(&*connector, &subjects, &evidence).await;
     fixture.stop_server().await;
@@ -311,7 +314,8 @@ async fn erasure_is_not_durable_until_replicas_have_it() {
 
     fixture.freeze_replica();
     fixture.seed(&subjects[0]).await;
-    let evidence = erase_ok(&*connector, &subjects).await;
+    let impatient_connector = || fixture.connector_with(&[], LAGGING_REPLICA_LIMITS);
+    let evidence = erase_ok(&*impatient_connector(), &subjects).await;
     assert_eq!(evidence[0].0["replicasAcknowledged"], 0);
     let (probe_evidence, _) = expect_not_durable(&*connector, &subjects, &evidence).await;
     assert_eq!(
@@ -319,7 +323,7 @@ async fn erasure_is_not_durable_until_replicas_have_it() {
         json!({"haveIt": 0, "awayOrBehind": 1})
     );
     // A retry on another connection removes nothing, but the replica still lacks the erasure.
-    let retry = erase_ok(&*fixture.connector(), &subjects).await;
+    let retry = erase_ok(&*impatient_connector(), &subjects).await;
     assert_eq!(retry[0].found(), Some(false));
     assert_eq!(retry[0].0["replicasAcknowledged"], 0);
     expect_not_durable(&*connector, &subjects, &retry).await;
@@ -365,14 +369,14 @@ async fn evicted_subject_remains_in_snapshot() {
     let subjects = [test_subject(1)];
     fixture.seed(&subjects[0]).await;
     fixture.server.save().await;
-    for max_memory in ["1", "0"] {
-        let command = ["CONFIG", "SET", "maxmemory", max_memory];
-        fixture.server.run_command(&command).await;
-        wait_until("the keys are evicted", async || {
-            fixture.count_remaining(&subjects[0]).await == 0
-        })
-        .await;
-    }
+    let limit_memory = ["CONFIG", "SET", "maxmemory", "1"];
+    fixture.server.run_command(&limit_memory).await;
+    wait_until("the keys are evicted", async || {
+        fixture.count_remaining(&subjects[0]).await == 0
+    })
+    .await;
+    let unlimit_memory = ["CONFIG", "SET", "maxmemory", "0"];
+    fixture.server.run_command(&unlimit_memory).await;
     let connector = fixture.connector();
     let evidence = erase_ok(&*connector, &subjects).await;
     assert_eq!(evidence[0].found(), Some(false));

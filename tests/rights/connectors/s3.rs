@@ -17,13 +17,14 @@ use http_body_util::BodyExt as _;
 use hyper::client::conn::http1::handshake;
 use hyper_util::rt::TokioIo;
 use md5::{Digest as _, Md5};
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
+use nix::sys::signal::Signal;
+use percent_encoding::percent_decode_str;
 use regex::Regex;
 use rusty_s3::{Method, UrlStyle, signing};
 use tempfile::TempDir;
 use tokio::net::TcpStream;
 
+use super::signals::send_signal;
 use super::suite::{
     CANARY, ExportItem, InjectedFault, TEST_LIMITS, TargetFixture, identifiers, secret_document,
     with_withhold,
@@ -169,9 +170,7 @@ impl S3Fixture {
     }
 
     fn signal(&self, signal: Signal) {
-        let process = self.process.lock().unwrap();
-        let pid = i32::try_from(process.as_ref().unwrap().id()).unwrap();
-        kill(Pid::from_raw(pid), signal).unwrap();
+        send_signal(self.process.lock().unwrap().as_ref().unwrap(), signal);
     }
 
     pub fn endpoint(&self) -> String {
@@ -227,8 +226,8 @@ impl S3Fixture {
         Some(S3Response { status, body })
     }
 
-    /// Sends a request like `try_request`, retries on status 503, and panics unless it succeeds.
-    pub async fn request_ok(
+    /// Sends a request like `try_request`, and repeats it while the status is 503.
+    async fn request(
         &self,
         method: Method,
         object: &str,
@@ -244,7 +243,19 @@ impl S3Fixture {
             attempt.status != 503
         })
         .await;
-        let response = response.unwrap();
+        response.unwrap()
+    }
+
+    /// Sends a request and panics unless it succeeds.
+    pub async fn request_ok(
+        &self,
+        method: Method,
+        object: &str,
+        query: &[(&str, &str)],
+        headers: &[(&str, &str)],
+        body: &str,
+    ) -> S3Response {
+        let response = self.request(method, object, query, headers, body).await;
         assert!(response.status < 300, "{method} {query:?}: {response:?}");
         response
     }
@@ -300,10 +311,7 @@ impl S3Fixture {
                         ("version-id-marker", &markers.1),
                     ]);
                 }
-                let S3Response { status, body } = self
-                    .try_request(Method::Get, "", &query, &[], "")
-                    .await
-                    .unwrap();
+                let S3Response { status, body } = self.request(Method::Get, "", &query, &[], "").await;
                 if status == 404 {
                     return Vec::new();
                 }
@@ -374,18 +382,10 @@ impl S3Fixture {
     }
 }
 
+/// Decodes a key of a listing, in which `+` stands for a space.
 fn url_decode(text: &str) -> String {
-    let mut bytes = Vec::new();
-    let mut rest = text.bytes();
-    while let Some(byte) = rest.next() {
-        let mut hex = || char::from(rest.next().unwrap()).to_digit(16).unwrap();
-        bytes.push(match byte {
-            b'+' => b' ',
-            b'%' => u8::try_from(hex() * 16 + hex()).unwrap(),
-            byte => byte,
-        });
-    }
-    String::from_utf8(bytes).unwrap()
+    let text = text.replace('+', " ");
+    percent_decode_str(&text).decode_utf8().unwrap().into_owned()
 }
 
 impl TargetFixture for S3Fixture {

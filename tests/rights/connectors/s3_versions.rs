@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use domicile::connectors::{ConnectorLimits, FailureReason, Presence, TargetError};
+use domicile::connectors::{Connector, FailureReason, Presence, TargetError};
 use domicile::ledger::model::{Identifiers, Severity};
 use domicile::ledger::workflow_file::{System, Target};
 use jiff::{SignedDuration, Timestamp};
@@ -58,6 +58,7 @@ async fn first_result(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "make soak: uploads 1,380 object versions"]
 async fn erases_all_pages_of_versions() {
     let bucket = S3Fixture::new().await;
     let (subject, other) = (test_subject(1), test_subject(2));
@@ -70,9 +71,7 @@ async fn erases_all_pages_of_versions() {
         futures::future::join_all(chunk.iter().map(|object| bucket.put(object))).await;
     }
     let before = bucket.count_remaining(&other).await;
-    // On a busy machine, a thousand versions take longer than the suite's timeouts.
-    let connector =
-        bucket.connector_within(&target(&bucket.endpoint()), ConnectorLimits::default());
+    let connector = bucket.connector();
     let evidence = erase_ok(&*connector, std::slice::from_ref(&subject)).await;
     assert_eq!(S3Fixture::removed_count(&evidence[0]), 1380);
     assert_eq!(bucket.count_remaining(&subject).await, 0);
@@ -106,17 +105,20 @@ async fn erases_with_versioning_off_enabled_and_suspended() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn waits_for_short_retention_period() {
-    let bucket = S3Fixture::with_bucket_headers(&OBJECT_LOCK_HEADERS).await;
-    let (subject, object, _) = seed_locked_object(&bucket, 8).await;
+/// Erases a subject with an object that is locked for `seconds`, and asserts that the probe waits
+/// for the end of the retention period. Returns the subject.
+async fn erase_during_retention(
+    bucket: &S3Fixture,
+    connector: &dyn Connector,
+    seconds: u32,
+) -> [Identifiers; 1] {
+    let (subject, object, _) = seed_locked_object(bucket, seconds.into()).await;
     let subjects = [subject];
-    let connector = bucket.connector();
     for _ in 0..2 {
-        let evidence = erase_ok(&*connector, &subjects).await;
+        let evidence = erase_ok(connector, &subjects).await;
         // Readers cannot see the object, however often the erasure is repeated.
-        assert!(!is_readable(&bucket, &object).await);
-        match first_result(probe(&*connector, &subjects, &evidence).await)
+        assert!(!is_readable(bucket, &object).await);
+        match first_result(probe(connector, &subjects, &evidence).await)
             .await
             .unwrap()
         {
@@ -124,7 +126,8 @@ async fn waits_for_short_retention_period() {
                 retry_after,
                 evidence,
             } => {
-                assert!(retry_after < Duration::from_secs(10), "{retry_after:?}");
+                let limit = Duration::from_secs(u64::from(seconds) + 2);
+                assert!(retry_after < limit, "{retry_after:?}");
                 assert_eq!(evidence.0["lockedVersions"], 1);
             }
             other => panic!("{other:?}"),
@@ -132,6 +135,21 @@ async fn waits_for_short_retention_period() {
     }
     // The locked version and the delete marker that hides it remain.
     assert_eq!(bucket.count_remaining(&subjects[0]).await, 2);
+    subjects
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn waits_for_short_retention_period() {
+    let bucket = S3Fixture::with_bucket_headers(&OBJECT_LOCK_HEADERS).await;
+    erase_during_retention(&bucket, &*bucket.connector(), 3_600).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "make soak: waits for a retention period of 30 seconds to end"]
+async fn erases_locked_version_after_retention_period() {
+    let bucket = S3Fixture::with_bucket_headers(&OBJECT_LOCK_HEADERS).await;
+    let connector = bucket.connector();
+    let subjects = erase_during_retention(&bucket, &*connector, 30).await;
     wait_until("the lock expires", async || {
         first_result(probe(&*connector, &subjects, &[]).await).await == Ok(Presence::Present)
     })

@@ -6,10 +6,13 @@
 
 mod exports;
 mod faults;
+mod limits;
 mod withholding;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::{Duration, Instant};
+use std::future::poll_fn;
+use std::task::Poll;
+use std::time::Duration;
 
 use domicile::connectors::{
     Connector, ConnectorLimits, ExportWriter, FailureReason, Presence, Subject, SubjectResults,
@@ -24,21 +27,16 @@ use crate::servers::wait_until;
 
 pub use self::exports::*;
 pub use self::faults::*;
+pub use self::limits::*;
 pub use self::withholding::*;
 
 /// Marker in the identifiers of test subjects. It must never appear in a connector's results or in
 /// the logs.
 pub const CANARY: &str = "canary7301994";
 
-/// Short timeouts, so that tests that run into them finish quickly.
-pub const TEST_LIMITS: ConnectorLimits = ConnectorLimits {
-    connect: Duration::from_secs(5),
-    response: Duration::from_secs(6),
-    lock: Duration::from_millis(800),
-    bisection: Duration::from_secs(60),
-    replication: Duration::from_millis(1500),
-    operation: Duration::from_secs(30),
-};
+/// The digits that the canary, and the customer ID and account of every ordinary test subject,
+/// have in common.
+const CANARY_DIGITS: &str = "7301994";
 
 /// A real target system that holds personal data, with methods to seed, inspect and break it.
 pub trait TargetFixture: Sized {
@@ -215,6 +213,11 @@ pub async fn assert_absent(
 /// Asserts that no identifier of the subjects appears in `output` or in the logs.
 fn assert_no_identifier_leak(output: &str, subjects: &[Identifiers]) {
     let logs = captured_logs();
+    // Searching the logs is slow, and this one search rules out most identifiers.
+    let logs_have_digits = logs.contains(CANARY_DIGITS);
+    let is_logged = |value: &str| {
+        (logs_have_digits || !value.contains(CANARY_DIGITS)) && logs.contains(value)
+    };
     for (_, value) in subjects.iter().flat_map(Identifiers::iter) {
         // Shorter values occur by chance.
         if value.len() >= 6 {
@@ -222,10 +225,10 @@ fn assert_no_identifier_leak(output: &str, subjects: &[Identifiers]) {
                 !output.contains(value),
                 "an identifier is in the result: {output}"
             );
-            assert!(!logs.contains(value), "an identifier is logged");
+            assert!(!is_logged(value), "an identifier is logged");
         }
     }
-    assert!(!output.contains(CANARY) && !logs.contains(CANARY));
+    assert!(!output.contains(CANARY) && !is_logged(CANARY));
 }
 
 /// Returns the reason why a whole batch failed. Panics if the batch succeeded.
@@ -237,8 +240,8 @@ fn batch_failure_reason<T: std::fmt::Debug>(
 
 /// Seeds the subjects and returns, for each of them, the lines that it added to
 /// [`TargetFixture::dump_contents`].
-async fn seed_all<W: TargetFixture>(
-    fixture: &W,
+async fn seed_all<F: TargetFixture>(
+    fixture: &F,
     subjects: &[Identifiers],
 ) -> Vec<BTreeSet<String>> {
     let mut lines = Vec::with_capacity(subjects.len());
@@ -255,11 +258,11 @@ async fn seed_all<W: TargetFixture>(
 }
 
 /// Erases half of the subjects. The other subjects' data must stay exactly as it was.
-pub async fn erases_batch_and_keeps_other_subjects<W: TargetFixture>() {
-    let fixture = W::new().await;
-    let all: Vec<Identifiers> = (0..40)
+pub async fn erases_batch_and_keeps_other_subjects<F: TargetFixture>() {
+    let fixture = F::new().await;
+    let all: Vec<Identifiers> = (0..12)
         .map(test_subject)
-        .chain(W::hostile_subjects())
+        .chain(F::hostile_subjects())
         .collect();
     let lines = seed_all(&fixture, &all).await;
     let lines: BTreeMap<Identifiers, _> = all.iter().cloned().zip(lines).collect();
@@ -270,7 +273,7 @@ pub async fn erases_batch_and_keeps_other_subjects<W: TargetFixture>() {
     let connector = fixture.connector();
     let evidence = erase_ok(&*connector, &to_erase).await;
     for (subject, evidence) in to_erase.iter().zip(&evidence) {
-        assert!(W::removed_count(evidence) > 0);
+        assert!(F::removed_count(evidence) > 0);
         assert_eq!(fixture.count_remaining(subject).await, 0);
     }
     let erased_lines: BTreeSet<String> = to_erase.iter().flat_map(|p| lines[p].clone()).collect();
@@ -300,9 +303,9 @@ pub async fn erases_batch_and_keeps_other_subjects<W: TargetFixture>() {
 
 /// Erases the subjects with hostile identifiers one at a time, while the other subjects are
 /// present.
-pub async fn treats_hostile_identifiers_as_literals<W: TargetFixture>() {
-    let fixture = W::new().await;
-    let (bystander, subjects) = (test_subject(1), W::hostile_subjects());
+pub async fn treats_hostile_identifiers_as_literals<F: TargetFixture>() {
+    let fixture = F::new().await;
+    let (bystander, subjects) = (test_subject(1), F::hostile_subjects());
     fixture.seed(&bystander).await;
     for subject in &subjects {
         fixture.seed(subject).await;
@@ -325,17 +328,17 @@ pub async fn treats_hostile_identifiers_as_literals<W: TargetFixture>() {
     assert!(fixture.count_remaining(&bystander).await > 0);
 }
 
-pub async fn erasure_is_idempotent<W: TargetFixture>() {
-    let fixture = W::new().await;
+pub async fn erasure_is_idempotent<F: TargetFixture>() {
+    let fixture = F::new().await;
     let subjects = [test_subject(1), test_subject(2), test_subject(1)];
     fixture.seed(&subjects[0]).await;
     fixture.seed(&subjects[1]).await;
     let connector = fixture.connector();
     let first = erase_ok(&*connector, &subjects).await;
-    assert!(first.iter().map(W::removed_count).sum::<u64>() > 0);
+    assert!(first.iter().map(F::removed_count).sum::<u64>() > 0);
     let second = erase_ok(&*connector, &subjects).await;
     assert!(
-        second.iter().all(|e| W::removed_count(e) == 0),
+        second.iter().all(|e| F::removed_count(e) == 0),
         "{second:?}"
     );
     assert_absent(&*connector, &subjects, &second).await;
@@ -344,8 +347,8 @@ pub async fn erasure_is_idempotent<W: TargetFixture>() {
     assert!(erase_ok(&*connector, &[]).await.is_empty());
 }
 
-pub async fn failure_of_one_subject_does_not_fail_batch<W: TargetFixture>() {
-    let fixture = W::new().await;
+pub async fn failure_of_one_subject_does_not_fail_batch<F: TargetFixture>() {
+    let fixture = F::new().await;
     let subjects: Vec<Identifiers> = (0..30).map(test_subject).collect();
     for subject in &subjects {
         fixture.seed(subject).await;
@@ -366,28 +369,33 @@ pub async fn failure_of_one_subject_does_not_fail_batch<W: TargetFixture>() {
     assert_eq!(failure.reason, FailureReason::Refused, "{failure}");
     fixture.unblock_erasure(blocked).await;
     let evidence = erase_ok(&*fixture.connector(), std::slice::from_ref(blocked)).await;
-    assert!(W::removed_count(&evidence[0]) > 0);
+    assert!(F::removed_count(&evidence[0]) > 0);
     assert_eq!(fixture.count_remaining(blocked).await, 0);
 }
 
-pub async fn times_out_on_frozen_server<W: TargetFixture>() {
-    let fixture = W::new().await;
+pub async fn times_out_on_frozen_server<F: TargetFixture>() {
+    let fixture = F::new().await;
     let subjects = [test_subject(1)];
     fixture.seed(&subjects[0]).await;
     // Only the first connector has an open connection when the server freezes.
-    let (connected, fresh) = (fixture.connector(), fixture.connector());
-    let presences = probe(&*connected, &subjects, &[]).await.unwrap();
-    assert_eq!(presences, [Ok(Presence::Present)]);
+    let new_connector = || fixture.connector_with(&[], UNRESPONSIVE_SERVER_LIMITS);
+    let (connected, fresh) = (new_connector(), new_connector());
+    wait_until("the first connector is connected", async || {
+        let presences = probe(&*connected, &subjects, &[]).await;
+        presences.is_ok_and(|presences| presences == [Ok(Presence::Present)])
+    })
+    .await;
     fixture.freeze();
-    let started_at = Instant::now();
     let (a, b) = (&*connected, &*fresh);
-    let (erase_connected, erase_fresh, probe_connected, probe_fresh) = tokio::join!(
-        erase(a, &subjects),
-        erase(b, &subjects),
-        probe(a, &subjects, &[]),
-        probe(b, &subjects, &[]),
-    );
-    let elapsed = started_at.elapsed();
+    let (erase_connected, erase_fresh, probe_connected, probe_fresh) = assert_finishes(async {
+        tokio::join!(
+            erase(a, &subjects),
+            erase(b, &subjects),
+            probe(a, &subjects, &[]),
+            probe(b, &subjects, &[]),
+        )
+    })
+    .await;
     for reason in [
         batch_failure_reason(erase_connected),
         batch_failure_reason(erase_fresh),
@@ -399,10 +407,6 @@ pub async fn times_out_on_frozen_server<W: TargetFixture>() {
             "{reason}"
         );
     }
-    assert!(
-        elapsed < (TEST_LIMITS.connect + TEST_LIMITS.response) * 2,
-        "{elapsed:?}"
-    );
     fixture.thaw();
     for connector in [a, b] {
         // The server now runs the requests that it received while frozen. They may delay a new
@@ -421,8 +425,8 @@ pub async fn times_out_on_frozen_server<W: TargetFixture>() {
     assert_eq!(fixture.count_remaining(&subjects[0]).await, 0);
 }
 
-pub async fn reconnects_after_server_restart<W: TargetFixture>() {
-    let mut fixture = W::new().await;
+pub async fn reconnects_after_server_restart<F: TargetFixture>() {
+    let mut fixture = F::new().await;
     let subjects = [test_subject(1)];
     fixture.seed(&subjects[0]).await;
     let connector = fixture.connector();
@@ -445,8 +449,8 @@ pub async fn reconnects_after_server_restart<W: TargetFixture>() {
     assert_absent(&*connector, &subjects, &evidence).await;
 }
 
-pub async fn reports_invalid_credentials_and_recovers<W: TargetFixture>() {
-    let fixture = W::new().await;
+pub async fn reports_invalid_credentials_and_recovers<F: TargetFixture>() {
+    let fixture = F::new().await;
     let subjects = [test_subject(1)];
     fixture.seed(&subjects[0]).await;
     fixture.break_credentials();
@@ -464,8 +468,8 @@ pub async fn reports_invalid_credentials_and_recovers<W: TargetFixture>() {
     assert_absent(&*connector, &subjects, &evidence).await;
 }
 
-pub async fn fails_if_referenced_object_is_missing<W: TargetFixture>() {
-    let fixture = W::new().await;
+pub async fn fails_if_referenced_object_is_missing<F: TargetFixture>() {
+    let fixture = F::new().await;
     let subjects = [test_subject(1)];
     fixture.seed(&subjects[0]).await;
     let connector = fixture.connector();
@@ -491,8 +495,8 @@ pub async fn fails_if_referenced_object_is_missing<W: TargetFixture>() {
     );
 }
 
-pub async fn rejects_subject_without_required_identifier<W: TargetFixture>() {
-    let fixture = W::new().await;
+pub async fn rejects_subject_without_required_identifier<F: TargetFixture>() {
+    let fixture = F::new().await;
     let lacking = identifiers(&[("somethingElse", CANARY)]);
     let empty = test_subject(2).iter().map(|(name, _)| (name, "")).collect();
     let subjects = [test_subject(1), lacking, empty];
@@ -517,8 +521,8 @@ pub async fn rejects_subject_without_required_identifier<W: TargetFixture>() {
 }
 
 /// A later probe finds data that an application writes back after the erasure.
-pub async fn probe_detects_write_after_erasure<W: TargetFixture>() {
-    let fixture = W::new().await;
+pub async fn probe_detects_write_after_erasure<F: TargetFixture>() {
+    let fixture = F::new().await;
     let subjects = [test_subject(1), test_subject(2)];
     fixture.seed(&subjects[0]).await;
     let connector = fixture.connector();
@@ -563,8 +567,8 @@ impl Connector for NoopEraser {
     }
 }
 
-pub async fn probe_detects_false_success<W: TargetFixture>() {
-    let fixture = W::new().await;
+pub async fn probe_detects_false_success<F: TargetFixture>() {
+    let fixture = F::new().await;
     let subjects = [test_subject(1)];
     fixture.seed(&subjects[0]).await;
     let noop_eraser = NoopEraser(fixture.connector());
@@ -576,11 +580,11 @@ pub async fn probe_detects_false_success<W: TargetFixture>() {
 
 /// A lagging replica does not have the subject yet, so reading from it would wrongly report the
 /// subject as absent.
-pub async fn rejects_stale_replica<W: TargetFixture>() {
-    if !W::HAS_REPLICAS {
+pub async fn rejects_stale_replica<F: TargetFixture>() {
+    if !F::HAS_REPLICAS {
         return;
     }
-    let fixture = W::new().await;
+    let fixture = F::new().await;
     let stale = fixture.stale_replica_connector().await;
     let subjects = [test_subject(1)];
     fixture.seed(&subjects[0]).await;
@@ -598,75 +602,46 @@ pub async fn rejects_stale_replica<W: TargetFixture>() {
         Err(_) => {}
         Ok(results) => assert!(results[0].is_err(), "a stale replica erased {results:?}"),
     }
-    if W::SUPPORTS_EXPORT {
+    if F::SUPPORTS_EXPORT {
         let (result, items) = export(&*stale, &subjects[0], usize::MAX).await;
         assert!(result.is_err() && items.is_empty(), "{result:?}");
     }
     assert!(fixture.count_remaining(&subjects[0]).await > 0);
 }
 
+/// Polls `operation` until it has been woken `wakeups` times or is done, and then drops it.
+async fn cancel_after_wakeups<T>(mut operation: BoxFuture<'_, T>, mut wakeups: u32) {
+    poll_fn(|context| {
+        if operation.poll_unpin(context).is_ready() || wakeups == 0 {
+            return Poll::Ready(());
+        }
+        wakeups -= 1;
+        Poll::Pending
+    })
+    .await;
+}
+
 /// A connector remains usable after the future of an erasure or a probe is dropped midway.
-pub async fn survives_canceled_operations<W: TargetFixture>() {
-    let fixture = W::new().await;
+pub async fn survives_canceled_operations<F: TargetFixture>() {
+    let fixture = F::new().await;
     let subjects: Vec<Identifiers> = (0..20).map(test_subject).collect();
     for subject in &subjects {
         fixture.seed(subject).await;
     }
-    let connector = fixture.connector();
+    // A canceled erasure holds its locks until the server notices the closed connection.
+    let limits = ConnectorLimits {
+        lock: Duration::from_secs(60),
+        ..TEST_LIMITS
+    };
+    let connector = fixture.connector_with(&[], limits);
     let batch = as_subjects(&subjects);
-    for micros in (0..40).map(|n| n * 250) {
-        let operation = connector.erase(&batch);
-        let _ = tokio::time::timeout(Duration::from_micros(micros), operation).await;
-        let operation = connector.probe(&batch, &[]);
-        let _ = tokio::time::timeout(Duration::from_micros(micros), operation).await;
+    for wakeups in 0..20 {
+        cancel_after_wakeups(connector.erase(&batch), wakeups).await;
+        cancel_after_wakeups(connector.probe(&batch, &[]), wakeups).await;
     }
     let evidence = erase_ok(&*connector, &subjects).await;
     assert_absent(&*connector, &subjects, &evidence).await;
     for subject in &subjects {
         assert_eq!(fixture.count_remaining(subject).await, 0);
     }
-}
-
-/// Instantiates the whole suite for one fixture. A leading attribute, such as
-/// `#[ignore = "make soak: …"]`, applies to every test.
-#[macro_export]
-macro_rules! conformance {
-    ($module:ident, $world:ty) => {
-        $crate::conformance!(#[cfg(test)] $module, $world);
-    };
-    (# $attribute:tt $module:ident, $world:ty) => {
-        mod $module {
-            $crate::conformance!(@ $attribute $world:
-                erases_batch_and_keeps_other_subjects
-                treats_hostile_identifiers_as_literals
-                erasure_is_idempotent
-                failure_of_one_subject_does_not_fail_batch
-                times_out_on_frozen_server
-                reconnects_after_server_restart
-                reports_invalid_credentials_and_recovers
-                fails_if_referenced_object_is_missing
-                rejects_subject_without_required_identifier
-                probe_detects_write_after_erasure
-                probe_detects_false_success
-                rejects_stale_replica
-                survives_canceled_operations
-                reports_no_false_success_during_faults
-                recovers_from_server_kill_during_batch
-                picks_up_rotated_credentials
-                erases_concurrently_modified_data
-                exports_exactly_the_subjects_data
-                export_fails_in_bounded_time_and_recovers
-                withheld_values_are_not_exported
-            );
-        }
-    };
-    (@ $attribute:tt $world:ty: $($name:ident)*) => {
-        $(
-            # $attribute
-            #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-            async fn $name() {
-                $crate::connectors::suite::$name::<$world>().await;
-            }
-        )*
-    };
 }

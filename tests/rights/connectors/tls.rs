@@ -21,13 +21,14 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
 
+use super::suite::TEST_LIMITS;
 use crate::servers::{TestCa, temp_dir};
 
 const HOST: &str = "127.0.0.1";
-const TARGET_KINDS: [&str; 9] = [
+/// The kinds whose clients report a failed handshake at once.
+const FAIL_FAST_KINDS: [&str; 8] = [
     "PostgreSQL",
     "MySQL",
-    "MongoDB",
     "OpenSearch",
     "Redis",
     "NATS",
@@ -35,6 +36,9 @@ const TARGET_KINDS: [&str; 9] = [
     "S3",
     "Webhook",
 ];
+/// The kinds whose clients reconnect until the connect timeout expires, and only then report the
+/// cause.
+const RECONNECTING_KINDS: [&str; 1] = ["MongoDB"];
 
 /// Starts a fake server of the given kind and returns its port. Without `tls`, the server does not
 /// support TLS.
@@ -77,7 +81,7 @@ async fn handle_connection(
     }
     let Some(tls) = tls else {
         stream.read_exact(&mut [0; 5]).await?;
-        stream.write_all(b"-ERR I don't understand\r\n").await?;
+        stream.write_all(b"-ERR unknown command 'x'\r\n").await?;
         // Wait for the client to disconnect, because closing first could discard the response.
         return stream.read_to_end(&mut Vec::new()).await.map(drop);
     };
@@ -153,7 +157,7 @@ fn system_config(kind: &str, port: u16) -> System {
             probe_url: endpoint,
             export_url: None,
             identifiers: vec!["id".into()],
-            timeout_seconds: 5,
+            timeout_seconds: 60,
         }),
     }
 }
@@ -212,12 +216,13 @@ async fn expect_check_failure(
         withhold: Vec::new(),
         system,
     };
-    // Some clients report the cause only after the connect timeout, so the response timeout must be
-    // longer.
-    let limits = ConnectorLimits {
-        connect: Duration::from_secs(3),
-        response: Duration::from_secs(10),
-        ..ConnectorLimits::default()
+    let limits = if RECONNECTING_KINDS.contains(&kind) {
+        ConnectorLimits {
+            connect: Duration::from_secs(10),
+            ..TEST_LIMITS
+        }
+    } else {
+        TEST_LIMITS
     };
     let missing_dir = std::path::Path::new("/nonexistent");
     let connector = build_connector(&target, missing_dir, credentials.path(), "x", limits).unwrap();
@@ -243,28 +248,35 @@ fn unrelated_ca() -> (String, String) {
     let mut params = CertificateParams::new(vec![HOST.into()]).unwrap();
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     let name = &mut params.distinguished_name;
-    name.push(DnType::CommonName, "another authority");
+    name.push(DnType::CommonName, "unrelated CA");
     (params.self_signed(&key).unwrap().pem(), key.serialize_pem())
 }
 
-/// Checks all kinds of targets concurrently, because some of them fail only after a timeout.
-async fn check_all_kinds(
+/// Checks the given kinds of targets concurrently.
+async fn check_kinds(
+    kinds: &[&'static str],
     trusted_ca: &str,
     tls: Option<&TlsAcceptor>,
     assert_failure: impl Fn(&str, &TargetError),
 ) {
-    let checks = TARGET_KINDS.map(|kind| check_against_fake_server(kind, trusted_ca, tls.cloned()));
-    for (kind, failure) in TARGET_KINDS.iter().zip(join_all(checks).await) {
+    let checks = kinds
+        .iter()
+        .map(|&kind| check_against_fake_server(kind, trusted_ca, tls.cloned()));
+    for (kind, failure) in kinds.iter().zip(join_all(checks).await) {
         assert_failure(kind, &failure);
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reports_unknown_ca() {
+    assert_reports_unknown_ca(&FAIL_FAST_KINDS).await;
+}
+
+async fn assert_reports_unknown_ca(kinds: &[&'static str]) {
     let ca = TestCa::new();
     let (certificate, key) = ca.issue_pem(&[HOST]);
     let tls = acceptor(&certificate, &key);
-    check_all_kinds(&unrelated_ca().0, Some(&tls), |kind, failure| {
+    check_kinds(kinds, &unrelated_ca().0, Some(&tls), |kind, failure| {
         assert_eq!(
             failure.reason,
             FailureReason::Credentials,
@@ -284,7 +296,7 @@ async fn reports_unknown_ca() {
     .await;
     // With the right CA the error is a different one, because the server closes the connection
     // after the handshake.
-    check_all_kinds(&ca.pem, Some(&tls), |kind, failure| {
+    check_kinds(kinds, &ca.pem, Some(&tls), |kind, failure| {
         assert!(!failure.detail.contains("certificate"), "{kind}: {failure}");
     })
     .await;
@@ -292,10 +304,14 @@ async fn reports_unknown_ca() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn distinguishes_wrong_host_name_from_ca_used_as_leaf() {
+    assert_reports_invalid_certificate(&FAIL_FAST_KINDS).await;
+}
+
+async fn assert_reports_invalid_certificate(kinds: &[&'static str]) {
     let ca = TestCa::new();
     let (certificate, key) = ca.issue_pem(&["elsewhere.example"]);
     let tls = acceptor(&certificate, &key);
-    check_all_kinds(&ca.pem, Some(&tls), |kind, failure| {
+    check_kinds(kinds, &ca.pem, Some(&tls), |kind, failure| {
         assert!(
             failure.detail.contains("is not valid for its host name"),
             "{kind}: {failure}"
@@ -304,7 +320,7 @@ async fn distinguishes_wrong_host_name_from_ca_used_as_leaf() {
     .await;
     let (certificate, key) = unrelated_ca();
     let tls = acceptor(&certificate, &key);
-    check_all_kinds(&certificate, Some(&tls), |kind, failure| {
+    check_kinds(kinds, &certificate, Some(&tls), |kind, failure| {
         assert!(failure.detail.contains("CA:FALSE"), "{kind}: {failure}");
     })
     .await;
@@ -312,7 +328,11 @@ async fn distinguishes_wrong_host_name_from_ca_used_as_leaf() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reports_server_without_tls() {
-    check_all_kinds(&TestCa::new().pem, None, |kind, failure| {
+    assert_reports_missing_tls(&FAIL_FAST_KINDS).await;
+}
+
+async fn assert_reports_missing_tls(kinds: &[&'static str]) {
+    check_kinds(kinds, &TestCa::new().pem, None, |kind, failure| {
         assert_eq!(
             failure.reason,
             FailureReason::Credentials,
@@ -329,6 +349,14 @@ async fn reports_server_without_tls() {
         );
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "make soak: waits for the connect timeout five times"]
+async fn reconnecting_clients_report_the_same_errors() {
+    assert_reports_unknown_ca(&RECONNECTING_KINDS).await;
+    assert_reports_invalid_certificate(&RECONNECTING_KINDS).await;
+    assert_reports_missing_tls(&RECONNECTING_KINDS).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -11,13 +11,13 @@ use std::sync::Mutex;
 use domicile::connectors::{Connector, ConnectorLimits, build_connector};
 use domicile::ledger::model::{Evidence, Identifiers};
 use domicile::ledger::workflow_file::{Service, System, Target};
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
+use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::net::TcpStream;
 
-use super::suite::{CANARY, InjectedFault, TargetFixture, identifiers, with_withhold};
+use super::signals::send_signal;
+use super::suite::{CANARY, InjectedFault, TEST_LIMITS, TargetFixture, identifiers, with_withhold};
 use crate::servers::{TestCa, temp_dir, wait_until};
 use crate::subnet::Subnet;
 use crate::volume::TmpfsVolume;
@@ -57,7 +57,7 @@ pub fn target(url: &str) -> Target {
             probe_url: format!("{url}/probe"),
             export_url: None,
             identifiers: vec!["email".into()],
-            timeout_seconds: 5,
+            timeout_seconds: TEST_LIMITS.response.as_secs().try_into().unwrap(),
         }),
     }
 }
@@ -152,8 +152,7 @@ impl WebhookFixture {
     }
 
     fn signal(&self, signal: Signal) {
-        let pid = i32::try_from(self.process.lock().unwrap().id()).unwrap();
-        kill(Pid::from_raw(pid), signal).unwrap();
+        send_signal(&self.process.lock().unwrap(), signal);
     }
 
     pub fn url(&self) -> String {
@@ -203,7 +202,11 @@ impl TargetFixture for WebhookFixture {
     }
 
     fn connector_with(&self, entries: &[&str], limits: ConnectorLimits) -> Box<dyn Connector> {
-        let target = with_withhold(target(&self.url()), entries);
+        let mut target = with_withhold(target(&self.url()), entries);
+        // A webhook's response timeout comes from the target, not from the limits.
+        if let System::Webhook(service) = &mut target.system {
+            service.timeout_seconds = limits.response.as_secs().try_into().unwrap();
+        }
         webhook_connector(&target, self.credentials.path(), limits)
     }
 

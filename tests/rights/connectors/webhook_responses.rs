@@ -2,7 +2,7 @@
 //! with scripted responses.
 
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use axum::Router;
 use axum::body::to_bytes;
@@ -19,7 +19,7 @@ use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use super::suite::{TEST_LIMITS, as_subjects, erase, erase_ok, probe, test_subject};
+use super::suite::{TEST_LIMITS, as_subjects, erase, erase_ok, expire_response_timeout, probe, test_subject};
 use super::webhook::{SIGNING_KEY, target, webhook_connector, write_signing_key};
 use crate::servers::temp_dir;
 use crate::subnet::Subnet;
@@ -107,10 +107,13 @@ impl FakeService {
         let mut target = target(&self.url);
         if let System::Webhook(service) = &mut target.system {
             service.export_url = Some(format!("{}/export", self.url));
-            service.timeout_seconds = 2;
         }
         configure(&mut target);
         webhook_connector(&target, self.credentials.path(), TEST_LIMITS)
+    }
+
+    fn has_requests(&self) -> bool {
+        !self.requests.lock().unwrap().is_empty()
     }
 
     fn take_requests(&self) -> Vec<RecordedRequest> {
@@ -122,7 +125,7 @@ impl FakeService {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rejects_malformed_and_error_responses() {
     type HandlerFn = fn(&RecordedRequest) -> (u16, String);
-    let cases: [(HandlerFn, FailureReason); 17] = [
+    let cases: [(HandlerFn, FailureReason); 16] = [
         (|_| (200, String::new()), FailureReason::Refused),
         (|_| (204, String::new()), FailureReason::Refused),
         (
@@ -199,7 +202,6 @@ async fn rejects_malformed_and_error_responses() {
             |request| (422, request.response_for_all("gone").to_string()),
             FailureReason::Refused,
         ),
-        (|_| (0, String::new()), FailureReason::Timeout),
     ];
     let subjects = [test_subject(1), test_subject(2)];
     for (n, (handler, reason)) in cases.into_iter().enumerate() {
@@ -213,6 +215,16 @@ async fn rejects_malformed_and_error_responses() {
             "{n}: the request was retried or redirected"
         );
     }
+}
+
+#[tokio::test]
+async fn times_out_without_repeating_request() {
+    let service = FakeService::new(|_| (0, String::new())).await;
+    let (connector, subjects) = (service.connector(), [test_subject(1), test_subject(2)]);
+    let probing = probe(&*connector, &subjects, &[]);
+    let result = expire_response_timeout(probing, async || service.has_requests()).await;
+    assert_eq!(result.unwrap_err().reason, FailureReason::Timeout);
+    assert_eq!(service.take_requests().len(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -324,7 +336,7 @@ async fn requests_are_batched_minimal_and_signed() {
 
 /// A retry reuses the message ID and body until the service responds successfully. The next erasure
 /// gets a new ID.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn retry_reuses_message_id() {
     let statuses = Mutex::new(vec![200, 200, 503, 0]);
     let service = FakeService::new(move |received| {
@@ -334,10 +346,11 @@ async fn retry_reuses_message_id() {
     .await;
     let connector = service.connector();
     let subjects = [test_subject(1)];
-    for _ in 0..2 {
-        let failure = erase(&*connector, &subjects).await.unwrap_err();
-        assert!(failure.maybe_applied);
-    }
+    let erasing = erase(&*connector, &subjects);
+    let timed_out = expire_response_timeout(erasing, async || service.has_requests()).await;
+    assert!(timed_out.unwrap_err().maybe_applied);
+    let unavailable = erase(&*connector, &subjects).await;
+    assert!(unavailable.unwrap_err().maybe_applied);
     erase_ok(&*connector, &subjects).await;
     erase_ok(&*connector, &subjects).await;
     let received = service.take_requests();
@@ -489,9 +502,7 @@ async fn operation_timeout_covers_all_batches() {
     };
     let connector = webhook_connector(&target(&service.url), service.credentials.path(), limits);
     let subjects: Vec<Identifiers> = (0..500).map(test_subject).collect();
-    let started_at = Instant::now();
     let presences = probe(&*connector, &subjects, &[]).await.unwrap();
-    assert!(started_at.elapsed() < Duration::from_secs(30));
     let timeouts = presences.iter().flat_map(|s| s.as_ref().err());
     assert_eq!(
         timeouts

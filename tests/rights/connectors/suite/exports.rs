@@ -1,7 +1,5 @@
 //! Conformance tests for [`Connector::export`].
 
-use std::time::Instant;
-
 use domicile::connectors::{Connector, ExportWriter, FailureReason, Subject, TargetError};
 use domicile::ledger::model::{Evidence, Identifiers};
 use futures::FutureExt as _;
@@ -9,8 +7,8 @@ use futures::future::BoxFuture;
 use serde_json::Value;
 
 use super::{
-    CANARY, TEST_LIMITS, TargetFixture, assert_no_identifier_leak, identifiers, seed_all,
-    test_subject,
+    CANARY, TargetFixture, UNRESPONSIVE_SERVER_LIMITS, assert_finishes, assert_no_identifier_leak,
+    identifiers, seed_all, test_subject,
 };
 use crate::servers::wait_until;
 
@@ -41,7 +39,7 @@ impl LimitedWriter {
 }
 
 fn archive_full_error() -> TargetError {
-    TargetError::new(FailureReason::Unreachable, "the archive has no room")
+    TargetError::new(FailureReason::Unreachable, "the archive is full")
 }
 
 impl ExportWriter for LimitedWriter {
@@ -105,9 +103,9 @@ pub async fn export_ok(
 
 /// An export contains all of the subject's data exactly once and no data of other subjects,
 /// whatever their identifiers are.
-pub async fn exports_exactly_the_subjects_data<W: TargetFixture>() {
-    let fixture = W::new().await;
-    if !W::SUPPORTS_EXPORT {
+pub async fn exports_exactly_the_subjects_data<F: TargetFixture>() {
+    let fixture = F::new().await;
+    if !F::SUPPORTS_EXPORT {
         let (result, items) = export(&*fixture.connector(), &test_subject(1), usize::MAX).await;
         let is_unsupported = result.is_err() && items.is_empty();
         assert!(
@@ -118,7 +116,7 @@ pub async fn exports_exactly_the_subjects_data<W: TargetFixture>() {
     }
     let subjects: Vec<Identifiers> = (0..4)
         .map(test_subject)
-        .chain(W::hostile_subjects())
+        .chain(F::hostile_subjects())
         .collect();
     let lines = seed_all(&fixture, &subjects).await;
     let before = fixture.dump_contents().await;
@@ -129,12 +127,12 @@ pub async fn exports_exactly_the_subjects_data<W: TargetFixture>() {
         for (index, item) in items.iter().enumerate() {
             let has_match = own_lines
                 .iter()
-                .any(|line| W::item_matches_line(item, line));
+                .any(|line| F::item_matches_line(item, line));
             assert!(has_match, "{n} has another subject's item: {item:?}");
             assert!(!items[..index].contains(item), "{n} gets {item:?} twice");
         }
-        for line in own_lines.iter().filter(|line| !W::has_no_content(line)) {
-            let has_match = items.iter().any(|item| W::item_matches_line(item, line));
+        for line in own_lines.iter().filter(|line| !F::has_no_content(line)) {
+            let has_match = items.iter().any(|item| F::item_matches_line(item, line));
             assert!(has_match, "{n} is missing {line}");
         }
     }
@@ -154,11 +152,11 @@ pub async fn exports_exactly_the_subjects_data<W: TargetFixture>() {
 
 /// An export that cannot proceed fails in bounded time with the right reason, and succeeds once the
 /// cause is fixed.
-pub async fn export_fails_in_bounded_time_and_recovers<W: TargetFixture>() {
-    if !W::SUPPORTS_EXPORT {
+pub async fn export_fails_in_bounded_time_and_recovers<F: TargetFixture>() {
+    if !F::SUPPORTS_EXPORT {
         return;
     }
-    let fixture = W::new().await;
+    let fixture = F::new().await;
     let subject = test_subject(1);
     fixture.seed(&subject).await;
     let connector = fixture.connector();
@@ -169,27 +167,18 @@ pub async fn export_fails_in_bounded_time_and_recovers<W: TargetFixture>() {
         assert_eq!(result, Err(archive_full_error()));
         assert!(items.len() <= max_calls);
     }
+    let impatient = fixture.connector_with(&[], UNRESPONSIVE_SERVER_LIMITS);
+    let export_succeeds = async || export(&*impatient, &subject, usize::MAX).await.0.is_ok();
+    wait_until("the connector is connected", export_succeeds).await;
     fixture.freeze();
-    let started_at = Instant::now();
-    let reason = export(&*connector, &subject, usize::MAX)
-        .await
-        .0
-        .unwrap_err()
-        .reason;
-    let elapsed = started_at.elapsed();
+    let (result, _) = assert_finishes(export(&*impatient, &subject, usize::MAX)).await;
+    let reason = result.unwrap_err().reason;
     assert!(
         matches!(reason, FailureReason::Timeout | FailureReason::Unreachable),
         "{reason}"
     );
-    assert!(
-        elapsed < (TEST_LIMITS.connect + TEST_LIMITS.response) * 2,
-        "{elapsed:?}"
-    );
     fixture.thaw();
-    wait_until("the connector recovers", async || {
-        export(&*connector, &subject, usize::MAX).await.0.is_ok()
-    })
-    .await;
+    wait_until("the connector recovers", export_succeeds).await;
     fixture.break_credentials();
     let reason = export(&*fixture.connector(), &subject, usize::MAX)
         .await

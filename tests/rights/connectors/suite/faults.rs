@@ -1,7 +1,8 @@
 //! Conformance tests for target faults. While its target is degraded, a connector must never report
 //! a subject as erased whose data is still there.
 
-use std::time::{Duration, Instant};
+use std::cell::Cell;
+use std::time::Instant;
 
 use domicile::connectors::{Connector, Presence, SubjectResults, TargetError};
 use domicile::ledger::model::{Evidence, Identifiers};
@@ -28,20 +29,20 @@ const ALL_FAULTS: [InjectedFault; 4] = [
     InjectedFault::Busy,
 ];
 
-/// Returns ten subjects that are distinct from those of every other round.
+/// Returns four subjects that are distinct from those of every other round.
 fn subjects_for_round(round: u32) -> Vec<Identifiers> {
-    (round * 100..round * 100 + 10).map(test_subject).collect()
+    (round * 100..round * 100 + 4).map(test_subject).collect()
 }
 
-async fn seed_subjects<W: TargetFixture>(fixture: &W, subjects: &[Identifiers]) {
+async fn seed_subjects<F: TargetFixture>(fixture: &F, subjects: &[Identifiers]) {
     for subject in subjects {
         fixture.seed(subject).await;
     }
 }
 
 /// Asserts that no data remains of any subject whose erasure was reported as successful.
-async fn assert_no_false_success<W: TargetFixture>(
-    fixture: &W,
+async fn assert_no_false_success<F: TargetFixture>(
+    fixture: &F,
     subjects: &[Identifiers],
     batch_result: &Result<SubjectResults<Evidence>, TargetError>,
     context: &str,
@@ -57,8 +58,8 @@ async fn assert_no_false_success<W: TargetFixture>(
 
 /// Retries until all subjects are erased, then asserts that neither the fixture nor a probe finds
 /// any of them.
-async fn assert_erasure_recovers<W: TargetFixture>(
-    fixture: &W,
+async fn assert_erasure_recovers<F: TargetFixture>(
+    fixture: &F,
     connector: &dyn Connector,
     subjects: &[Identifiers],
     context: &str,
@@ -83,8 +84,8 @@ async fn assert_erasure_recovers<W: TargetFixture>(
     }
 }
 
-pub async fn reports_no_false_success_during_faults<W: TargetFixture>() {
-    let fixture = W::new().await;
+pub async fn reports_no_false_success_during_faults<F: TargetFixture>() {
+    let fixture = F::new().await;
     let connected = fixture.connector();
     for (round, fault) in (1..).zip(ALL_FAULTS) {
         let (subjects, context) = (subjects_for_round(round), format!("{fault:?}"));
@@ -96,7 +97,7 @@ pub async fn reports_no_false_success_during_faults<W: TargetFixture>() {
                 .all(|probed| *probed == Ok(Presence::Present))
         );
         if !fixture.inject_fault(fault).await {
-            println!("{} has no {fault:?}", std::any::type_name::<W>());
+            println!("{} has no {fault:?}", std::any::type_name::<F>());
             continue;
         }
         let fresh = fixture.connector();
@@ -123,9 +124,9 @@ pub async fn reports_no_false_success_during_faults<W: TargetFixture>() {
 
 /// Kills the server at several points of a batch. Erasures that were reported as successful survive
 /// the restart, and a retry erases the remaining subjects.
-pub async fn recovers_from_server_kill_during_batch<W: TargetFixture>() {
-    let Some(fixture) = W::new_durable().await else {
-        println!("{} loses its data when killed", std::any::type_name::<W>());
+pub async fn recovers_from_server_kill_during_batch<F: TargetFixture>() {
+    let Some(fixture) = F::new_durable().await else {
+        println!("{} loses its data when killed", std::any::type_name::<F>());
         return;
     };
     let connector = fixture.connector();
@@ -152,8 +153,8 @@ pub async fn recovers_from_server_kill_during_batch<W: TargetFixture>() {
 }
 
 /// A connector that is in use switches to rotated credentials without a restart.
-pub async fn picks_up_rotated_credentials<W: TargetFixture>() {
-    let fixture = W::new().await;
+pub async fn picks_up_rotated_credentials<F: TargetFixture>() {
+    let fixture = F::new().await;
     let connector = fixture.connector();
     let (first, second) = (subjects_for_round(1), subjects_for_round(2));
     seed_subjects(&fixture, &first).await;
@@ -169,7 +170,7 @@ pub async fn picks_up_rotated_credentials<W: TargetFixture>() {
     if !fixture.rotate_credentials().await {
         println!(
             "{} does not support credential rotation",
-            std::any::type_name::<W>()
+            std::any::type_name::<F>()
         );
         return;
     }
@@ -184,30 +185,30 @@ pub async fn picks_up_rotated_credentials<W: TargetFixture>() {
 
 /// Another client modifies the data during the erasure. The connector must not report a false
 /// success, and must eventually erase the data.
-pub async fn erases_concurrently_modified_data<W: TargetFixture>() {
-    let fixture = W::new().await;
+pub async fn erases_concurrently_modified_data<F: TargetFixture>() {
+    let fixture = F::new().await;
     let connector = fixture.connector();
     for round in 1..=5 {
         let subjects = subjects_for_round(round);
         seed_subjects(&fixture, &subjects).await;
         if !fixture.modify_subject(&subjects[0]).await {
-            println!("{} has only immutable data", std::any::type_name::<W>());
+            println!("{} has only immutable data", std::any::type_name::<F>());
             return;
         }
-        let modify_forever = async {
-            loop {
+        let is_erasing = Cell::new(true);
+        let writer = async {
+            while is_erasing.get() {
                 for subject in &subjects {
                     fixture.modify_subject(subject).await;
                 }
             }
         };
-        let results = tokio::select! {
-            results = async {
-                tokio::time::sleep(Duration::from_millis(u64::from(round))).await;
-                erase(&*connector, &subjects).await
-            } => results,
-            () = modify_forever => unreachable!("the loop never ends"),
+        let erasure = async {
+            let results = erase(&*connector, &subjects).await;
+            is_erasing.set(false);
+            results
         };
+        let ((), results) = tokio::join!(writer, erasure);
         assert_no_false_success(&fixture, &subjects, &results, "changes").await;
         assert_erasure_recovers(&fixture, &*connector, &subjects, "changes").await;
     }

@@ -1,10 +1,10 @@
 //! Conformance tests for `withhold`.
 
-use domicile::connectors::{ConnectorLimits, FailureReason};
+use domicile::connectors::FailureReason;
 use domicile::ledger::model::{Evidence, Severity};
 use domicile::ledger::workflow_file::Target;
 
-use super::{ExportItem, TargetFixture, export, export_ok, test_subject};
+use super::{ExportItem, TEST_LIMITS, TargetFixture, export, export_ok, test_subject};
 
 /// The text of a seeded secret. A long secret repeats it.
 pub const SECRET: &str = "s3cr3t-pw_";
@@ -32,16 +32,15 @@ fn has_secret(item: &ExportItem) -> bool {
 
 /// A seeded secret is in no export, whether it is a value in a record or long enough to become a
 /// file.
-pub async fn withheld_values_are_not_exported<W: TargetFixture>() {
-    if !W::SUPPORTS_EXPORT {
+pub async fn withheld_values_are_not_exported<F: TargetFixture>() {
+    if !F::SUPPORTS_EXPORT {
         return;
     }
-    let fixture = W::new().await;
-    // The suite's short timeouts do not suffice for megabytes on a busy machine.
-    let connect = |entries: &[&str]| fixture.connector_with(entries, ConnectorLimits::default());
+    let fixture = F::new().await;
+    let connect = |entries: &[&str]| fixture.connector_with(entries, TEST_LIMITS);
     for (subject, repeats) in [
         (test_subject(1), 1),
-        (test_subject(2), W::LONG_VALUE_BYTES / SECRET.len()),
+        (test_subject(2), F::LONG_VALUE_BYTES / SECRET.len()),
     ] {
         fixture.seed(&subject).await;
         let entries = fixture.seed_secret(&subject, repeats).await;
