@@ -238,7 +238,7 @@ async fn assert_leases_respected(
             "SELECT h::text FROM checker.history h
              WHERE CASE
                  WHEN state IN ('done', 'waiting') THEN old_state <> 'leased' OR caller IS DISTINCT FROM 'domicile worker ' || old_worker
-                 -- Who only waits may be told to try at once, by anybody.
+                 -- Any client may make a waiting step ready immediately.
                  WHEN state = 'ready' AND old_state = 'leased'
                      THEN old_due > at AND caller IS DISTINCT FROM 'domicile worker ' || old_worker
                  ELSE false END",
@@ -316,9 +316,7 @@ async fn assert_no_identifier_leaks(
         ("the ledger's server log".to_owned(), fixture.ledger.log()),
     ];
     for worker in &fixture.workers {
-        if let Some((_, text)) = worker.get("/metrics").await {
-            sources.push(("metrics".to_owned(), text));
-        }
+        sources.push(("metrics".to_owned(), worker.metrics().await));
     }
     let dump = std::process::Command::new(crate::servers::postgres_bin_dir().join("pg_dump"))
         .args(["-U", "postgres", "-h"])
@@ -333,7 +331,7 @@ async fn assert_no_identifier_leaks(
     ));
     for subject in requests.values() {
         for identifier in [&subject.id, &subject.email] {
-            let hex: String = identifier.bytes().map(|b| format!("{b:02x}")).collect();
+            let hex = hex::encode(identifier);
             for (source, text) in &sources {
                 assert!(
                     !text.contains(identifier.as_str()),

@@ -9,6 +9,7 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 use uuid::Uuid;
 
+use crate::checker::{count_open_requests, count_subject_data};
 use crate::fixture::{
     REGION, WorkerFixture, cache_target, redis_target, shop_target, workflow_config,
 };
@@ -36,6 +37,24 @@ impl WorkerFixture {
         wait_for_requests_to_end(self, requests).await;
         self.read_request(first_request_id(requests)).await
     }
+}
+
+/// Gives the ledger a newer revision than any worker has, as after the API server is restored from
+/// a backup. That revision must eventually be replaced.
+async fn store_abandoned_revision(fixture: &WorkerFixture) {
+    let sql = "UPDATE ledger.revision SET revision = 9, said_at = now() - interval '6 minutes'";
+    let ledger = fixture.ledger_admin().await;
+    assert_eq!(ledger.execute(sql, &[]).await.unwrap(), 1);
+}
+
+async fn wait_for_ledger_revision(fixture: &WorkerFixture, revision: i64) {
+    let ledger = fixture.ledger_admin().await;
+    wait_until(&format!("the ledger has revision {revision}"), async || {
+        let sql = "SELECT revision FROM ledger.revision";
+        let row = ledger.query_opt(sql, &[]).await.unwrap();
+        row.is_some_and(|row| row.get::<_, i64>(0) == revision)
+    })
+    .await;
 }
 
 fn step_outcome<'a>(view: &'a RequestView, target: &str) -> &'a Option<FinalOutcome> {
@@ -109,23 +128,25 @@ async fn open_requests_follow_workflow_changes_and_report_blockers() {
         step_outcome(&view, "cache").is_some(),
         "the added target must have a step"
     );
-    let remaining = crate::checker::count_subject_data(&db, &mut redis, &subjects[0]).await;
+    let remaining = count_subject_data(&db, &mut redis, &subjects[0]).await;
     assert_eq!(remaining, (0, 0));
 
-    // After the API server is restored from a backup, the ledger can hold a newer revision than any
-    // worker. That revision must eventually be replaced.
-    let ledger = fixture.ledger_admin().await;
-    let set_stale_revision =
-        "UPDATE ledger.revision SET revision = 9, said_at = now() - interval '6 minutes'";
-    ledger.execute(set_stale_revision, &[]).await.unwrap();
-    wait_until(
-        "the worker has recorded its own revision again",
-        async || {
-            let sql = "SELECT revision FROM ledger.revision";
-            ledger.query_one(sql, &[]).await.unwrap().get::<_, i64>(0) == 2
-        },
-    )
-    .await;
+    // A worker publishes its revision when it starts, so a restart avoids the periodic wait.
+    store_abandoned_revision(&fixture).await;
+    fixture.workers[0].process.kill();
+    fixture.start_workers();
+    wait_for_ledger_revision(&fixture, 2).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "make soak: a worker publishes its revision again only every 30 seconds"]
+async fn running_worker_replaces_abandoned_revision() {
+    let target_specs = json!([cache_target(0)]);
+    let fixture = WorkerFixture::new(1, &target_specs).await;
+    fixture.start_workers();
+    wait_for_ledger_revision(&fixture, 1).await;
+    store_abandoned_revision(&fixture).await;
+    wait_for_ledger_revision(&fixture, 1).await;
 }
 
 /// A table that no rule covers references the subject and blocks the erasure. The table is dropped
@@ -136,7 +157,7 @@ async fn retries_step_immediately_after_schema_is_fixed() {
     let target_specs = json!([shop_target()]);
     let fixture = WorkerFixture::new(1, &target_specs).await;
     fixture.write_revision(1, &target_specs, None);
-    let (subjects, _) = generate_subjects("mend", 1);
+    let (subjects, _) = generate_subjects("fix", 1);
     let (db, mut redis) = (
         fixture.shop_admin().await,
         fixture.connect_redis().await.unwrap(),
@@ -252,7 +273,7 @@ async fn ends_unknown_subject_as_no_match_and_erases_table_added_late() {
     let target_specs = json!([shop_target(), cache_target(0)]);
     let fixture = WorkerFixture::new(1, &target_specs).await;
     fixture.write_revision(1, &target_specs, None);
-    let (subjects, _) = generate_subjects("stranger", 2);
+    let (subjects, _) = generate_subjects("unknown", 2);
     let (db, mut redis) = (
         fixture.shop_admin().await,
         fixture.connect_redis().await.unwrap(),
@@ -284,15 +305,9 @@ async fn ends_unknown_subject_as_no_match_and_erases_table_added_late() {
     db.execute("INSERT INTO parcel VALUES ($1)", &[&subject.id])
         .await
         .unwrap();
-    let settling_targets = json!([shop_target(), cache_target(5)]);
+    let settling_targets = json!([shop_target(), cache_target(3_600)]);
     fixture.write_revision(2, &settling_targets, None);
-    let ledger = fixture.ledger_admin().await;
-    wait_until("the worker has loaded the settle time", async || {
-        let sql = "SELECT revision FROM ledger.revision";
-        let row = ledger.query_one(sql, &[]).await.unwrap();
-        row.get::<_, i64>(0) == 2
-    })
-    .await;
+    wait_for_ledger_revision(&fixture, 2).await;
     let requests =
         submit_to_ledger(&fixture, &parse_targets(&settling_targets), &subjects[1..2]).await;
     wait_until("the shop's step is done", async || {
@@ -309,10 +324,15 @@ async fn ends_unknown_subject_as_no_match_and_erases_table_added_late() {
         .unwrap();
     rules.push(json!({"table": "parcel", "where": {"id": "customerId"}}));
     fixture.write_revision(3, &extended_targets, None);
-    assert_eq!(
-        fixture.wait_for_end(&requests).await.state,
-        RequestState::Closed
-    );
+    wait_for_ledger_revision(&fixture, 3).await;
+    let (ledger, id) = (fixture.ledger_admin().await, first_request_id(&requests));
+    wait_until("the request ends once the settle time is skipped", async || {
+        let sql = "UPDATE ledger.step SET due_at = now() WHERE state = 'waiting' AND due_at > now()";
+        ledger.execute(sql, &[]).await.unwrap();
+        count_open_requests(&ledger, &[id]).await.unwrap() == 0
+    })
+    .await;
+    assert_eq!(fixture.read_request(id).await.state, RequestState::Closed);
     let remaining = db.query("SELECT FROM parcel", &[]).await.unwrap();
     assert!(
         remaining.is_empty(),

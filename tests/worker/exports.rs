@@ -4,12 +4,12 @@ use std::io::{Cursor, Read as _};
 
 use domicile::ledger::workflow_file::Workflow;
 use serde_json::{Value, json};
-use tokio_postgres::Client as Postgres;
+use tokio_postgres::Client;
 
 use crate::CPU_LOCK;
 use crate::checker::count_subject_data;
-use crate::gateway_client::{GatewayClient, post_request};
 use crate::fixture::{REGION, WorkerFixture, cache_target, shop_target};
+use crate::gateway_client::{GatewayClient, post_request};
 use crate::servers::wait_until;
 use crate::subjects::{TestSubject, generate_subjects, seed_data};
 
@@ -21,7 +21,7 @@ pub async fn submit_access_request(client: &mut GatewayClient, subject: &TestSub
     let mut path = String::new();
     wait_until("the access request is accepted", async || {
         let result = client
-            .try_send(post_request("/v1/requests", Some("copy"), &body))
+            .try_send(post_request("/v1/requests", Some("export"), &body))
             .await;
         if let Ok(response) = result
             && [200, 201].contains(&response.status)
@@ -59,13 +59,13 @@ fn read_archive_records(archive: &[u8], name: &str) -> Vec<Value> {
 ///
 /// The identifier column is named after the table. If tables shared a column name, each target
 /// would report the other tables as omissions.
-async fn create_large_table(shop: &Postgres, table: &str, subject: &TestSubject, rows: i32) {
+async fn create_large_table(shop: &Client, table: &str, subject: &TestSubject, rows: i32) {
     shop.batch_execute(&format!(
         "DROP TABLE IF EXISTS mails, orders, customers;
          CREATE TABLE {table} (n int, {table}_of text, body text); CREATE INDEX ON {table} ({table}_of);
          GRANT SELECT, DELETE ON {table} TO eraser_a;
          INSERT INTO {table} SELECT n, '{}', repeat(md5(n::text), 312) FROM generate_series(1, {rows}) n;
-         INSERT INTO {table} SELECT n, 'somebody-else', 'x' FROM generate_series(1, 10) n;",
+         INSERT INTO {table} SELECT n, 'bystander', 'x' FROM generate_series(1, 10) n;",
         subject.id
     ))
     .await
@@ -89,7 +89,7 @@ async fn export_contains_all_subject_data_and_erases_nothing() {
     let fixture = WorkerFixture::new(1, &json!([shop_target(), cache_target(0)])).await;
     fixture.gateway.start();
     fixture.start_workers();
-    let (subjects, bystanders) = generate_subjects("copy", 3);
+    let (subjects, bystanders) = generate_subjects("export", 3);
     let (shop, mut redis) = (
         fixture.shop_admin().await,
         fixture.connect_redis().await.unwrap(),
@@ -122,7 +122,7 @@ async fn export_contains_all_subject_data_and_erases_nothing() {
         );
     }
     assert!(
-        !fixture.logs().contains("canary-copy"),
+        !fixture.logs().contains("canary-export"),
         "an identifier is in a log"
     );
 }
@@ -199,7 +199,7 @@ const BLOCKED_SESSIONS_SQL: &str =
 
 /// Makes any session that inserts export chunk number `chunk` into the ledger wait until
 /// [`abort_blocked_chunk`] is called.
-async fn block_chunk(ledger: &Postgres, chunk: i32) {
+async fn block_chunk(ledger: &Client, chunk: i32) {
     ledger
         .batch_execute(&format!(
             "SELECT pg_advisory_lock(1);
@@ -212,13 +212,13 @@ async fn block_chunk(ledger: &Postgres, chunk: i32) {
         .unwrap();
 }
 
-async fn is_chunk_blocked(ledger: &Postgres) -> bool {
+async fn is_chunk_blocked(ledger: &Client) -> bool {
     let sql = format!("SELECT EXISTS (SELECT FROM {BLOCKED_SESSIONS_SQL})");
     ledger.query_one(&sql, &[]).await.unwrap().get(0)
 }
 
 /// Terminates the blocked session, so that its chunk is never stored, and removes the block.
-async fn abort_blocked_chunk(ledger: &Postgres) {
+async fn abort_blocked_chunk(ledger: &Client) {
     ledger
         .batch_execute(&format!(
             "SELECT pg_terminate_backend(pid) FROM {BLOCKED_SESSIONS_SQL};

@@ -8,6 +8,7 @@ use rand::seq::IndexedRandom as _;
 
 use crate::fixture::WorkerFixture;
 use crate::relay::Relay;
+use crate::servers::wait_until;
 
 /// A fault to inject. Each lasts for [`Fault::duration`] and is then reverted. A `usize` is the
 /// index of the affected worker.
@@ -95,7 +96,8 @@ pub fn generate_schedule(rng: &mut impl Rng) -> Vec<Fault> {
 /// Waits for the fault's start time, injects the fault, and reverts it after its duration.
 pub async fn inject(fixture: &WorkerFixture, fault: Fault) {
     tokio::time::sleep(fault.start_delay).await;
-    let fault_end = tokio::time::sleep(fault.duration);
+    // The timer starts when it is first polled, so a slow injection does not shorten the fault.
+    let fault_end = async { tokio::time::sleep(fault.duration).await };
     match fault.kind {
         FaultKind::KillWorker(n) => {
             fixture.workers[n].process.kill();
@@ -175,7 +177,7 @@ pub async fn inject(fixture: &WorkerFixture, fault: Fault) {
     }
 }
 
-async fn partition(relay: &Relay, fault_end: tokio::time::Sleep) {
+async fn partition(relay: &Relay, fault_end: impl Future<Output = ()>) {
     relay.set_partitioned(true);
     fault_end.await;
     relay.set_partitioned(false);
@@ -184,7 +186,7 @@ async fn partition(relay: &Relay, fault_end: tokio::time::Sleep) {
 /// Renames a table, retrying until the rename is confirmed, because another fault may kill the
 /// server.
 async fn rename_table(fixture: &WorkerFixture, from: &str, to: &str) {
-    loop {
+    wait_until("the table is renamed", async || {
         let shop = fixture.shop_admin().await;
         let renamed = shop
             .batch_execute(&format!("ALTER TABLE IF EXISTS {from} RENAME TO {to}"))
@@ -192,9 +194,7 @@ async fn rename_table(fixture: &WorkerFixture, from: &str, to: &str) {
         let exists = shop
             .query_one("SELECT to_regclass($1) IS NOT NULL", &[&to])
             .await;
-        if renamed.is_ok() && exists.is_ok_and(|row| row.get(0)) {
-            return;
-        }
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+        renamed.is_ok() && exists.is_ok_and(|row| row.get(0))
+    })
+    .await;
 }

@@ -4,29 +4,26 @@
 //! All of them are real child processes that a test can kill or suspend. The fixture polls for
 //! readiness instead of sleeping for a guessed duration.
 
+mod processes;
+
 use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicU16, Ordering};
-use std::time::Duration;
 
 use domicile::api::names::rights::{Role, database, role};
 use domicile::ledger::encryption::Keyring;
 use domicile::ledger::{Ledger, WorkNotifier, migrate, roles};
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
 use tempfile::TempDir;
-use tokio_postgres::{Client, NoTls};
+use tokio_postgres::Client;
 
-use crate::TEST_PROCESS;
-use crate::gateway_client::GatewayClient;
-use crate::clusters;
-use crate::relay::Relay;
-use crate::servers::{
-    TestCa, WAIT_TIMEOUT, domicile_binary, postgres_bin_dir, temp_dir, wait_until,
+use self::processes::{
+    ChildProcess, PostgresProcess, WorkerProcess, free_port, open_for_append, read_lossy,
 };
+use crate::gateway_client::GatewayClient;
+use crate::relay::Relay;
+use crate::servers::{TestCa, WAIT_TIMEOUT, domicile_binary, temp_dir, wait_until};
 use crate::volume::TmpfsVolume;
 
 pub const WORKFLOW: &str = "wf";
@@ -35,286 +32,15 @@ pub const REGION: &str = "here";
 /// that none of it contains identifiers.
 const LOG_FILTER: &str = "debug,domicile=trace";
 
-/// Returns an unused port below the ephemeral range (32768 and up), so that no outgoing connection
-/// can take it before the server binds it.
-pub fn free_port() -> u16 {
-    static NEXT: AtomicU16 = AtomicU16::new(0);
-    let process_slot = u16::try_from(std::process::id() % 100).unwrap();
-    loop {
-        let next = NEXT.fetch_add(1, Ordering::Relaxed) % 120;
-        let port = 20_000 + process_slot * 120 + next;
-        if !is_port_in_use(port) {
-            return port;
-        }
-    }
-}
-
-/// Checks the kernel's socket table. A trial bind would not do: a process that another test is
-/// forking would inherit the socket and briefly keep the port in use.
-fn is_port_in_use(port: u16) -> bool {
-    let sockets = std::fs::read_to_string("/proc/net/tcp").unwrap();
-    let port_suffix = format!(":{port:04X}");
-    let mut local_addresses = sockets.lines().filter_map(|l| l.split_whitespace().nth(1));
-    local_addresses.any(|address| address.ends_with(&port_suffix))
-}
-
-fn send_signal(child: &Child, signal: Signal) {
-    let pid = Pid::from_raw(i32::try_from(child.id()).unwrap());
-    // The process may have exited already.
-    let _ = kill(pid, signal);
-}
-
-fn faketime_library() -> PathBuf {
-    let name = "faketime/libfaketimeMT.so.1";
-    let libraries = std::fs::read_dir("/usr/lib").unwrap();
-    let mut candidates = libraries.map(|dir| dir.unwrap().path().join(name));
-    candidates
-        .find(|path| path.exists())
-        .expect("clock skew needs libfaketime: install the package libfaketime")
-}
-
-/// A child process that can be killed, suspended, resumed and restarted.
-pub struct TestProcess {
-    name: String,
-    /// The offset of the process's wall clock, in seconds.
-    clock_skew: Mutex<i32>,
-    build_command: Box<dyn Fn() -> Command + Send + Sync>,
-    child: Mutex<Option<Child>>,
-}
-
-impl TestProcess {
-    fn new(name: &str, build_command: impl Fn() -> Command + Send + Sync + 'static) -> Self {
-        Self {
-            name: name.to_owned(),
-            clock_skew: Mutex::new(0),
-            build_command: Box::new(build_command),
-            child: Mutex::new(None),
-        }
-    }
-
-    /// Starts the process unless it is running.
-    pub fn start(&self) {
-        let skew = *self.clock_skew.lock().unwrap();
-        let library = (skew != 0).then(faketime_library);
-        let mut child = self.child.lock().unwrap();
-        let needs_start = match child.as_mut() {
-            None => true,
-            Some(child) => child.try_wait().unwrap().is_some(),
-        };
-        if needs_start {
-            let mut command = (self.build_command)();
-            if let Some(library) = library {
-                // Skew only the wall clock, because a real monotonic clock cannot be set.
-                command
-                    .env("LD_PRELOAD", library)
-                    .env("FAKETIME", format!("{skew:+}s"))
-                    .env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
-            }
-            let spawned = command.spawn();
-            *child = Some(spawned.unwrap_or_else(|e| panic!("failed to start {}: {e}", self.name)));
-        }
-    }
-
-    /// Sets the wall clock offset, which takes effect at the next start.
-    pub fn set_clock_skew(&self, seconds: i32) {
-        *self.clock_skew.lock().unwrap() = seconds;
-    }
-
-    pub fn kill(&self) {
-        if let Some(mut child) = self.child.lock().unwrap().take() {
-            send_signal(&child, Signal::SIGKILL);
-            child.wait().unwrap();
-            // libfaketime leaves these files behind when killed, and they would break a later
-            // process with the same PID.
-            for name in ["faketime_shm_", "sem.faketime_sem_"] {
-                let _ = std::fs::remove_file(format!("/dev/shm/{name}{}", child.id()));
-            }
-        }
-    }
-
-    pub fn signal(&self, signal: Signal) {
-        if let Some(child) = self.child.lock().unwrap().as_ref() {
-            send_signal(child, signal);
-        }
-    }
-
-    /// Returns the peak resident set size in KiB.
-    pub fn peak_rss_kib(&self) -> u64 {
-        let child = self.child.lock().unwrap();
-        let status = format!("/proc/{}/status", child.as_ref().unwrap().id());
-        let status = std::fs::read_to_string(status).unwrap();
-        let line = status.lines().find_map(|l| l.strip_prefix("VmHWM:"));
-        let number = line.unwrap().trim().trim_end_matches(" kB");
-        number.parse().unwrap()
-    }
-
-    /// Returns whether the process exited successfully, or `None` if it is running, was never
-    /// started, or was stopped with [`Self::kill`].
-    pub fn exit_success(&self) -> Option<bool> {
-        let mut child = self.child.lock().unwrap();
-        let status = child.as_mut()?.try_wait().unwrap()?;
-        Some(status.success())
-    }
-}
-
-impl Drop for TestProcess {
-    fn drop(&mut self) {
-        self.signal(Signal::SIGCONT);
-        self.kill();
-    }
-}
-
-/// A PostgreSQL server on a loopback port, with its Unix socket and its log in `dir`.
-pub struct PostgresProcess {
-    pub process: TestProcess,
-    pub dir: PathBuf,
-    pub port: u16,
-}
-
-impl PostgresProcess {
-    fn new(name: &str, dir: PathBuf, settings: &str, hba: &str) -> Self {
-        let data_dir = dir.join("data");
-        std::fs::create_dir_all(&dir).unwrap();
-        clusters::copy_template(&TEST_PROCESS, &data_dir);
-        let port = free_port();
-        let socket = dir.display();
-        std::fs::write(
-            data_dir.join("postgresql.auto.conf"),
-            format!(
-                "listen_addresses = '127.0.0.1'\nport = {port}\nunix_socket_directories = '{socket}'\n\
-                 shared_buffers = '32MB'\nmax_connections = 100\nlog_line_prefix = '%m '\n{settings}\n"
-            ),
-        )
-        .unwrap();
-        std::fs::write(data_dir.join("pg_hba.conf"), hba).unwrap();
-        let log = dir.join("log");
-        let process = TestProcess::new(name, move || {
-            let mut command = Command::new(postgres_bin_dir().join("postgres"));
-            command
-                .arg("-D")
-                .arg(&data_dir)
-                .stdout(Stdio::null())
-                .stderr(open_for_append(&log));
-            command
-        });
-        Self { process, dir, port }
-    }
-
-    /// Starts the server and waits until it accepts connections. Retries if the remaining processes
-    /// of a killed server make startup fail.
-    pub async fn ensure_running(&self) {
-        wait_until("PostgreSQL is up", async || {
-            self.process.start();
-            self.try_connect_as_superuser("postgres").await.is_some()
-        })
-        .await;
-    }
-
-    async fn try_connect_as_superuser(&self, database: &str) -> Option<Client> {
-        let mut config = tokio_postgres::Config::new();
-        config
-            .host_path(&self.dir)
-            .port(self.port)
-            .user("postgres")
-            .dbname(database)
-            .connect_timeout(Duration::from_secs(2));
-        let (client, connection) = config.connect(NoTls).await.ok()?;
-        tokio::spawn(connection);
-        Some(client)
-    }
-
-    /// Connects as the superuser over the Unix socket, retrying for about 10 seconds.
-    pub async fn connect_as_superuser(&self, database: &str) -> Client {
-        for _ in 0..500 {
-            if let Some(client) = self.try_connect_as_superuser(database).await {
-                return client;
-            }
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-        panic!("failed to connect to {database}");
-    }
-
-    pub fn log(&self) -> String {
-        read_lossy(&self.dir.join("log"))
-    }
-
-    /// Removes the relation cache file (`pg_internal.init`) of every database, so that the next
-    /// session has to write it. Returns whether any file existed.
-    pub fn remove_relcache_files(&self) -> bool {
-        let databases = std::fs::read_dir(self.dir.join("data/base")).unwrap();
-        let removed =
-            databases.map(|d| std::fs::remove_file(d.unwrap().path().join("pg_internal.init")));
-        removed.filter(Result::is_ok).count() > 0
-    }
-}
-
-fn open_for_append(path: &Path) -> std::fs::File {
-    std::fs::OpenOptions::new()
-        .create(true)
-        .append(true)
-        .open(path)
-        .unwrap()
-}
-
-fn read_lossy(path: &Path) -> String {
-    String::from_utf8_lossy(&std::fs::read(path).unwrap_or_default()).into_owned()
-}
-
-/// A worker process with its log file and its HTTP port.
-pub struct WorkerProcess {
-    pub process: TestProcess,
-    pub log: PathBuf,
-    pub port: u16,
-}
-
-impl WorkerProcess {
-    pub fn logs(&self) -> String {
-        read_lossy(&self.log)
-    }
-
-    /// Sends a GET to the worker's HTTP port and returns the status and body. Returns `None` on an
-    /// error or after 2 seconds.
-    pub async fn get(&self, path: &str) -> Option<(u16, String)> {
-        use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-        let exchange = async {
-            let mut stream = tokio::net::TcpStream::connect(("127.0.0.1", self.port)).await?;
-            let request = format!("GET {path} HTTP/1.1\r\nHost: w\r\nConnection: close\r\n\r\n");
-            stream.write_all(request.as_bytes()).await?;
-            let mut text = String::new();
-            stream.read_to_string(&mut text).await?;
-            std::io::Result::Ok(text)
-        };
-        let text = tokio::time::timeout(Duration::from_secs(2), exchange)
-            .await
-            .ok()?
-            .ok()?;
-        let (head, body) = text.split_once("\r\n\r\n")?;
-        let status = head.split(' ').nth(1)?.parse().ok()?;
-        Some((status, body.to_owned()))
-    }
-
-    /// Returns the sum of the samples of a metric whose line contains `label`, or 0 if the worker
-    /// does not respond.
-    pub async fn metric(&self, name: &str, label: &str) -> f64 {
-        let Some((_, text)) = self.get("/metrics").await else {
-            return 0.0;
-        };
-        text.lines()
-            .filter(|line| line.starts_with(name) && line.contains(label))
-            .filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok())
-            .sum()
-    }
-}
-
 /// All processes and files of one worker test. If the test panics, the logs are copied to the
 /// system's temporary directory.
 pub struct WorkerFixture {
     pub ledger: PostgresProcess,
     pub shop: PostgresProcess,
-    pub redis: TestProcess,
+    pub redis: ChildProcess,
     pub redis_port: u16,
     pub workers: Vec<WorkerProcess>,
-    pub gateway: TestProcess,
+    pub gateway: ChildProcess,
     pub gateway_port: u16,
     /// The relay that all ledger clients share. Each worker has its own relays to the shop and to
     /// Redis.
@@ -395,7 +121,7 @@ impl WorkerFixture {
         std::fs::create_dir_all(&redis_dir).unwrap();
         let redis = {
             let (dir, log) = (redis_dir, root.join("redis.log"));
-            TestProcess::new("redis-server", move || {
+            ChildProcess::new("redis-server", move || {
                 let mut command = Command::new("redis-server");
                 command
                     // Sync every write, because data that Redis loses in a kill would look erased.
@@ -469,7 +195,7 @@ impl WorkerFixture {
                 let log = root.join(format!("worker-{letter}.log"));
                 let log_path = log.clone();
                 let (config, tls, keys) = (config.clone(), worker_tls.clone(), keys.clone());
-                let process = TestProcess::new("a worker", move || {
+                let process = ChildProcess::new("a worker", move || {
                     let mut command = Command::new(domicile_binary());
                     command
                         .args(["worker", "--region", REGION, "--name", letter])
@@ -562,10 +288,11 @@ impl WorkerFixture {
         let url = format!("redis://:r-secret@127.0.0.1:{}", self.redis_port);
         let client = redis::Client::open(url).unwrap();
         // Responses can be slow, because Redis syncs every write to disk first.
-        let config = redis::AsyncConnectionConfig::new().set_response_timeout(Some(WAIT_TIMEOUT));
+        let config = redis::AsyncConnectionConfig::new()
+            .set_connection_timeout(Some(WAIT_TIMEOUT))
+            .set_response_timeout(Some(WAIT_TIMEOUT));
         let connecting = client.get_multiplexed_async_connection_with_config(&config);
-        let connection = tokio::time::timeout(Duration::from_secs(2), connecting).await;
-        let mut connection = connection.ok()?.ok()?;
+        let mut connection = connecting.await.ok()?;
         let pong: Result<String, _> = redis::cmd("PING").query_async(&mut connection).await;
         pong.ok().map(|_| connection)
     }
@@ -626,7 +353,7 @@ impl Drop for WorkerFixture {
 
 /// Configures a gateway, without starting it, and returns it with its HTTPS port. It authenticates
 /// clients by certificate, so it needs no API server.
-fn gateway_process(ca: &TestCa, root: &Path) -> (TestProcess, u16) {
+fn gateway_process(ca: &TestCa, root: &Path) -> (ChildProcess, u16) {
     ca.write_tls_secret(&root.join("serving"), "localhost");
     ca.write_tls_secret(&root.join("desk-tls"), "desk");
     let kubeconfig = serde_json::json!({
@@ -637,7 +364,7 @@ fn gateway_process(ca: &TestCa, root: &Path) -> (TestProcess, u16) {
     });
     std::fs::write(root.join("kubeconfig"), kubeconfig.to_string()).unwrap();
     let (root, port, http_port) = (root.to_owned(), free_port(), free_port());
-    let process = TestProcess::new("a gateway", move || {
+    let process = ChildProcess::new("a gateway", move || {
         let mut command = Command::new(domicile_binary());
         let flag = |name: &str, path: &str| format!("--{name}={}", root.join(path).display());
         command

@@ -10,15 +10,15 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use uuid::Uuid;
 
-use crate::gateway_client::{GatewayClient, post_request};
-use crate::exports::{submit_access_request as ask_for_copy, wait_for_export};
+use crate::exports::{submit_access_request, wait_for_export};
 use crate::fixture::{WORKFLOW, WorkerFixture, cache_target, redis_target, shop_target};
+use crate::gateway_client::{GatewayClient, post_request};
 use crate::servers::wait_until;
 use crate::subjects::{TestSubject, seed_data, submit_to_gateway};
 use crate::{CPU_LOCK, first_request_id, wait_for_requests_to_end};
 
 /// A marker that is part of every identifier in these tests.
-const CANARY: &str = "kanarienvogel";
+const CANARY: &str = "canarymarker";
 /// A subject identifier that looks like a request ID.
 const UUID_IDENTIFIER: &str = "0198a5c2-7d1e-7b40-9c55-3f0e6a81d2b7";
 
@@ -31,7 +31,7 @@ fn text_encodings(needle: &str) -> Vec<String> {
     };
     vec![
         needle.to_lowercase(),
-        encode(|b| format!("{b:02x}"), ""),
+        hex::encode(needle.to_lowercase()),
         encode(|b| format!("%{b:02x}"), ""),
         encode(|b| format!("\\u{b:04x}"), ""),
         encode(|b| b.to_string(), ","),
@@ -64,19 +64,19 @@ fn lines_containing<'a>(log: &'a str, needle: &str) -> Vec<&'a str> {
 #[test]
 fn finds_canary_in_every_encoding() {
     for line in [
-        r#"{"message":"no such row: Kanarienvogel"}"#,
-        "GET /%6B%61%6E%61%72%69%65%6E%76%6F%67%65%6C",
-        r"\u006b\u0061\u006e\u0061\u0072\u0069\u0065\u006e\u0076\u006f\u0067\u0065\u006c",
-        r"\x6b616e617269656e766f67656c",
-        "[107, 97, 110, 97, 114, 105, 101, 110, 118, 111, 103, 101, 108]",
-        // {"customerId":"kanarienvogel"}, preceded by zero, one and two spaces.
-        "eyJjdXN0b21lcklkIjoia2FuYXJpZW52b2dlbCJ9",
-        "IHsiY3VzdG9tZXJJZCI6ImthbmFyaWVudm9nZWwifQ==",
-        "ICB7ImN1c3RvbWVySWQiOiJrYW5hcmllbnZvZ2VsIn0=",
+        r#"{"message":"no such row: Canarymarker"}"#,
+        "GET /%63%61%6E%61%72%79%6D%61%72%6B%65%72",
+        r"\u0063\u0061\u006e\u0061\u0072\u0079\u006d\u0061\u0072\u006b\u0065\u0072",
+        r"\x63616e6172796d61726b6572",
+        "[99, 97, 110, 97, 114, 121, 109, 97, 114, 107, 101, 114]",
+        // {"customerId":"canarymarker"}, preceded by zero, one and two spaces.
+        "eyJjdXN0b21lcklkIjoiY2FuYXJ5bWFya2VyIn0=",
+        "IHsiY3VzdG9tZXJJZCI6ImNhbmFyeW1hcmtlciJ9",
+        "ICB7ImN1c3RvbWVySWQiOiJjYW5hcnltYXJrZXIifQ==",
     ] {
         assert_eq!(lines_containing(line, CANARY), [line]);
     }
-    assert!(lines_containing("kanarien, vogel", CANARY).is_empty());
+    assert!(lines_containing("canary, marker", CANARY).is_empty());
 }
 
 /// Sends the canary in every part of a request where a client might put an identifier by mistake.
@@ -114,7 +114,7 @@ async fn send_misplaced_identifiers(fixture: &WorkerFixture, client: &mut Gatewa
         with_header("authorization", &format!("Bearer {CANARY}")),
         with_header("authorization", CANARY),
         post_request(
-            "/v1/targets/kanarienvogel/retire",
+            "/v1/targets/canarymarker/retire",
             None,
             &json!({"reason": CANARY}),
         ),
@@ -222,7 +222,7 @@ async fn logs_trace_request_by_id_without_identifiers() {
 
     fixture.gateway.start();
     let mut client = fixture.gateway_client();
-    let export_path = ask_for_copy(&mut client, &exported).await;
+    let export_path = submit_access_request(&mut client, &exported).await;
     let export_id = export_path.rsplit('/').next().unwrap().to_owned();
     let mut deletions = submit_to_gateway(&mut client, std::slice::from_ref(&rejected)).await;
     let id = first_request_id(&deletions).to_string();
@@ -275,11 +275,12 @@ async fn logs_trace_request_by_id_without_identifiers() {
             && line["status"] == 409
             && line["problem"] == "wrong-state"
     };
-    assert!(
+    wait_until("the rejected withdrawal is logged", async || {
         request_log_lines(&fixture, &id)
             .iter()
             .any(is_rejected_withdrawal)
-    );
+    })
+    .await;
 
     let lines = parse_log_lines(&fixture.workers[0].logs());
     let ids: Vec<String> = deletions

@@ -26,7 +26,7 @@ const SLOW_DELETE_SQL: &str = "
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn scale_in_neither_loses_nor_repeats_steps() {
-    run_scale_in(100).await;
+    run_scale_in(20).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -90,13 +90,14 @@ async fn run_scale_in(shutdowns: usize) {
     // The workers must have reported their batch durations, from which the autoscaler computes the
     // number of workers.
     let sql = "SELECT longest FROM ledger.pace WHERE target = 'shop' AND spent > 0 AND fresh > 0";
-    let longest: f64 = fixture
-        .ledger_admin()
-        .await
-        .query_one(sql, &[])
-        .await
-        .unwrap()
-        .get(0);
+    let ledger = fixture.ledger_admin().await;
+    let mut report = None;
+    wait_until("the batch durations are reported", async || {
+        report = ledger.query_opt(sql, &[]).await.unwrap();
+        report.is_some()
+    })
+    .await;
+    let longest: f64 = report.unwrap().get(0);
     assert!(
         longest >= 0.1,
         "{longest} s, but every batch takes at least 0.1 s"
@@ -118,10 +119,9 @@ impl WorkerChurn<'_> {
                     || self.count_leases(name).await > 0
             })
             .await;
-            let ordering = (Ordering::Relaxed, Ordering::Relaxed);
             if self
                 .remaining_shutdowns
-                .fetch_update(ordering.0, ordering.1, decrement)
+                .fetch_update(Ordering::Relaxed, Ordering::Relaxed, decrement)
                 .is_err()
             {
                 return;

@@ -13,9 +13,9 @@ use serde_json::json;
 use tokio_postgres::Client;
 use uuid::Uuid;
 
-use crate::gateway_client::{GatewayClient, post_request};
 use crate::fixture::WorkerFixture;
-use crate::servers::WAIT_TIMEOUT;
+use crate::gateway_client::{GatewayClient, post_request};
+use crate::servers::{WAIT_TIMEOUT, wait_until};
 
 #[derive(Clone, Debug)]
 pub struct TestSubject {
@@ -147,19 +147,19 @@ pub async fn submit_to_ledger(
         .iter()
         .map(|p| encrypted_submission(fixture, p))
         .collect();
-    loop {
-        match fixture.ledger_client.submit(&submissions, targets).await {
-            Ok(results) => {
-                fixture.waker.notify();
-                for result in results {
-                    assert!(!matches!(result, SubmitResult::Conflict(_)));
-                }
-                let ids = submissions.iter().map(|f| f.id);
-                return ids.zip(subjects.iter().cloned()).collect();
-            }
-            Err(_) => tokio::time::sleep(Duration::from_millis(50)).await,
+    wait_until("the ledger acknowledges the requests", async || {
+        let Ok(results) = fixture.ledger_client.submit(&submissions, targets).await else {
+            return false;
+        };
+        for result in results {
+            assert!(!matches!(result, SubmitResult::Conflict(_)));
         }
-    }
+        true
+    })
+    .await;
+    fixture.waker.notify();
+    let ids = submissions.iter().map(|submission| submission.id);
+    ids.zip(subjects.iter().cloned()).collect()
 }
 
 /// Submits an erasure request for each subject to the gateway, each with its own idempotency key,
