@@ -24,6 +24,7 @@ show_drill() {
     0) ;;
     3) die "the failover drill failed" ;;
     *)
+      [[ -z ${REQUIRE_DRILL_RESULT:-} ]] || die "the failover drill produced no result"
       say "The drill produced no result this time; see the reason above."
       return
       ;;
