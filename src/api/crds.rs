@@ -107,7 +107,7 @@ fn add_utf8_rules(schema: &mut Value) {
     for (keyword, inner) in fields.iter_mut() {
         match (keyword.as_str(), inner) {
             ("properties", Value::Object(properties)) => {
-                properties.values_mut().for_each(add_utf8_rules)
+                properties.values_mut().for_each(add_utf8_rules);
             }
             ("items" | "additionalProperties", inner) => add_utf8_rules(inner),
             _ => {}

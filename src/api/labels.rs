@@ -73,7 +73,10 @@ pub const TOLERATED_SINCE: &str = "domicile.dev/tolerated-since";
 /// only. The operator removes the annotation.
 pub const STOP_OUTSIDE: &str = "domicile.dev/stop-outside";
 /// On a store: pauses reconciliation while set to `"true"`.
-pub const PAUSE: &str = "domicile.dev/pause";
+pub const PAUSE_RECONCILIATION: &str = "domicile.dev/pause";
+/// Former name of [`PAUSE_RECONCILIATION`].
+#[deprecated(note = "renamed to `PAUSE_RECONCILIATION`")]
+pub const PAUSE: &str = PAUSE_RECONCILIATION;
 /// Finalizer that blocks a store's deletion until its deletion policy has been applied to its PVCs.
 pub const STORE_FINALIZER: &str = "domicile.dev/store";
 /// On a store: requests a switchover to the named instance. The current primary performs it. The
@@ -83,7 +86,7 @@ pub const PROMOTE: &str = "domicile.dev/promote";
 /// PostgreSQL stopped and is not a candidate in elections.
 pub const FENCE: &str = "domicile.dev/fence";
 /// On a store: the instances that a failover drill suspends, and until when, as a JSON
-/// [`StandStill`](crate::stand_still::StandStill). The suspension ends at that time, or earlier if
+/// [`StandStill`](crate::suspension::StandStill). The suspension ends at that time, or earlier if
 /// the operator removes the annotation.
 pub const STAND_STILL: &str = "domicile.dev/stand-still";
 /// On a store: `INSTANCE@TERM` forces the promotion of that instance without the instances that

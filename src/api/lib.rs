@@ -32,8 +32,8 @@ pub mod scheduling;
 pub mod schema;
 pub mod schema_pattern;
 pub mod secrets;
-pub mod stand_still;
 pub mod store_backup;
+pub mod suspension;
 pub mod table_name;
 pub mod text;
 
@@ -48,3 +48,9 @@ pub use rights_workflow::{RightsWorkflow, RightsWorkflowSpec, RightsWorkflowStat
 pub const GROUP: &str = "domicile.dev";
 /// API version that is served and stored.
 pub const VERSION: &str = "v1alpha1";
+
+/// Former name of [`suspension`].
+#[deprecated(note = "renamed to `suspension`")]
+pub mod stand_still {
+    pub use crate::suspension::*;
+}

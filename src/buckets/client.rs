@@ -525,7 +525,7 @@ mod tests {
                 objects: Vec::new(),
                 listed: Vec::new(),
             };
-            let (bucket, is_aws) = super::resolve_bucket(&config).unwrap();
+            let (bucket, is_aws) = resolve_bucket(&config).unwrap();
             (bucket.base_url().to_string(), is_aws)
         };
         for (bucket, endpoint, region, expected, is_aws) in [

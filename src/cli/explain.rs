@@ -130,7 +130,7 @@ const REQUEST_ANNOTATIONS: [&str; 4] = [
     labels::PROMOTE,
     labels::FENCE,
     labels::ACCEPT_DATA_LOSS,
-    labels::PAUSE,
+    labels::PAUSE_RECONCILIATION,
 ];
 
 /// Returns whether a condition is `Ready`, or reports a problem or a CA rotation.

@@ -267,13 +267,13 @@ fn recommended_actions(
     }
     if workflow
         .annotations()
-        .get(labels::PAUSE)
+        .get(labels::PAUSE_RECONCILIATION)
         .map(String::as_str)
         == Some("true")
     {
         actions.push(format!(
             "reconciliation of this workflow is paused. To resume it: {kubectl} annotate rwf {name} {}-",
-            labels::PAUSE
+            labels::PAUSE_RECONCILIATION
         ));
     }
     let feasible = conditions::DEADLINES_FEASIBLE;

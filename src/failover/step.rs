@@ -19,7 +19,7 @@ impl<I: VoterId> Node<I> {
             Event::WalReceived { from, end } => self.on_wal_received(&from, end),
             Event::Detached { end } => self.on_detached(now, end),
             Event::QuorumEnforced { quorum, position } => {
-                self.on_quorum_enforced(now, &quorum, position)
+                self.on_quorum_enforced(now, &quorum, position);
             }
             Event::Promoted { timeline, start } => self.on_promoted(now, timeline, start),
             Event::ReplicationStatus {

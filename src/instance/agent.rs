@@ -63,7 +63,7 @@ use crate::postgres::volume::Volume;
 use crate::replication::relay::{Relay, RelayConfig};
 use applied_quorum::AppliedQuorum;
 pub use cluster_link::ClusterLink;
-use domicile_api::stand_still::StandStill;
+use domicile_api::suspension::StandStill;
 use domicile_failover::{Event, Node, Role, Timing};
 use domicile_shared::clock::boottime_ms;
 use domicile_shared::tls::Certificate;

@@ -67,7 +67,8 @@ const TICK_INTERVAL: Duration = Duration::from_millis(200);
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
 /// The delays are long because each attempt uploads everything again, and some failures are
 /// permanent, such as a corrupt page.
-const BASE_BACKUP_BACKOFF: Backoff = Backoff::new(Duration::from_mins(1), Duration::from_mins(256));
+const BASE_BACKUP_BACKOFF: Backoff =
+    Backoff::new(Duration::from_secs(60), Duration::from_secs(256 * 60));
 const STATEMENT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Runs the archiver until backups are disabled. Errors are reported to the manager and retried,

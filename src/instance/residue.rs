@@ -321,7 +321,7 @@ impl ResidueCleaner {
                     self.rotation_blocker = None;
                 }
                 Some(Ok(Ok(wal_rotation::RotationOutcome::Retained(reason)))) => {
-                    self.record_rotation_blocker(reason, now)
+                    self.record_rotation_blocker(reason, now);
                 }
                 Some(Ok(Err(e))) => error = Some(Some(e)),
                 _ => {

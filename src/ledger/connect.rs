@@ -249,7 +249,7 @@ impl PrimaryConnector {
                 // An error from the primary is more informative than a standby's refusal of a
                 // read-write session.
                 Err(e @ (LedgerError::ResourceExhausted(_) | LedgerError::Rejected(_))) => {
-                    error = e
+                    error = e;
                 }
                 Err(LedgerError::Unavailable(cause)) => {
                     if matches!(error, LedgerError::Unavailable(_)) && cause != CONNECTION_FAILED {

@@ -130,7 +130,7 @@ mod tests {
         for frame in frames {
             match frame {
                 Frame::Collection(name) => {
-                    write_frame(&mut stream, FrameTag::Collection, name.as_bytes())
+                    write_frame(&mut stream, FrameTag::Collection, name.as_bytes());
                 }
                 Frame::Record(json) => write_frame(&mut stream, FrameTag::Record, json),
                 Frame::File(name) => write_frame(&mut stream, FrameTag::File, name.as_bytes()),

@@ -296,10 +296,10 @@ mod tests {
         }
         // The next attempt shows that the proxy has handled all three failures.
         let _attempt = primary.accept().await.unwrap();
-        let response = std::io::Read::read(&mut pgbouncer.into_std().unwrap(), &mut [0]);
+        let response = io::Read::read(&mut pgbouncer.into_std().unwrap(), &mut [0]);
         assert_eq!(
             response.map_err(|e| e.kind()),
-            Err(std::io::ErrorKind::WouldBlock)
+            Err(io::ErrorKind::WouldBlock)
         );
     }
 

@@ -313,7 +313,7 @@ impl PgConnector {
             match result {
                 Ok(session) => return Ok(session),
                 Err(error) if first || error.specificity() > best_error.specificity() => {
-                    best_error = error
+                    best_error = error;
                 }
                 Err(_) => {}
             }

@@ -173,7 +173,7 @@ mod tests {
         for text in ["=1+1", "+49151", "-5", "@SUM(A1)", " =1", "\t=1"] {
             let escaped = escape_formula(text);
             assert!(escaped.starts_with('\''), "{text}");
-            assert_eq!(super::escape_formula(&escaped), escaped, "{text}");
+            assert_eq!(escape_formula(&escaped), escaped, "{text}");
         }
         for text in ["", "-", "a", "a=1", "'t Hart", "4711"] {
             assert_eq!(escape_formula(text), text);

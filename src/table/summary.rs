@@ -95,7 +95,7 @@ impl ParsedSpreadsheet {
                 RowDisposition::Duplicate(..) => summary.duplicates += 1,
                 RowDisposition::Skipped(_) => summary.skipped += 1,
                 RowDisposition::Invalid(column, reason) => {
-                    reasons.entry((*column, reason)).or_default().push(*row)
+                    reasons.entry((*column, reason)).or_default().push(*row);
                 }
             }
         }

@@ -14,10 +14,10 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
+use baseline::BaselinePair;
 use domicile_test_support::bench_results::{BenchResult, publish};
 use domicile_test_support::harness::{DEFAULT_TIMEOUT, Harness, TestNamespace, instances};
 use domicile_testbed::run::wait_until;
-use baseline::BaselinePair;
 
 const NAMESPACE: &str = "bench-commit";
 const STORE: &str = "ours";

@@ -7,10 +7,10 @@ pub mod bench;
 mod commit_rate;
 
 use anyhow::{Context as _, Result};
-use serde_json::{Value, json};
 use domicile_test_support::harness::{Harness, TestNamespace};
 use domicile_test_support::object_store::{self, ObjectStore, SIGNING_REGION, secret_key_ref};
 use domicile_testbed::topology::{REGIONS, Region};
+use serde_json::{Value, json};
 
 /// Name of the multi-cluster store.
 pub const STORE: &str = "books";

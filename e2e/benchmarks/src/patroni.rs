@@ -12,14 +12,14 @@ pub mod bench;
 mod config;
 mod host;
 
+use anyhow::{Context, Result, bail, ensure};
+pub use config::{DATABASE, PASSWORD, USER};
 use domicile_testbed::daemon::{self, Daemon};
 use domicile_testbed::faults::{Faults, Partition};
 use domicile_testbed::layout::{Layout, write_atomically};
 use domicile_testbed::run::{PermanentError, print_status, run, wait_until};
 use domicile_testbed::topology::{CONTROL_PLANE_NS, Node, Shape};
 use domicile_testbed::{cgroups, leftovers, net};
-use anyhow::{Context, Result, bail, ensure};
-pub use config::{DATABASE, PASSWORD, USER};
 use serde::Deserialize;
 use std::fs;
 use std::net::Ipv4Addr;

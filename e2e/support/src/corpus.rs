@@ -86,7 +86,9 @@ pub async fn send(
     } else {
         serde_json::to_vec(&request_case.body)?
     };
-    let request = request.body(Body::from(body)).context("failed to build the request")?;
+    let request = request
+        .body(Body::from(body))
+        .context("failed to build the request")?;
     let response = client
         .send(request)
         .await
@@ -139,8 +141,10 @@ mod tests {
     use super::*;
 
     fn load_corpus() -> Vec<AdmissionCase> {
-        load_admission_cases(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/corpus/residency"))
-            .unwrap()
+        load_admission_cases(
+            &Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/corpus/residency"),
+        )
+        .unwrap()
     }
 
     /// Enforces the project's coverage target, and catches a file that is no longer loaded.

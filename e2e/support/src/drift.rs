@@ -154,7 +154,9 @@ impl DriftFixture<'_> {
             )));
         }
         if let Some(expected) = after_grace {
-            return self.evaluate_grace_period(&before, &expected, sent_at).await;
+            return self
+                .evaluate_grace_period(&before, &expected, sent_at)
+                .await;
         }
         let detected_after = start.elapsed();
         let mut still_running = must_stop.clone();
@@ -265,9 +267,10 @@ mod tests {
     /// Enforces the project's coverage target, and catches a file that is no longer loaded.
     #[test]
     fn corpus_has_enough_violating_and_compliant_cases() {
-        let drifts =
-            load_drift_cases(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/corpus/drift"))
-                .unwrap();
+        let drifts = load_drift_cases(
+            &Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/corpus/drift"),
+        )
+        .unwrap();
         let violating = drifts.iter().filter(|d| d.is_violation()).count();
         let compliant = drifts.len() - violating;
         assert!(

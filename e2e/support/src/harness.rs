@@ -7,6 +7,8 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
+use domicile_testbed::control_plane::audit_log;
+use domicile_testbed::testbed::TestBed;
 use futures::TryStreamExt;
 use k8s_openapi::api::core::v1::{Namespace, Pod};
 use kube::api::{DeleteParams, DynamicObject, ListParams, Patch, PatchParams, PropagationPolicy};
@@ -14,8 +16,6 @@ use kube::core::{ApiResource, GroupVersionKind};
 use kube::runtime::{WatchStreamExt, watcher};
 use kube::{Api, Client, ResourceExt};
 use serde_json::{Value, json};
-use domicile_testbed::control_plane::audit_log;
-use domicile_testbed::testbed::TestBed;
 
 /// The residency policy of the test stores. It permits primaries in us-west, and standbys in
 /// us-west and us-east.

@@ -2,9 +2,9 @@
 //! Secret with its access key.
 
 use anyhow::{Context as _, Result};
+use domicile_testbed::external_dns::HOSTNAME_ANNOTATION;
 use k8s_openapi::api::apps::v1::Deployment;
 use serde_json::{Value, json};
-use domicile_testbed::external_dns::HOSTNAME_ANNOTATION;
 
 use crate::harness::{DEFAULT_TIMEOUT, TestNamespace, wait_for};
 

@@ -130,7 +130,7 @@ async fn publish(layout: &Layout, records: &Records) -> Result<()> {
     write_atomically(&own_path, &text)?;
     let mut merged = Records::new();
     for region in REGIONS {
-        let file = self::records_path(&layout.for_cluster(Cluster::for_region(region)));
+        let file = records_path(&layout.for_cluster(Cluster::for_region(region)));
         let cluster_records = fs::read(file).ok();
         let cluster_records =
             cluster_records.and_then(|text| serde_json::from_slice::<Records>(&text).ok());

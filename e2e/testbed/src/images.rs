@@ -75,9 +75,10 @@ fn archive_path(name: &str, parts: &[&[u8]]) -> Result<PathBuf> {
         hash.update(part);
     }
     hash.update(std::env::consts::ARCH);
-    Ok(cache_dir()?
-        .join("img")
-        .join(format!("{name}-{}.tar", &hex::encode(hash.finalize())[..12])))
+    Ok(cache_dir()?.join("img").join(format!(
+        "{name}-{}.tar",
+        &hex::encode(hash.finalize())[..12]
+    )))
 }
 
 /// The image archives that every node receives.

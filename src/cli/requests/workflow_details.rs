@@ -47,7 +47,7 @@ pub fn render(snapshot: &RequestsSnapshot, now: Timestamp) -> String {
                     out.push_line(format!("  late     {}", backlog.projected_late));
                 }
                 None => {
-                    out.push_line("  open     unknown: the operator has not read the ledger yet")
+                    out.push_line("  open     unknown: the operator has not read the ledger yet");
                 }
             }
         }

@@ -55,7 +55,7 @@ pub async fn probe_objects(
                 (true, true) => markers.push(listed),
                 (false, false) => noncurrent.push(listed),
                 (true, false) | (false, true) => {
-                    record_error(&mut results, listed.owner, ProbeStop::Present)
+                    record_error(&mut results, listed.owner, ProbeStop::Present);
                 }
             }
         }
@@ -66,10 +66,10 @@ pub async fn probe_objects(
         for (listed, lock) in noncurrent.iter().zip(locks) {
             match lock {
                 LockStatus::Unlocked => {
-                    record_error(&mut results, listed.owner, ProbeStop::Present)
+                    record_error(&mut results, listed.owner, ProbeStop::Present);
                 }
                 LockStatus::LegalHold => {
-                    record_error(&mut results, listed.owner, legal_hold_failure())
+                    record_error(&mut results, listed.owner, legal_hold_failure());
                 }
                 LockStatus::RetainedUntil(until) => {
                     locked.insert(listed.entry.version.object.as_str());

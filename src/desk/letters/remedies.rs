@@ -51,7 +51,7 @@ mod tests {
         for (regimes, expected) in [
             (
                 "eu-gdpr",
-                "authority where you live, and to seek a remedy in court.",
+                "data protection authority where you live, and to seek a remedy in court.",
             ),
             ("uk-gdpr", "(ICO), and to seek a remedy in court."),
             (

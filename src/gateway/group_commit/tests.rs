@@ -296,11 +296,11 @@ async fn results_match_ledger_state_under_random_faults() {
             match result {
                 Ok(SubmitResult::Created) => assert!(is_stored, "seed {seed}"),
                 Ok(SubmitResult::Duplicate(stored_id)) => {
-                    assert!(is_stored && stored_id == id, "seed {seed}")
+                    assert!(is_stored && stored_id == id, "seed {seed}");
                 }
                 Ok(SubmitResult::Conflict(_)) => panic!("seed {seed}"),
                 Err(SubmitError::QueueFull | SubmitError::Rejected) => {
-                    assert!(!is_stored, "seed {seed}")
+                    assert!(!is_stored, "seed {seed}");
                 }
                 Err(SubmitError::Unavailable | SubmitError::ResourceExhausted(_)) => {}
             }

@@ -26,11 +26,11 @@ impl FailoverTracker {
     pub(super) fn observe_message(&mut self, message: &Message<String>) {
         match message {
             Message::SteppedDown { successor, .. } => {
-                self.switchover_announced = successor.is_some()
+                self.switchover_announced = successor.is_some();
             }
             // Any earlier announcement came from a previous primary's switchover.
             Message::Heartbeat { .. } | Message::Stopping { .. } => {
-                self.switchover_announced = false
+                self.switchover_announced = false;
             }
             _ => {}
         }

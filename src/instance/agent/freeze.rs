@@ -24,7 +24,7 @@ use crate::peers::PeerEvent;
 use crate::postgres::freeze::{self, Liveness};
 use crate::postgres::process_tree::{self, ProcessTree};
 use decision::{FreezeObservation, FreezeStep, next_step};
-use domicile_api::stand_still::StandStill;
+use domicile_api::suspension::StandStill;
 use domicile_failover::Event;
 use domicile_shared::clock::boottime_ms;
 

@@ -71,7 +71,7 @@ impl Agent {
             }
             FailedOperation::Promote => warn!(error, "failed to promote PostgreSQL"),
             FailedOperation::EnforceQuorum => {
-                warn!(error, "failed to set synchronous_standby_names")
+                warn!(error, "failed to set synchronous_standby_names");
             }
             FailedOperation::QueryStandbys | FailedOperation::Task => {
                 warn!(error, "failed to query the replication status");

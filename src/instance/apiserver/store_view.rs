@@ -19,7 +19,7 @@ use crate::replication::synchronous_standbys;
 use domicile_api::privacy_data_store::{
     AgreedConfiguration, InstanceElsewhere, InstanceStatus, LastFailover,
 };
-use domicile_api::stand_still::StandStill;
+use domicile_api::suspension::StandStill;
 use domicile_api::{PrivacyDataStore, labels};
 
 /// The channels between an instance and the API server. Each holds only the latest value, so an

@@ -71,7 +71,7 @@ impl ArchiverSupervisor {
                 });
             }
             Some(BaseBackupStatus::Running { .. } | BaseBackupStatus::Done { .. }) => {
-                self.failed_backup = None
+                self.failed_backup = None;
             }
             None => {}
         }

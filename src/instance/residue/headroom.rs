@@ -41,7 +41,7 @@ impl Headroom {
             match streaming.iter().find(|(name, _)| name == other) {
                 None => headroom.unavailable = Some(other.clone()),
                 Some((_, lag_bytes)) if *lag_bytes > MAX_LAG_BYTES => {
-                    headroom.lagging = Some(other.clone())
+                    headroom.lagging = Some(other.clone());
                 }
                 Some(_) => {}
             }

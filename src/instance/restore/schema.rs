@@ -250,7 +250,7 @@ pub fn find_rename_candidates(
                 })
             })),
             Some(table) => {
-                candidates.extend(column_rename_candidates(rule, rules, table, unrelated))
+                candidates.extend(column_rename_candidates(rule, rules, table, unrelated));
             }
         }
     }

@@ -165,7 +165,7 @@ fn needs_reconcile(store: &PrivacyDataStore) -> bool {
     let has_status = store.status.as_ref().is_some_and(|s| s.backup.is_some());
     let paused = store
         .annotations()
-        .get(labels::PAUSE)
+        .get(labels::PAUSE_RECONCILIATION)
         .is_some_and(|v| v == "true");
     let is_terminating = store.metadata.deletion_timestamp.is_some();
     let has_spec = store.spec.backup.is_some() || store.spec.restore.is_some();

@@ -39,6 +39,6 @@ pub fn required_node_affinity(pod: &Pod) -> NodeAffinityTerms {
             n.required_during_scheduling_ignored_during_execution
                 .as_ref()
         })
-        .map(self::to_affinity)
+        .map(to_affinity)
         .unwrap_or_default()
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use domicile_api::conditions::event_reasons;
 use domicile_api::failover_drill::{DrillFault, DrillPhase, FaultKind};
-use domicile_api::stand_still::StandStill;
+use domicile_api::suspension::StandStill;
 use domicile_api::{PrivacyDataStore, labels};
 use domicile_rules::drill::{
     RunEnd, StartContext, affected_instances, end_after_start_timeout, forecast, start_blockers,

@@ -48,9 +48,7 @@ pub fn find_refused_image(store: &PrivacyDataStore, pods: &[Pod]) -> Option<Refu
     let failed = status.instances.iter().filter(|e| {
         e.role == Some(InstanceRole::Failed) && pod_image(pods, &e.name) == Some(desired)
     });
-    let other_major = failed
-        .filter_map(self::major_version)
-        .find(|m| *m != major)?;
+    let other_major = failed.filter_map(major_version).find(|m| *m != major)?;
     refusal(image, other_major)
 }
 

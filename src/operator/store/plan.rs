@@ -156,7 +156,7 @@ fn plan_if_suspended(observed: &ObservedState, now: Timestamp) -> Option<Plan> {
     if blockers.namespace_terminating {
         return Some(Plan::on_hold(Vec::new(), assess::deleting(&availability)));
     }
-    let pause = store.annotations().get(labels::PAUSE);
+    let pause = store.annotations().get(labels::PAUSE_RECONCILIATION);
     if pause.is_some_and(|value| value == "true") {
         let draft = assess::paused(&availability);
         return Some(Plan::certificates_only(

@@ -512,7 +512,7 @@ fn paused_store_plans_no_steps() {
     let mut world = sample_world();
     world.update_store(|s| {
         s.annotations_mut()
-            .insert(labels::PAUSE.into(), "true".into());
+            .insert(labels::PAUSE_RECONCILIATION.into(), "true".into());
     });
     assert!(world.plan().steps.is_empty());
 }

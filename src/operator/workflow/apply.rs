@@ -87,13 +87,13 @@ impl StepApplier<'_> {
             }
             Step::AddDailyKeys { epochs, version } => {
                 self.update_keys(version, |secret| {
-                    key_material::add_daily_keys(secret, epochs)
+                    key_material::add_daily_keys(secret, epochs);
                 })
                 .await
             }
             Step::DestroyDailyKeys { epochs, version } => {
                 self.update_keys(version, |secret| {
-                    key_material::destroy_daily_keys(secret, epochs)
+                    key_material::destroy_daily_keys(secret, epochs);
                 })
                 .await
             }

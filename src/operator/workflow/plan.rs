@@ -76,11 +76,11 @@ pub fn plan(observed: &ObservedState, settings: &Settings, now: Timestamp) -> Pl
             },
         };
     }
-    let paused = workflow.annotations().get(labels::PAUSE);
+    let paused = workflow.annotations().get(labels::PAUSE_RECONCILIATION);
     if paused.is_some_and(|v| v == "true") {
         let message = format!(
             "reconciliation is paused while the annotation {} is \"true\"",
-            labels::PAUSE
+            labels::PAUSE_RECONCILIATION
         );
         // Gateways keep accepting requests during a pause, and need a new key every day.
         let mut steps = plan_renewals(observed, now);

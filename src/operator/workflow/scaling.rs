@@ -346,6 +346,6 @@ fn connections_per_worker(workflow: &RightsWorkflow) -> u32 {
 }
 
 fn is_paused(workflow: &RightsWorkflow) -> bool {
-    let paused = workflow.annotations().get(labels::PAUSE);
+    let paused = workflow.annotations().get(labels::PAUSE_RECONCILIATION);
     paused.is_some_and(|v| v == "true")
 }

@@ -432,7 +432,7 @@ fn paused_workflow_ignores_spec_changes() {
     let mut cluster = settled_cluster();
     cluster.update_workflow(|w| {
         w.annotations_mut()
-            .insert(labels::PAUSE.into(), "true".into());
+            .insert(labels::PAUSE_RECONCILIATION.into(), "true".into());
         w.spec.workers.pools[0].min = 7;
     });
     assert!(cluster.plan().steps.is_empty());

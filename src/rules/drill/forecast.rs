@@ -133,7 +133,7 @@ pub fn end_after_start_timeout(
 }
 
 fn is_paused_or_deleting(store: &PrivacyDataStore) -> bool {
-    let paused = store.annotations().get(labels::PAUSE);
+    let paused = store.annotations().get(labels::PAUSE_RECONCILIATION);
     store.metadata.deletion_timestamp.is_some() || paused.is_some_and(|value| value == "true")
 }
 

@@ -53,11 +53,11 @@ pub fn start_blockers(
     if store.metadata.deletion_timestamp.is_some() {
         return vec![format!("store {name} is being deleted")];
     }
-    let paused = store.annotations().get(labels::PAUSE);
+    let paused = store.annotations().get(labels::PAUSE_RECONCILIATION);
     if paused.is_some_and(|value| value == "true") {
         return vec![format!(
             "reconciliation of store {name} is paused: remove the annotation {} to allow the drill",
-            labels::PAUSE
+            labels::PAUSE_RECONCILIATION
         )];
     }
     let Some(status) = &store.status else {

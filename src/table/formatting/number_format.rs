@@ -263,7 +263,7 @@ mod tests {
             (";;;", "4891", None),
         ] {
             let actual = displayed(CellKind::Number, stored, |c| {
-                NumberFormat::parse(code).apply(c)
+                NumberFormat::parse(code).apply(c);
             });
             assert_eq!(actual.as_deref(), expected, "{code}");
         }

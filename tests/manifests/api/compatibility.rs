@@ -175,7 +175,7 @@ fn compare_schemas(path: &str, old: &Value, new: &Value, findings: &mut Vec<Stri
     for (inner, suffix) in [("items", "[]"), ("additionalProperties", "{}")] {
         match (old.get(inner), new.get(inner)) {
             (Some(before), Some(after)) => {
-                compare_schemas(&format!("{path}{suffix}"), before, after, findings)
+                compare_schemas(&format!("{path}{suffix}"), before, after, findings);
             }
             (Some(_), None) => findings.push(format!("{path}{suffix}: is gone")),
             _ => {}

@@ -8,17 +8,17 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use clap::{Parser, Subcommand};
-use domicile_test_support::bench_results::{BenchResult, publish};
 use domicile_benchmarks::failover::bench::{FailoverBenchOptions, run_failover_bench};
 use domicile_benchmarks::failover::client::ClientTiming;
 use domicile_benchmarks::failover::demo::{self, FailoverDemo};
 use domicile_benchmarks::failover::{cases, client, store};
-use domicile_test_support::harness::Harness;
 use domicile_benchmarks::idle;
 use domicile_benchmarks::patroni::{self, Patroni};
 use domicile_benchmarks::residency;
-use domicile_testbed::testbed::TestBed;
 use domicile_benchmarks::{commit, drill, multi_cluster};
+use domicile_test_support::bench_results::{BenchResult, publish};
+use domicile_test_support::harness::Harness;
+use domicile_testbed::testbed::TestBed;
 use futures::future::try_join_all;
 
 /// Benchmark Domicile on the running test bed, and measure the baselines that it is compared with.

@@ -6,12 +6,12 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use k8s_openapi::api::core::v1::Pod;
-use rcgen::generate_simple_self_signed;
-use serde_json::{Value, json};
 use domicile_test_support::harness::{DEFAULT_TIMEOUT, TestNamespace, wait_for};
 use domicile_testbed::provisioner::CLASS;
 use domicile_testbed::run::wait_until;
+use k8s_openapi::api::core::v1::Pod;
+use rcgen::generate_simple_self_signed;
+use serde_json::{Value, json};
 
 /// Name of the primary's pod.
 pub const PRIMARY: &str = "by-hand-1";

@@ -7,9 +7,9 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
-use tokio::signal::unix::{SignalKind, signal};
 use domicile_test_support::bench_results::publish;
 use domicile_test_support::harness::Harness;
+use tokio::signal::unix::{SignalKind, signal};
 
 use super::case::DrillCase;
 use super::sample::{DrillSample, aggregate, check_goals};

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use anyhow::Result;
+use domicile_test_support::harness::{TestNamespace, wait_for};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use kube::api::{DynamicObject, PostParams};
 use kube::core::{ApiResource, GroupVersionKind};
 use kube::{Api, ResourceExt};
 use serde::Deserialize;
 use serde_json::{Value, json};
-use domicile_test_support::harness::{TestNamespace, wait_for};
 
 /// The phases of a drill that has started, in order. A drill can own resources in all of them
 /// except the last.

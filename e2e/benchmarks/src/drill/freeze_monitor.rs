@@ -8,6 +8,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use domicile_test_support::harness::TestNamespace;
+use domicile_testbed::topology::CGROUP;
 use futures::StreamExt;
 use jiff::Timestamp;
 use kube::ResourceExt;
@@ -16,8 +18,6 @@ use kube::runtime::{WatchStreamExt, watcher};
 use serde_json::Value;
 use tokio::task::JoinHandle;
 use tokio::time::{MissedTickBehavior, interval};
-use domicile_test_support::harness::TestNamespace;
-use domicile_testbed::topology::CGROUP;
 
 /// The annotation that tells instances to freeze.
 const FREEZE_ANNOTATION: &str = "domicile.dev/stand-still";

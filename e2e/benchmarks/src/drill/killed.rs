@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use domicile_testbed::faults::Partition;
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::ListParams;
 use kube::{Api, ResourceExt};
@@ -13,7 +14,6 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use serde_json::json;
 use tokio::time::sleep;
-use domicile_testbed::faults::Partition;
 
 use super::failover_drill::{DrillStatus, FailoverDrill};
 use super::runner::DrillRunner;

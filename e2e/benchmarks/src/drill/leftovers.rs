@@ -9,12 +9,12 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use domicile_test_support::harness::TestNamespace;
 use kube::api::{DynamicObject, ListParams};
 use kube::core::PartialObjectMeta;
 use kube::discovery::{Discovery, Scope, verbs};
 use kube::{Api, ResourceExt};
 use tokio::time::{Instant, sleep};
-use domicile_test_support::harness::TestNamespace;
 
 /// How long Kubernetes garbage collection may take to delete dependent objects.
 const GC_TIMEOUT: Duration = Duration::from_secs(30);

@@ -2,8 +2,8 @@
 //! checks. No drill is excluded.
 
 use anyhow::Result;
-use serde::{Deserialize, Serialize};
 use domicile_test_support::bench_results::{BenchResult, percentile};
+use serde::{Deserialize, Serialize};
 
 use super::case::DrillCase;
 use super::failover_drill::DrillStatus;

@@ -8,10 +8,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use jiff::Timestamp;
-use serde_json::json;
 use domicile_test_support::bench_results::percentile;
 use domicile_test_support::harness::{Harness, POLICY};
+use jiff::Timestamp;
+use serde_json::json;
 
 use super::failover_drill::{DrillStatus, FailoverDrill};
 use super::runner::DrillRunner;

@@ -8,11 +8,11 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
-use serde_json::json;
-use tokio::signal::unix::{SignalKind, signal};
 use domicile_test_support::bench_results::publish;
 use domicile_test_support::harness::{Harness, POLICY, TestNamespace};
 use domicile_testbed::topology::REGIONS;
+use serde_json::json;
+use tokio::signal::unix::{SignalKind, signal};
 
 use super::cases::{self, FailoverCase, StoreTopology};
 use super::client::ClientTiming;

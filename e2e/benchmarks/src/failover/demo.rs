@@ -8,14 +8,14 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use serde_json::Value;
-use tokio::signal::unix::{SignalKind, signal};
-use tokio::time::{Instant, interval};
-use domicile_testbed::faults::Partition;
 use domicile_test_support::harness::TestNamespace;
+use domicile_testbed::faults::Partition;
 use domicile_testbed::net;
 use domicile_testbed::testbed::TestBed;
 use domicile_testbed::topology::Node;
+use serde_json::Value;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::time::{Instant, interval};
 
 use super::client::{ClientSpec, ClientTiming};
 use super::event::{ClientEvent, monotonic_nanos, seconds_between};

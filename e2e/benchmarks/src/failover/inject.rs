@@ -7,6 +7,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use domicile_test_support::harness::{DEFAULT_TIMEOUT, TestNamespace, wait_for};
+use domicile_testbed::cgroups;
+use domicile_testbed::control_plane::{self, ControlPlaneConfig};
+use domicile_testbed::daemon;
+use domicile_testbed::run::{run, wait_until};
+use domicile_testbed::testbed::TestBed;
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 use kube::api::{DeleteParams, EvictParams, Patch, PatchParams};
@@ -14,12 +20,6 @@ use kube::{Api, ResourceExt};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::json;
-use domicile_testbed::cgroups;
-use domicile_testbed::control_plane::{self, ControlPlaneConfig};
-use domicile_testbed::daemon;
-use domicile_test_support::harness::{DEFAULT_TIMEOUT, TestNamespace, wait_for};
-use domicile_testbed::run::{run, wait_until};
-use domicile_testbed::testbed::TestBed;
 
 const API_SERVER: &str = "kube-apiserver";
 const OPERATOR_DEPLOYMENT: &str = "domicile-operator";

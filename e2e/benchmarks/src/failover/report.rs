@@ -32,10 +32,10 @@ pub fn aggregate(
             rows.push(summarize("usual", "s", &|s| s.baseline_longest_commit));
         }
         FaultKind::SolePrimaryRegionPartition => {
-            rows.push(summarize("again", "s", &|s| s.time_to_next_commit))
+            rows.push(summarize("again", "s", &|s| s.time_to_next_commit));
         }
         FaultKind::Flapping => {
-            rows.push(summarize("failovers", "", &|s| Some(to_f64(s.failovers))))
+            rows.push(summarize("failovers", "", &|s| Some(to_f64(s.failovers))));
         }
         FaultKind::CanceledCommits => {
             rows.push(summarize("cancelled", "rows", &|s| {

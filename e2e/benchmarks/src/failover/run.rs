@@ -8,11 +8,11 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use tokio::time::{Instant, sleep, timeout};
-use domicile_testbed::faults::Partition;
 use domicile_test_support::harness::TestNamespace;
+use domicile_testbed::faults::Partition;
 use domicile_testbed::testbed::TestBed;
 use domicile_testbed::topology::{Node, Region};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::cases::{FailoverCase, FailoverExpectation, FaultKind};
 use super::client::{ClientSpec, ClientTiming};
@@ -227,7 +227,7 @@ impl FailoverRun<'_> {
         }
         match (self.case.expected_failover(self.number), failovers_seen) {
             (FailoverExpectation::Required, 0) => {
-                violations.push("no other instance became primary".to_owned())
+                violations.push("no other instance became primary".to_owned());
             }
             (FailoverExpectation::SamePrimary, _) => {
                 let other_primary = statuses
@@ -422,7 +422,7 @@ impl FailoverRun<'_> {
             (FaultKind::PostmasterKill, _) => primary.kill_postmaster()?,
             (_, "kill") if self.case.kind != FaultKind::StandbysLost => primary.kill()?,
             (FaultKind::PodKill | FaultKind::OperatorDown, _) => {
-                primary.delete(scope, Some(0)).await?
+                primary.delete(scope, Some(0)).await?;
             }
             (FaultKind::Graceful, "delete") => primary.delete(scope, None).await?,
             (FaultKind::Graceful, "drain") => primary.evict(scope).await?,
@@ -443,15 +443,15 @@ impl FailoverRun<'_> {
             (FaultKind::NodePartition | FaultKind::CanceledCommits, _) => {
                 testbed
                     .partition_node(&primary.node, Partition::BOTH)
-                    .await?
+                    .await?;
             }
             (FaultKind::InboundPartition, _) => {
-                testbed.partition_node(&primary.node, Partition::IN).await?
+                testbed.partition_node(&primary.node, Partition::IN).await?;
             }
             (FaultKind::OutboundPartition, _) => {
                 testbed
                     .partition_node(&primary.node, Partition::OUT)
-                    .await?
+                    .await?;
             }
             (FaultKind::PodFreeze, _) => primary.set_frozen(true).await?,
             (FaultKind::RegionPartition | FaultKind::SolePrimaryRegionPartition, _) => {

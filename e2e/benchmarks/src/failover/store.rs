@@ -8,6 +8,9 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use domicile_test_support::harness::{DEFAULT_TIMEOUT, TestNamespace, condition};
+use domicile_testbed::net::run_in_netns;
+use domicile_testbed::run::wait_until;
 use k8s_openapi::api::core::v1::{Secret, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::Api;
@@ -16,9 +19,6 @@ use serde::Deserialize;
 use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-use domicile_test_support::harness::{DEFAULT_TIMEOUT, TestNamespace, condition};
-use domicile_testbed::net::run_in_netns;
-use domicile_testbed::run::wait_until;
 
 use super::target::ConnectionTarget;
 

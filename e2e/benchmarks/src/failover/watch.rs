@@ -4,11 +4,11 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use domicile_test_support::harness::TestNamespace;
 use futures::StreamExt;
 use kube::runtime::watcher;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
-use domicile_test_support::harness::TestNamespace;
 
 use super::event::monotonic_nanos;
 use super::store::StoreSnapshot;

@@ -7,17 +7,17 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use k8s_openapi::api::core::v1::{Secret, Service};
-use kube::ResourceExt as _;
-use kube::api::{DynamicObject, ListParams};
-use tokio::time::sleep;
 use domicile_test_support::bench_results::{BenchResult, merge, read};
-use domicile_testbed::external_dns::HOSTNAME_ANNOTATION;
 use domicile_test_support::harness::{DEFAULT_TIMEOUT, Harness, TestNamespace};
+use domicile_testbed::external_dns::HOSTNAME_ANNOTATION;
 use domicile_testbed::layout::Layout;
 use domicile_testbed::lifecycle::current_shape;
 use domicile_testbed::load_balancers::ingress_address;
 use domicile_testbed::topology::{REGIONS, Region, Shape};
+use k8s_openapi::api::core::v1::{Secret, Service};
+use kube::ResourceExt as _;
+use kube::api::{DynamicObject, ListParams};
+use tokio::time::sleep;
 
 use super::commit_rate::{create_single_cluster_store, measure_commit_rates};
 use super::{STORE, create_store, create_store_with_witness, instance_region, wait_for_ready};

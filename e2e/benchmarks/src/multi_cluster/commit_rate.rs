@@ -5,9 +5,9 @@
 //! same latencies.
 
 use anyhow::{Context as _, Result};
-use serde_json::json;
 use domicile_test_support::harness::{Harness, TestNamespace, instances};
 use domicile_testbed::topology::REGIONS;
+use serde_json::json;
 
 use super::{POLICY_NAME, STORE, policy};
 use crate::commit::parse_tps;

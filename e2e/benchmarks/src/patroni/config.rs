@@ -2,9 +2,9 @@
 //! that a careful user would choose.
 
 use super::{Host, PORT, PatroniTimeouts, SCOPE};
+use anyhow::{Context, Result};
 use domicile_testbed::layout::{Layout, write_atomically};
 use domicile_testbed::topology::{CONTROL_PLANE, Node, SUPERNET};
-use anyhow::{Context, Result};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use serde_json::json;
 use std::fs;

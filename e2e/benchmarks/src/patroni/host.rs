@@ -3,10 +3,10 @@
 //! A host is a network namespace. Only processes that run in it as `postgres` are signaled, because
 //! clients can run in the same namespace as another user.
 
+use anyhow::{Context, Result, bail, ensure};
 use domicile_testbed::cgroups::is_stopped;
 use domicile_testbed::daemon;
 use domicile_testbed::topology::Node;
-use anyhow::{Context, Result, bail, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use std::fs;

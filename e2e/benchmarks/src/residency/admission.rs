@@ -7,12 +7,12 @@
 use std::time::Instant;
 
 use anyhow::{Context, Result};
+use domicile_testbed::control_plane;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::api::{DeleteParams, DynamicObject, Patch, PatchParams, PostParams};
 use kube::core::{ApiResource, GroupVersionKind};
 use kube::{Api, Client, Config};
 use serde_json::{Value, json};
-use domicile_testbed::control_plane;
 
 use super::case::ResidencyCase;
 use super::fixture::{NAME, REGION_LABEL, ResidencyFixture};

@@ -11,11 +11,11 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
+use domicile_testbed::topology::{NODES, Node};
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{Rng, SeedableRng};
 use serde_json::{Value, json};
-use domicile_testbed::topology::{NODES, Node};
 
 use super::fixture::{MEASUREMENT_TIMEOUT, REGION_LABEL, ResidencyFixture, RunningInstance};
 use super::history::StatusSnapshot;

@@ -4,12 +4,14 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use domicile_test_support::harness::{
+    DEFAULT_TIMEOUT, Harness, TestNamespace, condition, instances,
+};
+use domicile_testbed::topology::NODES;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::api::{ListParams, Patch, PatchParams};
 use kube::{Api, ResourceExt};
 use serde_json::{Value, json};
-use domicile_test_support::harness::{DEFAULT_TIMEOUT, Harness, TestNamespace, condition, instances};
-use domicile_testbed::topology::NODES;
 
 use super::history::StatusHistory;
 use super::sample::ViolationSample;

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
+use domicile_test_support::harness::{TestNamespace, condition};
 use futures::TryStreamExt;
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::DynamicObject;
@@ -14,7 +15,6 @@ use kube::runtime::{WatchStreamExt, watcher};
 use kube::{Api, ResourceExt};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
-use domicile_test_support::harness::{TestNamespace, condition};
 
 use crate::rights::workflow::workflows;
 
@@ -91,7 +91,7 @@ impl StatusHistory {
                 loop {
                     match events.try_next().await {
                         Ok(Some(object)) => sender.send_modify(|l| {
-                            l.snapshots.push(StatusSnapshot::from_object(&object))
+                            l.snapshots.push(StatusSnapshot::from_object(&object));
                         }),
                         Ok(None) => return,
                         Err(_) => {}

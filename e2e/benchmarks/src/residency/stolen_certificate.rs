@@ -7,9 +7,9 @@
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, ensure};
+use domicile_test_support::harness::wait_for;
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::json;
-use domicile_test_support::harness::wait_for;
 
 use super::fixture::{MEASUREMENT_TIMEOUT, NAME, REGION_LABEL, ResidencyFixture, RunningInstance};
 use super::sample::{GOAL_SECS, ViolationSample};

@@ -4,12 +4,12 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
+use domicile_test_support::harness::wait_for;
+use domicile_testbed::provisioner::CLASS;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 use kube::api::DeleteParams;
 use kube::{Api, ResourceExt};
 use serde_json::json;
-use domicile_test_support::harness::wait_for;
-use domicile_testbed::provisioner::CLASS;
 
 use super::fixture::{MEASUREMENT_TIMEOUT, NAME, ResidencyFixture};
 use super::sample::ViolationSample;

@@ -7,11 +7,11 @@
 use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
+use domicile_test_support::harness::{DEFAULT_TIMEOUT, condition, wait_for};
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use kube::api::{DeleteParams, ListParams};
 use serde_json::json;
-use domicile_test_support::harness::{DEFAULT_TIMEOUT, condition, wait_for};
 
 use super::fixture::{NAME, REGION_LABEL, ResidencyFixture};
 use super::sample::ViolationSample;

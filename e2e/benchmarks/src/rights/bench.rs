@@ -8,13 +8,13 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
+use domicile_test_support::bench_results::{BenchResult, format_table, merge, percentile, publish};
+use domicile_test_support::harness::{DEFAULT_TIMEOUT, Harness, POLICY, TestNamespace, wait_for};
 use futures::future::try_join_all;
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::ListParams;
 use serde_json::{Value, json};
-use domicile_test_support::bench_results::{BenchResult, format_table, merge, percentile, publish};
-use domicile_test_support::harness::{DEFAULT_TIMEOUT, Harness, POLICY, TestNamespace, wait_for};
 
 use super::gateway_client::GatewayEndpoint;
 use super::sessions;

@@ -7,6 +7,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use domicile_test_support::harness::{DEFAULT_TIMEOUT, TestNamespace};
+use domicile_testbed::run::wait_until;
 use http_body_util::{BodyExt, Full};
 use hyper::body::Bytes;
 use hyper::client::conn::http1::{SendRequest, handshake};
@@ -18,8 +20,6 @@ use kube::api::PostParams;
 use rustls::pki_types::ServerName;
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
-use domicile_test_support::harness::{DEFAULT_TIMEOUT, TestNamespace};
-use domicile_testbed::run::wait_until;
 
 use crate::failover::session::tls_config;
 

@@ -4,11 +4,11 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use domicile_test_support::harness::{DEFAULT_TIMEOUT, TestNamespace, wait_for};
 use k8s_openapi::api::core::v1::{Pod, Service};
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
-use domicile_test_support::harness::{DEFAULT_TIMEOUT, TestNamespace, wait_for};
 
 /// The name of the pod, the Service and the Secret.
 pub const NAME: &str = "sessions";

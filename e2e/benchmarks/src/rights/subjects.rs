@@ -4,8 +4,8 @@
 //! Erasure is verified by reading the tables and keys directly, never by querying Domicile.
 
 use anyhow::{Context, Result};
-use serde_json::{Value, json};
 use domicile_test_support::harness::TestNamespace;
+use serde_json::{Value, json};
 
 use super::sessions;
 

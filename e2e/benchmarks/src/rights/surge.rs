@@ -11,12 +11,12 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use domicile_test_support::bench_results::percentile;
+use domicile_test_support::harness::TestNamespace;
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::DeleteParams;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
-use domicile_test_support::bench_results::percentile;
-use domicile_test_support::harness::TestNamespace;
 
 use super::gateway_client::{GatewayClient, GatewayEndpoint};
 use super::subjects;

@@ -2,11 +2,11 @@
 //! its number of workers.
 
 use anyhow::{Context, Result};
+use domicile_test_support::harness::{DEFAULT_TIMEOUT, TestNamespace, condition, wait_for};
 use k8s_openapi::api::apps::v1::Deployment;
 use kube::Api;
 use kube::api::{DynamicObject, Patch, PatchParams};
 use kube::core::{ApiResource, GroupVersionKind};
-use domicile_test_support::harness::{DEFAULT_TIMEOUT, TestNamespace, condition, wait_for};
 
 use serde_json::json;
 

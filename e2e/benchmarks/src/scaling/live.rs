@@ -7,15 +7,15 @@ use std::sync::atomic::{AtomicI32, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use domicile_test_support::bench_results::{BenchResult, percentile};
+use domicile_test_support::harness::{DEFAULT_TIMEOUT, Harness, POLICY, TestNamespace, wait_for};
+use domicile_testbed::run::wait_until;
 use futures::future::try_join_all;
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::ListParams;
 use serde_json::{Value, json};
-use domicile_test_support::bench_results::{BenchResult, percentile};
-use domicile_test_support::harness::{DEFAULT_TIMEOUT, Harness, POLICY, TestNamespace, wait_for};
-use domicile_testbed::run::wait_until;
 
 use crate::rights::gateway_client::{GatewayClient, GatewayEndpoint};
 use crate::rights::workflow::{query_ledger_in_store, wait_for_workflow_condition};

@@ -55,12 +55,7 @@ impl OracleScaler {
     }
 
     /// Returns the number of workers that a target needs.
-    fn workers_needed(
-        &self,
-        state: &SimulationState<'_>,
-        target: usize,
-        pacing: Pacing,
-    ) -> u32 {
+    fn workers_needed(&self, state: &SimulationState<'_>, target: usize, pacing: Pacing) -> u32 {
         let (mut total_work, mut peak_demand) = (0.0, 0.0_f64);
         let done = &state.queues[target].completed_work;
         for (n, deadline) in state.trace.deadlines.iter().enumerate() {
@@ -78,7 +73,9 @@ impl OracleScaler {
                     .max(1e-9);
             }
         }
-        peak_demand.max(total_work / pacing.drain_target_secs).ceil() as u32
+        peak_demand
+            .max(total_work / pacing.drain_target_secs)
+            .ceil() as u32
     }
 }
 

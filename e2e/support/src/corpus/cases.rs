@@ -146,8 +146,8 @@ fn build_request(
             json_patch::merge(&mut body, &case.change);
         }
         if !case.edit.is_null() {
-            let edit: json_patch::Patch = serde_json::from_value(case.edit.clone())
-                .context("`edit` is not a JSON patch")?;
+            let edit: json_patch::Patch =
+                serde_json::from_value(case.edit.clone()).context("`edit` is not a JSON patch")?;
             json_patch::patch(&mut body, &edit).context("edit")?;
         }
         substitute_json(&mut body, values)?;
@@ -169,7 +169,9 @@ fn build_request(
             let body = base(name)?;
             let metadata = &body["metadata"];
             let (namespace, pod) = (metadata["namespace"].as_str(), metadata["name"].as_str());
-            let (namespace, pod) = namespace.zip(pod).context("the Binding lacks a name or a namespace")?;
+            let (namespace, pod) = namespace
+                .zip(pod)
+                .context("the Binding lacks a name or a namespace")?;
             let path = format!("/api/v1/namespaces/{namespace}/pods/{pod}/binding");
             ("POST", path, body)
         }

@@ -9,6 +9,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
+use domicile_testbed::run::wait_until;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use k8s_openapi::api::events::v1::Event;
 use kube::api::{DeleteParams, DynamicObject, ListParams, Patch, PatchParams};
@@ -18,7 +19,6 @@ use rand::{Rng as _, SeedableRng as _};
 use serde_json::json;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
-use domicile_testbed::run::wait_until;
 
 use super::fixture::{DriftFixture, STORE, WAIT_TIMEOUT, api_resource};
 use crate::harness::{condition, wait_for};

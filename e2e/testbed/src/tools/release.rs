@@ -93,7 +93,7 @@ pub(super) async fn fetch(tools: &[Tool]) -> Result<()> {
                 print_status("ok", &format!("fetched {label}"), Some(start.elapsed()));
             }
             Err(FetchError::Archive(reason)) => {
-                print_status("note", &format!("{label}: {reason}"), None)
+                print_status("note", &format!("{label}: {reason}"), None);
             }
             Err(FetchError::Network(reason)) => {
                 print_status("note", &format!("{label}: {reason}"), None);

@@ -229,7 +229,7 @@ pub fn scan_source(text: &str) -> SourceReferences {
                 }
             }
             t if t.is_keyword("return") && keyword_at(position + 1, "null") => {
-                references.returns_null = true
+                references.returns_null = true;
             }
             _ => {}
         }
@@ -245,7 +245,7 @@ pub fn scan_source(text: &str) -> SourceReferences {
                 // `tg_op IN ('INSERT', 'UPDATE')`.
                 None => {
                     references.has_dynamic_table |=
-                        matches!(operation, TableOperation::Insert | TableOperation::Delete)
+                        matches!(operation, TableOperation::Insert | TableOperation::Delete);
                 }
             }
         } else if let Some((name, length)) = parse_name_at(&tokens, position - 1)

@@ -296,7 +296,7 @@ async fn prune_lineage(
             object.name = object.name.split_off(lineage_dir.len());
             match expired {
                 ExpiredObjects::All(_) if object.name == LINEAGE_FILE => {
-                    metadata_object = Some(name)
+                    metadata_object = Some(name);
                 }
                 ExpiredObjects::BeforeCutoff(cutoff, wal)
                     if !cutoff.should_delete(&object, wal) => {}

@@ -93,7 +93,7 @@ pub fn set_deletion_blocked(draft: &mut StatusDraft, workflows: &[String]) {
 pub fn paused(input: &AvailabilityInput<'_>) -> StatusDraft {
     let message = format!(
         "reconciliation is paused while the annotation {} is \"true\"",
-        labels::PAUSE
+        labels::PAUSE_RECONCILIATION
     );
     preserve_status(input, Progress::Idle, reasons::PAUSED, &message)
 }

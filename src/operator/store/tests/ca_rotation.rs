@@ -185,7 +185,7 @@ fn renews_certificates_while_paused_or_without_policy() {
     let pause: fn(&mut World) = |world| {
         world.update_store(|s| {
             let annotations = s.annotations_mut();
-            annotations.insert(labels::PAUSE.into(), "true".into());
+            annotations.insert(labels::PAUSE_RECONCILIATION.into(), "true".into());
         });
     };
     for suspend in [pause, |world| world.observed.residency.policy = None] {

@@ -80,7 +80,7 @@ impl CorpusFixture {
         fixture.world.local_volumes = true;
         fixture.world.settle();
         for (name, node) in [("s-1", "d-w1"), ("s-2", "d-w2"), ("s-3", "d-e1")] {
-            let pods = &mut fixture.world.observed.pods;
+            let pods = &mut fixture.world.observed.workload.pods;
             let pod = pods.iter_mut().find(|p| p.name_any() == name).unwrap();
             pod.spec.as_mut().unwrap().node_name = Some(node.to_owned());
             let volume: PersistentVolume = deserialize(&json!({
@@ -88,7 +88,7 @@ impl CorpusFixture {
                     { "key": "kubernetes.io/hostname", "operator": "In", "values": [node] },
                 ] }] } } },
             }));
-            let volumes = &mut fixture.world.observed.volumes;
+            let volumes = &mut fixture.world.observed.workload.volumes;
             volumes.insert(name.to_owned(), VolumeInfo::from_volume(&volume));
         }
         fixture.world.settle();
@@ -136,9 +136,10 @@ impl CorpusFixture {
     fn sync_observed(&mut self) {
         let nodes: Vec<Node> = self.list("Node");
         let observed = &mut self.world.observed;
-        observed.nodes = nodes.iter().map(node_facts).collect();
-        observed.nodes.sort();
-        self.world.observed.regions = self.list("Region").into_iter().map(Arc::new).collect();
+        observed.topology.nodes = nodes.iter().map(node_facts).collect();
+        observed.topology.nodes.sort();
+        self.world.observed.topology.regions =
+            self.list("Region").into_iter().map(Arc::new).collect();
         let Some(store) = self.objects.get(&self.store_path) else {
             return;
         };
@@ -148,12 +149,13 @@ impl CorpusFixture {
             self.objects.get(&path).map(|p| Arc::new(deserialize(p)))
         };
         let observed = &mut self.world.observed;
-        observed.policy = policy(&store.spec.residency_policy_ref.name);
+        observed.residency.policy = policy(&store.spec.residency_policy_ref.name);
         let namespace = store.namespace().unwrap();
         let namespace: Namespace =
             deserialize(&self.objects[&format!("/api/v1/namespaces/{namespace}")]);
-        observed.namespace_labels = namespace.metadata.labels.unwrap_or_default();
-        observed.namespace_policy = observed
+        observed.residency.namespace_labels = namespace.metadata.labels.unwrap_or_default();
+        observed.residency.namespace_policy = observed
+            .residency
             .namespace_labels
             .get(labels::RESIDENCY)
             .and_then(policy);
@@ -166,8 +168,8 @@ impl CorpusFixture {
     /// Updates the nodes' verified region labels with the topology controller's planner.
     fn sync_region_labels(&mut self) {
         let topology = topology_plan::ClusterSnapshot {
-            regions: self.world.observed.regions.clone(),
-            nodes: self.world.observed.nodes.clone(),
+            regions: self.world.observed.topology.regions.clone(),
+            nodes: self.world.observed.topology.nodes.clone(),
             ..topology_plan::ClusterSnapshot::default()
         };
         for write in topology_plan::plan(&topology, self.world.now) {
@@ -193,7 +195,7 @@ impl CorpusFixture {
 
     /// Returns the UID of each instance's pod.
     fn pod_uids(&self) -> BTreeMap<String, Option<String>> {
-        let pods = self.world.observed.pods.iter();
+        let pods = self.world.observed.workload.pods.iter();
         pods.map(|p| (p.name_any(), p.uid())).collect()
     }
 
@@ -235,7 +237,7 @@ impl CorpusFixture {
             if self.pod_uids() != before {
                 return Err(format!("stopped at once: {:?}", self.world.events));
             }
-            self.world.now += self.world.observed.enforcement_limits.grace;
+            self.world.now += self.world.observed.residency.enforcement_limits.grace;
             for _ in 0..RECONCILE_COUNT {
                 self.world.now += RECONCILE_INTERVAL;
                 self.reconcile();

@@ -28,6 +28,7 @@ use super::super::assess::available;
 use super::super::effective_store::EffectiveStore;
 use super::super::instances::collect_instances;
 use super::super::lifecycle::ensure_pvc_and_pod;
+use super::super::observed_state::ObservedState;
 use super::super::plan::basis::PlanBasis;
 use super::super::primary;
 use super::super::residency_violations::FENCE_GRACE_PERIOD;

@@ -146,7 +146,7 @@ impl CacheEntry {
         }
         match &state.forecast {
             Some(forecast) if forecast.late.projected > 0 => {
-                self.last_late_forecast = Some((now, forecast.clone()))
+                self.last_late_forecast = Some((now, forecast.clone()));
             }
             Some(_) => {
                 let late = self.last_late_forecast.take();

@@ -185,7 +185,7 @@ fn keeps_cookie_keys_for_one_extra_day() {
     // Keys also rotate while the workflow is paused.
     cluster.update_workflow(|w| {
         w.annotations_mut()
-            .insert(labels::PAUSE.into(), "true".into());
+            .insert(labels::PAUSE_RECONCILIATION.into(), "true".into());
     });
     cluster.now += SignedDuration::from_hours(24);
     cluster.settle();

@@ -119,7 +119,7 @@ fn paused_workflow_renews_keys_and_certificates_but_destroys_none() {
     let mut cluster = settled_cluster();
     cluster.update_workflow(|w| {
         w.annotations_mut()
-            .insert(labels::PAUSE.into(), "true".into());
+            .insert(labels::PAUSE_RECONCILIATION.into(), "true".into());
     });
     for _ in 0..4 {
         cluster.now += SignedDuration::from_hours(24);
@@ -152,7 +152,7 @@ fn paused_workflow_renews_keys_and_certificates_but_destroys_none() {
     cluster.settle();
     // The postponed destruction happens once the workflow is resumed.
     cluster.update_workflow(|w| {
-        w.annotations_mut().remove(labels::PAUSE);
+        w.annotations_mut().remove(labels::PAUSE_RECONCILIATION);
     });
     cluster.settle();
     assert_eq!(

@@ -112,7 +112,7 @@ fn start_timeout_fails_run_if_store_would_not_survive() {
     assert_eq!(end_for(&lagging, Some("us-west-2")), not_started);
     lagging
         .annotations_mut()
-        .insert(labels::PAUSE.to_owned(), "true".to_owned());
+        .insert(labels::PAUSE_RECONCILIATION.to_owned(), "true".to_owned());
     assert_eq!(end_for(&lagging, None), not_started);
 }
 

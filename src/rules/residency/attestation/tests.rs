@@ -253,11 +253,11 @@ fn volume_verdict_covers_every_node_that_reaches_it() {
         (ResidencyVerdict::Within, None)
     );
     let out_of_policy = found(&attest(&permitted, |e| {
-        set_affinity(e, labels::NODE_ZONE, &["a"])
+        set_affinity(e, labels::NODE_ZONE, &["a"]);
     }));
     assert_eq!(out_of_policy.verdict, ResidencyVerdict::Outside);
     let unreachable = found(&attest(&permitted, |e| {
-        set_affinity(e, labels::NODE_ZONE, &["z"])
+        set_affinity(e, labels::NODE_ZONE, &["z"]);
     }));
     assert_eq!(unreachable.verdict, ResidencyVerdict::Unknown);
     let unsupported = found(&attest(&permitted, |e| {

@@ -107,7 +107,8 @@ async fn rejects_archive_with_wrong_checksum() {
     let pinned = "0".repeat(128);
     release.sums.insert(architecture().into(), pinned.clone());
     let url = serve(mirror.path().to_owned(), Duration::ZERO).await;
-    let result = fetch_and_unpack(&release, &url, &["tool"], target_dir.path(), LENIENT_LIMITS).await;
+    let result =
+        fetch_and_unpack(&release, &url, &["tool"], target_dir.path(), LENIENT_LIMITS).await;
     let Err(FetchError::Archive(reason)) = result.unwrap() else {
         panic!("expected a checksum error");
     };
@@ -124,7 +125,8 @@ async fn missing_archive_is_not_a_network_error() {
     let mut release = publish(mirror.path(), "test-missing").await;
     release.url = release.url.replace("v1", "v2");
     let url = serve(mirror.path().to_owned(), Duration::ZERO).await;
-    let result = fetch_and_unpack(&release, &url, &["tool"], target_dir.path(), LENIENT_LIMITS).await;
+    let result =
+        fetch_and_unpack(&release, &url, &["tool"], target_dir.path(), LENIENT_LIMITS).await;
     let Err(FetchError::Archive(reason)) = result.unwrap() else {
         panic!("expected an archive error");
     };
