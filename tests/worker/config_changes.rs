@@ -15,7 +15,7 @@ use crate::fixture::{
 };
 use crate::servers::wait_until;
 use crate::subjects::{TestSubject, generate_subjects, parse_targets, seed_data, submit_to_ledger};
-use crate::{CPU_LOCK, first_request_id, wait_for_requests_to_end};
+use crate::{first_request_id, wait_for_requests_to_end};
 
 impl WorkerFixture {
     /// Atomically replaces the workflow configuration with the given revision.
@@ -64,7 +64,6 @@ fn step_outcome<'a>(view: &'a RequestView, target: &str) -> &'a Option<FinalOutc
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn open_requests_follow_workflow_changes_and_report_blockers() {
-    let _cpu_lock = CPU_LOCK.read().await;
     let misconfigured_shop = json!({"name": "shop", "regions": [REGION], "system": {"type": "PostgreSQL", "erase": [
         {"table": "clients", "where": {"id": "customerId"}}]}});
     // The connector cannot be initialized, because the key pattern has an unclosed placeholder.
@@ -153,7 +152,6 @@ async fn running_worker_replaces_abandoned_revision() {
 /// while the step's next retry is an hour away.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn retries_step_immediately_after_schema_is_fixed() {
-    let _cpu_lock = CPU_LOCK.read().await;
     let target_specs = json!([shop_target()]);
     let fixture = WorkerFixture::new(1, &target_specs).await;
     fixture.write_revision(1, &target_specs, None);
@@ -205,7 +203,6 @@ async fn retries_step_immediately_after_schema_is_fixed() {
 /// in order to continue with new keys.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn ends_unreadable_requests_only_after_key_loss_is_confirmed() {
-    let _cpu_lock = CPU_LOCK.read().await;
     let target_specs = json!([cache_target(0)]);
     let fixture = WorkerFixture::new(1, &target_specs).await;
     let (subjects, _) = generate_subjects("lost", 1);
@@ -238,7 +235,6 @@ async fn ends_unreadable_requests_only_after_key_loss_is_confirmed() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn keeps_only_contact_address_when_workflow_has_desk() {
-    let _cpu_lock = CPU_LOCK.read().await;
     let target_specs = json!([cache_target(0)]);
     let fixture = WorkerFixture::new(1, &target_specs).await;
     let mut config = workflow_config(fixture.ledger_relay.port, &target_specs);
@@ -269,7 +265,6 @@ async fn keeps_only_contact_address_when_workflow_has_desk() {
 /// forgotten table with their data is added to the rules.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn ends_unknown_subject_as_no_match_and_erases_table_added_late() {
-    let _cpu_lock = CPU_LOCK.read().await;
     let target_specs = json!([shop_target(), cache_target(0)]);
     let fixture = WorkerFixture::new(1, &target_specs).await;
     fixture.write_revision(1, &target_specs, None);

@@ -6,7 +6,6 @@ use domicile::ledger::workflow_file::Workflow;
 use serde_json::{Value, json};
 use tokio_postgres::Client;
 
-use crate::CPU_LOCK;
 use crate::checker::count_subject_data;
 use crate::fixture::{REGION, WorkerFixture, cache_target, shop_target};
 use crate::gateway_client::{GatewayClient, post_request};
@@ -85,7 +84,6 @@ fn table_target(fixture: &WorkerFixture, table: &str) -> Value {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn export_contains_all_subject_data_and_erases_nothing() {
-    let _cpu_lock = CPU_LOCK.read().await;
     let fixture = WorkerFixture::new(1, &json!([shop_target(), cache_target(0)])).await;
     fixture.gateway.start();
     fixture.start_workers();
@@ -129,7 +127,6 @@ async fn export_contains_all_subject_data_and_erases_nothing() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn archive_withholds_secrets_and_lists_omissions() {
-    let _cpu_lock = CPU_LOCK.read().await;
     let mut accounts = shop_target();
     accounts["withhold"] = json!(["customers.password_hash"]);
     let mut tokens = cache_target(0);
@@ -231,7 +228,6 @@ async fn abort_blocked_chunk(ledger: &Client) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn export_is_complete_after_worker_is_killed_midway() {
-    let _cpu_lock = CPU_LOCK.read().await;
     let fixture = WorkerFixture::new(1, &json!([])).await;
     let subject = TestSubject::new("half".to_owned());
     create_large_table(&fixture.shop_admin().await, "letters", &subject, 1_200).await;
@@ -269,7 +265,6 @@ async fn export_is_complete_after_worker_is_killed_midway() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "make soak: an export of a hundred megabytes from eight targets"]
 async fn a_hundred_megabytes_from_eight_targets_take_little_memory() {
-    let _cpu_lock = CPU_LOCK.write().await;
     let fixture = WorkerFixture::new(1, &json!([])).await;
     let subject = TestSubject::new("large".to_owned());
     let shop = fixture.shop_admin().await;

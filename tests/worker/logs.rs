@@ -15,7 +15,7 @@ use crate::fixture::{WORKFLOW, WorkerFixture, cache_target, redis_target, shop_t
 use crate::gateway_client::{GatewayClient, post_request};
 use crate::servers::wait_until;
 use crate::subjects::{TestSubject, seed_data, submit_to_gateway};
-use crate::{CPU_LOCK, first_request_id, wait_for_requests_to_end};
+use crate::{first_request_id, wait_for_requests_to_end};
 
 /// A marker that is part of every identifier in these tests.
 const CANARY: &str = "canarymarker";
@@ -187,7 +187,6 @@ async fn wait_for_log_line(fixture: &WorkerFixture, id: &str, message: &str, tar
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn logs_trace_request_by_id_without_identifiers() {
-    let _cpu_lock = CPU_LOCK.read().await;
     let unreachable_target = redis_target("nowhere", 0, &["x:{customerId}"]);
     let fixture = WorkerFixture::new(
         1,

@@ -14,7 +14,7 @@ use uuid::Uuid;
 use crate::fixture::{WorkerFixture, cache_target, shop_target};
 use crate::servers::wait_until;
 use crate::subjects::{TestSubject, parse_targets, seed_data, submit_to_ledger};
-use crate::{CPU_LOCK, checker, wait_for_requests_to_end};
+use crate::{checker, wait_for_requests_to_end};
 
 /// The number of requests that are submitted whenever the backlog is empty.
 const REQUESTS_PER_REFILL: usize = 24;
@@ -45,7 +45,6 @@ struct WorkerChurn<'a> {
 }
 
 async fn run_scale_in(shutdowns: usize) {
-    let _cpu_lock = CPU_LOCK.read().await;
     let fixture = WorkerFixture::new(2, &serde_json::json!([shop_target(), cache_target(0)])).await;
     checker::install(&fixture).await;
     fixture
