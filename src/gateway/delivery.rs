@@ -139,55 +139,41 @@ async fn drain_to_eof(stream: &mut impl ClientStream) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use tokio::io::Interest;
     use tokio::net::{TcpListener, TcpSocket};
 
     const RESPONSE_BYTES: usize = 100_000;
 
-    /// Returns whether delivery is confirmed when a client with a small receive window closes the
-    /// connection after `bytes_read` of `bytes_sent` bytes.
-    async fn is_delivered(bytes_sent: usize, bytes_read: usize) -> bool {
-        let server = TcpSocket::new_v4().unwrap();
-        // The send buffer accepts the whole response, however little the client reads.
-        server.set_send_buffer_size(200_000).unwrap();
-        server.bind("127.0.0.1:0".parse().unwrap()).unwrap();
-        let listener = server.listen(1).unwrap();
-        let client = TcpSocket::new_v4().unwrap();
-        client.set_recv_buffer_size(8_000).unwrap();
-        let connecting = client.connect(listener.local_addr().unwrap());
+    /// Returns whether delivery is confirmed when `client` handles a connection with a small
+    /// receive window.
+    async fn is_delivered(client: impl AsyncFnOnce(TcpStream)) -> bool {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.set_recv_buffer_size(8_000).unwrap();
+        let connecting = socket.connect(listener.local_addr().unwrap());
         let (connected, accepted) = tokio::join!(connecting, listener.accept());
-        let (mut client_stream, (mut server_stream, _)) = (connected.unwrap(), accepted.unwrap());
-        let response = vec![7; bytes_sent];
-        let read_and_close = async move {
-            client_stream
-                .read_exact(&mut vec![0; bytes_read])
+        let (connected, (mut server_stream, _)) = (connected.unwrap(), accepted.unwrap());
+        let (delivery, delivered) = DeliveryTracker::new();
+        let server = async move {
+            // The send buffer accepts the whole response, however little the client reads.
+            server_stream
+                .write_all(&vec![7; RESPONSE_BYTES])
                 .await
                 .unwrap();
+            delivery.mark_written();
+            delivery.confirm(&mut server_stream).await;
         };
-        let (written, ()) = tokio::join!(server_stream.write_all(&response), read_and_close);
-        written.unwrap();
-        if bytes_read < bytes_sent {
-            // Await the reset, so that the result does not depend on how soon it arrives.
-            let reset = timeout(
-                Duration::from_secs(60),
-                server_stream.ready(Interest::ERROR),
-            );
-            reset.await.unwrap().unwrap();
-        }
-        let (delivery, delivered) = DeliveryTracker::new();
-        delivery.mark_written();
-        delivery.confirm(&mut server_stream).await;
-        drop(delivery);
+        tokio::join!(server, client(connected));
         delivered.await.is_ok()
     }
 
     #[tokio::test]
     async fn confirms_delivery_only_if_client_read_everything() {
-        assert!(is_delivered(RESPONSE_BYTES, RESPONSE_BYTES).await);
-        assert!(!is_delivered(RESPONSE_BYTES, RESPONSE_BYTES / 2).await);
-        // This client closes before the write. The response fits into one segment, so that the
-        // reset cannot interrupt the write.
-        assert!(!is_delivered(1_000, 0).await);
+        let read = async |mut stream: TcpStream, bytes: usize| {
+            stream.read_exact(&mut vec![0; bytes]).await.unwrap();
+        };
+        assert!(is_delivered(async |stream| read(stream, RESPONSE_BYTES).await).await);
+        assert!(!is_delivered(async |stream| read(stream, RESPONSE_BYTES / 2).await).await);
+        assert!(!is_delivered(async |stream| drop(stream)).await);
     }
 
     #[tokio::test]
