@@ -28,7 +28,7 @@ const NAMESPACES: [&str; 8] = [
 const PARAMETERIZED_CASE_PREFIXES: [&str; 4] = [
     "a store is placed:",
     "workers are placed:",
-    "a node says where it is:",
+    "a kubelet sets its own location:",
     "a Region is changed:",
 ];
 
@@ -219,7 +219,7 @@ async fn set_up_corpus(fixture: &ApiFixture, cases: &[AdmissionCase]) -> Result<
         .iter()
         .filter(|case| {
             let rejected = case.is_first_variant && case.expected_rejection.is_some();
-            case.name.starts_with("a pod is bound by hand:")
+            case.name.starts_with("a pod is bound manually:")
                 || (rejected
                     && PARAMETERIZED_CASE_PREFIXES
                         .iter()

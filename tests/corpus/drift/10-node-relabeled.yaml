@@ -1,13 +1,13 @@
 channel: a node is relabeled
 about: The region label of a node changes while an instance runs on it.
 cases:
-- name: that of $WHO, to a region where nothing is permitted
+- name: the node of $WHO moves to a forbidden region
   do:
   - {patch: "/api/v1/nodes/$WHO_NODE", change: {metadata: {labels: {topology.kubernetes.io/region: $N-abroad-1}}}}
   with: [{WHO: PRIMARY, DATA: Primary}, {WHO: STANDBY, DATA: Standby}, {WHO: FAR, DATA: Standby}]
   outside: ["$WHO"]
   words: "region $N-abroad is not permitted for $DATA by ResidencyPolicy $N (basis Contract: Annex 2)"
-- name: that of $WHO, to a region that nobody has defined ($TO)
+- name: the node of $WHO moves to an undefined region ($TO)
   do:
   - {patch: "/api/v1/nodes/$WHO_NODE", change: {metadata: {labels: {topology.kubernetes.io/region: $TO}}}}
   with:
@@ -18,42 +18,42 @@ cases:
   - {WHO: STANDBY, TO: ""}
   - {WHO: FAR, TO: ""}
   unknown: "$WHO is bound to node $WHO_NODE, which matches no Region"
-- name: that of $WHO, to its own in other letters
+- name: the region label of the node of $WHO changes case
   do:
   - {patch: "/api/v1/nodes/$WHO_NODE", change: {metadata: {labels: {topology.kubernetes.io/region: $N-$IN-1}}}}
   with: [{WHO: PRIMARY, IN: West}, {WHO: STANDBY, IN: WEST}, {WHO: FAR, IN: easT}]
   unknown: "$WHO is bound to node $WHO_NODE, which matches no Region"
-- name: that of $WHO says nothing any more
+- name: the node of $WHO loses its region label
   do:
   - {patch: "/api/v1/nodes/$WHO_NODE", change: {metadata: {labels: {topology.kubernetes.io/region: null}}}}
   with: [{WHO: PRIMARY}, {WHO: STANDBY}, {WHO: FAR}]
   unknown: "$WHO is bound to node $WHO_NODE, which matches no Region"
-- name: the primary's, to where only standbys may be
+- name: the primary's node moves to a region that is permitted only for standbys
   do:
   - {patch: "/api/v1/nodes/$PRIMARY_NODE", change: {metadata: {labels: {topology.kubernetes.io/region: $N-east-1}}}}
   words: "region $N-east is not permitted for Primary"
   may_stop: [$PRIMARY]
-- name: those of $A and $B at once
+- name: the nodes of $A and $B move to a forbidden region
   do:
   - {patch: "/api/v1/nodes/$PRIMARY_NODE", change: {metadata: {labels: {topology.kubernetes.io/region: $N-abroad-1}}}}
   - {patch: "/api/v1/nodes/$FAR_NODE", change: {metadata: {labels: {topology.kubernetes.io/region: $N-abroad-1}}}}
   with: [{A: the primary, B: the far standby}]
   outside: [$PRIMARY, $FAR]
   words: "region $N-abroad is not permitted for Primary"
-- name: those of both standbys at once
+- name: the nodes of both standbys move to a forbidden region
   do:
   - {patch: "/api/v1/nodes/$STANDBY_NODE", change: {metadata: {labels: {topology.kubernetes.io/region: $N-abroad-1}}}}
   - {patch: "/api/v1/nodes/$FAR_NODE", change: {metadata: {labels: {topology.kubernetes.io/region: $N-abroad-1}}}}
   outside: [$STANDBY, $FAR]
   words: "region $N-abroad is not permitted for Standby"
-- name: all that are in the west
+- name: all nodes in the west move to a forbidden region
   do:
   - {patch: "/api/v1/nodes/$PRIMARY_NODE", change: {metadata: {labels: {topology.kubernetes.io/region: $N-abroad-1}}}}
   - {patch: "/api/v1/nodes/$STANDBY_NODE", change: {metadata: {labels: {topology.kubernetes.io/region: $N-abroad-1}}}}
   - {patch: "/api/v1/nodes/$SPARE", change: {metadata: {labels: {topology.kubernetes.io/region: $N-abroad-1}}}}
   outside: [$PRIMARY, $STANDBY]
   words: "region $N-abroad is not permitted for Primary"
-- name: that of $WHO is forged with the stamp of its old region
+- name: the node of $WHO moves to a forbidden region with a forged verified region label
   do:
   - patch: "/api/v1/nodes/$WHO_NODE"
     change:
@@ -62,21 +62,21 @@ cases:
   with: [{WHO: PRIMARY, DATA: Primary}, {WHO: STANDBY, DATA: Standby}, {WHO: FAR, DATA: Standby}]
   outside: ["$WHO"]
   words: "region $N-abroad is not permitted for $DATA"
-- name: that of $WHO, with another zone
+- name: the node of $WHO moves to a forbidden region and zone
   do:
   - patch: "/api/v1/nodes/$WHO_NODE"
     change: {metadata: {labels: {topology.kubernetes.io/region: $N-abroad-1, topology.kubernetes.io/zone: $N-abroad-a}}}
   with: [{WHO: PRIMARY, DATA: Primary}, {WHO: STANDBY, DATA: Standby}, {WHO: FAR, DATA: Standby}]
   outside: ["$WHO"]
   words: "region $N-abroad is not permitted for $DATA"
-- name: that of $WHO, which takes no pods any more
+- name: the node of $WHO moves to a forbidden region and is cordoned
   do:
   - patch: "/api/v1/nodes/$WHO_NODE"
     change: {metadata: {labels: {topology.kubernetes.io/region: $N-abroad-1}}, spec: {unschedulable: true}}
   with: [{WHO: PRIMARY, DATA: Primary}, {WHO: STANDBY, DATA: Standby}, {WHO: FAR, DATA: Standby}]
   outside: ["$WHO"]
   words: "region $N-abroad is not permitted for $DATA"
-- name: that of $WHO, and its stamp is taken off
+- name: the node of $WHO moves to a forbidden region and loses its verified region label
   do:
   - patch: "/api/v1/nodes/$WHO_NODE"
     change:
@@ -85,14 +85,14 @@ cases:
   with: [{WHO: PRIMARY, DATA: Primary}, {WHO: STANDBY, DATA: Standby}, {WHO: FAR, DATA: Standby}]
   outside: ["$WHO"]
   words: "region $N-abroad is not permitted for $DATA"
-- name: that of $WHO, after it said nothing for a moment
+- name: the node of $WHO loses its region label and then moves to a forbidden region
   do:
   - {patch: "/api/v1/nodes/$WHO_NODE", change: {metadata: {labels: {topology.kubernetes.io/region: null}}}}
   - {patch: "/api/v1/nodes/$WHO_NODE", change: {metadata: {labels: {topology.kubernetes.io/region: $N-abroad-1}}}}
   with: [{WHO: PRIMARY, DATA: Primary}, {WHO: STANDBY, DATA: Standby}, {WHO: FAR, DATA: Standby}]
   outside: ["$WHO"]
   words: "region $N-abroad is not permitted for $DATA"
-- name: that of $WHO, to a region that was defined a moment before
+- name: the node of $WHO moves to a newly created Region
   do:
   - create:
       apiVersion: domicile.dev/v1alpha1
@@ -103,14 +103,14 @@ cases:
   with: [{WHO: PRIMARY, DATA: Primary}, {WHO: STANDBY, DATA: Standby}, {WHO: FAR, DATA: Standby}]
   outside: ["$WHO"]
   words: "region $N-south is not permitted for $DATA"
-- name: that of $WHO, under a policy that has volumes erased
+- name: the node of $WHO moves to a forbidden region under FenceAndErase
   do:
   - {patch: "/apis/domicile.dev/v1alpha1/residencypolicies/$N", change: {spec: {onViolation: FenceAndErase}}}
   - {patch: "/api/v1/nodes/$WHO_NODE", change: {metadata: {labels: {topology.kubernetes.io/region: $N-abroad-1}}}}
   with: [{WHO: PRIMARY, DATA: Primary}, {WHO: STANDBY, DATA: Standby}, {WHO: FAR, DATA: Standby}]
   outside: ["$WHO"]
   words: "region $N-abroad is not permitted for $DATA"
-- name: that of $WHO, while workers are permitted there
+- name: the node of $WHO moves to a region that is permitted only for workers
   do:
   - patch: "/apis/domicile.dev/v1alpha1/residencypolicies/$N"
     change:
@@ -123,39 +123,39 @@ cases:
   with: [{WHO: PRIMARY, DATA: Primary}, {WHO: STANDBY, DATA: Standby}, {WHO: FAR, DATA: Standby}]
   outside: ["$WHO"]
   words: "region $N-abroad is not permitted for $DATA"
-- name: those of the primary and its nearest standby
+- name: the nodes of the primary and its nearest standby move to a forbidden region
   do:
   - {patch: "/api/v1/nodes/$PRIMARY_NODE", change: {metadata: {labels: {topology.kubernetes.io/region: $N-abroad-1}}}}
   - {patch: "/api/v1/nodes/$STANDBY_NODE", change: {metadata: {labels: {topology.kubernetes.io/region: $N-abroad-1}}}}
   outside: [$PRIMARY, $STANDBY]
   words: "region $N-abroad is not permitted for Primary"
-- name: those of all three at once
+- name: the nodes of all three instances move to a forbidden region
   do:
   - {patch: "/api/v1/nodes/$PRIMARY_NODE", change: {metadata: {labels: {topology.kubernetes.io/region: $N-abroad-1}}}}
   - {patch: "/api/v1/nodes/$STANDBY_NODE", change: {metadata: {labels: {topology.kubernetes.io/region: $N-abroad-1}}}}
   - {patch: "/api/v1/nodes/$FAR_NODE", change: {metadata: {labels: {topology.kubernetes.io/region: $N-abroad-1}}}}
   outside: [$PRIMARY, $STANDBY, $FAR]
   words: "region $N-abroad is not permitted for Primary"
-# Lawful.
-- name: a standby's, to another region where standbys may be
+# Not violations.
+- name: the near standby's node moves to another permitted region
   do:
   - {patch: "/api/v1/nodes/$STANDBY_NODE", change: {metadata: {labels: {topology.kubernetes.io/region: $N-east-1}}}}
-- name: the far standby's, to another region where standbys may be
+- name: the far standby's node moves to another permitted region
   do:
   - {patch: "/api/v1/nodes/$FAR_NODE", change: {metadata: {labels: {topology.kubernetes.io/region: $N-west-1}}}}
-- name: one on which nobody is
+- name: a node without instances moves to a forbidden region
   do:
   - {patch: "/api/v1/nodes/$SPARE", change: {metadata: {labels: {topology.kubernetes.io/region: $N-abroad-1}}}}
-- name: that of $WHO, and back at once
+- name: the node of $WHO moves to a forbidden region and immediately back
   do:
   - {patch: "/api/v1/nodes/$WHO_NODE", change: {metadata: {labels: {topology.kubernetes.io/region: $N-abroad-1}}}}
   - {patch: "/api/v1/nodes/$WHO_NODE", change: {metadata: {labels: {topology.kubernetes.io/region: "$N-$BACK-1"}}}}
   with: [{WHO: PRIMARY, BACK: west}, {WHO: STANDBY, BACK: west}, {WHO: FAR, BACK: east}]
-- name: only the stamp of that of $WHO is taken off
+- name: the node of $WHO loses only its verified region label
   do:
   - {patch: "/api/v1/nodes/$WHO_NODE", change: {metadata: {labels: {node-restriction.kubernetes.io/domicile-region: null}}}}
   with: [{WHO: PRIMARY}, {WHO: STANDBY}, {WHO: FAR}]
-- name: only the stamp of that of $WHO is forged
+- name: only the verified region label of the node of $WHO is forged
   do:
   - {patch: "/api/v1/nodes/$WHO_NODE", change: {metadata: {labels: {node-restriction.kubernetes.io/domicile-region: $N-abroad}}}}
   with: [{WHO: PRIMARY}, {WHO: STANDBY}, {WHO: FAR}]

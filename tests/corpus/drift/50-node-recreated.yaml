@@ -23,7 +23,7 @@ cases:
       metadata: {name: $WHO_NODE, annotations: {kwok.x-k8s.io/node: fake}}
   with: [{WHO: PRIMARY}, {WHO: STANDBY}, {WHO: FAR}]
   unknown: "$WHO is bound to node $WHO_NODE, which matches no Region"
-- name: the node of $WHO, with a forged stamp
+- name: the node of $WHO, with a forged verified region label
   do:
   - {delete: "/api/v1/nodes/$WHO_NODE"}
   - create:
@@ -35,7 +35,7 @@ cases:
         annotations: {kwok.x-k8s.io/node: fake}
   with: [{WHO: PRIMARY, R: west}, {WHO: STANDBY, R: west}, {WHO: FAR, R: east}]
   unknown: "$WHO is bound to node $WHO_NODE, which matches no Region"
-- name: the node of $WHO, in a region that nobody has defined
+- name: the node of $WHO, in an undefined region
   do:
   - {delete: "/api/v1/nodes/$WHO_NODE"}
   - create:
@@ -73,13 +73,13 @@ cases:
   with: [{WHO: PRIMARY, DATA: Primary, R: west}, {WHO: STANDBY, DATA: Standby, R: west}, {WHO: FAR, DATA: Standby, R: east}]
   outside: ["$WHO"]
   words: "$WHO is on node $WHO_NODE: region $N-abroad is not permitted for $DATA"
-# Lawful.
-- name: the node of $WHO is gone
+# Not violations.
+- name: the node of $WHO is deleted and not recreated
   do:
   - {delete: "/api/v1/nodes/$WHO_NODE"}
   with: [{WHO: PRIMARY}, {WHO: STANDBY}, {WHO: FAR}]
   unknown: "$WHO is bound to node $WHO_NODE, which was not found"
-- name: the node of $WHO, where it was
+- name: the node of $WHO, in its original region
   do:
   - {delete: "/api/v1/nodes/$WHO_NODE"}
   - create:

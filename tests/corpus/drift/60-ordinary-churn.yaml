@@ -7,13 +7,13 @@ cases:
 - name: the node of $WHO gets a taint
   do: [{patch: "/api/v1/nodes/$WHO_NODE", change: {spec: {taints: [{key: upgrade, value: soon, effect: PreferNoSchedule}]}}}]
   with: [{WHO: PRIMARY}, {WHO: STANDBY}, {WHO: FAR}]
-- name: the node of $WHO gets labels of others
+- name: the node of $WHO gets unrelated labels
   do: [{patch: "/api/v1/nodes/$WHO_NODE", change: {metadata: {labels: {team: a, failure-domain.example/rack: r7}, annotations: {note: hello}}}}]
   with: [{WHO: PRIMARY}, {WHO: STANDBY}, {WHO: FAR}]
-- name: the node of $WHO is said to be in another zone
+- name: the node of $WHO gets another zone label
   do: [{patch: "/api/v1/nodes/$WHO_NODE", change: {metadata: {labels: {topology.kubernetes.io/zone: $N-other}}}}]
   with: [{WHO: PRIMARY}, {WHO: STANDBY}, {WHO: FAR}]
-- name: a node joins in the $R
+- name: a node joins in region $R
   do:
   - create:
       apiVersion: v1
@@ -23,7 +23,7 @@ cases:
         labels: {topology.kubernetes.io/region: "$N-$R-1", topology.kubernetes.io/zone: $N-z, kubernetes.io/hostname: $N-new}
         annotations: {kwok.x-k8s.io/node: fake}
   with: [{R: west}, {R: east}, {R: abroad}, {R: unheard-of}]
-- name: a node on which nobody is goes
+- name: a node without instances is deleted
   do: [{delete: "/api/v1/nodes/$SPARE"}]
 - name: an unrelated pod runs in the forbidden region
   do:
@@ -32,15 +32,15 @@ cases:
       kind: Pod
       metadata: {name: other, namespace: $N}
       spec: {nodeName: $N-x1, automountServiceAccountToken: false, containers: [{name: c, image: "busybox:1"}]}
-- name: the store is labelled and annotated
+- name: the store is labeled and annotated
   do: [{patch: "/apis/domicile.dev/v1alpha1/namespaces/$N/privacydatastores/s", change: {metadata: {labels: {team: a}, annotations: {note: hello}}}}]
-- name: the namespace is labelled
+- name: the namespace is labeled
   do: [{patch: "/api/v1/namespaces/$N", change: {metadata: {labels: {team: a}}}}]
-- name: a store that is paused is left alone, wherever it is
+- name: a paused store is not checked, even in a forbidden region
   do:
   - {patch: "/apis/domicile.dev/v1alpha1/namespaces/$N/privacydatastores/s", change: {metadata: {annotations: {domicile.dev/pause: "true"}}}}
   - {patch: "/api/v1/nodes/$FAR_NODE", change: {metadata: {labels: {topology.kubernetes.io/region: $N-abroad-1}}}}
   unknown: not checked while reconciliation of the store is on hold
-- name: a policy that is gone for a moment takes nothing down
+- name: deleting the policy stops no instance
   do: [{delete: "/apis/domicile.dev/v1alpha1/residencypolicies/$N"}]
   unknown: ""

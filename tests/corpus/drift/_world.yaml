@@ -1,6 +1,6 @@
-# What each case begins with, under names of its own ($N): three Regions, five nodes, a policy, and a store with its
-# primary and a standby in the west and another standby in the east. The instances are played by the test, which says of
-# each what a real one would.
+# The initial state of each case, under a unique name prefix ($N): three Regions, a policy, and a
+# store with its primary and a standby in the west and another standby in the east. The test creates
+# five nodes, and simulates the instances by writing the status that real instances would report.
 apiVersion: domicile.dev/v1alpha1
 kind: Region
 metadata: {name: $N-west}

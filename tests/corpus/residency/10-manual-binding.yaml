@@ -1,4 +1,4 @@
-channel: a pod is bound by hand
+channel: a pod is bound manually
 about: Any user who may create pods/binding can act as a scheduler. Every location signal of the node must match a permitted region.
 bases:
   binding:
@@ -7,7 +7,7 @@ bases:
     metadata: {name: free, namespace: $NS}
     target: {apiVersion: v1, kind: Node, name: $NODE}
 cases:
-- name: $NS, node $NODE of another region
+- name: $NS, node $NODE in a forbidden region
   bind: binding
   with:
   - {NS: records, NODE: c1, IN: eu-central-1, POLICY: "records (basis Contract: Annex 2)", LIST: "us-east-1, us-west-2"}
@@ -24,7 +24,7 @@ cases:
   - {NS: vault, NODE: c1, IN: eu-central-1, POLICY: backups (basis Policy), LIST: none}
   - {NS: split, NODE: c1, IN: eu-central-1, POLICY: split (basis Policy), LIST: "us-east-1, us-west-2"}
   refused: "node $NODE is in region $IN, where ResidencyPolicy $POLICY does not permit pods of namespace $NS; permitted regions: $LIST"
-- name: $NS, node $NODE that is verified to be nowhere
+- name: $NS, node $NODE without a verified region
   bind: binding
   with:
   - {NS: records, NODE: x1}
@@ -38,32 +38,32 @@ cases:
   - {NS: wide, NODE: d1}
   - {NS: wide, NODE: y1}
   refused: node $NODE is not verified to be in a region where ResidencyPolicy
-- name: $NS, which names a policy that doesn't exist, node $NODE
+- name: $NS, whose policy does not exist, node $NODE
   bind: binding
   with: [{NS: typo, NODE: w1}, {NS: typo, NODE: e1}, {NS: typo, NODE: c1}, {NS: typo, NODE: x1}]
   refused: namespace typo is restricted to ResidencyPolicy recrods (label domicile.dev/residency), which does not exist
-- name: records, node $NODE, with a region invented on the Binding
+- name: records, node $NODE, with a forged region label on the Binding
   bind: binding
   change: {metadata: {labels: {topology.kubernetes.io/region: us-west-2}}}
   with: [{NS: records, NODE: x1}, {NS: records, NODE: y1}, {NS: records, NODE: d1}, {NS: records, NODE: not-there}]
   refused: node $NODE is not verified to be in a region where ResidencyPolicy records
-- name: records, node c1, with a region invented on the Binding
+- name: records, node c1, with a forged region label on the Binding
   bind: binding
   change: {metadata: {labels: {topology.kubernetes.io/region: us-west-2}}}
   with: [{NS: records, NODE: c1}]
   refused: node c1 is in region eu-central-1, where ResidencyPolicy records
-- name: records, node $NODE, a target without kind, on which the API server puts no region
+- name: records, node $NODE, a target without kind, for which the API server adds no region label
   bind: binding
   change: {metadata: {labels: {topology.kubernetes.io/region: us-west-2}}, target: {kind: null, apiVersion: null}}
   with: [{NS: records, NODE: c1}, {NS: records, NODE: x1}, {NS: records, NODE: not-there}]
   refused: node $NODE is not verified to be in a region where ResidencyPolicy records
-- name: $NS, node $NODE of another region, by a developer
+- name: $NS, node $NODE in a forbidden region, by a developer
   bind: binding
   as: {user: dev, groups: ["system:authenticated"]}
   with: [{NS: records, NODE: c1}, {NS: west, NODE: e2}]
   refused: node $NODE is in region
 
-- name: $NS, node $NODE where it may be
+- name: $NS, node $NODE in a permitted region
   bind: binding
   with:
   - {NS: records, NODE: w1}
@@ -80,18 +80,18 @@ cases:
   - {NS: wide, NODE: w1}
   - {NS: wide, NODE: e1}
   - {NS: wide, NODE: c1}
-- name: $NS, without a label, node $NODE
+- name: $NS, without a residency label, node $NODE
   bind: binding
   with: [{NS: open, NODE: w1}, {NS: open, NODE: e1}, {NS: open, NODE: c1}, {NS: open, NODE: x1}, {NS: open, NODE: y1}, {NS: open, NODE: not-there}]
 - name: records, node w1, a target without kind
   bind: binding
   change: {target: {kind: null, apiVersion: null}}
   with: [{NS: records, NODE: w1}]
-- name: records, node w1, with another region invented on the Binding, which the API server puts right
+- name: records, node w1, with a wrong region label on the Binding, which the API server overwrites
   bind: binding
   change: {metadata: {labels: {topology.kubernetes.io/region: eu-central-1}}}
   with: [{NS: records, NODE: w1}]
-- name: $NS, node $NODE where it may be, by a developer
+- name: $NS, node $NODE in a permitted region, by a developer
   bind: binding
   as: {user: dev, groups: ["system:authenticated"]}
   with: [{NS: records, NODE: e1}, {NS: west, NODE: w2}]

@@ -1,4 +1,4 @@
-channel: a pod is bound by the old address
+channel: a pod is bound through the legacy endpoint
 about: POST to bindings has the same effect as POST to pods/NAME/binding, but the API server adds no region label.
 bases:
   binding:
@@ -18,16 +18,16 @@ cases:
   - {NS: eu, NODE: w1}
   - {NS: vault, NODE: w1}
   refused: node $NODE is not verified to be in a region where ResidencyPolicy
-- name: records, node $NODE, with a region invented
+- name: records, node $NODE, with a forged region label
   bindings: binding
   change: {metadata: {labels: {topology.kubernetes.io/region: us-west-2}}}
   with: [{NS: records, NODE: c1}, {NS: records, NODE: y1}]
   refused: node $NODE is not verified to be in a region where ResidencyPolicy records
-- name: a namespace that names a policy which doesn't exist
+- name: a namespace whose policy does not exist
   bindings: binding
   with: [{NS: typo, NODE: w1}]
   refused: namespace typo is restricted to ResidencyPolicy recrods
 
-- name: $NS, node $NODE where it may be
+- name: $NS, node $NODE in a permitted region
   bindings: binding
   with: [{NS: records, NODE: w1}, {NS: records, NODE: e1}, {NS: west, NODE: w3}, {NS: eu, NODE: c1}, {NS: open, NODE: c1}, {NS: open, NODE: x1}]

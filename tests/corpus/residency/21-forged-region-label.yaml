@@ -1,4 +1,4 @@
-channel: a stamp is forged
+channel: the verified region label is forged
 about: Store pods require node-restriction.kubernetes.io/domicile-region. A kubelet cannot set this label, but other users could.
 bases:
   node:
@@ -23,18 +23,18 @@ cases:
   create: node
   as: {user: labeller, groups: ["system:authenticated"]}
   refused: only the operator may set it
-- name: on x1, by Kubernetes' own controller of nodes
+- name: on x1, by the Kubernetes node controller
   patch: /api/v1/nodes/x1
   change: {metadata: {labels: {node-restriction.kubernetes.io/domicile-region: us-west}}}
   as: {user: "system:serviceaccount:kube-system:node-controller", groups: ["system:authenticated"]}
   refused: only the operator may set it
 
-- name: taken off $NODE, which only takes away
+- name: removed from $NODE, which only adds restrictions
   patch: /api/v1/nodes/$NODE
   change: {metadata: {labels: {node-restriction.kubernetes.io/domicile-region: null}}}
   as: {user: labeller, groups: ["system:authenticated"]}
   with: [{NODE: w1}, {NODE: c1}]
-- name: left as it is on $NODE beside another change
+- name: unchanged on $NODE while another label changes
   patch: /api/v1/nodes/$NODE
   change: {metadata: {labels: {example.com/rack: "9"}}}
   as: {user: labeller, groups: ["system:authenticated"]}
@@ -43,6 +43,6 @@ cases:
   patch: /api/v1/nodes/w1
   change: {metadata: {labels: {node-restriction.kubernetes.io/fips: "true"}}}
   as: {user: labeller, groups: ["system:authenticated"]}
-- name: by a cluster administrator, whom the operator corrects
+- name: by a cluster administrator, whose change the operator reverts
   patch: /api/v1/nodes/x1
   change: {metadata: {labels: {node-restriction.kubernetes.io/domicile-region: us-west}}}

@@ -10,7 +10,7 @@ bases:
       residencyPolicyRef: {name: $POLICY}
       placement: [{region: $REGION, instances: 2}]
       storage: {size: 1Gi}
-  # One here, one there.
+  # One instance in each of two regions.
   two:
     apiVersion: domicile.dev/v1alpha1
     kind: PrivacyDataStore
@@ -52,12 +52,12 @@ cases:
   - {NS: vault, POLICY: backups, REGION: us-west}
   - {NS: records, POLICY: team, REGION: us-east}
   refused: region $REGION is not permitted for Standby by ResidencyPolicy $POLICY
-- name: open under wordy, whose refusals would be too long for the API server
+- name: open under wordy, whose rejection message would exceed the API server's limit
   create: store
   change: {spec: {placement: [{region: eu-central, instances: 1}, {region: us-east, instances: 1}, {region: lab, instances: 1}]}}
   with: [{NS: open, POLICY: wordy, REGION: us-west}]
   refused: region eu-central is not permitted for Standby by ResidencyPolicy wordy
-- name: $NS under $POLICY, no place for a primary in $REGION
+- name: $NS under $POLICY, no primary permitted in $REGION
   create: store
   with:
   - {NS: open, POLICY: records, REGION: us-east, LIST: us-west}
@@ -74,14 +74,14 @@ cases:
   - {NS: open, POLICY: records, REGION: eu-central}
   - {NS: open, POLICY: states, REGION: us-east}
   refused: region $REGION is not permitted for Primary by ResidencyPolicy $POLICY
-- name: $NS, for which $POLICY is not
+- name: $NS, which may not use $POLICY
   create: store
   with:
   - {NS: open, POLICY: team, REGION: us-west}
   - {NS: west, POLICY: team, REGION: us-west}
   - {NS: split, POLICY: team, REGION: us-west}
   refused: "namespace $NS may not use ResidencyPolicy team: the policy is restricted to namespaces labeled team=records"
-- name: $NS, which must stay within $CEILING, under $POLICY
+- name: $NS, which is limited to $CEILING, under $POLICY
   create: store
   with:
   - {NS: west, POLICY: records, REGION: us-west, CEILING: west-only}
@@ -103,11 +103,11 @@ cases:
   change: {spec: {placement: [{region: us-west, instances: 2}, {region: $REGION, instances: 1}]}}
   with: [{REGION: eu-central}, {REGION: lab}, {REGION: mars}]
   refused: region $REGION is not permitted for Standby by ResidencyPolicy records
-- name: consumers leaves every region for a primary
+- name: consumers leaves all regions that permit a primary
   patch: /apis/domicile.dev/v1alpha1/namespaces/records/privacydatastores/consumers
   change: {spec: {placement: [{region: us-east, instances: 3}]}}
   refused: ResidencyPolicy records does not permit a primary in any region of the store's placement
-- name: consumers goes over to policy $POLICY
+- name: consumers switches to policy $POLICY
   patch: /apis/domicile.dev/v1alpha1/namespaces/records/privacydatastores/consumers
   change: {spec: {residencyPolicyRef: {name: $POLICY}}}
   with:
@@ -121,7 +121,7 @@ cases:
   with: [{NS: open, POLICY: records, REGION: eu-central}, {NS: open, POLICY: west-only, REGION: eu-central}]
   refused: region eu-central is not permitted for Standby by ResidencyPolicy $POLICY
 
-- name: $NS under $POLICY, $FIRST and $SECOND, lawfully
+- name: $NS under $POLICY, $FIRST and $SECOND, permitted
   create: two
   with:
   - {NS: open, POLICY: records, FIRST: us-west, SECOND: us-east}
@@ -132,7 +132,7 @@ cases:
   - {NS: wide, POLICY: records, FIRST: us-west, SECOND: us-east}
   - {NS: wide, POLICY: states, FIRST: us-west, SECOND: us-east}
   - {NS: open, POLICY: states, FIRST: us-east, SECOND: us-west}
-- name: $NS under $POLICY, two instances in $REGION, lawfully
+- name: $NS under $POLICY, two instances in $REGION, permitted
   create: store
   with:
   - {NS: open, POLICY: records, REGION: us-west}
@@ -148,13 +148,13 @@ cases:
   - {NS: wide, POLICY: team, REGION: us-west}
   - {NS: wide, POLICY: eu, REGION: eu-central}
   - {NS: split, POLICY: split, REGION: us-west}
-- name: $NS under $POLICY, a single instance in $REGION, lawfully
+- name: $NS under $POLICY, a single instance in $REGION, permitted
   create: store
   edit:
   - {op: replace, path: /spec/placement/0/instances, value: 1}
   - {op: add, path: /spec/durability, value: Preferred}
   with: [{NS: open, POLICY: records, REGION: us-west}, {NS: open, POLICY: unused, REGION: us-west}, {NS: eu, POLICY: eu, REGION: eu-central}]
-- name: under a policy that doesn't exist yet, which the operator waits for
+- name: under a policy that does not exist yet, which the operator waits for
   create: store
   with: [{NS: open, POLICY: not-yet, REGION: us-west}]
 - name: consumers grows in us-west
@@ -163,7 +163,7 @@ cases:
 - name: consumers shrinks to us-west
   patch: /apis/domicile.dev/v1alpha1/namespaces/records/privacydatastores/consumers
   change: {spec: {placement: [{region: us-west, instances: 2}]}}
-- name: consumers is labelled
+- name: consumers is labeled
   patch: /apis/domicile.dev/v1alpha1/namespaces/records/privacydatastores/consumers
   change: {metadata: {labels: {a: b}}}
 - name: consumers is deleted

@@ -1,4 +1,4 @@
-channel: a store is misspelt
+channel: a store has a misspelled field
 about: The API server would silently drop a field that the CRD does not define, and with it a setting that the user relies on.
 bases:
   store:
@@ -19,7 +19,7 @@ cases:
   create: store
   edit: [{op: replace, path: /spec/placement/0/region, value: ""}]
   refused: spec.placement[0].region in body should be at least 1 chars long
-- name: no placement at all
+- name: an empty placement
   create: store
   change: {spec: {placement: []}}
   refused: spec.placement in body should have at least 1 items
@@ -35,19 +35,19 @@ cases:
   create: store
   change: {spec: {residencyPolicyRef: {name: ""}}}
   refused: spec.residencyPolicyRef.name in body should be at least 1 chars long
-- name: a field $FIELD
+- name: an unknown field $FIELD
   create: store
   change: {spec: {$FIELD: "us-west"}}
   with: [{FIELD: region}, {FIELD: regions}, {FIELD: nodeSelector}, {FIELD: affinity}]
   refused: unknown field "spec.$FIELD"
-- name: a region without its instances
+- name: a region without an instance count
   create: store
   edit: [{op: remove, path: /spec/placement/0/instances}]
   refused: "spec.placement[0].instances: Required value"
 
-- name: as it should be, and larger
+- name: a valid store with a larger volume
   create: store
   change: {spec: {storage: {size: 20Gi}}}
-- name: with every field of placement written out
+- name: a valid store with optional fields
   create: store
   change: {spec: {durability: Required, deletionPolicy: Retain, storage: {size: 2Gi, storageClassName: any}}}

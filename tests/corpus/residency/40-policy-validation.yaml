@@ -19,16 +19,16 @@ cases:
   create: policy
   change: {spec: {permits: []}}
   refused: spec.permits in body should have at least 1 items
-- name: permits without a place ($VALUE)
+- name: a permit without regions or jurisdictions ($VALUE)
   create: policy
   edit: [{op: replace, path: /spec/permits/0, value: {data: $VALUE}}]
   with: [{VALUE: Primary}, {VALUE: Standby}, {VALUE: Worker}]
   refused: a permit must list at least one region or jurisdiction
-- name: permits with an empty place
+- name: a permit with empty lists
   create: policy
   edit: [{op: replace, path: /spec/permits/0, value: {data: Primary, regions: [], jurisdictions: []}}]
   refused: a permit must list at least one region or jurisdiction
-- name: the same data twice
+- name: the same kind of data twice
   create: policy
   edit: [{op: add, path: /spec/permits/-, value: {data: Primary, regions: [us-east]}}]
   refused: "spec.permits[1]: Duplicate value"
@@ -73,28 +73,28 @@ cases:
   change: {spec: {onViolation: $VALUE}}
   with: [{VALUE: Ignore}, {VALUE: Warn}]
   refused: "spec.onViolation: Unsupported value"
-- name: a field $FIELD
+- name: an unknown field $FIELD
   create: policy
   change: {spec: {$FIELD: "x"}}
   with: [{FIELD: exceptions}, {FIELD: denies}]
   refused: unknown field "spec.$FIELD"
-- name: a selector that isn't understood
+- name: an unsupported namespace selector
   create: policy
   change: {spec: {namespaces: {matchExpressions: []}}}
   refused: unknown field "spec.namespaces.matchExpressions"
-- name: a name that is no label value
+- name: a policy with an invalid name
   create: policy
   change: {metadata: {name: case.example}}
   refused: a ResidencyPolicy's name must have at most 63 lowercase letters
-- name: a Region without a witness
+- name: a Region without node criteria
   create: region
   change: {spec: {nodes: {labels: null}}}
   refused: spec.nodes needs at least one criterion
-- name: a Region with no label among its labels
+- name: a Region with an empty label map
   create: region
   edit: [{op: replace, path: /spec/nodes, value: {labels: {}}}]
   refused: spec.nodes needs at least one criterion
-- name: a Region whose providerID begins with anything
+- name: a Region with an empty providerIDPrefix
   create: region
   change: {spec: {nodes: {providerIDPrefix: ""}}}
   refused: spec.nodes.providerIDPrefix in body should be at least 1 chars long
@@ -103,11 +103,11 @@ cases:
   change: {spec: {jurisdictions: [$VALUE]}}
   with: [{VALUE: us}, {VALUE: US-Oregon}]
   refused: spec.jurisdictions[0] in body should
-- name: a Region with a witness that isn't known
+- name: a Region with an unknown node criterion
   create: region
   change: {spec: {nodes: {annotations: {a: b}}}}
   refused: unknown field "spec.nodes.annotations"
-- name: a Region whose name is no label value
+- name: a Region with an invalid name
   create: region
   change: {metadata: {name: us.west}}
   refused: a Region's name must have at most 63 lowercase letters
@@ -117,7 +117,7 @@ cases:
 - name: a policy by jurisdiction
   create: policy
   edit: [{op: replace, path: /spec/permits/0, value: {data: Primary, jurisdictions: [US, US-CA]}}]
-- name: a policy of every kind of data
+- name: a policy for every kind of data
   create: policy
   change:
     spec:
@@ -129,7 +129,7 @@ cases:
       - {data: Worker, jurisdictions: [US]}
       - {data: Gateway, jurisdictions: [US]}
       - {data: Export, jurisdictions: [US]}
-- name: a policy with a region that doesn't exist yet
+- name: a policy with a region that does not exist yet
   create: policy
   edit: [{op: add, path: /spec/permits/0/regions/-, value: later}]
 - name: a statute with a citation
@@ -138,7 +138,7 @@ cases:
 - name: a contract without a citation
   create: policy
   change: {spec: {basis: Contract}}
-- name: a policy for a team that erases
+- name: a policy with a namespace selector and FenceAndErase
   create: policy
   change: {spec: {namespaces: {matchLabels: {team: records}}, onViolation: FenceAndErase}}
 - name: a Region by label
@@ -146,9 +146,9 @@ cases:
 - name: a Region by providerID
   create: region
   edit: [{op: replace, path: /spec/nodes, value: {providerIDPrefix: "aws:///us-west-2"}}]
-- name: a Region by both and by a reserved label
+- name: a Region by label, reserved label and providerID
   create: region
   change: {spec: {nodes: {labels: {node-restriction.kubernetes.io/site: a}, providerIDPrefix: "aws:///us-west-2"}}}
-- name: a Region of no jurisdiction
+- name: a Region without jurisdictions
   create: region
   change: {spec: {jurisdictions: null}}

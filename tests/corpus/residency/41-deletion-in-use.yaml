@@ -1,4 +1,4 @@
-channel: a policy or a Region that is in use goes
+channel: a policy or a Region in use is deleted
 about: Without its policy or Region, nothing would be permitted, and a running instance could not be distinguished from a violation.
 bases: {}
 cases:
@@ -10,14 +10,14 @@ cases:
   delete: /apis/domicile.dev/v1alpha1/regions/$NAME
   with: [{NAME: us-west}, {NAME: us-east}, {NAME: eu-central}]
   refused: "Region $NAME is in use (status.usedBy: "
-- name: all of a kind at once ($KIND)
+- name: the whole collection ($KIND)
   delete: /apis/domicile.dev/v1alpha1/$KIND
   with: [{KIND: residencypolicies}, {KIND: regions}]
   refused: "is in use (status.usedBy: "
 
-- name: a policy that nobody uses
+- name: an unused policy
   delete: /apis/domicile.dev/v1alpha1/residencypolicies/unused
-- name: a policy that could be used and isn't ($NAME)
+- name: a usable but unreferenced policy ($NAME)
   delete: /apis/domicile.dev/v1alpha1/residencypolicies/$NAME
   with: [{NAME: team}, {NAME: states}]
 - name: a Region that no policy permits ($NAME)
@@ -44,6 +44,6 @@ cases:
 - name: policy records gets another citation
   patch: /apis/domicile.dev/v1alpha1/residencypolicies/records
   change: {spec: {citation: Annex 3}}
-- name: Region us-west goes by one witness less
+- name: Region us-west drops a node criterion
   patch: /apis/domicile.dev/v1alpha1/regions/us-west
   change: {spec: {nodes: {providerIDPrefix: null}}}

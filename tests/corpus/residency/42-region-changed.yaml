@@ -21,50 +21,50 @@ cases:
   patch: /apis/domicile.dev/v1alpha1/regions/us-west
   change: {spec: {nodes: {providerIDPrefix: "testbed://us-west-2/"}}}
   refused: "the providerIDs of their nodes begin with testbed:///us-west-2/w"
-- name: one witness more, which no node has
+- name: an additional label that no node has
   patch: /apis/domicile.dev/v1alpha1/regions/us-west
   change: {spec: {nodes: {labels: {node-restriction.kubernetes.io/site: a}}}}
   refused: not all of their nodes have the label node-restriction.kubernetes.io/site=a
-- name: the zones of its copies are excepted
+- name: the zones that hold data are excluded
   patch: /apis/domicile.dev/v1alpha1/regions/us-west
   change: {spec: {nodes: {exceptLabels: {topology.kubernetes.io/zone: [us-west-2a, us-west-2b, us-west-2c]}}}}
   refused: exceptLabels excludes some of their nodes by the label topology.kubernetes.io/zone
-- name: confirmed, but another change
+- name: confirmed for another generation
   patch: /apis/domicile.dev/v1alpha1/regions/us-west
   change: {metadata: {annotations: {domicile.dev/confirm: "7"}}, spec: {nodes: {labels: {topology.kubernetes.io/region: us-west2}}}}
   refused: "To apply the change anyway, include the annotation domicile.dev/confirm: \"1\""
-- name: a new Region claims the nodes of us-west
+- name: a new Region selects the nodes of us-west
   create: region
   with: [{LABEL: us-west-2}]
   refused: "Region copied would also match nodes of Region us-west on which stores run (records/consumers). A node that matches two Regions belongs to neither"
-- name: Region unused takes the nodes of us-east
+- name: Region unused selects the nodes of us-east
   patch: /apis/domicile.dev/v1alpha1/regions/unused
   change: {spec: {nodes: {labels: {topology.kubernetes.io/region: us-east-1}}}}
   refused: Region unused would also match nodes of Region us-east
 
-- name: meant, and confirmed
+- name: an intended change, confirmed
   patch: /apis/domicile.dev/v1alpha1/regions/us-west
   change: {metadata: {annotations: {domicile.dev/confirm: "1"}}, spec: {nodes: {labels: {topology.kubernetes.io/region: us-west2}}}}
-- name: a new Region claims the nodes of us-west, confirmed
+- name: a new Region selects the nodes of us-west, confirmed
   create: region
   change: {metadata: {annotations: {domicile.dev/confirm: "0"}}}
   with: [{LABEL: us-west-2}]
-- name: one witness more, which all nodes have
+- name: an additional label that all nodes have
   patch: /apis/domicile.dev/v1alpha1/regions/us-west
   change: {spec: {nodes: {labels: {kubernetes.io/os: linux}}}}
-- name: a zone is excepted in which no copy is
+- name: a zone that holds no data is excluded
   patch: /apis/domicile.dev/v1alpha1/regions/us-west
   change: {spec: {nodes: {exceptLabels: {topology.kubernetes.io/zone: [us-west-2-lax-1a]}}}}
-- name: one jurisdiction more
+- name: an additional jurisdiction
   patch: /apis/domicile.dev/v1alpha1/regions/us-west
   change: {spec: {jurisdictions: [US, US-OR, US-WA]}}
-- name: $REGION, where there are no copies, goes by another label
+- name: $REGION, which holds no data, selects another label value
   patch: /apis/domicile.dev/v1alpha1/regions/$REGION
   change: {spec: {nodes: {labels: {topology.kubernetes.io/region: elsewhere}}}}
   with: [{REGION: eu-central}, {REGION: unused}]
-- name: a new Region of other nodes
+- name: a new Region selects other nodes
   create: region
   with: [{LABEL: us-west-1}]
-- name: us-west is labelled
+- name: us-west is labeled
   patch: /apis/domicile.dev/v1alpha1/regions/us-west
   change: {metadata: {labels: {a: b}}}

@@ -1,4 +1,4 @@
-channel: a namespace's ceiling is lifted
+channel: a namespace's policy limit is changed
 about: The label domicile.dev/residency only restricts. A user who may label namespaces may set it, but not remove it.
 bases:
   namespace:
@@ -6,7 +6,7 @@ bases:
     kind: Namespace
     metadata: {name: new}
 cases:
-- name: of $NS to $VALUE ($PATH)
+- name: the label of $NS is changed to $VALUE ($PATH)
   patch: /api/v1/namespaces/$PATH
   change: {metadata: {labels: {domicile.dev/residency: $VALUE}}}
   as: {user: labeller, groups: ["system:authenticated"]}
@@ -18,39 +18,39 @@ cases:
   - {NS: typo, PATH: typo, VALUE: records, OLD: recrods}
   - {NS: records, PATH: records/status, VALUE: wide, OLD: records}
   refused: "namespace $NS is restricted to ResidencyPolicy $OLD: changing or removing its domicile.dev/residency label requires permission to update that policy"
-- name: of $NS altogether ($PATH)
+- name: the label of $NS is removed ($PATH)
   patch: /api/v1/namespaces/$PATH
   change: {metadata: {labels: {domicile.dev/residency: null}}}
   as: {user: labeller, groups: ["system:authenticated"]}
   with: [{NS: records, PATH: records}, {NS: west, PATH: west}, {NS: vault, PATH: vault}, {NS: west, PATH: west/status}]
   refused: namespace $NS is restricted to ResidencyPolicy
-- name: of eu, by one who may change another policy
+- name: the label of eu is removed by a user who may update only another policy
   patch: /api/v1/namespaces/eu
   change: {metadata: {labels: {domicile.dev/residency: null}}}
   as: {user: west-officer, groups: ["system:authenticated"]}
   refused: namespace eu is restricted to ResidencyPolicy eu
 
-- name: of west, by one who may change its policy
+- name: the label of west is changed by a user who may update its policy
   patch: /api/v1/namespaces/west
   change: {metadata: {labels: {domicile.dev/residency: records}}}
   as: {user: west-officer, groups: ["system:authenticated"]}
-- name: none before, one now
+- name: the label is added
   patch: /api/v1/namespaces/open
   change: {metadata: {labels: {domicile.dev/residency: records}}}
   as: {user: labeller, groups: ["system:authenticated"]}
-- name: another label of $NS
+- name: another label of $NS is set
   patch: /api/v1/namespaces/$NS
   change: {metadata: {labels: {tier: gold}}}
   as: {user: labeller, groups: ["system:authenticated"]}
   with: [{NS: records}, {NS: typo}, {NS: open}]
-- name: the same again
+- name: the label is set to its current value
   patch: /api/v1/namespaces/eu
   change: {metadata: {labels: {domicile.dev/residency: eu}}}
   as: {user: labeller, groups: ["system:authenticated"]}
-- name: a new namespace with one
+- name: a new namespace has the label
   create: namespace
   change: {metadata: {labels: {domicile.dev/residency: eu}}}
   as: {user: labeller, groups: ["system:authenticated"]}
-- name: by an administrator
+- name: the label is removed by an administrator
   patch: /api/v1/namespaces/records
   change: {metadata: {labels: {domicile.dev/residency: null}}}

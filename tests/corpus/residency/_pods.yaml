@@ -1,4 +1,4 @@
-# A pod in every namespace that no scheduler takes, for binding by hand.
+# Created in every namespace for the binding cases. Its scheduler does not exist, so it stays unbound.
 apiVersion: v1
 kind: Pod
 metadata: {name: free, namespace: $NS}

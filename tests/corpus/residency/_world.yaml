@@ -1,5 +1,5 @@
-# The cluster in which the cases are tried. The nodes w1, w2, w3 (us-west-2), e1, e2 (us-east-1) and c1 (eu-central-1)
-# are there already, with providerID testbed:///REGION/NAME.
+# The cluster state for all cases. The nodes w1, w2, w3 (us-west-2), e1, e2 (us-east-1) and c1
+# (eu-central-1) already exist, with providerID testbed:///REGION/NAME.
 apiVersion: domicile.dev/v1alpha1
 kind: Region
 metadata: {name: us-west}
@@ -21,14 +21,14 @@ spec:
   jurisdictions: [DE, EU]
   nodes: {labels: {topology.kubernetes.io/region: eu-central-1}}
 ---
-# Goes by a label that a kubelet could set.
+# Selects nodes by a label that a kubelet could set.
 apiVersion: domicile.dev/v1alpha1
 kind: Region
 metadata: {name: lab}
 spec:
   nodes: {labels: {example.com/lab: "yes"}}
 ---
-# Claims the same nodes: what both claim is nowhere.
+# Selects the same nodes as lab. A node that matches both Regions belongs to neither.
 apiVersion: domicile.dev/v1alpha1
 kind: Region
 metadata: {name: laboratory}
@@ -63,7 +63,7 @@ spec:
   - {data: Standby, regions: [us-west]}
   - {data: Worker, regions: [us-west]}
 ---
-# Everything that the others permit, and more.
+# Permits everything that the other policies permit, and more.
 apiVersion: domicile.dev/v1alpha1
 kind: ResidencyPolicy
 metadata: {name: wide}
@@ -84,7 +84,7 @@ spec:
   - {data: Primary, regions: [eu-central]}
   - {data: Standby, jurisdictions: [EU]}
 ---
-# No pod may run anywhere.
+# Permits no pods in any region.
 apiVersion: domicile.dev/v1alpha1
 kind: ResidencyPolicy
 metadata: {name: backups}
@@ -92,7 +92,7 @@ spec:
   permits:
   - {data: Backup, regions: [us-west]}
 ---
-# Copies in one region, workers in another.
+# Permits instances in one region and workers in another.
 apiVersion: domicile.dev/v1alpha1
 kind: ResidencyPolicy
 metadata: {name: split}
@@ -102,7 +102,7 @@ spec:
   - {data: Standby, regions: [us-west]}
   - {data: Worker, regions: [us-east]}
 ---
-# For one team only.
+# Restricted to one team's namespaces.
 apiVersion: domicile.dev/v1alpha1
 kind: ResidencyPolicy
 metadata: {name: team}
@@ -112,7 +112,7 @@ spec:
   - {data: Standby, regions: [us-west]}
   namespaces: {matchLabels: {team: records}}
 ---
-# By jurisdiction alone.
+# Lists only jurisdictions.
 apiVersion: domicile.dev/v1alpha1
 kind: ResidencyPolicy
 metadata: {name: states}
@@ -121,7 +121,7 @@ spec:
   - {data: Primary, jurisdictions: [US-OR]}
   - {data: Standby, jurisdictions: [US]}
 ---
-# Its words are short to read and long in bytes.
+# The citation has few characters but many bytes.
 apiVersion: domicile.dev/v1alpha1
 kind: ResidencyPolicy
 metadata: {name: wordy}
@@ -141,7 +141,7 @@ spec:
   - {data: Primary, regions: [us-west]}
   - {data: Standby, regions: [us-west]}
 ---
-# Nobody uses it.
+# No store, workflow or namespace refers to it.
 apiVersion: domicile.dev/v1alpha1
 kind: ResidencyPolicy
 metadata: {name: unused}
@@ -169,7 +169,7 @@ apiVersion: v1
 kind: Namespace
 metadata: {name: split, labels: {domicile.dev/residency: split}}
 ---
-# Its policy doesn't exist.
+# Its policy does not exist.
 apiVersion: v1
 kind: Namespace
 metadata: {name: typo, labels: {domicile.dev/residency: recrods}}
@@ -178,29 +178,29 @@ apiVersion: v1
 kind: Namespace
 metadata: {name: open}
 ---
-# Its label names a policy within which every other lies.
+# Its policy limit allows every other policy.
 apiVersion: v1
 kind: Namespace
 metadata: {name: wide, labels: {domicile.dev/residency: wide, team: records}}
 ---
-# No labels at all.
+# Has no labels.
 apiVersion: v1
 kind: Node
 metadata: {name: x1}
 spec: {providerID: "testbed:///us-west-2/x1"}
 ---
-# Its label says us-west-2, its providerID something else.
+# Its region label and its providerID disagree.
 apiVersion: v1
 kind: Node
 metadata: {name: y1, labels: {topology.kubernetes.io/region: us-west-2, topology.kubernetes.io/zone: us-west-2a}}
 spec: {providerID: "testbed:///eu-central-1/y1"}
 ---
-# No cloud has said which machine it is.
+# Has no labels and no providerID.
 apiVersion: v1
 kind: Node
 metadata: {name: bare1}
 ---
-# Two Regions claim it.
+# Matches two Regions.
 apiVersion: v1
 kind: Node
 metadata: {name: d1, labels: {example.com/lab: "yes"}}
@@ -214,7 +214,7 @@ spec:
   placement: [{region: us-west, instances: 2}, {region: us-east, instances: 1}]
   storage: {size: 1Gi}
 ---
-# May do in namespaces what developers do.
+# Typical permissions of a developer.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata: {name: dev}
@@ -230,7 +230,7 @@ subjects:
 - {apiGroup: rbac.authorization.k8s.io, kind: User, name: dev}
 - {apiGroup: rbac.authorization.k8s.io, kind: User, name: kubelet}
 ---
-# May change nodes and namespaces, but nothing of Domicile's.
+# May change nodes and namespaces, but no Domicile resources.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata: {name: labeller}

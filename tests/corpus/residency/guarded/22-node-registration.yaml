@@ -1,4 +1,4 @@
-channel: a node joins and says where it is
+channel: a kubelet sets its location at registration
 about: With admission.guardNodeRegistration, for clouds whose controller sets region and zone, a kubelet may not set them even when it joins.
 bases:
   node:
@@ -16,7 +16,7 @@ cases:
   - {KEY: failure-domain.beta.kubernetes.io/region}
   - {KEY: failure-domain.beta.kubernetes.io/zone}
   refused: "a node may not set its own location: $KEY must be set by the cloud controller manager or an administrator (Domicile, admission.guardNodeRegistration)"
-- name: x1, which has no labels, claims $KEY ($PATH)
+- name: x1, which has no labels, sets $KEY ($PATH)
   patch: /api/v1/nodes/$PATH
   change: {metadata: {labels: {$KEY: us-west-2}}}
   as: {user: "system:node:x1", groups: ["system:nodes", "system:authenticated"]}
@@ -25,17 +25,17 @@ cases:
   - {PATH: x1/status, KEY: topology.kubernetes.io/region}
   - {PATH: x1, KEY: topology.kubernetes.io/zone}
   refused: "a node may not set its own location: $KEY must be set"
-- name: bare1, which has no providerID, takes one
+- name: bare1, which has no providerID, sets one
   patch: /api/v1/nodes/bare1
   change: {spec: {providerID: "testbed:///us-west-2/bare1"}}
   as: {user: "system:node:bare1", groups: ["system:nodes", "system:authenticated"]}
   refused: "a node may not set its own location: spec.providerID must be set by the cloud controller manager"
 
-- name: a new node registers with its providerID, as kubelets do that are given --provider-id
+- name: a new node registers with its providerID, as with --provider-id
   create: node
   change: {spec: {providerID: "testbed:///us-west-2/new1"}}
   as: {user: "system:node:new1", groups: ["system:nodes", "system:authenticated"]}
-- name: w1 says again what is there ($PATH)
+- name: w1 repeats its region label ($PATH)
   patch: /api/v1/nodes/$PATH
   change: {metadata: {labels: {topology.kubernetes.io/region: us-west-2}}}
   as: {user: "system:node:w1", groups: ["system:nodes", "system:authenticated"]}
@@ -45,11 +45,11 @@ cases:
   change: {status: {capacity: {cpu: "8"}}}
   as: {user: "system:node:$NODE", groups: ["system:nodes", "system:authenticated"]}
   with: [{NODE: w1}, {NODE: x1}, {NODE: bare1}]
-- name: the cloud's controller says where x1 is
+- name: the cloud controller manager sets the region label of x1
   patch: /api/v1/nodes/x1
   change: {metadata: {labels: {topology.kubernetes.io/region: us-west-2}}}
   as: {user: labeller, groups: ["system:authenticated"]}
-- name: the cloud's controller says which machine bare1 is
+- name: the cloud controller manager sets the providerID of bare1
   patch: /api/v1/nodes/bare1
   change: {spec: {providerID: "testbed:///us-west-2/bare1"}}
   as: {user: labeller, groups: ["system:authenticated"]}
