@@ -6,8 +6,8 @@
 # and both the node name and the label must match. In earlier versions, only the node name is checked.
 #
 # The two admission policies in this file have no effect without a binding. The operator manages the bindings: one for each ResidencyPolicy,
-# and one for namespaces whose policy does not exist (src/operator/geography/admission_bindings.rs). src/rules/residency/binding.rs
-# implements the same check with the same messages.
+# and one for namespaces whose policy does not exist (src/operator/topology/plan/admission_bindings.rs).
+# src/rules/residency/binding.rs implements the same check with the same messages.
 #
 # A Binding does not identify the pod's owner, so a pod may be bound in any region that is permitted for Primary, Standby, Worker or
 # Gateway. A pod that is created with nodeName and a store label is limited to the regions permitted for Primary or Standby.
