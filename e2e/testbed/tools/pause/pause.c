@@ -1,4 +1,4 @@
-/* The process that holds a pod's namespaces: waits for a signal to end, reaps orphans. */
+/* Holds a pod's namespaces. Reaps orphaned processes until a signal terminates it. */
 #include <signal.h>
 #include <stdlib.h>
 #include <sys/wait.h>
