@@ -129,7 +129,7 @@ async fn operator_rejects_client_that_presents_another_certificate() {
         match (control.continue_load().await, expected_error) {
             (Ok(progress), None) => assert_eq!(progress, Progress::default()),
             (Err(error), Some(expected_error)) => {
-                assert!(format!("{error:#}").contains(expected_error), "{error:#}")
+                assert!(format!("{error:#}").contains(expected_error), "{error:#}");
             }
             (response, _) => panic!("{response:?}"),
         }

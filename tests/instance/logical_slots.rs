@@ -30,7 +30,7 @@ async fn wait_for_result(node: &Node, sql: &str, expected: &str) {
 async fn switch_over(fixture: &Fixture, nodes: &[Option<Node>], from: usize, to: usize) {
     let name = node_at(nodes, to).config.instance.clone();
     fixture.update_store(|store| {
-        store.metadata.annotations = Some([(PROMOTE.to_owned(), name)].into())
+        store.metadata.annotations = Some([(PROMOTE.to_owned(), name)].into());
     });
     wait_until("the target is the primary", async || {
         let status = node_at(nodes, to).status().await;

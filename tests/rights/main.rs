@@ -18,11 +18,11 @@ mod ledger;
 
 use std::time::Duration;
 
-use futures::FutureExt as _;
-use futures::future::LocalBoxFuture;
 use domicile::shared::telemetry::is_safe_to_log;
 use domicile_test_support::process::TestProcess;
 use domicile_test_support::{clusters, gateway_client, log, postgres_server, psql, subnet, volume};
+use futures::FutureExt as _;
+use futures::future::LocalBoxFuture;
 use nix::unistd::User;
 use tracing::level_filters::LevelFilter;
 

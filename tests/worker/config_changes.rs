@@ -321,11 +321,15 @@ async fn ends_unknown_subject_as_no_match_and_erases_table_added_late() {
     fixture.write_revision(3, &extended_targets, None);
     wait_for_ledger_revision(&fixture, 3).await;
     let (ledger, id) = (fixture.ledger_admin().await, first_request_id(&requests));
-    wait_until("the request ends once the settle time is skipped", async || {
-        let sql = "UPDATE ledger.step SET due_at = now() WHERE state = 'waiting' AND due_at > now()";
-        ledger.execute(sql, &[]).await.unwrap();
-        count_open_requests(&ledger, &[id]).await.unwrap() == 0
-    })
+    wait_until(
+        "the request ends once the settle time is skipped",
+        async || {
+            let sql =
+                "UPDATE ledger.step SET due_at = now() WHERE state = 'waiting' AND due_at > now()";
+            ledger.execute(sql, &[]).await.unwrap();
+            count_open_requests(&ledger, &[id]).await.unwrap() == 0
+        },
+    )
     .await;
     assert_eq!(fixture.read_request(id).await.state, RequestState::Closed);
     let remaining = db.query("SELECT FROM parcel", &[]).await.unwrap();

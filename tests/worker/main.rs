@@ -134,7 +134,10 @@ async fn erases_subjects_one_at_a_time_with_evidence() {
     // The worker updates its metrics after the ledger's commit.
     let step_count = 2.0 * all_requests.len() as f64;
     let observed = async || worker.metric("rights_propagation_seconds_count", "").await;
-    wait_until("every step is observed", async || observed().await >= step_count).await;
+    wait_until("every step is observed", async || {
+        observed().await >= step_count
+    })
+    .await;
     assert_eq!(observed().await, step_count);
     assert_eq!(worker.get("/livez").await.unwrap().0, 200);
 }
@@ -170,11 +173,15 @@ async fn erases_cache_again_after_late_write() {
         .await
         .unwrap();
     let ids: Vec<Uuid> = requests.keys().copied().collect();
-    wait_until("the requests end once the settle time is skipped", async || {
-        let sql = "UPDATE ledger.step SET due_at = now() WHERE state = 'waiting' AND due_at > now()";
-        ledger.execute(sql, &[]).await.unwrap();
-        checker::count_open_requests(&ledger, &ids).await.unwrap() == 0
-    })
+    wait_until(
+        "the requests end once the settle time is skipped",
+        async || {
+            let sql =
+                "UPDATE ledger.step SET due_at = now() WHERE state = 'waiting' AND due_at > now()";
+            ledger.execute(sql, &[]).await.unwrap();
+            checker::count_open_requests(&ledger, &ids).await.unwrap() == 0
+        },
+    )
     .await;
     let resurrections = fixture.workers[0]
         .metric("rights_resurrections_total", "sink=\"cache\"")
@@ -214,7 +221,10 @@ async fn unreachable_target_does_not_block_others_and_recovers_promptly() {
     assert_eq!(count_done("nowhere").await, 0);
     let worker = &fixture.workers[0];
     wait_until("the circuit breaker opens", async || {
-        worker.metric("rights_breaker_state", "sink=\"nowhere\"").await > 0.0
+        worker
+            .metric("rights_breaker_state", "sink=\"nowhere\"")
+            .await
+            > 0.0
     })
     .await;
     let failures: i32 = ledger

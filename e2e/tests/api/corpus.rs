@@ -292,7 +292,7 @@ async fn run_corpus(fixture: &ApiFixture, cases: &[AdmissionCase]) -> Result<()>
             AdmissionOutcome::AsExpected => {}
             AdmissionOutcome::Missed(detail) => missed.push(format!("{}: {detail}", case.name)),
             AdmissionOutcome::FalsePositive(detail) => {
-                false_alarms.push(format!("{}: {detail}", case.name))
+                false_alarms.push(format!("{}: {detail}", case.name));
             }
         }
     }

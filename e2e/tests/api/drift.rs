@@ -56,7 +56,7 @@ async fn run_cases(fixture: &ApiFixture, drifts: &[DriftCase]) -> Result<DriftRe
             }
             DriftOutcome::Missed(detail) => results.missed.push(format!("{name}: {detail}")),
             DriftOutcome::FalsePositive(detail) => {
-                results.false_alarms.push(format!("{name}: {detail}"))
+                results.false_alarms.push(format!("{name}: {detail}"));
             }
         }
     }

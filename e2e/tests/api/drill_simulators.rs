@@ -14,7 +14,7 @@ use domicile::api::drill_progress::{
 };
 use domicile::api::failover_drill::DrillMeasured;
 use domicile::api::labels::STAND_STILL;
-use domicile::api::stand_still::StandStill;
+use domicile::api::suspension::StandStill;
 use domicile::drill::identity::RunCertificate;
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};

@@ -569,7 +569,7 @@ fn creates_witness_for_multiple_instances_and_preserves_its_data() {
     // With a third instance the witness stays, because it may vote until the instances remove it
     // from the configuration.
     world.update_store(|s| {
-        s.spec.placement = store(&[("us-west", 2), ("us-east", 1)]).spec.placement
+        s.spec.placement = store(&[("us-west", 2), ("us-east", 1)]).spec.placement;
     });
     world.settle();
     assert!(world.observed.children.contains_key(&witness));

@@ -4,8 +4,8 @@
 use std::fmt::Write as _;
 use std::io::Cursor;
 
-use zip::ZipArchive;
 use domicile_test_support::bench_results::{BenchResult, percentile};
+use zip::ZipArchive;
 
 use super::stack::BenchmarkStack;
 use crate::connectors::suite::test_subject;

@@ -12,10 +12,10 @@ use domicile::ledger::model::{Identifiers, PrivacyRequestKind, Submission};
 use domicile::ledger::{EncryptedSubmission, Ledger};
 use domicile::rules::deadlines::compute_deadlines;
 use domicile::shared::postgres::tls_client_config;
+use domicile_test_support::bench_results::{BenchResult, format_table, percentile};
 use jiff::{Timestamp, ToSpan as _, Unit};
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval, sleep};
-use domicile_test_support::bench_results::{BenchResult, percentile, format_table};
 
 use super::{env_or, is_selected, write_results};
 use crate::desk::browser::driver::Browser;

@@ -1,9 +1,9 @@
 //! Measures the latency of erasing one data subject from eight systems, from submission until the
 //! request is closed.
 
-use domicile_test_support::bench_results::{BenchResult, percentile};
 use super::stack::BenchmarkStack;
 use crate::connectors::suite::test_subject;
+use domicile_test_support::bench_results::{BenchResult, percentile};
 
 /// The kind and target name of each system.
 const SYSTEMS: [(&str, &str); 8] = [

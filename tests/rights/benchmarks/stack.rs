@@ -11,8 +11,8 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use super::systems::{self, BenchmarkSystem};
-use crate::gateway_client::GatewayClient;
 use crate::gateway::fixture::{GatewayFixture, RunningGateway, WORKFLOW};
+use crate::gateway_client::GatewayClient;
 use crate::servers::{WAIT_TIMEOUT, temp_dir};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(5);

@@ -454,7 +454,7 @@ impl TargetFixture for KafkaFixture {
                 InjectedFault::LimitReached => {
                     client
                         .set_topic_config(topic, "max.message.bytes", Some("1"))
-                        .await
+                        .await;
                 }
                 InjectedFault::DiskFull | InjectedFault::Busy => return false,
             }
@@ -470,7 +470,7 @@ impl TargetFixture for KafkaFixture {
                 InjectedFault::LimitReached => {
                     client
                         .set_topic_config(topic, "max.message.bytes", None)
-                        .await
+                        .await;
                 }
                 InjectedFault::DiskFull | InjectedFault::Busy => {}
             }

@@ -351,10 +351,8 @@ async fn residue_period_includes_binary_log_retention() {
     let Ok(Presence::Absent { residue_until, .. }) = presence else {
         panic!("{presence:?}");
     };
-    let days = |residue_until: Option<jiff::Timestamp>| {
-        let remaining = residue_until
-            .unwrap()
-            .duration_since(jiff::Timestamp::now());
+    let days = |residue_until: Option<Timestamp>| {
+        let remaining = residue_until.unwrap().duration_since(Timestamp::now());
         (remaining.as_hours() + 1) / 24
     };
     // The rotation interval is unknown, so the connector assumes 30 days.

@@ -244,16 +244,22 @@ async fn unavailable_replica_keeps_step_open() {
     })
     .await;
     wait_until("the stream has a leader and current replicas", async || {
-        let info = servers[0].api_request("STREAM.INFO.ORDERS", json!({})).await;
+        let info = servers[0]
+            .api_request("STREAM.INFO.ORDERS", json!({}))
+            .await;
         let replicas = info["cluster"]["replicas"].as_array().into_iter().flatten();
-        replicas.filter(|replica| replica["current"] == true).count() == 2
+        replicas
+            .filter(|replica| replica["current"] == true)
+            .count()
+            == 2
     })
     .await;
     let credentials = temp_dir();
     write_url(credentials.path(), "orders", &url);
     let orders = target("orders", "ORDERS", &SUBJECT_TEMPLATES);
-    let new_connector =
-        |limits| build_connector(&orders, credentials.path(), credentials.path(), "x", limits).unwrap();
+    let new_connector = |limits| {
+        build_connector(&orders, credentials.path(), credentials.path(), "x", limits).unwrap()
+    };
     let (connector, subjects) = (new_connector(TEST_LIMITS), [test_subject(1)]);
     let id = &subjects[0].values("customerId")[0];
     let client = servers[0].connect_as_admin().await;
@@ -287,16 +293,19 @@ async fn unavailable_replica_keeps_step_open() {
     })
     .await;
     let backdated = backdate(&evidence[0], 3600);
-    wait_until("the probe gives up on the stopped replica only", async || {
-        let Some(Presence::Absent {
-            residue_until,
-            evidence,
-        }) = presence(&backdated).await
-        else {
-            return false;
-        };
-        assert!(residue_until.is_some());
-        evidence.0["replicas"] == json!({"haveIt": 1, "awayOrBehind": 1})
-    })
+    wait_until(
+        "the probe gives up on the stopped replica only",
+        async || {
+            let Some(Presence::Absent {
+                residue_until,
+                evidence,
+            }) = presence(&backdated).await
+            else {
+                return false;
+            };
+            assert!(residue_until.is_some());
+            evidence.0["replicas"] == json!({"haveIt": 1, "awayOrBehind": 1})
+        },
+    )
     .await;
 }

@@ -138,7 +138,10 @@ async fn erased_unacknowledged_message_is_not_redelivered() {
         let message = response.ok().filter(|message| message.status.is_none());
         message.map(|message| message.subject.to_string())
     };
-    wait_until("a message is delivered", async || fetch_next().await.is_some()).await;
+    wait_until("a message is delivered", async || {
+        fetch_next().await.is_some()
+    })
+    .await;
     let connector = fixture.connector();
     let evidence = erase_ok(&*connector, &batch).await;
     assert_absent(&*connector, &batch, &evidence).await;
@@ -147,7 +150,10 @@ async fn erased_unacknowledged_message_is_not_redelivered() {
     let mut deliveries = 0;
     wait_until("the later message is redelivered", async || {
         if let Some(subject) = fetch_next().await {
-            assert_eq!(subject, "profile.bystander", "an erased message was redelivered");
+            assert_eq!(
+                subject, "profile.bystander",
+                "an erased message was redelivered"
+            );
             deliveries += 1;
         }
         deliveries == 2

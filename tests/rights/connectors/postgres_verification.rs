@@ -294,7 +294,9 @@ async fn locked_row_blocks_only_its_subject() {
         .batch_execute("LOCK TABLE shop.customers")
         .await
         .unwrap();
-    let results = assert_finishes(erase(&*connector, &subjects)).await.unwrap();
+    let results = assert_finishes(erase(&*connector, &subjects))
+        .await
+        .unwrap();
     assert!(results.iter().all(|result| {
         result
             .as_ref()

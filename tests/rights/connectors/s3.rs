@@ -311,7 +311,8 @@ impl S3Fixture {
                         ("version-id-marker", &markers.1),
                     ]);
                 }
-                let S3Response { status, body } = self.request(Method::Get, "", &query, &[], "").await;
+                let S3Response { status, body } =
+                    self.request(Method::Get, "", &query, &[], "").await;
                 if status == 404 {
                     return Vec::new();
                 }
@@ -385,7 +386,10 @@ impl S3Fixture {
 /// Decodes a key of a listing, in which `+` stands for a space.
 fn url_decode(text: &str) -> String {
     let text = text.replace('+', " ");
-    percent_decode_str(&text).decode_utf8().unwrap().into_owned()
+    percent_decode_str(&text)
+        .decode_utf8()
+        .unwrap()
+        .into_owned()
 }
 
 impl TargetFixture for S3Fixture {

@@ -87,7 +87,7 @@ async fn postgresql_secrets_are_flagged_until_withheld() {
     let fixture = postgres::postgres_with_schema(SCHEMA_SQL).await;
     let connect = |withhold: &[&str]| postgres_connector(&fixture, withhold);
     assert_secrets_are_flagged_until_withheld(connect, async |sql| {
-        fixture.server.execute(sql).await
+        fixture.server.execute(sql).await;
     })
     .await;
 }
@@ -100,7 +100,7 @@ async fn mariadb_secrets_are_flagged_until_withheld() {
         fixture.connector_for_target(&with_withhold(target, withhold))
     };
     assert_secrets_are_flagged_until_withheld(connect, async |sql| {
-        fixture.server.execute(sql).await
+        fixture.server.execute(sql).await;
     })
     .await;
 }

@@ -215,9 +215,8 @@ fn assert_no_identifier_leak(output: &str, subjects: &[Identifiers]) {
     let logs = captured_logs();
     // Searching the logs is slow, and this one search rules out most identifiers.
     let logs_have_digits = logs.contains(CANARY_DIGITS);
-    let is_logged = |value: &str| {
-        (logs_have_digits || !value.contains(CANARY_DIGITS)) && logs.contains(value)
-    };
+    let is_logged =
+        |value: &str| (logs_have_digits || !value.contains(CANARY_DIGITS)) && logs.contains(value);
     for (_, value) in subjects.iter().flat_map(Identifiers::iter) {
         // Shorter values occur by chance.
         if value.len() >= 6 {

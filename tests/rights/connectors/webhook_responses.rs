@@ -19,7 +19,9 @@ use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use super::suite::{TEST_LIMITS, as_subjects, erase, erase_ok, expire_response_timeout, probe, test_subject};
+use super::suite::{
+    TEST_LIMITS, as_subjects, erase, erase_ok, expire_response_timeout, probe, test_subject,
+};
 use super::webhook::{SIGNING_KEY, target, webhook_connector, write_signing_key};
 use crate::servers::temp_dir;
 use crate::subnet::Subnet;

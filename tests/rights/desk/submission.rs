@@ -66,7 +66,7 @@ async fn resubmitted_form_creates_one_request() {
         // If the user goes back and changes the form, the desk reports a conflict and keeps the
         // input. Submitting that page creates a new request.
         let changed = fixture
-            .submit_form(&form, "/file", &self::form_fields("access"))
+            .submit_form(&form, "/file", &form_fields("access"))
             .await;
         assert_eq!(changed.status, 409, "{changed:?}");
         assert!(
@@ -79,7 +79,7 @@ async fn resubmitted_form_creates_one_request() {
         );
         let other = submitted_id(
             &fixture
-                .submit_form(&changed, "/file", &self::form_fields("access"))
+                .submit_form(&changed, "/file", &form_fields("access"))
                 .await,
         );
         assert_ne!(other, id);

@@ -7,9 +7,9 @@ use axum::body::Body;
 use domicile::ledger::encryption::Keyring;
 use serde_json::{Value, json};
 
-use crate::gateway_client::{GatewayClient, GatewayResponse, post_request};
 use super::fixture::{CANARY, GatewayFixture};
 use super::{assert_no_leak, count_open_requests, deletion_request};
+use crate::gateway_client::{GatewayClient, GatewayResponse, post_request};
 use crate::with_timeout;
 
 /// Posts `body` unchanged.

@@ -86,7 +86,7 @@ async fn external_clients_reach_primary_with_verified_hostnames() -> Result<()> 
     let mut wrong_host = secret.clone();
     let uri = wrong_host["uri"].replace("db.example.com", "db.example.net");
     wrong_host.insert("uri".to_owned(), uri);
-    let result = self::query_externally(&scope, &wrong_host, dir.path(), "select 1").await;
+    let result = query_externally(&scope, &wrong_host, dir.path(), "select 1").await;
     let message = format!(
         "{:#}",
         result.err().context("the host name was not verified")?

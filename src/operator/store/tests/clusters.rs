@@ -309,7 +309,7 @@ fn new_pvc_is_large_enough_for_remote_primary() {
     let mut east = world_in_cluster("us-east");
     report_remote_instances(&mut east, "consumers-1", true);
     east.update_store(|s| {
-        s.status.as_mut().unwrap().elsewhere[0].volume_wanted = Some("7Gi".into())
+        s.status.as_mut().unwrap().elsewhere[0].volume_wanted = Some("7Gi".into());
     });
     east.settle();
     assert_eq!(requested_size(&east.observed.workload.pvcs[0]), "7Gi");

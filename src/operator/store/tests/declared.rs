@@ -130,7 +130,7 @@ fn store_is_not_ready_until_primary_applies_declarations() {
     assert_eq!(status_and_reason(&world, conditions::READY), updating);
 
     report_from_primary(&mut world, |primary, fingerprint| {
-        primary.declared = fingerprint
+        primary.declared = fingerprint;
     });
     assert_eq!(world.condition(conditions::DECLARED).0, "True");
     assert_eq!(world.condition(conditions::READY).0, "True");

@@ -463,7 +463,7 @@ fn never_deletes_pvc_that_may_be_the_last_good_copy() {
             w.observed
                 .workload
                 .pods
-                .retain(|p| p.name_any() != "consumers-3")
+                .retain(|p| p.name_any() != "consumers-3");
         }) as fn(&mut World),
         |w| w.update_store(|s| s.status.as_mut().unwrap().instances[0].durable = Some(false)),
         |w| w.update_store(|s| s.status.as_mut().unwrap().instances[0].ready = Some(false)),

@@ -212,7 +212,7 @@ fn older_instance_manager_without_parameter_hash_does_not_block_ready() {
     world.settle();
     // The instances report a pending restart for a setting that a restart did not apply.
     report_status(&mut world, &INSTANCES, |e, _| {
-        e.pending_restart = Some(true)
+        e.pending_restart = Some(true);
     });
     assert!(reconcile(&mut world).is_empty());
     assert_eq!(ready_condition(&world).0, "True");

@@ -22,7 +22,7 @@ fn pooler_steps_affect_only_client_access() {
     let mut world = sample_world();
     world.settle();
     world.update_store(|s| {
-        s.spec.pooler = serde_json::from_value(json!({ "image": "pgbouncer:1" })).ok()
+        s.spec.pooler = serde_json::from_value(json!({ "image": "pgbouncer:1" })).ok();
     });
     let steps = world.plan().steps;
     assert!(steps.len() > 4);
@@ -43,7 +43,7 @@ fn poolers_run_in_permitted_regions_and_are_removed_completely() {
     world.settle();
     let before = world.snapshot();
     world.update_store(|s| {
-        s.spec.pooler = serde_json::from_value(json!({ "image": "pgbouncer:1" })).ok()
+        s.spec.pooler = serde_json::from_value(json!({ "image": "pgbouncer:1" })).ok();
     });
     world.settle();
     let ready = world.condition(READY);

@@ -108,7 +108,7 @@ fn unbound_pvc_follows_its_instance_to_another_zone() {
 fn store_deletion_keeps_user_created_pvc() {
     let mut world = sample_world();
     world.update_store(|s| {
-        s.spec.deletion_policy = serde_json::from_value(json!("Delete")).unwrap()
+        s.spec.deletion_policy = serde_json::from_value(json!("Delete")).unwrap();
     });
     world.settle();
     let mut user_pvc = world.observed.workload.pvcs[0].clone();
@@ -133,7 +133,7 @@ fn store_deletion_follows_deletion_policy() {
     for (policy, remaining) in [("Retain", 3), ("Delete", 0)] {
         let mut world = sample_world();
         world.update_store(|s| {
-            s.spec.deletion_policy = serde_json::from_value(json!(policy)).unwrap()
+            s.spec.deletion_policy = serde_json::from_value(json!(policy)).unwrap();
         });
         world.settle();
         world.update_store(|s| s.metadata.deletion_timestamp = Some(Time(NOW)));

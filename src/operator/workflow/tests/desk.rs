@@ -128,7 +128,7 @@ fn identifier_labels_reach_only_the_desk() {
 
     let labels = [("customerId".to_owned(), "Customer number".to_owned())];
     cluster.update_workflow(|w| {
-        w.spec.desk.as_mut().unwrap().identifier_labels = labels.clone().into()
+        w.spec.desk.as_mut().unwrap().identifier_labels = labels.clone().into();
     });
     cluster.settle();
     assert!(desk_file(&cluster).contains(r#""identifierLabels":{"customerId":"Customer number"}"#));

@@ -165,7 +165,7 @@ fn takes_over_one_region_while_another_stays_external() {
         annotations.contains_key(labels::TAKE_REPLICAS)
     };
     set_scaling_report(&mut cluster, |t| {
-        *t = two_pools(ScaleOutcome::RecommendOnly)
+        *t = two_pools(ScaleOutcome::RecommendOnly);
     });
     assert!(has_annotation(&cluster), "the takeover was not applied");
     set_scaling_report(&mut cluster, |t| *t = two_pools(ScaleOutcome::Applied));
