@@ -1,7 +1,10 @@
-//! Records in the evidence which rules did not apply to a request.
+//! A connector wrapper that adds to the evidence (the stored record of an erasure or export) which
+//! identifiers a target was not searched by.
 //!
-//! A request may carry only one of several alternative identifiers. Data that only the others would
-//! find is not searched, and a proof must not suggest otherwise.
+//! The rules of a target (an external system with personal data) can find a data subject by
+//! alternative identifiers, such as a customer ID or an email address. A request may carry only one
+//! of them. Data that only the others would find is not searched, and the evidence must not suggest
+//! otherwise.
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
@@ -12,7 +15,7 @@ use domicile_api::rights_targets::IdentifierRequirements;
 use domicile_ledger::model::{Evidence, Finding};
 use domicile_ledger::workflow_file::Target;
 
-/// Wraps the connector of a target that has alternative rules.
+/// Wraps `inner` if the target accepts alternative identifiers, and otherwise returns it as is.
 pub fn report_unsearched(inner: Box<dyn Connector>, target: &Target) -> Box<dyn Connector> {
     let requirements = target.system.requirements();
     if !requirements.has_alternatives() {
@@ -24,12 +27,15 @@ pub fn report_unsearched(inner: Box<dyn Connector>, target: &Target) -> Box<dyn 
     })
 }
 
+/// Delegates to `inner`, and annotates the evidence of exports and of probes (the reads that verify
+/// an erasure) that find no data.
 struct UnsearchedReporter {
     inner: Box<dyn Connector>,
     requirements: IdentifierRequirements,
 }
 
 impl UnsearchedReporter {
+    /// Records the identifiers that the target's rules use and that this request lacks.
     fn annotate(&self, subject: Subject<'_>, evidence: &mut Evidence) {
         let has_identifier = |name: &str| subject.identifiers.has(name);
         let unsearched = self.requirements.unsearched(has_identifier);

@@ -1,6 +1,8 @@
-//! The effect of a rule on other data subjects who share a document with the one being erased.
+//! Names what other people lose when one data subject is erased from a MongoDB or OpenSearch
+//! document that they share, such as a household with an array of members. The configuration checks
+//! of both connectors use it to word their warning.
 
-/// What other data subjects lose when the rule is applied.
+/// What the other data subjects in a shared document lose to one data subject's erasure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CollateralLoss {
     /// The documents are deleted.

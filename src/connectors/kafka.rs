@@ -1,10 +1,12 @@
-//! The Kafka connector, which erases and exports records whose keys contain a data subject's
-//! identifiers.
+//! The Kafka connector, with which a worker erases and exports the records whose keys contain a
+//! data subject's identifiers. The target (the configured cluster) has one rule per topic: a
+//! template for the record keys, or "erased by retention".
 //!
 //! On a compacted topic, the connector writes a tombstone to every partition that has the data
-//! subject's records, and the log cleaner removes the records later. A probe therefore always
-//! reports a residue deadline, which follows from the topic's configuration. Nothing is written to
-//! a topic that is erased by retention. All of a target's topics are validated before the first
+//! subject's records, and the log cleaner removes the records later. A successful probe (the read
+//! that verifies an erasure) therefore always reports until when residue (erased records that are
+//! still on disk) remains, which follows from the topic's configuration. Nothing is written to a
+//! topic that is erased by retention. All of a target's topics are validated before the first
 //! write.
 
 mod checks;
@@ -48,9 +50,12 @@ pub struct KafkaConnector {
     tls: bool,
     mechanism: Option<SaslMechanism>,
     rules: Vec<TopicRule>,
+    /// The target's `residueDays`: how long erased data is declared to remain in files and backups.
     residue: Option<Residue>,
     limits: ConnectorLimits,
+    /// The cached client for erasures.
     erase_client: Mutex<Option<KafkaClient>>,
+    /// The cached client for probes, exports and configuration checks.
     probe_client: Mutex<Option<KafkaClient>>,
 }
 
@@ -134,6 +139,7 @@ impl KafkaConnector {
         Ok((client, topics))
     }
 
+    /// Builds the record keys of each data subject, in input order.
     fn subject_keys(&self, subjects: &[Subject<'_>]) -> Vec<SubjectKeys> {
         let keys_for = |subject: &Subject<'_>| {
             let rules = self.rules.iter();

@@ -1,4 +1,6 @@
-//! The texts that earlier releases gave to the omissions of these connectors.
+//! The wording that earlier releases gave to omissions. An omission is a warning from a connector's
+//! configuration check that personal data may escape erasure. It keeps privacy requests open until
+//! an administrator fixes or accepts it.
 //!
 //! These texts are frozen. An entry of `spec.acceptedOmissions` can name an omission by its whole
 //! text, so changing one character would void existing acceptances and keep requests open after an
@@ -44,14 +46,14 @@ pub fn retained_tombstones(name: &str) -> String {
     )
 }
 
-/// MongoDB: no document has a `where` field.
+/// MongoDB: no document of collection `name` has a field that the erasure rule matches on.
 pub fn missing_field(name: &str, field: &str) -> String {
     format!(
         "no document of {name} has a field {field}, so nobody is found there: correct the workflow if it is called otherwise"
     )
 }
 
-/// MongoDB: no document has an `only` value.
+/// MongoDB: no document of collection `name` has the value that the rule's `only` filter requires.
 pub fn missing_value(name: &str, field: &str, value: &str) -> String {
     format!(
         "no document of {name} has {value} in {field}, so nobody is found there: correct only if it is written otherwise"

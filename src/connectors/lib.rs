@@ -1,5 +1,6 @@
-//! Connectors that workers use to erase and export a data subject's data, with one module per
-//! target type.
+//! Connectors: the drivers with which a worker (a pod that executes privacy requests) erases and
+//! exports a data subject's data. There is one module per type of target (an external system, such
+//! as Redis or Kafka). A target's rules are the configuration entries that select the data.
 //!
 //! [`build_connector`] selects the connector for a target. The PostgreSQL connector and the code
 //! that all connectors share are in the `domicile-erasure` crate. The other modules here are:
@@ -7,9 +8,9 @@
 //! - `templates`: name templates for targets that address data by key, NATS subject or object name
 //! - `shared_documents` and `collateral_loss`: checks for rules that would erase other data
 //!   subjects' data from document databases
-//! - `withholding`: the export filter that wraps every connector
-//! - `alternatives`: a wrapper that records in the evidence which rules did not apply to a request
-//! - `legacy_text`: the frozen texts by which omissions were accepted in earlier releases
+//! - `withholding`: a wrapper for every connector that keeps configured fields out of exports
+//! - `alternatives`: a wrapper that records the identifiers that a request lacked
+//! - `legacy_text`: the frozen wording of warnings that users accepted in earlier releases
 //!
 //! See docs/dev/worker.md for how to add a connector. Every connector must pass the suite in
 //! tests/rights/connectors.

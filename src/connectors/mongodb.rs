@@ -1,9 +1,11 @@
-//! The MongoDB connector, which erases and exports documents whose fields hold a data subject's
-//! identifiers.
+//! The MongoDB connector, with which a worker erases and exports the documents whose fields hold a
+//! data subject's identifiers. Each rule of the target (the configured database) names a collection
+//! and the fields to match, and deletes documents, clears fields or removes array elements.
 //!
-//! Erased data remains for some time in the oplog, the journal and the data files of every member,
-//! so a probe always reports a residue deadline. All of a target's collections are validated before
-//! the first write.
+//! Erased data remains for some time in the oplog, the journal and the data files of every member.
+//! A successful probe (the read that verifies an erasure) therefore always reports until when this
+//! residue remains. All of a target's collections are validated before the first write. Each
+//! operation returns evidence: a JSON record of what it did, which is stored with the request.
 
 mod array_elements;
 mod checks;
@@ -54,10 +56,13 @@ pub struct MongoDbConnector {
     /// The directory with `url` and, optionally, `ca.crt`.
     credentials_dir: PathBuf,
     rules: Vec<CollectionErasure>,
+    /// The identifiers that a request must carry for these rules.
     requirements: IdentifierRequirements,
+    /// The target's `residueDays`: how long erased data is declared to remain in files and backups.
     residue: Option<Residue>,
     limits: ConnectorLimits,
     erase_client: ClientCache,
+    /// The cached client for probes, exports and configuration checks.
     probe_client: ClientCache,
 }
 
@@ -136,6 +141,7 @@ impl MongoDbConnector {
         }
     }
 
+    /// Applies each rule to the whole batch, and returns each data subject's evidence or error.
     async fn erase_subjects(
         &self,
         subjects: &[Subject<'_>],
@@ -215,6 +221,8 @@ impl MongoDbConnector {
         documents.into()
     }
 
+    /// Reports for each data subject whether the primary still has unerased documents. Secondaries
+    /// are read too, but affect only the evidence and the residue period.
     async fn probe_subjects(
         &self,
         subjects: &[Subject<'_>],
@@ -295,6 +303,8 @@ impl MongoDbConnector {
             .len()
             .saturating_sub(confirmed_secondaries);
         if !topology.secondaries.is_empty() {
+            // `showIt` counts the secondaries that confirmed the erasure, `awayOrBehind` the
+            // others.
             let secondaries = json!({"showIt": confirmed_secondaries, "awayOrBehind": lagging});
             evidence.insert("secondaries".into(), secondaries);
         }

@@ -1,9 +1,10 @@
-//! The connector for MySQL and MariaDB, which erases a data subject's rows from all tables in one
-//! transaction.
+//! The connector for MySQL and MariaDB, with which a worker erases and exports a data subject's
+//! rows. Each rule of the target (the configured server) selects the rows of one table. An erasure
+//! covers all tables in one transaction.
 //!
-//! Erasures and probes use separate cached connections. [`catalog`] reads the table definitions,
-//! [`rules`] resolves the workflow's rules against them, [`row_query`] finds candidate rows, and
-//! [`columns`] decides which of them match.
+//! Erasures and probes (the reads that verify an erasure) use separate cached connections.
+//! [`catalog`] reads the table definitions, [`rules`] resolves the workflow's rules against them,
+//! [`row_query`] finds candidate rows, and [`columns`] decides which of them match.
 //!
 //! The server's comparison never decides whether two values are equal. A connection in an uncertain
 //! state is never reused.
@@ -49,8 +50,8 @@ use domicile_ledger::model::{Evidence, Finding};
 use domicile_ledger::workflow_file::Target;
 use domicile_shared::target_error::{FailureReason, TargetError};
 
-/// Maximum number of data subjects per transaction. It limits the impact of a poison item and the
-/// length of conditions.
+/// Maximum number of data subjects per transaction. It limits the length of conditions, and how
+/// many others are affected when one data subject makes the transaction fail.
 const MAX_BATCH_SIZE: usize = 100;
 
 /// The connector for one MySQL or MariaDB server.
@@ -58,9 +59,11 @@ pub struct MySqlConnector {
     /// The directory with `url` and, optionally, `ca.crt`.
     credentials_dir: PathBuf,
     rules: Vec<TableErasure>,
+    /// The identifiers that a request must carry for these rules.
     requirements: IdentifierRequirements,
     /// The names of the identifiers that each rule uses.
     rule_identifiers: Vec<Vec<String>>,
+    /// The target's `residueDays`: how long erased data is declared to remain in files and backups.
     residue: Option<Residue>,
     limits: ConnectorLimits,
     erase_connection: Mutex<Option<MySqlConnection>>,
@@ -106,6 +109,8 @@ impl MySqlConnector {
         }
     }
 
+    /// Returns the data subjects whose identifiers are usable, and one result slot per input, in
+    /// which the others already have their error.
     fn partition_subjects<'a, T>(
         &self,
         subjects: &'a [Subject<'a>],

@@ -1,9 +1,13 @@
-//! The NATS JetStream connector, which erases and exports a stream's messages by their NATS
-//! subjects.
+//! The NATS JetStream connector, with which a worker erases and exports a data subject's messages
+//! in one stream. Each rule of the target (the configured stream) is a NATS subject template, such
+//! as `orders.{customerId}.>`. The type `Subject` is a data subject (a person), not a NATS subject.
 //!
 //! The server overwrites messages that are deleted individually, but leaves purged messages in its
 //! files. The connector therefore prefers deletion if the stream allows it. It never reads from a
 //! mirror that has stopped following its origin.
+//!
+//! A probe is the read that verifies an erasure. Evidence is the JSON record of an operation, which
+//! is stored with the request.
 
 mod checks;
 mod connection;
@@ -54,7 +58,9 @@ pub struct NatsConnector {
     stream: Arc<str>,
     /// The streams that the workflow also erases from.
     target_streams: Vec<String>,
+    /// The NATS subject templates, one per rule.
     subjects: SubjectTemplates,
+    /// The target's `residueDays`: how long erased data is declared to remain in files and backups.
     residue: Option<Residue>,
     limits: ConnectorLimits,
     erase_connection: Mutex<Option<NatsConnection>>,
@@ -192,6 +198,7 @@ impl NatsConnector {
         Ok(batch)
     }
 
+    /// Deletes or purges each data subject's messages, and returns their evidence or error.
     async fn erase_subjects(
         &self,
         subjects: &[Subject<'_>],
@@ -251,6 +258,8 @@ impl NatsConnector {
         Evidence(evidence)
     }
 
+    /// Reports for each data subject whether a message still matches one of their filters. `erased`
+    /// is the evidence of the erasures, in the order of `subjects`.
     async fn probe_subjects(
         &self,
         subjects: &[Subject<'_>],
@@ -304,10 +313,11 @@ impl NatsConnector {
         evidence_fields.insert("storage".into(), json!(storage));
         if stream.replica_count() > 0 {
             let (total, lagging) = (stream.replica_count(), stream.lagging_replica_count());
+            // `haveIt` counts the replicas that are caught up, `awayOrBehind` the others.
             let replicas = json!({"haveIt": total - lagging, "awayOrBehind": lagging});
             evidence_fields.insert("replicas".into(), replicas);
         }
-        let bounded = match stream.remnants(elapsed) {
+        let residue_until = match stream.remnants(elapsed) {
             StreamRemnants::Unknown => {
                 let message = "failed to verify the erasure: the time of the erasure was not recorded. The stream's files, replicas or \
                  sources may still hold the erased messages, so the erasure must be repeated";
@@ -328,7 +338,7 @@ impl NatsConnector {
         let evidence = Evidence(evidence_fields);
         Ok(Presence::Absent {
             evidence,
-            residue_until: bounded,
+            residue_until,
         })
     }
 }

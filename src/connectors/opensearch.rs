@@ -1,9 +1,11 @@
-//! Connector for OpenSearch and Elasticsearch. Finds a data subject's documents by exact matches on
-//! identifier fields.
+//! The connector for OpenSearch and Elasticsearch, with which a worker erases and exports a data
+//! subject's documents. Each rule of the target (the configured cluster) names an index or pattern,
+//! and the fields that must exactly match the data subject's identifiers.
 //!
-//! Erasures and probes count each data subject's documents on every shard after a refresh. Deleted
-//! documents remain in segment files until a merge, so a successful probe always reports a residue
-//! period. Nothing is deleted before the indices of all rules have been validated.
+//! Erasures and probes (the reads that verify an erasure) count each data subject's documents on
+//! every shard after a refresh. Deleted documents remain in segment files until a merge, so a
+//! successful probe always reports until when this residue remains. Nothing is deleted before the
+//! indices of all rules have been validated.
 
 mod array_elements;
 mod checks;
@@ -48,7 +50,9 @@ pub struct OpenSearchConnector {
     /// The directory that holds `url` and optionally `ca.crt`.
     credentials: PathBuf,
     rules: Vec<IndexErasure>,
+    /// The identifiers that a request must carry for these rules.
     requirements: IdentifierRequirements,
+    /// The target's `residueDays`: how long erased data is declared to remain in files and backups.
     residue: Option<Residue>,
     limits: ConnectorLimits,
     erase_client: Mutex<Option<OpenSearchClient>>,
@@ -169,6 +173,7 @@ impl OpenSearchConnector {
         Ok(())
     }
 
+    /// Counts and then erases each data subject's documents, rule by rule.
     async fn erase_batch(
         &self,
         subjects: &[Subject<'_>],
@@ -218,6 +223,8 @@ impl OpenSearchConnector {
         }))
     }
 
+    /// Builds the evidence (the stored JSON record of an erasure or export) from the document
+    /// counts per rule.
     fn evidence(&self, counts: &[u64]) -> Evidence {
         let mut documents: Map<String, Value> = Map::new();
         for (rule, count) in self.rules.iter().zip(counts) {
@@ -232,6 +239,7 @@ impl OpenSearchConnector {
         Evidence(evidence)
     }
 
+    /// Reports for each data subject whether any rule still matches a document.
     async fn probe_batch(
         &self,
         subjects: &[Subject<'_>],

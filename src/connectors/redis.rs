@@ -1,8 +1,13 @@
-//! Connector for Redis and Valkey. Addresses keys by name, or finds them by scanning the keyspace.
+//! The connector for Redis and Valkey, with which a worker erases and exports a data subject's
+//! keys. The target (the configured server) lists key templates, such as `session:{customerId}:*`.
+//! Keys are addressed by name, or found by scanning the keyspace.
 //!
 //! A key that was deleted from memory can reappear from a persistence file or a replica, so a probe
-//! also evaluates the server's `INFO` (see [`remnants`]). The connector only talks to the primary,
-//! and leaves file rewrites to a server that performs them by itself.
+//! (the read that verifies an erasure) also evaluates the server's `INFO` (see [`remnants`]). The
+//! connector only talks to the primary, and leaves file rewrites to a server that performs them by
+//! itself.
+//!
+//! Evidence is the JSON record of an operation, which is stored with the request.
 
 mod checks;
 mod connection;
@@ -48,7 +53,9 @@ pub struct RedisConnector {
     /// The directory that holds `url` and optionally `ca.crt`.
     credentials: PathBuf,
     templates: Vec<Template>,
+    /// Rejects identifiers that could match another data subject's keys.
     guard: IdentifierGuard,
+    /// The target's `residueDays`: how long erased data is declared to remain in files and backups.
     residue: Option<Residue>,
     limits: ConnectorLimits,
     erase_connection: Mutex<Option<Connection>>,
@@ -101,6 +108,8 @@ impl RedisConnector {
         (batch, failures)
     }
 
+    /// Deletes each data subject's keys, waits for the replicas, and returns their evidence or
+    /// error.
     async fn erase_batch(
         &self,
         subjects: &[Subject<'_>],
@@ -186,6 +195,8 @@ impl RedisConnector {
         Ok(caught_up)
     }
 
+    /// Builds one data subject's evidence from the deleted keys per template, the server's state
+    /// after the erasure, and the number of replicas that have applied it.
     fn evidence(&self, counts: &[u64], server: &ServerInfo, caught_up: usize) -> Evidence {
         let keys: Map<_, _> = self
             .templates
@@ -201,6 +212,8 @@ impl RedisConnector {
         Evidence(evidence)
     }
 
+    /// Reports for each data subject whether keys remain or could reappear, and requests a snapshot
+    /// if one is overdue. `erased` is the evidence of the erasures, in the order of `subjects`.
     async fn probe_batch(
         &self,
         subjects: &[Subject<'_>],
@@ -266,25 +279,26 @@ impl RedisConnector {
             let lagging = remnants::lagging_replica_count(server, checkpoint);
             if lagging > 0 || !server.replica_offsets.is_empty() {
                 let caught_up = server.replicas_at_offset(checkpoint.counted.written);
+                // `haveIt` counts the replicas that applied the erasure, `awayOrBehind` the others.
                 let replicas = json!({"haveIt": caught_up, "awayOrBehind": lagging});
                 details.insert("replicas".into(), replicas);
             }
         }
-        let bounded = match remnants {
+        let residue_until = match remnants {
             KeyRemnants::Unknown => {
                 return repeat_erasure(
                     "the Redis server's persistence files or replicas may predate the erasure",
                 );
             }
             KeyRemnants::MayReappear {
-                recheck_after: repeat_erasure,
+                recheck_after,
                 snapshot_overdue,
             } => {
                 let evidence = Evidence(details);
                 return Ok((
                     Presence::NotDurable {
                         evidence,
-                        retry_after: repeat_erasure,
+                        retry_after: recheck_after,
                     },
                     snapshot_overdue,
                 ));
@@ -298,7 +312,7 @@ impl RedisConnector {
         Ok((
             Presence::Absent {
                 evidence,
-                residue_until: bounded,
+                residue_until,
             },
             false,
         ))

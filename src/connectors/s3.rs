@@ -1,8 +1,12 @@
-//! Connector for S3-compatible object stores. Covers every version and incomplete upload of a data
-//! subject's objects.
+//! The connector for S3-compatible object stores, with which a worker erases and exports a data
+//! subject's objects. The target (the configured bucket) lists key and prefix templates, such as
+//! `uploads/{customerId}/`. An erasure covers every version and incomplete upload.
 //!
 //! Only objects that a listing has shown to belong to the data subject are deleted. The connector
 //! never bypasses Object Lock.
+//!
+//! A probe is the listing that verifies an erasure. Evidence is the JSON record of an operation,
+//! which is stored with the request.
 
 mod bucket_config;
 mod checks;
@@ -48,6 +52,7 @@ pub struct S3Connector {
     /// The directory that holds `access-key-id`, `secret-access-key` and optionally `ca.crt`.
     credentials: PathBuf,
     templates: Vec<ObjectKeyTemplate>,
+    /// The target's `residueDays`: how long erased data is declared to remain in files and backups.
     residue: Option<Residue>,
     limits: ConnectorLimits,
     erase_client: CachedClient,
@@ -81,6 +86,7 @@ impl S3Connector {
         })
     }
 
+    /// Returns a client for the bucket with the current credentials.
     async fn open_store(&self, cache: &CachedClient) -> Result<ObjectStoreClient, TargetError> {
         open_bucket(&self.config, &self.credentials, cache, &self.limits).await
     }
@@ -105,6 +111,8 @@ impl S3Connector {
         (batch, failures)
     }
 
+    /// Deletes each data subject's object versions and uploads, and returns their evidence or
+    /// error.
     async fn erase_batch(
         &self,
         subjects: &[Subject<'_>],
@@ -163,6 +171,8 @@ impl S3Connector {
         Ok(Evidence(evidence))
     }
 
+    /// Reports for each data subject whether objects remain, and until when locked versions or
+    /// replicas may. `erased` is the evidence of the erasures, in the order of `subjects`.
     async fn probe_batch(
         &self,
         subjects: &[Subject<'_>],
@@ -182,7 +192,7 @@ impl S3Connector {
         let any_locked = probed
             .iter()
             .flatten()
-            .any(|remaining| remaining.until.is_some());
+            .any(|remaining| remaining.retained_until.is_some());
         let bucket_state = BucketState {
             read_at,
             is_amazon: store.is_aws,

@@ -1,8 +1,10 @@
-//! Detects document rules that would also erase other data subjects' data.
+//! Detects MongoDB and OpenSearch erasure rules (the fields that select a data subject's documents)
+//! that would also erase other data subjects' data. Both connectors call it from their
+//! configuration checks.
 //!
 //! This happens when a document holds several data subjects, such as the members of a household, or
-//! when a field holds the IDs of several entity types. Findings contain only field names, never
-//! values.
+//! when a field holds the IDs of several entity types. Findings (the reported problems) contain
+//! only field names, never values.
 
 use std::collections::{BTreeMap, BTreeSet};
 

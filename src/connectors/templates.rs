@@ -1,5 +1,6 @@
 //! Parses key templates, such as `session:{customerId}:*`, and expands them to the patterns of one
-//! data subject.
+//! data subject. The Redis, NATS and Kafka connectors use them to select keys, NATS subjects and
+//! record keys. A placeholder names an identifier from the privacy request.
 //!
 //! A template is expanded with every spelling of every identifier. Identifiers are literal, so none
 //! of their characters is a wildcard, and an identifier that could match another data subject's

@@ -1,8 +1,9 @@
-//! Connector for services that erase data themselves. The contract is documented in
-//! docs/targets/webhook.md.
+//! The webhook connector, with which a worker asks an HTTP service to erase, verify (probe) or
+//! export a data subject's data. The contract is documented in docs/targets/webhook.md.
 //!
 //! A data subject counts as erased only if the service confirms it under an ID that is unique to
-//! the message. Only the identifiers that the workflow lists are sent, and never in a URL.
+//! the message. Only the identifiers that the service's configuration lists are sent, and never in
+//! a URL.
 
 mod client;
 mod export;
@@ -38,6 +39,7 @@ pub struct WebhookConnector {
     service: Service,
     /// The directory that holds `signing-key` and optionally `ca.crt`.
     credentials: PathBuf,
+    /// The target's `residueDays`: how long erased data is declared to remain in files and backups.
     residue: Option<Residue>,
     limits: ConnectorLimits,
     erase_client: WebhookClient,
@@ -134,6 +136,8 @@ impl WebhookConnector {
         Ok(results.collect())
     }
 
+    /// Calls `eraseURL`, and converts each data subject's entry to evidence (the stored JSON record
+    /// of the erasure) or an error.
     async fn erase_batch(
         &self,
         subjects: &[Subject<'_>],
@@ -159,6 +163,7 @@ impl WebhookConnector {
         Ok(evidence.collect())
     }
 
+    /// Calls `probeURL`, and reports for each data subject whether the service still has data.
     async fn probe_batch(
         &self,
         subjects: &[Subject<'_>],
@@ -177,20 +182,21 @@ impl WebhookConnector {
         Ok(presences.collect())
     }
 
-    /// Returns the probe result for a data subject whom the service reports as gone. An `until` in
-    /// the past means that the service retains no backup.
+    /// Returns the probe result for a data subject whom the service reports as gone. `until` is
+    /// when the data leaves the service's backups. A time in the past means that no backup retains
+    /// it.
     fn absent_presence(&self, until: Option<Timestamp>, now: Timestamp) -> Presence {
         let mut evidence = Map::new();
         evidence.insert("readAt".into(), json!(now));
         evidence.insert("readFrom".into(), json!("the service's probeURL"));
         let configured = self.residue.map(|residue| residue.expires_at(now));
-        let bounded = match until {
+        let residue_until = match until {
             Some(until) => configured.max(Some(until)).filter(|until| *until > now),
             None => Some(residue_or_default(self.residue, &mut evidence).expires_at(now)),
         };
         Presence::Absent {
             evidence: Evidence(evidence),
-            residue_until: bounded,
+            residue_until,
         }
     }
 

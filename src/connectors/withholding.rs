@@ -1,5 +1,7 @@
-//! Filters the exports of every connector: applies the target's `withhold` list and flags possible
-//! secrets.
+//! A wrapper around every connector that filters exports (the archives that answer access
+//! requests). It withholds the values that the target's configuration lists in `withhold`, such as
+//! `users.password_hash`, by replacing them with a marker. It also flags exported fields whose
+//! names suggest a secret.
 //!
 //! - [`selectors`]: parses the entries and validates them against the target
 //! - [`redaction`]: replaces the selected values in a record
@@ -30,6 +32,7 @@ use domicile_shared::target_error::TargetError;
 pub struct WithholdingConnector {
     inner: Box<dyn Connector>,
     layout: Layout,
+    /// The entries of the `withhold` list.
     entries: Vec<String>,
 }
 
@@ -51,6 +54,8 @@ impl WithholdingConnector {
         self.inner.table_columns(&table_names(&self.entries)).await
     }
 
+    /// Runs the inner export through the filter. Adds the withheld counts and the possible secrets
+    /// to the evidence (the stored summary of the export).
     async fn export_filtered(
         &self,
         subject: Subject<'_>,
@@ -86,6 +91,8 @@ impl WithholdingConnector {
         Ok(evidence)
     }
 
+    /// Runs the inner connector's configuration check. Also reports an invalid `withhold` entry, or
+    /// else columns that look like secrets and are not withheld.
     async fn check_rules(&self) -> Result<Vec<Finding>, TargetError> {
         let mut findings = self.inner.check().await?;
         let catalog = self.read_catalog().await?;

@@ -1,5 +1,8 @@
-//! Checks a Kafka target's topics, their configuration and the user's ACLs, and reports findings.
-//! Writes nothing.
+//! The configuration check of the Kafka connector: inspects the configured topics, their settings
+//! and the Kafka user's ACLs. Writes nothing.
+//!
+//! The check returns findings, each a blocking problem, an omission (personal data that may escape
+//! erasure) or advice.
 
 use super::client::{KafkaClient, TopicMetadata};
 use super::reader::idle_partitions;
@@ -55,6 +58,7 @@ async fn check_idle_partitions(
     }))
 }
 
+/// Reports topic settings and missing ACLs that prevent, delay or could undo an erasure.
 fn topic_findings(rule: &TopicRule, topics: &[TopicMetadata]) -> Vec<Finding> {
     let mut findings = Vec::new();
     for topic in topics {

@@ -1,5 +1,5 @@
-//! A minimal Kafka client that reads topic metadata, routes requests to partition leaders and
-//! produces tombstones.
+//! The Kafka connector's minimal client, which reads topic metadata, routes requests to partition
+//! leaders and produces tombstones.
 //!
 //! Brokers are reached at their advertised addresses. Metadata requests never auto-create a topic,
 //! and a write succeeds only after all in-sync replicas have acknowledged it.
@@ -106,6 +106,7 @@ impl KafkaClient {
         Err(last_error)
     }
 
+    /// Returns whether the bootstrap connection can take another request.
     pub fn is_usable(&self) -> bool {
         self.bootstrap.is_usable()
     }
@@ -257,6 +258,8 @@ impl KafkaClient {
         Ok(errors)
     }
 
+    /// Sends one produce request to the broker `leader`. `batches` pairs each partition with its
+    /// encoded records. The errors of failed partitions are added to `errors`.
     async fn produce(
         &mut self,
         topic: &TopicMetadata,

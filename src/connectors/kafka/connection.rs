@@ -42,6 +42,7 @@ pub struct SecurityConfig {
     pub sasl: Option<SaslCredentials>,
 }
 
+/// An open connection to one broker, with at most one request in flight.
 pub struct BrokerConnection {
     stream: Box<dyn Stream>,
     /// The minimum and maximum version that the broker supports, by API key.
@@ -125,6 +126,7 @@ impl BrokerConnection {
         Ok(())
     }
 
+    /// Returns whether the last response was read completely, so that another request can follow.
     pub fn is_usable(&self) -> bool {
         !self.broken
     }
@@ -160,6 +162,7 @@ impl BrokerConnection {
         self.exchange(api_key, body, version).await
     }
 
+    /// Sends a request in exactly this API version, and decodes the response.
     async fn exchange<Req: Encodable + HeaderVersion, Resp: Decodable + HeaderVersion>(
         &mut self,
         api_key: ApiKey,
@@ -209,6 +212,7 @@ impl BrokerConnection {
         Ok(response)
     }
 
+    /// Writes a length-prefixed request, and returns the response without its length prefix.
     async fn send_frame(&mut self, frame: &[u8]) -> Result<Bytes, TargetError> {
         let connection_lost = |_| {
             let message = "lost the connection to a Kafka broker";

@@ -1,12 +1,13 @@
-//! Erases data subjects by producing tombstones, and verifies the result.
+//! Erases data subjects from Kafka topics by producing tombstones, and probes (reads back) the
+//! topics to verify the result.
 //!
 //! A tombstone contains the data subject's key, so it should not be written to a partition that
 //! never had that key. The topic is therefore scanned first. If the scan takes too long, tombstones
 //! are written to every partition.
 //!
-//! The evidence records the end offsets from before the erasure, so that the probe can start
-//! reading there. A data subject is never reported as absent while the latest record for one of
-//! their keys has a value.
+//! The evidence (the stored JSON record of an erasure) holds the end offsets from before the
+//! erasure, so that the probe can start reading there. A data subject is never reported as absent
+//! while the latest record for one of their keys has a value.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::time::{Duration, Instant};
@@ -22,9 +23,10 @@ use domicile_erasure::connector::{Presence, Subject, SubjectResults, residue_or_
 use domicile_ledger::model::Evidence;
 use domicile_shared::target_error::TargetError;
 
-/// Evidence keys, each mapping topic names to a value: the number of tombstones written, and the
-/// partitions' end offsets before that.
+/// The evidence key for the number of tombstones written, by topic name.
 const TOMBSTONES_KEY: &str = "tombstones";
+/// The evidence key for the partitions' end offsets before the erasure, by topic name. The
+/// tombstones come after these offsets.
 const END_OFFSETS_KEY: &str = "after";
 
 /// The result of erasing a batch of data subjects from one topic.
@@ -40,6 +42,8 @@ struct TopicErasureResult {
 }
 
 impl KafkaConnector {
+    /// Writes tombstones to every topic that has a key template, and returns each data subject's
+    /// evidence.
     pub(super) async fn erase_subjects(
         &self,
         subjects: &[Subject<'_>],
@@ -114,6 +118,8 @@ impl KafkaConnector {
         Ok(Evidence(evidence))
     }
 
+    /// Reports for each data subject whether one of their keys still has a live record: a value
+    /// that no tombstone supersedes. `erasure_evidence` is in the order of `subjects`.
     pub(super) async fn probe_subjects(
         &self,
         subjects: &[Subject<'_>],
@@ -175,7 +181,7 @@ impl KafkaConnector {
     }
 
     /// Builds the probe result for a data subject without live records, including the time by which
-    /// the residue is gone.
+    /// the residue (erased records that are still on disk) is gone.
     fn absent_presence(&self, topics: &[TopicMetadata]) -> Presence {
         let now = Timestamp::now();
         let from_now = |duration: Duration| {

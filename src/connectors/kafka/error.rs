@@ -1,4 +1,5 @@
-//! Maps Kafka error codes to target errors.
+//! Maps Kafka error codes to `TargetError`, the classified error that connectors return to the
+//! worker.
 //!
 //! The broker's own error message is never included, because it may quote a record key.
 

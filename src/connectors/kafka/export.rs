@@ -1,4 +1,4 @@
-//! Exports a data subject's Kafka records.
+//! Exports a data subject's Kafka records for an access request.
 //!
 //! Records that a tombstone has superseded are not exported, even if compaction has not removed
 //! them yet.
@@ -20,7 +20,9 @@ use domicile_ledger::model::Evidence;
 use domicile_shared::target_error::TargetError;
 
 impl KafkaConnector {
-    /// Exports the data subject's records from every topic that has a key rule.
+    /// Exports the data subject's records from every topic that has a key template. Returns the
+    /// evidence (the stored summary of the export): the record counts, and the topics that were not
+    /// read.
     pub(super) async fn export_subject(
         &self,
         subject: Subject<'_>,

@@ -1,4 +1,6 @@
-//! Scans a topic up to the end offsets that it had when the scan began.
+//! Reads a Kafka topic up to the end offsets that it had when the scan began, and tracks whether
+//! given keys end in a value or a tombstone. The Kafka connector uses it to erase, verify and
+//! export a data subject's records.
 //!
 //! Only a few megabytes are in memory at a time. Records of open and aborted transactions are read
 //! too, because they are also on disk. A partition counts as scanned only when its end offset has
@@ -40,6 +42,7 @@ pub struct TopicReader<'t> {
     positions: Vec<i64>,
     /// The offset after the last record, indexed by partition.
     pub end_offsets: Vec<i64>,
+    /// The number of consecutive fetches that advanced no partition.
     empty_fetches: u32,
 }
 
@@ -67,12 +70,15 @@ pub type KeyStates = HashMap<(usize, Bytes), KeyState>;
 #[derive(Default)]
 struct KeyTracker {
     states: KeyStates,
-    /// Tombstones of open transactions, by partition and producer ID. They take effect only on
-    /// commit, because an aborted tombstone leaves the value visible to all consumers.
+    /// Tombstones of open transactions, by partition and producer ID, each as its key and the
+    /// offset after it. They take effect only on commit, because an aborted tombstone leaves the
+    /// value visible to all consumers.
     uncommitted: HashMap<(usize, i64), Vec<(Bytes, i64)>>,
 }
 
 impl KeyTracker {
+    /// Updates the state of the record's key if it is one of `keys`. A control record ends its
+    /// producer's transaction.
     fn observe(&mut self, partition: usize, record: &Record, keys: &HashSet<Bytes>) {
         let producer = (partition, record.producer_id);
         if record.control {
@@ -186,6 +192,7 @@ impl<'t> TopicReader<'t> {
         Ok(Some(records))
     }
 
+    /// Appends one partition's fetched records to `records`, and advances its position.
     fn decode_partition(
         &mut self,
         partition: PartitionData,

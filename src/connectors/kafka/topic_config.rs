@@ -1,4 +1,4 @@
-//! Parses a topic's configuration, and derives how long erased records remain on disk.
+//! Parses a Kafka topic's configuration, and derives how long erased records remain on disk.
 //!
 //! In a compacted topic, the log cleaner removes the records before a tombstone once
 //! `max.compaction.lag.ms` has passed. The tombstone itself contains the key, and therefore an

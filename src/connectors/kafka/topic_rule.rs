@@ -1,4 +1,5 @@
-//! Topic rules, which build a data subject's record keys from a template.
+//! Builds the Kafka record keys of a data subject from a topic rule: the configuration entry that
+//! names a topic and a key template, such as `customer-{customerId}`.
 //!
 //! Keys are text and are compared as a whole, so no character of an identifier has a special
 //! meaning.
@@ -16,8 +17,9 @@ use domicile_shared::target_error::TargetError;
 #[derive(Clone, Debug)]
 pub struct TopicRule {
     pub topic: String,
-    /// The template for a data subject's record keys. `None` if the topic is erased by retention
-    /// and is not searched.
+    /// The template for a data subject's record keys, and the guard that rejects identifiers that
+    /// could yield another data subject's key. `None` if the topic is erased by retention and is
+    /// not searched.
     key_template: Option<(Template, IdentifierGuard)>,
 }
 
@@ -40,6 +42,7 @@ impl TopicRule {
         })
     }
 
+    /// Returns whether the topic is never searched, and its records are left to expire.
     pub fn is_retention_only(&self) -> bool {
         self.key_template.is_none()
     }

@@ -1,5 +1,6 @@
-//! Builds the filters and updates for `takeOut` rules, which remove one data subject's elements
-//! from a shared array.
+//! Builds the MongoDB filters and updates that remove one data subject's elements from an array
+//! that several people share, such as the members of a chat. An erasure rule requests this by
+//! naming the array in `takeOut`.
 //!
 //! The server applies each update to the current version of the document, so elements that are
 //! added concurrently are preserved. Each segment of the array's path, including the last, may or
@@ -60,6 +61,7 @@ impl<'q> ElementSelector<'q> {
         self.element_conditions.len() > 1
     }
 
+    /// Yields every combination of array and non-array segments along the path. See `PathShape`.
     fn shapes(&self) -> impl Iterator<Item = Vec<(&'q str, bool)>> + '_ {
         (0..1_usize << self.path.len()).map(|shape| {
             let names = self.path.iter().enumerate();
@@ -136,6 +138,8 @@ impl<'q> ElementSelector<'q> {
         filter
     }
 
+    /// Returns the update for documents of one shape: `$pull` if the last segment is an array, and
+    /// otherwise `$unset`.
     fn update_statement(&self, shape: &PathShape<'_>) -> Document {
         let (mut path, mut array_filters) = (String::new(), Vec::new());
         let (mut rest, mut is_array) = (shape, false);

@@ -1,4 +1,8 @@
-//! Checks a MongoDB target's rules against the database, and reports findings.
+//! The configuration check of the MongoDB connector: tests the erasure rules (which collections and
+//! fields hold a data subject's data) against the live database.
+//!
+//! The check returns findings, each a blocking problem, an omission (personal data that may escape
+//! erasure) or advice.
 //!
 //! Privileges are tested with statements that match no document, so the check never changes data.
 
@@ -81,6 +85,7 @@ impl MongoDbConnector {
         Ok(findings)
     }
 
+    /// Checks one rule's collection, write privileges, fields, filter values and indexes.
     async fn check_rule(
         &self,
         client: &MongoClient,

@@ -1,4 +1,4 @@
-//! Connects to a MongoDB deployment, discovers its topology and applies response timeouts.
+//! The MongoDB connector's client: connects, discovers the topology and applies response timeouts.
 //!
 //! Errors never contain the URL. A connection that leads to a secondary is rejected.
 
@@ -51,7 +51,8 @@ pub struct Topology {
 const ATLAS_SNAPSHOT_RETENTION_DAYS: u32 = 366;
 
 impl Topology {
-    /// Returns the residue period to assume if the target does not set `residueDays`.
+    /// Returns the number of days for which erased data is assumed to remain in files and backups
+    /// if the target does not set `residueDays`.
     #[must_use]
     pub fn default_residue_days(&self) -> u32 {
         if self.atlas {

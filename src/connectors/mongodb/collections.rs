@@ -1,4 +1,6 @@
-//! Lists a database's collections, and rejects those that a rule cannot be applied to.
+//! Lists the MongoDB collections that the erasure rules name, and rejects those that cannot be
+//! erased from, such as views. A rule is the configuration entry that selects a data subject's
+//! documents in one collection.
 //!
 //! A missing collection is an error. It is never treated as empty.
 

@@ -1,4 +1,6 @@
-//! Counts data subjects' documents on the primary and on secondaries.
+//! Counts the MongoDB documents that an erasure rule (a collection and the fields to match) selects
+//! for each data subject, on the primary and on secondaries. The connector counts before an erasure
+//! to record what it erases, and afterwards to verify it.
 //!
 //! Reads on the primary use the read concern `majority`, so that a failover cannot roll back what
 //! they saw. One aggregation covers a whole batch, and documents are attributed to data subjects by

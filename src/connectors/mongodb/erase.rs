@@ -1,4 +1,5 @@
-//! Runs the write commands that delete documents, clear fields or remove array elements.
+//! Erases data subjects from one MongoDB collection. Runs the write commands that delete documents,
+//! clear fields or remove array elements, as the collection's erasure rule specifies.
 //!
 //! One statement covers a whole batch of data subjects. If a document makes it fail, the batch is
 //! retried with separate statements per data subject, so that one cannot block the others. A write
@@ -116,6 +117,8 @@ impl MongoClient {
     }
 }
 
+/// Parses the response to a write command. `owners` maps each statement's index to the index of its
+/// data subject.
 fn parse_write_result(response: &Document, owners: &[usize], action: &str) -> WriteResult {
     let get_integer = |document: &Document, name| {
         let n = document

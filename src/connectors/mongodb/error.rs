@@ -1,4 +1,4 @@
-//! Maps MongoDB errors to target errors.
+//! Maps MongoDB errors to `TargetError`, the classified error that connectors return to the worker.
 //!
 //! The text of the original error is never included, because it may quote a document or a query.
 

@@ -1,4 +1,6 @@
-//! Exports a data subject's MongoDB documents, holding at most one cursor batch in memory.
+//! Exports a data subject's MongoDB documents for an access request, holding at most one cursor
+//! batch in memory. The documents are selected by the same rules (a collection and the fields to
+//! match) as in an erasure.
 
 use mongodb::bson::{Document, doc};
 use mongodb::options::ReadConcern;
@@ -46,6 +48,8 @@ impl MongoClient {
         Ok(counts)
     }
 
+    /// Exports the documents that match `filter`, and returns their number. `exported` is the
+    /// number of documents that earlier rules exported, from which file names continue.
     async fn export_rule(
         &self,
         rule: &CollectionErasure,

@@ -1,4 +1,5 @@
-//! Converts BSON documents to JSON export records.
+//! Converts MongoDB's BSON documents to the JSON records of an export (the archive that answers a
+//! data subject's access request).
 //!
 //! BSON types without a JSON equivalent get a readable form. Long strings and binary values are
 //! exported as separate files.

@@ -1,5 +1,10 @@
-//! Builds the filters and write statements for a data subject's documents, and attributes results
-//! to data subjects.
+//! Builds the MongoDB filters and write statements for a data subject's documents, and attributes
+//! results to data subjects.
+//!
+//! The input is an erasure rule for one collection. Its `where` fields (`rule.fields`) must hold
+//! the data subject's identifiers, and its `only` fields must hold fixed values. Matching documents
+//! are deleted, unless the rule lists `clearFields` to unset or a `takeOut` array to remove the
+//! data subject's elements from.
 //!
 //! No filter built here matches all documents of a collection.
 

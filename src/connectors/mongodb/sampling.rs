@@ -1,9 +1,10 @@
-//! Samples the oldest and newest documents to detect rules that would erase other data subjects'
-//! data.
+//! Part of the MongoDB connector's configuration check. Samples a collection's oldest and newest
+//! documents to detect erasure rules (the fields that select a data subject's documents) that would
+//! also erase other data subjects' data.
 //!
 //! This happens if an array holds several data subjects, or if a field holds the IDs of several
 //! entity types. The sample is bounded, and only the values of the rule's fields are transferred.
-//! Findings never contain a value.
+//! Findings (the reported problems) never contain a value.
 
 use futures::TryStreamExt as _;
 use mongodb::bson::{Document, doc};
@@ -100,7 +101,8 @@ impl MongoClient {
     }
 
     /// Returns `field` from the sampled documents that have an array of several elements on its
-    /// path.
+    /// path. `order` is the `_id` sort direction: 1 samples the oldest documents, and -1 the
+    /// newest.
     async fn sample_arrays(
         &self,
         rule: &CollectionErasure,

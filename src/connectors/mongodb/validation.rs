@@ -1,4 +1,6 @@
-//! Validates MongoDB rules beyond what the API's schema can express.
+//! Validates the erasure rules of a MongoDB target beyond what the CRD schema can express. A rule
+//! selects a collection's documents by identifier fields (`where`) and fixed values (`only`). It
+//! deletes them, unsets fields (`clearFields`) or removes array elements (`takeOut`).
 //!
 //! Rejects field paths that have a special meaning to the server, and rules that remove a field on
 //! which a later rule matches.

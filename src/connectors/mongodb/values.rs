@@ -1,4 +1,5 @@
-//! Converts identifiers to the BSON values that may represent them, and compares such values.
+//! Converts a data subject's identifiers (such as a customer ID or an email address) to the BSON
+//! values that may represent them in MongoDB, and compares such values.
 //!
 //! Fields have no fixed type, so an identifier is searched for as a string and, if it parses as
 //! one, as a number, a UUID or an ObjectId. Each candidate is a literal value, never an operator or

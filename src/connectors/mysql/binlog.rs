@@ -1,4 +1,5 @@
-//! Estimates how long the server's binary logs retain deleted rows.
+//! Estimates how long a MySQL server's binary logs retain deleted rows. The MySQL connector reports
+//! this as residue: erased data that physically remains for a time.
 //!
 //! The configured expiry alone is not reliable. The server purges only whole files, and only when
 //! it rotates the log, so an idle server can keep a row for months longer.
@@ -136,7 +137,8 @@ impl BinlogRetention {
         }
     }
 
-    /// Returns the omission to report if the logs are never purged.
+    /// Returns an omission (a warning that personal data escapes erasure) if the logs are never
+    /// purged.
     #[must_use]
     pub fn omission(&self) -> Option<Finding> {
         let Self::Forever(remedy) = self else {

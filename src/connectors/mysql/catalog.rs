@@ -1,7 +1,9 @@
-//! The `information_schema` queries for a target's tables, and the parsing of their results.
+//! Builds the `information_schema` queries for the MySQL tables that the connector erases from, and
+//! parses their results into a `Catalog` of tables, columns and keys.
 //!
-//! The catalog is reread for every erasure and probe, because a table can be dropped or replaced by
-//! a view at any time. An object that is invisible to the user must not be assumed not to exist.
+//! The catalog is reread for every erasure and every probe (the read that verifies it), because a
+//! table can be dropped or replaced by a view at any time. An object that is invisible to the user
+//! must not be assumed not to exist.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -11,6 +13,7 @@ use super::columns::ColumnType;
 use domicile_api::table_name;
 use domicile_erasure::rule_graph::{KeyConstraint, OnDelete};
 
+/// The definition of one table or view.
 #[derive(Clone, Debug, Default)]
 pub struct TableInfo {
     /// The ID by which a [`KeyConstraint`] refers to this table. It is valid only within one
@@ -23,6 +26,7 @@ pub struct TableInfo {
     pub columns: HashMap<String, ColumnInfo>,
 }
 
+/// The definition of one column.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ColumnInfo {
     pub kind: ColumnType,
@@ -229,6 +233,7 @@ impl Catalog {
     }
 }
 
+/// Parses one row of `COLUMNS_SQL`.
 fn parse_column(row: &[Value]) -> ColumnInfo {
     let (data_type, type_name) = (text_at(row, 3).to_lowercase(), text_at(row, 4));
     let (charset, collation) = (text_at(row, 5), text_at(row, 6));

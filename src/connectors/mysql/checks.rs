@@ -1,5 +1,9 @@
-//! Checks a MySQL target's rules against the catalog and the binary log settings, and reports
-//! findings. Changes nothing.
+//! The configuration check of the MySQL connector: tests the erasure rules (which tables and
+//! columns hold a data subject's rows) against the table definitions, and inspects the binary log
+//! settings. Changes nothing.
+//!
+//! The check returns findings, each a blocking problem, an omission (personal data that may escape
+//! erasure) or advice.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,6 @@
-//! Builds the SQL that clears a column of a retained row (`clearColumns`, `clearWith`), and the SQL
-//! that verifies the result.
+//! Builds the SQL with which the MySQL connector erases a single column of a row that is kept, and
+//! the condition that verifies the result. An erasure rule lists such columns in `clearColumns`.
+//! They are set to NULL, or to the replacement in the rule's `clearWith`.
 
 use mysql_async::Value;
 

@@ -1,4 +1,5 @@
-//! Column types, and the exact comparison of column values with identifiers.
+//! MySQL column types, and the exact comparison of column values with a data subject's identifiers
+//! (such as a customer ID or an email address).
 //!
 //! MySQL's own comparison is too lenient: it treats `Ada` as equal to `ada`, and the string
 //! `12 Main St` as equal to the number 12. The server therefore only selects candidate rows, using
@@ -166,8 +167,8 @@ fn normalize_decimal(number: &str) -> String {
     }
 }
 
-/// Compares a column with identifiers, according to the column's type and the rule's `compare`
-/// setting.
+/// Compares a column with identifiers, according to the column's type and the erasure rule's
+/// `compare` setting, which can ignore case or formatting.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ColumnMatcher {
     pub kind: ColumnType,

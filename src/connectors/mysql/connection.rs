@@ -31,6 +31,7 @@ const SERVER_VARIABLES_SQL: &str = "SHOW GLOBAL VARIABLES WHERE Variable_name IN
      'binlog_expire_logs_auto_purge', 'slave_connections_needed_for_purge', 'aurora_version', 'basedir', \
      'rpl_semi_sync_master_enabled', 'rpl_semi_sync_source_enabled', 'innodb_flush_log_at_trx_commit')";
 
+/// An open session. In its methods, `action` completes the error message "failed to ...".
 pub struct MySqlConnection {
     conn: Conn,
     /// The default database for unqualified table names.
@@ -168,6 +169,8 @@ impl MySqlConnection {
         result.map_err(|e| map_driver_error(&e, action))
     }
 
+    /// Reads the global variables that describe the server's identity, role, durability and binary
+    /// log.
     pub async fn server_variables(&mut self) -> Result<ServerVariables, ConnectorError> {
         let action = "read the server variables";
         let query = self.conn.query::<(String, String), _>(SERVER_VARIABLES_SQL);

@@ -1,4 +1,6 @@
-//! Erases a batch of data subjects in one transaction, table by table, and builds the evidence.
+//! Erases a batch of data subjects from MySQL in one transaction, table by table, and builds the
+//! evidence (the stored JSON record of what was erased). A rule is a configuration entry that
+//! selects a data subject's rows in one table.
 //!
 //! For each table, the matching rows are locked first. All rules of the table then determine
 //! whether a row is cleared or deleted, and the rows are modified by primary key. A data subject is
@@ -49,6 +51,8 @@ type MatchedRows = HashMap<String, MatchedRow>;
 type RowCounts = HashMap<(usize, usize), u64>;
 
 impl MySqlConnector {
+    /// Erases the data subjects in batches, and returns each one's evidence or error. A batch that
+    /// fails is bisected to isolate the data subject that caused the failure.
     pub(super) async fn erase_subjects(
         &self,
         subjects: &[Subject<'_>],
@@ -134,6 +138,7 @@ impl MySqlConnector {
         ))
     }
 
+    /// Locks and erases the batch's rows in one table, and adds their number to `counts`.
     async fn erase_table(
         &self,
         connection: &mut MySqlConnection,
@@ -213,6 +218,7 @@ struct TableEraser<'r> {
     /// The indexes of this table's rules in `rules`.
     rule_indexes: &'r [usize],
     criteria: &'r SearchCriteria,
+    /// Whether the table has a foreign key to itself.
     self_referencing: bool,
 }
 
@@ -381,6 +387,8 @@ impl<'r> TableEraser<'r> {
     }
 }
 
+/// Builds the evidence of each data subject in `batch`. `shared` holds the pairs of rule index and
+/// data subject index for which a row was kept because other data subjects share it.
 fn build_evidence(
     rules: &[ResolvedRule],
     criteria: &SearchCriteria,

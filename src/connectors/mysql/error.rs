@@ -1,4 +1,5 @@
-//! Maps MySQL errors to batch errors.
+//! Maps MySQL errors to `ConnectorError`, which tells the caller whether the failure affects the
+//! whole batch of data subjects, and whether the connection can be reused.
 //!
 //! The server's message is never included, because it may quote values. Only the error number and
 //! the names of tables and foreign keys are used.

@@ -1,4 +1,6 @@
-//! Streams a data subject's rows to an export.
+//! Streams a data subject's MySQL rows into an export (the archive that answers an access request).
+//! The rows are those that the erasure rules select, and those that a deletion would reach by `ON
+//! DELETE CASCADE`.
 //!
 //! Only one row, or one chunk of a long value, is in memory at a time. An export never reads from a
 //! replica and does not block erasures. Of another data subject's row, it contains only the columns
@@ -34,6 +36,8 @@ use domicile_shared::target_error::TargetError;
 const MAX_INLINE_VALUE_BYTES: usize = 1 << 18;
 
 impl MySqlConnector {
+    /// Exports the data subject's rows within the operation timeout. Returns the evidence (the
+    /// stored summary of the export), with the row count of each table.
     pub(super) async fn export_subject(
         &self,
         subject: Subject<'_>,

@@ -1,11 +1,12 @@
-//! The texts that earlier releases gave to omissions. They are frozen and never displayed.
+//! The wording that earlier releases gave to the MySQL connector's omissions (warnings that
+//! personal data may escape erasure). These texts are frozen and never displayed.
 //!
 //! `spec.acceptedOmissions` can name an omission by its whole text. Changing a single character
 //! here would void such an acceptance and keep the target's requests open. New kinds of omissions
 //! need no entry. See [`domicile_ledger::model::Finding::legacy_detail`].
 
-/// `remedy` comes from [`super::binlog::BinlogRetention::Forever`], whose texts are therefore
-/// frozen too.
+/// The server never purges its binary logs. `remedy` comes from
+/// [`super::binlog::BinlogRetention::Forever`], whose texts are therefore frozen too.
 pub fn binary_logs(remedy: &str) -> String {
     format!("the server's binary logs have what was deleted, and are never removed: {remedy}")
 }

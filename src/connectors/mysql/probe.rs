@@ -1,4 +1,6 @@
-//! Verifies an erasure by reading back on the primary.
+//! The MySQL connector's probe: verifies an erasure by searching the primary for the data subject's
+//! rows again, and estimates until when residue (erased bytes in table pages and binary logs)
+//! remains.
 //!
 //! A probe never reads from a replica, and fails if the server is not the one that ran the erasure.
 
@@ -24,6 +26,8 @@ const MAX_FLUSH_DELAY: SignedDuration = SignedDuration::from_secs(3);
 const MAX_RESIDUE_DAYS: u32 = 3660;
 
 impl MySqlConnector {
+    /// Reports for each data subject whether unerased rows remain. `erasure_evidence` holds what
+    /// each erasure recorded, such as the server's identity, in the order of `subjects`.
     pub(super) async fn probe_subjects(
         &self,
         subjects: &[Subject<'_>],

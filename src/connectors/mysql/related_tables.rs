@@ -1,5 +1,6 @@
-//! Reads the tables that no rule lists, but that foreign keys link to listed ones, for join checks,
-//! coverage findings and exports.
+//! Reads the MySQL tables that foreign keys link to the listed tables (those that an erasure rule
+//! names). The connector needs them to resolve joins, to export rows that a cascade would delete,
+//! and for the coverage scan, which warns of personal data that no rule covers.
 //!
 //! `information_schema` shows only the tables on which the user has a privilege. `GRANT REFERENCES`
 //! on the database makes all foreign keys visible without granting access to any row.

@@ -1,8 +1,11 @@
-//! Builds the queries that find data subjects' rows, and attributes each row to its data subjects.
+//! Builds the MySQL queries that find data subjects' rows, and attributes each row to its data
+//! subjects.
 //!
-//! A rule with `follow` is joined to the tables of other rules, until a table with an identifier
-//! column is reached. Each row is returned with the values that it matched on. Attribution uses
-//! these values, and not the server's notion of equality.
+//! An erasure rule selects rows of one table by identifier columns, or through another rule's
+//! table: `follow` selects the children of that table's rows, and `referencedBy` their parents.
+//! Such a rule is joined to the tables of other rules, until a table with an identifier column is
+//! reached. Each row is returned with the values that it matched on. Attribution uses these values,
+//! and not the server's notion of equality.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -63,7 +66,8 @@ pub fn primary_key_condition(
 /// The values and keys by which the rules search for a batch of data subjects.
 pub struct SearchCriteria {
     by_rule: Vec<RuleCandidates>,
-    /// The rows of `referencedBy` rules, by the rule's index: see [`super::shared_rows`].
+    /// The rows of `referencedBy` rules, by the rule's index. They are collected before anything is
+    /// erased: see [`super::shared_rows`].
     pub collected: HashMap<usize, KeyedRows>,
 }
 
@@ -166,6 +170,7 @@ fn join_trees(
     }]
 }
 
+/// Returns one tree for each way to choose a rule for every join of the rule at index `rule`.
 fn expand_joins(rules: &[ResolvedRule], criteria: &SearchCriteria, rule: usize) -> Vec<JoinTree> {
     let mut product = vec![Vec::new()];
     for join in rules.get(rule).into_iter().flat_map(|rule| &rule.joins) {

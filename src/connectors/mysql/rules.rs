@@ -1,4 +1,6 @@
-//! Resolves a target's rules against the catalog, and orders the tables for erasure.
+//! Resolves the erasure rules of a MySQL target against the catalog (the server's table
+//! definitions), and orders the tables for erasure. A rule is a configuration entry that selects a
+//! data subject's rows in one table, and deletes them or clears some of their columns.
 //!
 //! A rule is rejected if it could match another data subject's rows, or miss rows that queries
 //! cannot see.
@@ -313,6 +315,7 @@ fn primary_key(name: &str, table: &TableInfo) -> Result<Vec<(String, ColumnType)
     Ok(key)
 }
 
+/// Resolves one rule's columns, filter and primary key. The caller adds the joins.
 fn resolve_rule(
     rule: &TableErasure,
     table: &TableInfo,
@@ -375,6 +378,7 @@ fn resolve_rule(
     })
 }
 
+/// Checks that `column` can be set to NULL or to the rule's `clearWith` value.
 fn resolve_cleared_column(
     rule: &TableErasure,
     table: &TableInfo,

@@ -1,4 +1,6 @@
-//! Finds the rows of `referencedBy` rules, and leaves out those that other data subjects share.
+//! Decides which parent rows a MySQL erasure may erase. An erasure rule with `referencedBy` selects
+//! the rows that a data subject's rows point to, such as a customer's address. Such a row is kept
+//! if another data subject's row points to it too.
 //!
 //! MySQL checks foreign keys row by row, so the referencing rows are erased first, and no join
 //! leads to their parents afterwards. The parents' primary keys are therefore collected before

@@ -1,4 +1,6 @@
-//! Reads the column names against which `withhold` is validated and possible secrets are reported.
+//! Reads the column names of MySQL tables for the export filter. The filter uses them to validate
+//! the `withhold` list (columns to keep out of a data subject's export), and to warn of exported
+//! columns whose names suggest a secret.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,6 +15,8 @@ use domicile_erasure::export::TableColumns;
 use domicile_shared::target_error::TargetError;
 
 impl MySqlConnector {
+    /// Returns the columns of the exported tables and of `more_tables`, in every visible database
+    /// that has a table of such a name.
     pub(super) async fn read_table_columns(
         &self,
         more_tables: &[String],

@@ -1,4 +1,4 @@
-//! Parses a MySQL target's URL into connection options.
+//! Parses the URL of a MySQL target (a server to erase from) into the driver's connection options.
 //!
 //! TLS with full verification is the default, unless the URL sets `ssl-mode`. Errors never contain
 //! any part of the URL.
@@ -13,7 +13,8 @@ use domicile_shared::target_error::{FailureReason, TargetError};
 
 const DEFAULT_PORT: u16 = 3306;
 
-/// Returns the connection options, and the default database for unqualified table names.
+/// Returns the connection options, and the default database for unqualified table names. `name` is
+/// sent as the connection attribute `program_name`.
 pub fn parse_url(
     url: &str,
     ca_cert: Option<Vec<u8>>,

@@ -1,7 +1,9 @@
-//! Checks a NATS target's configuration: the user's permissions, the stream's settings, and streams
-//! that mirror or source it.
+//! The configuration check of the NATS connector: inspects the NATS user's permissions, the
+//! stream's settings, and streams that mirror or source it. A rule is one of the configured NATS
+//! subject templates. The check never modifies or deletes a message.
 //!
-//! The checks never modify or delete a message.
+//! The check returns findings, each a blocking problem, an omission (personal data that may escape
+//! erasure) or advice.
 
 use super::NatsConnector;
 use super::connection::NatsConnection;

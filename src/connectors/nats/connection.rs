@@ -80,6 +80,7 @@ impl AsyncErrors {
         }
     }
 
+    /// Returns the recorded error that keeps a request to this NATS subject from being answered.
     fn error_for(&self, subject: &str) -> Option<TargetError> {
         if self.disconnected {
             return Some(connection_lost_error());
@@ -159,6 +160,7 @@ impl NatsConnector {
 }
 
 impl NatsConnection {
+    /// Returns whether the client is connected and has never been disconnected.
     pub fn is_usable(&self) -> bool {
         !self.async_errors.borrow().disconnected
             && self.client.connection_state() == State::Connected

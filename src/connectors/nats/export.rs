@@ -1,4 +1,4 @@
-//! Exports a data subject's JetStream messages over a dedicated connection.
+//! Exports a data subject's JetStream messages for an access request, over a dedicated connection.
 //!
 //! Only one message is in memory at a time. Messages that are published after the export has
 //! started are not included.
@@ -18,6 +18,8 @@ use domicile_ledger::model::Evidence;
 use domicile_shared::target_error::{FailureReason, TargetError};
 
 impl NatsConnector {
+    /// Exports each of the data subject's messages once. Returns the evidence (the stored summary
+    /// of the export), with the message count of each NATS subject template.
     pub(super) async fn export_subject(
         &self,
         subject: Subject<'_>,

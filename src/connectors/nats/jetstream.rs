@@ -1,4 +1,5 @@
-//! The JetStream API calls for streams and messages, and the mapping of their errors.
+//! The JetStream API calls with which the NATS connector inspects streams and reads, deletes and
+//! purges messages, and the mapping of their errors. "Subject" alone means a NATS subject here.
 //!
 //! Every read and purge has a subject filter, because it would otherwise cover all data subjects'
 //! messages. A message is deleted only after its subject has been checked against the filter.
@@ -192,6 +193,8 @@ impl NatsConnection {
         }
     }
 
+    /// Deletes the matching messages one by one as far as `methods` and `MAX_INDIVIDUAL_DELETES`
+    /// allow, and purges the rest. `erased` is updated even if a later request fails.
     async fn delete_or_purge(
         &self,
         filter: &str,

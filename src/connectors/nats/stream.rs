@@ -1,5 +1,5 @@
-//! Interprets JetStream stream info: how messages can be erased, which streams it mirrors or
-//! sources, and which replicas or files may still hold erased messages.
+//! Interprets JetStream stream info for the NATS connector: how messages can be erased, which
+//! streams this one mirrors or sources, and which replicas or files may still hold erased messages.
 //!
 //! A mirror that has lost contact with its origin is never trusted.
 //!
@@ -7,7 +7,7 @@
 //! |---|---|---|
 //! | File | Reloaded; reflects the erasure once it is flushed | When the message, or else its block, is overwritten |
 //! | Replica | Served once it has applied the erasure | With the erasure |
-//! | Mirror or sourcing stream | Independent stream | Only if it is also a target |
+//! | Mirror or sourcing stream | Independent stream | Only if it is configured for erasure too |
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ use domicile_shared::target_error::{FailureReason, TargetError};
 /// Time after which a write is on disk regardless of the server's `sync_interval`. Linux delays
 /// writeback for at most half as long.
 const WRITEBACK_DELAY: Duration = Duration::from_secs(60);
-/// Minimum delay before probing again while a replica lacks the erasure.
+/// Minimum delay before verifying an erasure again while a replica lacks the erasure.
 const MIN_RECHECK_DELAY: Duration = Duration::from_secs(5);
 /// A replica that still lacks the erasure after this time is considered shut down.
 const REPLICA_CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3600);
@@ -126,7 +126,7 @@ pub enum StreamRemnants {
     Nothing,
     /// The messages may remain in files or replicas that are not served.
     Unserved,
-    /// The messages could be served again after a crash. Probe again after this delay.
+    /// The messages could be served again after a crash. Check again after this delay.
     MayReappear(Duration),
     /// Cannot be determined without the time of the erasure.
     Unknown,

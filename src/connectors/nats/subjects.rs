@@ -1,5 +1,6 @@
-//! Expands a target's NATS subject templates, such as `orders.{customerId}.>`, into the subject
-//! filters of one data subject.
+//! Expands the configured NATS subject templates (also called rules), such as
+//! `orders.{customerId}.>`, into the NATS subject filters that select the messages of one data
+//! subject (the person whom a privacy request is about).
 //!
 //! Identifiers that are invalid in a NATS subject or could match another data subject's messages
 //! are rejected. No character of an identifier acts as a wildcard, and errors never contain an

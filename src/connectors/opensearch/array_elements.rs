@@ -1,5 +1,5 @@
-//! Selects one data subject's elements in an array that several data subjects share, such as the
-//! members of a chat.
+//! Selects one data subject's elements in an array of an OpenSearch document that several data
+//! subjects share, such as the members of a chat.
 //!
 //! An erasure removes the elements with a Painless script that runs on the current version of the
 //! document, and is retried after a version conflict. An export applies the same selection in Rust.
@@ -22,7 +22,8 @@ pub struct ElementCondition {
 
 /// Removes the elements of the array `params.list` that match an entry of `params.people`.
 ///
-/// `matches_condition` and `select_elements` implement the same matching in Rust.
+/// `matches_condition` and `select_elements` implement the same matching in Rust. Each entry of
+/// `people` is one data subject's list of `ElementCondition`s.
 const REMOVAL_SCRIPT: &str = r"
 boolean has(def value, String path, def texts, boolean folded) {
   if (value == null) { return false; }

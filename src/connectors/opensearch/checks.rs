@@ -1,5 +1,8 @@
-//! Checks an OpenSearch target's configuration: its indices, field mappings and the user's
-//! permissions.
+//! The configuration check of the OpenSearch connector: tests each erasure rule (an index and the
+//! fields to match) against the indices, their mappings and the user's permissions.
+//!
+//! The check returns findings, each a blocking problem, an omission (personal data that may escape
+//! erasure) or advice.
 //!
 //! Permissions are tested with a query that matches nothing, so the checks never change a document.
 
@@ -54,6 +57,8 @@ impl OpenSearchConnector {
     }
 }
 
+/// Tries the requests that an erasure by this rule needs, and looks for data that it would miss or
+/// wrongly erase.
 async fn check_rule(
     client: &OpenSearchClient,
     rule: &IndexErasure,

@@ -1,4 +1,4 @@
-//! HTTP client for the OpenSearch and Elasticsearch REST API.
+//! The OpenSearch connector's HTTP client for the OpenSearch and Elasticsearch REST API.
 //!
 //! Every request carries a unique `X-Opaque-Id`, and a response with a different ID is rejected.
 
@@ -225,7 +225,7 @@ impl OpenSearchClient {
     }
 
     /// Counts the documents that each query matches, across all shards. `primary_only` avoids
-    /// replicas, which may lag.
+    /// replicas, which may lag. `only` is an additional filter for all queries.
     pub async fn count(
         &self,
         index: &str,

@@ -1,8 +1,9 @@
-//! Finds data that a rule misses, and data of other data subjects that it would erase.
+//! Part of the OpenSearch connector's configuration check. Finds data that an erasure rule (an
+//! index and the fields to match) misses, and data of other data subjects that it would erase.
 //!
 //! Looks for documents that several data subjects share, values that are not indexed, and documents
-//! in cold storage or a failure store. All queries are cheap, and findings contain only the names
-//! of indices and fields, never values.
+//! in cold storage or a failure store. All queries are cheap, and findings (the reported problems)
+//! contain only the names of indices and fields, never values.
 
 use std::collections::BTreeSet;
 

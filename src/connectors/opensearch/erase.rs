@@ -1,5 +1,6 @@
-//! Applies one rule to a batch of data subjects: deletes their documents, or removes their elements
-//! from an array.
+//! Applies one OpenSearch erasure rule (an index and the fields to match) to a batch of data
+//! subjects: deletes their documents or, if the rule names an array in `takeOut`, removes their
+//! elements from that array.
 //!
 //! The server stops at the first document that it cannot delete and does not report which query
 //! matched it, so the remaining data subjects are then retried individually. A data subject counts
@@ -61,6 +62,8 @@ impl RuleEraser<'_> {
         request.await
     }
 
+    /// Sends one delete or update by query for these data subjects. It covers at most
+    /// `MAX_DOCS_PER_REQUEST` documents.
     async fn erase_group(
         &self,
         group: &[PendingSubject<'_>],

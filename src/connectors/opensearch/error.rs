@@ -1,4 +1,5 @@
-//! Classifies OpenSearch error responses.
+//! Maps OpenSearch error responses to `TargetError`, the classified error that connectors return to
+//! the worker.
 //!
 //! The server's error text is never forwarded, because it quotes the values that were searched for.
 

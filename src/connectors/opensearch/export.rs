@@ -1,4 +1,5 @@
-//! Exports a data subject's documents from OpenSearch.
+//! Exports a data subject's OpenSearch documents for an access request. The documents are selected
+//! by the same rules (an index and the fields to match) as in an erasure.
 //!
 //! Documents are read with a scroll search, which sees a consistent snapshot and reports the total.
 //! A result that falls short of the total is an error. A document that matches several rules is
@@ -27,6 +28,7 @@ use domicile_shared::target_error::{FailureReason, TargetError};
 /// read one at a time.
 const PAGE_LIMITS: [(usize, usize); 2] = [(100, 2 << 20), (1, MAX_RESPONSE_BYTES)];
 
+/// The state of one data subject's export.
 struct DocumentExporter<'a> {
     client: &'a OpenSearchClient,
     /// The documents exported so far, stored as hashes because there may be many.
@@ -127,6 +129,8 @@ impl DocumentExporter<'_> {
         Ok(true)
     }
 
+    /// Writes a document unless it was exported before. If the rule names a shared array
+    /// (`takeOut`), writes only the data subject's elements of it.
     async fn export_document(
         &mut self,
         rule: &IndexErasure,

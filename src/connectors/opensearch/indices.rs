@@ -1,5 +1,5 @@
-//! Resolves a rule's index pattern and interprets the settings that affect an erasure and its
-//! verification.
+//! Resolves the index, alias or pattern that an OpenSearch erasure rule names to its concrete
+//! indices, and interprets the settings that affect an erasure and its verification.
 //!
 //! The result is not cached, because the indices behind a pattern change over time. An index that
 //! cannot be searched is an error, never an empty result.

@@ -1,4 +1,5 @@
-//! Reads index mappings to determine a field's type and whether it supports exact matching.
+//! Reads OpenSearch index mappings to determine a field's type and whether it supports exact
+//! matching, which the connector needs in order to find a data subject's documents and no others.
 //!
 //! Every index behind a pattern or alias is examined, because their mappings can differ. A field
 //! counts as searchable only if its mapping confirms it.

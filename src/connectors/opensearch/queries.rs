@@ -1,4 +1,8 @@
-//! Builds the query that matches one data subject's documents.
+//! Builds the OpenSearch query that matches one data subject's documents.
+//!
+//! The input is an erasure rule for one index. Its `where` fields (`rule.fields`) must hold the
+//! data subject's identifiers, and its `only` fields must hold fixed values. `takeOut` names an
+//! array from which the data subject's elements are removed instead of deleting the document.
 //!
 //! An identifier is always a JSON value in a `terms` query, so none of its characters has a special
 //! meaning. No query built here matches all documents.
@@ -131,6 +135,7 @@ struct QueryBuilder<'r> {
 }
 
 impl<'r> QueryBuilder<'r> {
+    /// Requires the field `name` to hold one of `values`.
     fn add(&mut self, rule: &IndexErasure, name: &str, field: &'r FieldMapping, values: &[Value]) {
         self.unsatisfiable |= values.is_empty();
         if let Some(array) = &rule.take_out

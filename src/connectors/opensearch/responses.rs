@@ -82,7 +82,8 @@ pub fn find_task_id<'a>(task_list: &'a Value, opaque_id: &str) -> Option<&'a str
     Some(id)
 }
 
-/// Returns the document count per data subject from a complete search response.
+/// Returns the document count per data subject from a complete search response. `people` is the
+/// name of the request's aggregation, which has one bucket per query.
 pub fn parse_counts(
     response: &Value,
     expected: usize,

@@ -1,4 +1,6 @@
-//! Validates OpenSearch rules beyond what the CRD schema can check.
+//! Validates the erasure rules of an OpenSearch target beyond what the CRD schema can check. A rule
+//! selects an index's documents by identifier fields (`where`) and fixed values (`only`). It
+//! deletes them, or removes the data subject's elements from an array (`takeOut`).
 
 use crate::shared_documents::relative_path;
 use domicile_api::rights_targets::IndexErasure;

@@ -1,7 +1,8 @@
-//! Checks a Redis target's configuration: the user's ACL permissions, and the server's persistence
-//! and replication.
+//! The configuration check of the Redis connector: inspects the user's ACL permissions, and the
+//! server's persistence and replication. It never touches an existing key.
 //!
-//! The checks never touch an existing key.
+//! The check returns findings, each a blocking problem, an omission (personal data that may escape
+//! erasure) or advice.
 
 use redis::{ErrorKind, RedisResult, ServerErrorKind, Value};
 
@@ -139,7 +140,8 @@ impl RedisConnector {
 }
 
 /// Reports persistence and replication states that retain erased keys. `has_residue_days` is
-/// whether the target sets `residueDays`.
+/// whether the target sets `residueDays`, the days for which erased data stays in files and
+/// backups.
 fn check_persistence(server: &ServerInfo, has_residue_days: bool) -> Vec<Finding> {
     let mut findings = Vec::new();
     let (snapshot, aof) = (&server.snapshot, &server.aof);

@@ -1,4 +1,5 @@
-//! Connects to a Redis server with the target's credentials and reads its `INFO`.
+//! Opens and reuses the Redis connector's connections, with the URL and CA certificate from the
+//! mounted credentials, and reads the server's `INFO`.
 //!
 //! Errors never contain the URL, which holds the password.
 

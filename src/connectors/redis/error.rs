@@ -1,4 +1,4 @@
-//! Classifies Redis errors.
+//! Maps Redis errors to `TargetError`, the classified error that connectors return to the worker.
 //!
 //! The server's error text is never forwarded, because it may quote a key.
 
@@ -75,6 +75,7 @@ pub fn classify_error(error: &RedisError, operation: &str) -> TargetError {
     TargetError::new(reason, format!("failed to {operation}: {cause}"))
 }
 
+/// Returns the error for a connection attempt that timed out.
 pub fn connect_timeout(timeout: Duration) -> TargetError {
     let seconds = timeout.as_secs_f32();
     TargetError::new(

@@ -1,4 +1,5 @@
-//! Exports a data subject's Redis keys over a dedicated connection to the primary.
+//! Exports a data subject's Redis keys for an access request, over a dedicated connection to the
+//! primary.
 //!
 //! Values are read in chunks. At most one chunk is held in memory, unless a single element is
 //! larger.
@@ -35,6 +36,9 @@ struct KeyExporter<'e> {
 }
 
 impl RedisConnector {
+    /// Exports the keys that match the configured key templates, within the operation timeout.
+    /// Returns the evidence (the stored summary of the export), with the key count of each
+    /// template.
     pub(super) async fn export_subject(
         &self,
         subject: Subject<'_>,
@@ -137,6 +141,7 @@ impl KeyExporter<'_> {
         self.writer.write_record(COLLECTION_NAME, &record).await
     }
 
+    /// Exports a string value, as a file if it fills a chunk. Returns whether the key existed.
     async fn export_string(&mut self, key: &[u8]) -> Result<bool, TargetError> {
         let first = self.read_chunk(key, 0).await?;
         if first.is_empty() && !self.exists(key).await? {

@@ -1,4 +1,6 @@
-//! Deletes or counts the keys of a batch of data subjects.
+//! Deletes or counts the Redis keys of a batch of data subjects. A template is a configured key
+//! name with placeholders, such as `session:{customerId}:*`. A pattern is a template with one data
+//! subject's identifiers filled in.
 //!
 //! Keys without wildcards are addressed by name, and the others are found with `SCAN`. Every
 //! scanned key is matched again locally before it is deleted, so ownership never depends on how the

@@ -1,9 +1,9 @@
 //! Determines whether persistence files or replicas may still hold keys that were erased from a
 //! Redis server's memory.
 //!
-//! An erasure records the server's counters as a checkpoint, and a later probe compares them with
-//! the current ones. A file counts as clean only if it was started after the erasure and is
-//! complete.
+//! An erasure records the server's counters as a checkpoint in its evidence (the stored JSON record
+//! of the erasure). A later probe (the read that verifies the erasure) compares them with the
+//! current ones. A file counts as clean only if it was started after the erasure and is complete.
 //!
 //! | Location | After a crash or failover | Erased keys are removed |
 //! |---|---|---|
@@ -251,6 +251,8 @@ pub fn lagging_replica_count(server: &ServerInfo, checkpoint: &ErasureCheckpoint
     expected.saturating_sub(server.replicas_at_offset(checkpoint.counted.written))
 }
 
+/// Classifies the RDB snapshot relative to the erasure, including whether a restart would load
+/// erased keys from it.
 fn snapshot_state(server: &ServerInfo, at_erasure: &ServerCounters) -> FileState {
     match compare_snapshot(server, at_erasure) {
         // A restart would load no key that is not in memory. A server without changes also writes
@@ -260,6 +262,7 @@ fn snapshot_state(server: &ServerInfo, at_erasure: &ServerCounters) -> FileState
     }
 }
 
+/// Determines whether the RDB snapshot may predate the erasure.
 fn compare_snapshot(server: &ServerInfo, at_erasure: &ServerCounters) -> FileState {
     let current = &server.snapshot;
     // With an AOF, the dataset was loaded from that file, and the snapshot may be much older.
@@ -284,6 +287,7 @@ fn compare_snapshot(server: &ServerInfo, at_erasure: &ServerCounters) -> FileSta
     }
 }
 
+/// Returns `Clean` if there is no AOF or it was rewritten after the erasure, and otherwise `Stale`.
 fn aof_state(server: &ServerInfo, at_erasure: &ServerCounters) -> FileState {
     let current = &server.aof;
     if !current.exists {
@@ -305,7 +309,9 @@ fn aof_state(server: &ServerInfo, at_erasure: &ServerCounters) -> FileState {
     }
 }
 
-/// Returns whether the last completed file was started after the counter had the value `before`.
+/// Returns whether the last completed file was started after the counter of started snapshots or
+/// rewrites had the value `before`. `count` is its current value, `running` means that one is in
+/// progress, and `failed` that the last one failed.
 fn started_after(count: u64, before: u64, running: bool, failed: bool) -> bool {
     !failed && count.saturating_sub(u64::from(running)) > before
 }

@@ -1,4 +1,5 @@
-//! Parses the output of Redis's `INFO`: the server's role, persistence files and replicas.
+//! Parses the output of Redis's `INFO`: the server's role, persistence files and replicas. The
+//! Redis connector uses it to judge whether erased keys could reappear.
 //!
 //! A missing field is never taken to mean that a file or replica does not exist.
 

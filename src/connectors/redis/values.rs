@@ -1,4 +1,5 @@
-//! Reads Redis collections page by page and converts the pages to JSON.
+//! Reads Redis hashes, lists, sets, sorted sets and streams page by page, and converts the pages to
+//! JSON for a data subject's export.
 //!
 //! No command reads a whole collection at once, which bounds memory use.
 
@@ -30,6 +31,7 @@ pub type Element = Vec<Vec<u8>>;
 /// The start and size of the next page of a collection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PagePosition {
+    /// A scan cursor, a list index or a stream ID, depending on the type.
     start: String,
     count: usize,
 }

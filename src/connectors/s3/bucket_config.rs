@@ -1,4 +1,6 @@
-//! Reads a bucket's replication and lifecycle configuration.
+//! Reads an S3 bucket's replication and lifecycle configuration, to tell whether erased objects
+//! have replicas elsewhere and when locked versions are deleted. "Rule" means an S3 replication or
+//! lifecycle rule here. Templates are the configured patterns of data subjects' object keys.
 //!
 //! A replication configuration that cannot be read is reported as unknown, never as absent.
 
@@ -62,6 +64,7 @@ pub async fn read_noncurrent_expiration(
     }
 }
 
+/// Returns the destination buckets of the replication rules that may apply to the templates.
 fn parse_destinations(rules: &XmlElement, templates: &[ObjectKeyTemplate]) -> BucketReplication {
     let mut buckets = Vec::new();
     // Include disabled rules, because the replicas that they created remain.
@@ -78,8 +81,8 @@ fn parse_destinations(rules: &XmlElement, templates: &[ObjectKeyTemplate]) -> Bu
             let plain = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
             let is_valid_name =
                 !bucket.is_empty() && bucket.len() <= 63 && bucket.chars().all(plain);
-            // The fallback is the name of an omission in spec.acceptedOmissions and must not
-            // change.
+            // Users accept the warning about a destination by this name (spec.acceptedOmissions),
+            // so the fallback must not change.
             buckets.push(
                 if is_valid_name {
                     bucket

@@ -1,6 +1,8 @@
-//! Checks an S3 target's configuration: the access key's permissions and the bucket's settings.
+//! The configuration check of the S3 connector: inspects the access key's permissions and the
+//! bucket's settings. It never touches an existing object.
 //!
-//! The checks never touch an existing object.
+//! The check returns findings, each a blocking problem, an omission (personal data that may escape
+//! erasure) or advice.
 
 use futures::future::join_all;
 
@@ -66,6 +68,9 @@ impl S3Connector {
         Ok(findings)
     }
 
+    /// Reports overly broad prefixes, a wrong signing region, MFA delete, Object Lock, replication
+    /// and a missing `residueDays` (the days for which erased data stays on disks and in
+    /// snapshots).
     async fn check_bucket_settings(
         &self,
         store: &ObjectStoreClient,

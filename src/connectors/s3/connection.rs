@@ -1,4 +1,5 @@
-//! Opens the target's bucket with the current credentials.
+//! Builds the S3 connector's client for the configured bucket, with the access key and CA bundle
+//! that are currently mounted.
 //!
 //! The HTTP client and its connections are reused until the CA bundle changes.
 
@@ -13,7 +14,7 @@ use domicile_ledger::workflow_file::ObjectStore;
 use domicile_shared::target_error::TargetError;
 use tokio::sync::Mutex;
 
-/// An HTTP client and the CA bundle with which it was built.
+/// The CA bundle, if any, and the HTTP client that was built with it.
 pub type CachedClient = Mutex<Option<(Option<Vec<u8>>, HttpClient)>>;
 
 /// Reads the credentials and returns a bucket client for one batch.

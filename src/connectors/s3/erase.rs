@@ -1,4 +1,6 @@
-//! Deletes the object versions and incomplete multipart uploads of a batch of data subjects.
+//! Erases a batch of data subjects from an S3 bucket: deletes their object versions and aborts
+//! their incomplete multipart uploads. Their objects are selected by the configured key templates,
+//! such as `uploads/{customerId}/`.
 //!
 //! An object's current delete marker is deleted last, because older versions would otherwise become
 //! visible again. A locked object gets a delete marker, so that it can only be read by version ID.

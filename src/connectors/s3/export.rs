@@ -1,4 +1,4 @@
-//! Exports the contents of a data subject's objects.
+//! Exports the contents of a data subject's S3 objects for an access request.
 //!
 //! The current version of an object keeps its key as the file name, and older versions are numbered
 //! from newest to oldest. Delete markers have no content, and the parts of incomplete uploads
@@ -10,6 +10,7 @@ use domicile_buckets::{Method, ObjectStoreClient, ObjectVersion, S3Request, Vers
 use domicile_erasure::export::ExportWriter;
 use domicile_shared::target_error::TargetError;
 
+/// What was exported for one data subject.
 pub struct ExportSummary {
     /// Number of exported versions per template.
     pub versions: Vec<u64>,

@@ -1,4 +1,6 @@
-//! Lists the object versions of a batch of data subjects, several pages at a time.
+//! Lists the S3 object versions and incomplete uploads of a batch of data subjects, several pages
+//! at a time, for an erasure or its verification. An entry's owner is the position of its data
+//! subject in the batch.
 //!
 //! Concurrency and total time are bounded, and at most one page of each listing is held in memory.
 
@@ -11,6 +13,7 @@ use super::key_templates::ObjectLocation;
 use domicile_buckets::{ListCursor, MultipartUpload, ObjectStoreClient, VersionEntry};
 use domicile_shared::target_error::{FailureReason, TargetError};
 
+/// Maximum number of S3 requests that one batch has in flight.
 pub const MAX_CONCURRENT_REQUESTS: usize = 16;
 
 /// The locations of one data subject's objects.
@@ -27,6 +30,7 @@ pub struct ListedVersion {
     pub entry: VersionEntry,
 }
 
+/// The progress of listing one key or prefix of one data subject.
 struct Cursor<'p> {
     owner: usize,
     location: &'p ObjectLocation,

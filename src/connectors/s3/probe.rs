@@ -1,4 +1,5 @@
-//! Probes a bucket for the remaining objects of a batch of data subjects.
+//! The S3 connector's probe: verifies an erasure by listing what remains of the objects of a batch
+//! of data subjects.
 //!
 //! A data subject is absent only if they have no version, no incomplete upload and no delete
 //! marker, whose key may itself be personal data. Locked versions that are hidden by a delete
@@ -20,7 +21,7 @@ pub struct LockedVersions {
     /// Number of locked versions. They can only be read by version ID.
     pub versions: u64,
     /// When the last retention period ends. `None` if no version is locked.
-    pub until: Option<Timestamp>,
+    pub retained_until: Option<Timestamp>,
 }
 
 /// Why the probe of a data subject ended early.
@@ -75,7 +76,7 @@ pub async fn probe_objects(
                     locked.insert(listed.entry.version.object.as_str());
                     if let Some(Ok(remaining)) = results.get_mut(listed.owner) {
                         remaining.versions += 1;
-                        remaining.until = remaining.until.max(Some(until));
+                        remaining.retained_until = remaining.retained_until.max(Some(until));
                     }
                 }
             }

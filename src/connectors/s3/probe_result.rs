@@ -1,5 +1,6 @@
-//! Computes the probe result for an erased data subject, including the time until which bytes may
-//! remain.
+//! Computes the result of an S3 probe (the listing that verifies an erasure) for a data subject who
+//! has no objects left, or only locked versions. The result includes the time until which residue
+//! (erased bytes in locked versions, replicas or the provider's storage) may remain.
 //!
 //! An object store reports its locks and its replication to other buckets. Only Amazon S3 is known
 //! to retain nothing else of a deleted object.
@@ -31,7 +32,7 @@ pub struct BucketState {
     pub replication: BucketReplication,
     /// Days after which a lifecycle rule deletes noncurrent versions.
     pub noncurrent_expiration_days: Option<u32>,
-    /// The target's `residueDays`.
+    /// The configured `residueDays`: how long erased data is declared to remain.
     pub residue: Option<Residue>,
 }
 
@@ -68,7 +69,7 @@ impl BucketState {
             || status != ReplicationStatus::NotReplicated;
         let residue = (may_have_copies || self.residue.is_some())
             .then(|| residue_or_default(self.residue, &mut details).expires_at(self.read_at));
-        let Some(until) = locked.until else {
+        let Some(until) = locked.retained_until else {
             let evidence = Evidence(details);
             return Ok(Presence::Absent {
                 evidence,
@@ -141,7 +142,10 @@ mod tests {
         let versions = u64::from(locked.is_some());
         let until = locked.map(day);
         match state.presence(
-            LockedVersions { versions, until },
+            LockedVersions {
+                versions,
+                retained_until: until,
+            },
             ReplicationStatus::NotReplicated,
         ) {
             Ok(Presence::Absent {
@@ -236,7 +240,7 @@ mod tests {
     fn waits_for_short_lock_and_fails_on_long_lock() {
         let locked = |until| LockedVersions {
             versions: 1,
-            until: Some(until),
+            retained_until: Some(until),
         };
         let soon = day(100) + jiff::SignedDuration::from_secs(60);
         match bucket_state(|_| ())

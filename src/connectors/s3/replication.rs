@@ -1,4 +1,5 @@
-//! Determines whether a data subject's object versions were replicated to other buckets.
+//! Determines whether a data subject's S3 object versions were replicated to other buckets, for the
+//! evidence (the stored JSON record) of their erasure.
 //!
 //! Replicas outlive the replication rule that created them, and only the status of each version
 //! reveals them. The status is therefore read before the version is deleted.
@@ -16,6 +17,7 @@ use domicile_shared::target_error::TargetError;
 /// Maximum number of versions per data subject whose status is read in one call. Each takes one
 /// request.
 const MAX_STATUS_CHECKS: usize = 100;
+/// The evidence key for the replication status. "Others" are other buckets.
 const EVIDENCE_KEY: &str = "copiedToOthers";
 
 /// Whether a data subject's objects were replicated, ordered from best to worst.
@@ -59,7 +61,8 @@ impl ReplicationStatus {
     }
 }
 
-/// Reads the replication status of these versions, and returns the worst one for each owner.
+/// Reads the replication status of these versions, and returns the worst one for each data subject,
+/// by position in the batch.
 pub async fn read_replication_status(
     store: &ObjectStoreClient,
     versions: &[ListedVersion],

@@ -1,4 +1,6 @@
-//! Warns about templates that may match other data subjects' keys even with a valid identifier.
+//! Warns about configured key templates, such as `*:{customerId}`, that may match other data
+//! subjects' keys even with a valid identifier. The Redis, NATS and S3 connectors show the warnings
+//! in their configuration checks.
 //!
 //! The warnings are derived from the template alone. Stored keys are never inspected, because only
 //! the application knows what their names mean.

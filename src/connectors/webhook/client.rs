@@ -1,4 +1,5 @@
-//! Sends signed requests to a webhook service and classifies the HTTP status of its responses.
+//! The webhook connector's HTTP client. Sends signed erasure, verification and export requests to a
+//! user's service, and classifies the HTTP status of its responses.
 //!
 //! Redirects are not followed, and a success status without the expected body is an error.
 
@@ -28,7 +29,7 @@ pub struct Endpoint<'a> {
 /// The connections to a service, and the requests that have not received a valid response.
 #[derive(Default)]
 pub struct WebhookClient {
-    /// The HTTP client and the CA bundle with which it was built.
+    /// The CA bundle, if any, and the HTTP client that was built with it.
     cached_http: Mutex<Option<(Option<Vec<u8>>, HttpClient)>>,
     pending: PendingMessages,
 }

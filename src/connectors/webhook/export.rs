@@ -1,5 +1,6 @@
-//! Parses a webhook's export response, in which each line of JSON holds a record, a file chunk or
-//! the end marker.
+//! Parses the response in which a webhook service returns a data subject's data for an access
+//! request, and forwards it to the export archive. Each line of JSON holds a record, a file chunk
+//! or the end marker.
 //!
 //! Only one line is held in memory. A response without the end marker is rejected as truncated.
 
@@ -36,6 +37,7 @@ pub struct ExportReader<'a> {
     current_file: Option<String>,
     records: u64,
     files: u64,
+    /// Whether the end marker has been read.
     ended: bool,
 }
 
@@ -51,6 +53,8 @@ impl<'a> ExportReader<'a> {
     }
 
     /// Forwards the whole response. `timeout` limits the total time spent waiting for the service.
+    /// Returns the evidence (the stored summary of the export), with the numbers of records and
+    /// files.
     pub async fn forward(
         mut self,
         mut response: StreamingResponse,

@@ -1,5 +1,5 @@
-//! Builds and signs webhook requests, in which each data subject has an ID that is valid for one
-//! message only.
+//! Builds and signs the requests that ask a webhook service to erase, verify or export data
+//! subjects. Each data subject gets an ID that is valid for one message only.
 //!
 //! Requests follow Standard Webhooks: they have the headers `webhook-id`, `webhook-timestamp` and
 //! `webhook-signature`, and the signature is an HMAC-SHA-256 over the first two and the body. No
@@ -42,6 +42,7 @@ impl<'a> SubjectIdentifiers<'a> {
 
 #[derive(Serialize)]
 struct RequestBody<'a> {
+    /// One entry per data subject.
     people: Vec<RequestEntry<'a>>,
 }
 

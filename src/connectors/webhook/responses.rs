@@ -1,4 +1,5 @@
-//! Parses and validates the responses of a webhook service.
+//! Parses and validates a webhook service's responses to erase requests and to probe requests,
+//! which ask whether a data subject's data is gone.
 //!
 //! A response must have exactly one entry for each ID of the request, and no unknown fields. Its
 //! text is never forwarded, because it may contain personal data.
@@ -71,6 +72,7 @@ impl ResponseEntry for ProbeEntry {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct ResponseBody<S> {
+    /// One entry per data subject.
     people: Vec<S>,
 }
 

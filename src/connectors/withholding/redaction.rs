@@ -1,4 +1,6 @@
-//! Replaces the selected values of a record with a marker.
+//! Redacts one JSON record of a data subject's export: replaces the values that the `withhold` list
+//! (field paths to keep out of exports) selects with a marker. A `Cursor` tracks how much of one
+//! path remains to be matched during the walk through the record.
 
 use std::collections::BTreeMap;
 
@@ -80,6 +82,7 @@ impl<'a> Redactor<'a> {
         record
     }
 
+    /// Redacts the fields of an object, and returns whether any of them has changed.
     fn redact_fields(&mut self, fields: &mut Map<String, Value>, cursors: &[Cursor<'a>]) -> bool {
         let name = fields.get("name").filter(|_| self.name_value_pairs);
         let pair_cursors = name

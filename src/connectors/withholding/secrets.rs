@@ -1,8 +1,9 @@
-//! Recognizes columns and fields whose names suggest a password, token, government ID or account
-//! number.
+//! Recognizes columns and fields in a data subject's export whose names suggest a password, token,
+//! government ID or account number.
 //!
-//! Results are written as `withhold` entries. They are stored in the evidence, so they must not
-//! contain personal data.
+//! Results are written as entries for the `withhold` list (field paths to keep out of exports).
+//! They are stored in the evidence (the lasting summary of the export), so they must not contain
+//! personal data.
 
 use std::collections::{BTreeSet, HashSet};
 use std::sync::LazyLock;
@@ -99,6 +100,7 @@ pub fn unwithheld_secrets(catalog: &[TableColumns], selectors: &[Selector<'_>]) 
 /// Collects the possible secrets that one export discloses.
 pub struct SecretScanner<'a> {
     layout: &'a Layout,
+    /// The data subject's identifiers, which must not appear in a reported name.
     subject: &'a Identifiers,
     /// The `withhold` entries that would cover the possible secrets.
     pub found: BTreeSet<String>,

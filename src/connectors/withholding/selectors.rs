@@ -1,4 +1,7 @@
-//! Parses `withhold` entries and validates them against the target's rules or catalog.
+//! Parses the entries of a `withhold` list: field paths, such as `users.password_hash`, whose
+//! values are kept out of a data subject's export. Validates each entry against what the target
+//! (the system to export from) can return: its configured collections or, for SQL, its table
+//! columns.
 
 use std::collections::BTreeSet;
 
@@ -80,6 +83,7 @@ impl Layout {
         }
     }
 
+    /// Returns the error for an entry that cannot match, with the form that this layout expects.
     fn rejection(&self, entry: &str) -> TargetError {
         let cause = match self {
             Self::Tables => "the column is missing from an exported table that the entry names, or is not visible to the worker's \
@@ -211,10 +215,8 @@ pub fn table_names(entries: &[String]) -> Vec<String> {
     selectors.map(|selector| selector.collection).collect()
 }
 
-/// Resolves all entries except `*` to selectors.
-///
-/// # Errors If an entry cannot match anything: a misspelled name must not disclose the value that
-/// it was meant to withhold.
+/// Resolves all entries except `*` to selectors. Fails if an entry cannot match anything: a
+/// misspelled name must not disclose the value that it was meant to withhold.
 pub fn resolve<'a>(
     entries: &'a [String],
     layout: &Layout,

@@ -1,4 +1,5 @@
-//! SASL authentication with PLAIN, SCRAM-SHA-256 or SCRAM-SHA-512 (RFC 5802, RFC 7677).
+//! Authenticates a connection to a Kafka broker with SASL PLAIN, SCRAM-SHA-256 or SCRAM-SHA-512
+//! (RFC 5802, RFC 7677).
 //!
 //! With SCRAM, the broker must also prove that it knows the password. Errors and `Debug` output
 //! never contain the username, the password or the broker's error message.
