@@ -1,5 +1,5 @@
-//! Erases data subjects in batches, and bisects a failed batch to isolate the subject that causes
-//! the failure.
+//! Schedules the batches in which a database connector erases data subjects (the people whose data
+//! is erased), and bisects a failed batch to isolate the subject that causes the failure.
 //!
 //! A batch that fails is split in half until the failing subject is alone, so that the others are
 //! still erased. This module reads the clock but performs no I/O.
@@ -105,6 +105,9 @@ pub fn finalize_results<T>(results: PendingResults<T>) -> SubjectResults<T> {
 }
 
 /// Schedules the batches of one erasure, and collects the result for each data subject.
+///
+/// The connector calls `next_batch` and `record_result` in turn until no batch is left, and then
+/// `into_results`.
 pub struct BatchBisection<'p> {
     results: PendingResults<Evidence>,
     /// A stack of pending batches, each with a flag that is set if it is half of a failed batch.
@@ -115,7 +118,7 @@ pub struct BatchBisection<'p> {
     /// The error of the last batch that was split.
     last_failure: Option<TargetError>,
     /// The error that affects all subjects. Once it is set, no further batch is attempted.
-    fatal_failure: Option<TargetError>,
+    failure_for_all: Option<TargetError>,
 }
 
 impl<'p> BatchBisection<'p> {
@@ -134,7 +137,7 @@ impl<'p> BatchBisection<'p> {
             started_at: Instant::now(),
             any_succeeded: false,
             last_failure: None,
-            fatal_failure: None,
+            failure_for_all: None,
         }
     }
 
@@ -146,7 +149,7 @@ impl<'p> BatchBisection<'p> {
             // attempt.
             let out_of_time = self.started_at.elapsed() > self.limits.bisection;
             let skip_error = self
-                .fatal_failure
+                .failure_for_all
                 .clone()
                 .or_else(|| self.last_failure.clone().filter(|_| is_half && out_of_time));
             if let Some(failure) = skip_error {
@@ -187,7 +190,7 @@ impl<'p> BatchBisection<'p> {
             Err(error) if error.affects_all && !self.any_succeeded => return Err(error.failure),
             Err(error) if error.affects_all => {
                 self.fail_items(batch, &error.failure);
-                self.fatal_failure = Some(error.failure);
+                self.failure_for_all = Some(error.failure);
             }
             Err(error) if batch.len() < 2 => self.fail_items(batch, &error.failure),
             Err(error) => {

@@ -1,5 +1,6 @@
-//! Plans the export of rows that no rule lists, but that a deletion would reach through
-//! `ON DELETE CASCADE`.
+//! Plans which additional rows a SQL connector exports for a data subject's access request: rows
+//! that none of the erasure rules (the configured entries that select a data subject's rows in a
+//! table) selects, but that an erasure would delete through `ON DELETE CASCADE`.
 //!
 //! A cascade can also delete rows of other data subjects, such as their comments on the subject's
 //! post. A row is therefore exported only if its table has no rule for the subject's own rows, and
@@ -37,13 +38,14 @@ pub struct CascadeExport {
     pub rules: Vec<CascadeRule>,
     /// Tables that the worker's role cannot read, and tables that are reachable only through those.
     pub unreadable: BTreeSet<String>,
-    /// Tables in which a cascade can reach rows that are not exported, since they may be another
-    /// data subject's.
+    /// Tables that are exported only in part, or not at all: a cascade can reach rows in them that
+    /// may be another data subject's.
     pub partial: BTreeSet<String>,
 }
 
 impl CascadeExport {
-    /// Records in an export's evidence which tables it omits.
+    /// Adds the unreadable and the partly exported tables to the export's evidence (the JSON record
+    /// of what was exported).
     pub fn record_omissions(&self, evidence: &mut Map<String, Value>) {
         for (key, tables) in [
             (Evidence::UNREADABLE_TABLES, &self.unreadable),
@@ -79,7 +81,9 @@ impl TableDependencies {
     }
 }
 
-/// Plans the export for rules that [`crate::joins::resolve`] has accepted.
+/// Generates an export rule for each cascade that safely leads to the data subject's own rows, and
+/// lists the tables that are left out. [`crate::joins::resolve`] must have accepted the rules of
+/// `graph`.
 #[must_use]
 pub fn plan_cascade_export(graph: &RuleGraph<'_>) -> CascadeExport {
     let mut export = CascadeExport::default();
@@ -177,6 +181,8 @@ fn is_owner_key(graph: &RuleGraph<'_>, key: &ForeignKey<'_>) -> bool {
         && columns.any(|column| is_owner_column(column, graph.table_name(key.parent)))
 }
 
+/// Numbers the drafts, each given with its table's ID, after the configured rules, and turns their
+/// foreign keys into joins.
 fn finalize_rules(graph: &RuleGraph<'_>, drafts: &[(u32, DraftRule<'_>)]) -> Vec<CascadeRule> {
     let mut indexes: BTreeMap<u32, Vec<usize>> = BTreeMap::new();
     for (offset, (table, _)) in drafts.iter().enumerate() {

@@ -1,8 +1,9 @@
-//! Warns when erasing one data subject also deletes rows of others, such as replies to the
-//! subject's messages or the members of the subject's team.
+//! Warns when erasing one data subject from a SQL database also deletes rows of other people, such
+//! as replies to the subject's messages or the members of the subject's team.
 //!
-//! The warnings are derived from foreign keys and rules, before any erasure runs. They are only
-//! advice, because the application may intend this behavior. Performs no I/O.
+//! The warnings are derived from foreign keys and from the erasure rules (the configured entries
+//! that select a data subject's rows in a table), before any erasure runs. They are only advice,
+//! because the application may intend this behavior. Performs no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,9 +27,9 @@ pub struct ForeignKeyEdge<'a> {
 
 /// Finds the foreign keys along which an erasure deletes rows of other data subjects.
 pub struct CascadeCheck<'a, R> {
-    /// The foreign keys of the listed tables and of the tables that depend on them.
+    /// The foreign keys of the tables that have rules, and of the tables that depend on them.
     pub keys: &'a [ForeignKeyEdge<'a>],
-    /// A function that returns the rules of a table.
+    /// A function that returns the erasure rules of the table with the given ID.
     pub rules: R,
 }
 
@@ -165,6 +166,8 @@ fn mentions_column(rule: &TableErasure, column: &String) -> bool {
     matches_column(rule, column) || rule.clear_columns.contains(column)
 }
 
+/// Describes that rows are deleted along `key`, although `other` may link them to another data
+/// subject. `is_followed` is true if a rule's `follow` deletes them, and false if a cascade does.
 fn format_warning(
     key: &ForeignKeyEdge<'_>,
     other: &ForeignKeyEdge<'_>,

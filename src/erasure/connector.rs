@@ -1,5 +1,10 @@
 //! Defines the [`Connector`] trait, its result types, and the settings that all connectors share.
 //!
+//! A connector is the driver with which a worker erases or exports a data subject's data in one
+//! type of target (a system that holds personal data, such as PostgreSQL, Redis or Kafka). After an
+//! erasure, a probe reads the target again to verify that the data is gone. Each operation returns
+//! evidence: a JSON record of what was done.
+//!
 //! A connector reports [`Presence::Absent`] only after a successful read, never because a response
 //! is missing. It never puts an identifier, or a value from the target, into a [`TargetError`], an
 //! [`Evidence`] or a log.
@@ -60,7 +65,7 @@ pub enum Presence {
         residue_until: Option<Timestamp>,
     },
     /// The probe found no data, but the target could still lose the erasure, for example in a
-    /// crash. The step stays open and is probed again.
+    /// crash. The worker probes again before it counts the erasure as complete.
     NotDurable {
         /// What was read, when, and from where.
         evidence: Evidence,
@@ -71,8 +76,8 @@ pub enum Presence {
     Present,
 }
 
-/// How long erased bytes may remain in a target's own copies, such as backups, snapshots and log
-/// segments.
+/// The residue period: how long erased bytes may remain in a target's own copies, such as backups,
+/// snapshots and log segments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Residue {
     /// Days after the erasure.
@@ -128,9 +133,10 @@ pub trait Connector: Send + Sync {
         Box::pin(std::future::ready(Ok(Vec::new())))
     }
 
-    /// Checks the target's rules, and returns findings: errors, omissions and advice. Involves no
-    /// data subject. A worker calls this when it starts serving the target and then periodically,
-    /// so that problems surface before a request's deadline is at risk.
+    /// Checks the target's rules (the configured entries that select a data subject's data), and
+    /// returns findings: errors, omissions (data that no rule covers) and advice. Involves no data
+    /// subject. A worker calls this when it starts serving the target and then periodically, so
+    /// that problems surface before a request's deadline is at risk.
     fn check(&self) -> BoxFuture<'_, Result<Vec<Finding>, TargetError>> {
         Box::pin(std::future::ready(Ok(Vec::new())))
     }

@@ -1,4 +1,6 @@
-//! Derives coverage findings from foreign keys alone, for PostgreSQL and MySQL.
+//! Uses the foreign keys of a PostgreSQL or MySQL database to find personal data that the erasure
+//! rules (the configured entries that select a data subject's rows in a table) miss. Each such gap
+//! is reported as an *omission*, which the user must cover with a rule or explicitly accept.
 //!
 //! Reports rows that are linked to a data subject but that an erasure leaves behind: rows that
 //! refer to an anonymized row, parent rows that appear to hold personal data, and rows whose owner
@@ -74,7 +76,8 @@ fn erased_tables(graph: &RuleGraph<'_>) -> BTreeSet<u32> {
         .collect()
 }
 
-/// Returns the omissions, at most one for each object, followed by advice on cascades.
+/// Returns the omissions, at most one for each table or foreign key, followed by advice on
+/// cascades. `columns` holds the columns of the tables that `unlisted_parents` returns.
 #[must_use]
 pub fn findings(graph: &RuleGraph<'_>, columns: &ColumnsByTable) -> Vec<Finding> {
     let erased = erased_tables(graph);
@@ -183,6 +186,8 @@ fn erasure_unlinks(graph: &RuleGraph<'_>, key: &ForeignKey<'_>) -> bool {
     })
 }
 
+/// Returns an omission if the rules do not account for the rows that refer by `key` to a data
+/// subject's row.
 fn uncovered_child(graph: &RuleGraph<'_>, key: &ForeignKey<'_>) -> Option<Finding> {
     let (child, parent) = (graph.table_name(key.child), graph.table_name(key.parent));
     let columns = key.columns.join(", ");
@@ -213,6 +218,8 @@ fn uncovered_child(graph: &RuleGraph<'_>, key: &ForeignKey<'_>) -> Option<Findin
     Some(omission(omission_name(graph, key), detail))
 }
 
+/// Returns an omission if the row that a data subject's row refers to by `key` may hold personal
+/// data, and no rule erases it. `erased` is the result of `erased_tables`.
 fn uncovered_parent(
     graph: &RuleGraph<'_>,
     key: &ForeignKey<'_>,

@@ -1,4 +1,5 @@
-//! Reads a target's credentials from its directory of mounted Secrets.
+//! Reads the credentials with which a connector logs in to a target (a system that holds personal
+//! data), from the directory in which the target's Kubernetes Secrets are mounted.
 //!
 //! Connectors read the files on every connect, so rotated credentials take effect without a
 //! restart. File contents never appear in errors or logs.

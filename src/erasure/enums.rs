@@ -1,9 +1,11 @@
-//! Validates the value that `clearWith` writes into an enum column.
+//! Validates, for the SQL connectors, the replacement value that an erasure rule's `clearWith`
+//! setting writes into an enum column when it anonymizes a row.
 
 use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// Requires `value` to be exactly one of `labels`. MySQL also accepts another letter case or a
-/// label's position, but stores the label, which the probe would then report as not cleared.
+/// label's position, but stores the label, which the read-back after the erasure would then report
+/// as not cleared.
 pub fn check_enum_label(
     table: &str,
     column: &str,

@@ -1,4 +1,6 @@
-//! Defines the sink to which a connector streams a data subject's data for an access request.
+//! Defines the writer to which a connector streams a data subject's data from a target (a system
+//! that holds personal data), to answer an access request (the subject's request for a copy of
+//! their data).
 //!
 //! Data is written in chunks, so an export is never held in memory as a whole. The worker
 //! implements the sink and builds the archive.
@@ -27,7 +29,8 @@ pub trait ExportWriter: Send {
 
     /// Starts a file that holds a large value of the next record of `collection`. `field` is the
     /// value's path in that record, without array indexes. Connectors must use this instead of
-    /// [`ExportWriter::start_file`], so that `withhold` applies to the value.
+    /// [`ExportWriter::start_file`], so that the target's `withhold` setting (the columns and
+    /// fields to keep out of exports) applies to the value.
     fn start_value_file<'a>(
         &'a mut self,
         _collection: &'a str,
@@ -48,7 +51,7 @@ pub struct TableColumns {
     pub schema: String,
     pub table: String,
     pub columns: Vec<String>,
-    /// Whether the rules are known to reach the table.
+    /// Whether the target's erasure rules are known to reach the table, so that exports include it.
     pub exported: bool,
     /// PostgreSQL only: the schemas and names of the tables that it is a direct or indirect
     /// partition of.

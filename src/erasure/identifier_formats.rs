@@ -1,5 +1,6 @@
-//! Determines which spellings of an identifier to search for in a column, and parses numbers and
-//! UUIDs into the canonical form in which they are compared.
+//! Determines which spellings of an identifier (a value by which a data subject is found, such as
+//! an email address or a phone number) the database connectors search for in a column. Also parses
+//! numbers and UUIDs into the canonical form in which they are compared.
 
 use uuid::Uuid;
 

@@ -1,4 +1,6 @@
-//! Validates a request's identifiers against what a target's rules require.
+//! Checks that a privacy request has the identifiers (values such as a customer ID or an email
+//! address) that a connector needs to find the data subject in a target (a system that holds
+//! personal data).
 //!
 //! Rejects missing and empty identifiers. [`domicile_ledger::combinations`] limits the number of
 //! value combinations that a rule searches for.

@@ -1,5 +1,7 @@
-//! Resolves the joins that table rules imply (`follow`, `referencedBy`) against the database's
-//! keys.
+//! Works out the SQL joins that erasure rules (the configured entries that select a data subject's
+//! rows in a table) imply, and checks them against the database's primary and foreign keys. A
+//! rule's `follow` selects child rows of the subject's rows in another table, and its
+//! `referencedBy` selects the parent rows that they point to.
 //!
 //! A rule is rejected if it joins by part of a key or contradicts the keys, because it would then
 //! reach rows of other data subjects. Performs no I/O.
@@ -35,7 +37,8 @@ pub struct RuleJoins {
     pub joins: Vec<Join>,
     /// Which of the joined rows the rule skips.
     pub exclusions: Exclusions,
-    /// See [`RuleGraph::clears_reference`].
+    /// Whether the rule only removes a reference to the data subject from other people's rows. See
+    /// [`RuleGraph::clears_reference`].
     pub clears_reference: bool,
 }
 
@@ -103,6 +106,7 @@ fn columns_by_table(map: &BTreeMap<String, String>) -> BTreeMap<&str, Vec<&Strin
     by_table
 }
 
+/// Returns one join for each table that the `follow` of the rule at `index` names.
 fn follow_joins(
     graph: &RuleGraph<'_>,
     index: usize,

@@ -1,4 +1,6 @@
-//! Infers which table a key column or an identifier refers to, from its name.
+//! Guesses from its name which table a key column or a request's identifier refers to:
+//! `customer_id` refers to `customers`. The checks of erasure rules use this where foreign keys
+//! alone do not show whose rows a column selects.
 
 use crate::polymorphic_columns::normalize_name;
 use domicile_api::table_name;

@@ -1,8 +1,11 @@
-//! The texts that earlier releases gave to omissions. They are frozen and never displayed.
+//! The texts that earlier releases gave to omissions (findings that a part of a database may hold
+//! personal data that no erasure rule covers). They are frozen and never displayed. Each function
+//! returns the text for one kind of omission.
 //!
-//! `spec.acceptedOmissions` can name an omission by its whole text. Changing a single character
-//! here would void such an acceptance and keep the target's requests open. New kinds of omissions
-//! need no entry. See [`domicile_ledger::model::Finding::legacy_detail`].
+//! Users accept an omission by listing it in `spec.acceptedOmissions` of their `RightsWorkflow`,
+//! and can name it there by its whole text. Changing a single character here would void such an
+//! acceptance and keep privacy requests open. New kinds of omissions need no entry. See
+//! [`domicile_ledger::model::Finding::legacy_detail`].
 
 /// How many omissions of one kind earlier releases listed before they counted the rest.
 pub const MAX_LISTED_PER_KIND: usize = 500;

@@ -1,5 +1,6 @@
-//! Defines the connector interface for erasing and exporting a data subject's data, and implements
-//! it for PostgreSQL.
+//! Defines the interface of connectors, the drivers that erase and export a data subject's data in
+//! a target (a system that holds personal data), and implements it for PostgreSQL. A target's rules
+//! are the configured entries that select a subject's data.
 //!
 //! - [`connector`]: the trait that every connector implements, and its result types
 //! - [`identifiers`]: validation of a request's identifiers

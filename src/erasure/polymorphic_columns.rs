@@ -1,5 +1,5 @@
 //! Detects polymorphic ID columns by name, such as `item_id` with the discriminator column
-//! `item_type`.
+//! `item_type`, so that the SQL connectors can report erasure rules that match too many rows.
 //!
 //! A rule that matches such a column without filtering on the discriminator also erases unrelated
 //! rows, such as those of a product that has the same ID as the customer.
@@ -57,8 +57,9 @@ pub fn discriminator_column<'c>(
     table_columns.into_iter().find(is_discriminator)
 }
 
-/// Returns the omission for a rule that matches a polymorphic column without filtering on its
-/// discriminator.
+/// Returns the finding for a rule that matches a polymorphic column without filtering on its
+/// discriminator. Its severity is that of an omission: the user must fix the rule or explicitly
+/// accept the finding.
 #[must_use]
 pub fn missing_filter_finding(table: &str, column: &str, discriminator: &str) -> Finding {
     let detail = format!(

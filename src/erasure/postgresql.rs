@@ -1,5 +1,7 @@
-//! The PostgreSQL connector, which erases, probes and exports rows according to a target's table
-//! rules.
+//! The PostgreSQL connector, which erases a data subject's rows from one database, probes (reads
+//! back) to verify that they are gone, and exports them for access requests. It finds the rows by
+//! erasure rules (the configured entries that select a data subject's rows in a table). The
+//! database is either in a store (a PostgreSQL cluster that Domicile runs) or external.
 //!
 //! This module manages the connections, one for erasures and one for probes, and starts their
 //! transactions. [`erase`], [`probe`] and [`export`] implement the operations. For each of them,
@@ -68,11 +70,13 @@ use domicile_shared::target_error::{FailureReason, TargetError};
 pub struct PostgreSqlConnector {
     source: ConnectionSource,
     rules: Vec<TableErasure>,
-    /// Empty, except in the result of [`Self::with_expanded_rules`].
+    /// The schemas that patterns such as `tenant_*.orders` matched. Empty, except in the result of
+    /// [`Self::with_expanded_rules`].
     tenants: TenantSchemas,
     requirements: IdentifierRequirements,
     /// The identifier names of each rule.
     rule_identifiers: Vec<Vec<String>>,
+    /// How long erased bytes may remain in files and backups, if the target sets `residueDays`.
     residue: Option<Residue>,
     limits: ConnectorLimits,
     erase_connection: Mutex<Option<TargetConnection>>,
@@ -86,12 +90,14 @@ pub struct PostgreSqlConnector {
 /// Where the connector gets its address and credentials from.
 #[derive(Clone)]
 enum ConnectionSource {
+    /// A database in a store, reached with a client certificate.
     Store {
         database: StoreDatabase,
         role: String,
         tls_dir: PathBuf,
-        /// For a store other than the ledger's, the directory with a client certificate from that
-        /// store's CA. If the certificate exists, it replaces the one in `tls_dir`.
+        /// For a store other than the one that holds the ledger (the database of privacy requests),
+        /// the directory with a client certificate from that store's CA. If the certificate exists,
+        /// it replaces the one in `tls_dir`.
         target_tls_dir: PathBuf,
     },
     /// A directory that contains `url` and optionally `ca.crt`.
@@ -116,11 +122,12 @@ struct TransactionContext {
     rules: Vec<ResolvedRule>,
     /// What `rules` were resolved from, if a declared rule has a schema pattern.
     expansion: Option<ExpandedRules>,
-    /// The indexes of the rules of each statement.
+    /// For each SQL statement to run, the indexes in `rules` of the rules that it applies.
     groups: Vec<Vec<usize>>,
     /// The first column of the result of the transaction's initial query.
     initial_value: String,
-    /// The public key with which journal entries are encrypted. Only a store with backups sets it.
+    /// The public key that encrypts the entries of the erasure journal (the list of erasures that a
+    /// restore replays). Only a store with backups sets it.
     journal_recipient: Option<String>,
 }
 

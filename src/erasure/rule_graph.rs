@@ -1,4 +1,9 @@
-//! Combines a target's table rules with the primary and foreign keys of its database.
+//! Combines the erasure rules of a SQL database with its primary and foreign keys.
+//!
+//! A rule selects a data subject's rows in one table: by comparing columns with the subject's
+//! identifiers (`where`), as children of the subject's rows in another table (`follow`), or as
+//! their parents (`referencedBy`). It deletes the rows, or clears the columns in `clearColumns`.
+//! Users write the rules in a workflow (a `RightsWorkflow` resource).
 //!
 //! Join checks, coverage findings and exports all classify tables and rules through [`RuleGraph`],
 //! so that they agree on which rows belong to a data subject. The PostgreSQL and MySQL connectors
@@ -97,7 +102,9 @@ pub struct RuleGraph<'a> {
     /// The rules, in the order of the workflow. A rule is identified by its index here.
     pub rules: Vec<TableRule<'a>>,
     default_schema: &'a str,
+    /// Rule indexes by `(schema, table name)`.
     by_name: BTreeMap<(String, String), Vec<usize>>,
+    /// Rule indexes by table ID.
     by_table: BTreeMap<u32, Vec<usize>>,
     primary_keys: BTreeMap<u32, &'a KeyConstraint>,
     outgoing: BTreeMap<u32, Vec<ForeignKey<'a>>>,

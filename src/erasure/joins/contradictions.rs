@@ -1,5 +1,7 @@
-//! Detects joins that compare the keys of two different entities, such as an address ID with a
-//! customer ID.
+//! Rejects erasure rules (the configured entries that select a data subject's rows in a table)
+//! whose joins compare the keys of two different entities, such as an address ID with a customer
+//! ID. A join is either explicit (`follow`), or implied by two rules whose `where` compares columns
+//! with the same identifier of the request.
 //!
 //! The ranges of surrogate keys overlap, so such a join finds rows of other data subjects. A join
 //! without a declared foreign key is accepted unless the keys contradict it, because many schemas
@@ -164,12 +166,13 @@ fn origin_keys<'a>(graph: &RuleGraph<'a>, column: ColumnRef<'a>) -> BTreeSet<Col
 struct KeyMatch<'a> {
     rule: usize,
     column: ColumnRef<'a>,
+    /// The keys whose values the column holds: see `origin_keys`.
     origins: BTreeSet<ColumnRef<'a>>,
     /// How closely the key's name matches the identifier's.
     name_match: NameMatch,
 }
 
-/// Key matches, grouped by identifier and schema.
+/// Key matches, grouped by `(identifier name, schema)`.
 type KeyMatches<'a> = BTreeMap<(&'a String, String), Vec<KeyMatch<'a>>>;
 
 /// Checks the joins that `where` implies: all columns that are compared with one identifier must
@@ -274,7 +277,8 @@ fn check_matches(
 }
 
 /// Returns whether the keys show that `suspect` and `anchor` hold the surrogate keys of different
-/// entities.
+/// entities. `anchor` is a match whose key is named most like the identifier, and `suspect` is the
+/// match that is checked against it.
 fn keys_conflict(
     graph: &RuleGraph<'_>,
     identifier: &str,

@@ -1,5 +1,5 @@
-//! Resolves `referencedBy` rules, which select parent rows such as the address that a customer
-//! refers to.
+//! Works out the joins of erasure rules that set `referencedBy`. Such a rule selects the parent
+//! rows that a data subject's rows point to, such as the address that a customer refers to.
 //!
 //! Several data subjects can share such a row, so a rule skips it while it is referenced by any row
 //! that is not being erased. Only foreign keys reveal all referencing tables, which is why
@@ -11,7 +11,7 @@ use crate::rule_graph::{ForeignKey, ReadAccess, RuleGraph, TableRule, reachable}
 /// A foreign key by which other rows can share a parent row.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Referrer {
-    /// The referencing table.
+    /// The ID of the referencing table.
     pub table: u32,
     /// The referencing table's name, as written in a workflow.
     pub name: String,

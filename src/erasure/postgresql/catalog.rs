@@ -1,8 +1,10 @@
-//! Reads the definitions of a target's tables from the PostgreSQL system catalog.
+//! Reads from the PostgreSQL system catalog the definitions of the tables that are named by the
+//! erasure rules (the configured entries that select a data subject's rows in a table).
 //!
-//! Every erasure and probe reads the catalog again, in its own transaction, because a table can be
-//! dropped or replaced by a view at any time. Privileges and row-level security are read too, so
-//! that [`super::rules`] never mistakes invisible rows for absent ones.
+//! Every erasure, and every read-back that verifies one, reads the catalog again in its own
+//! transaction, because a table can be dropped or replaced by a view at any time. Privileges and
+//! row-level security are read too, so that [`super::rules`] never mistakes invisible rows for
+//! absent ones.
 
 use std::collections::HashMap;
 

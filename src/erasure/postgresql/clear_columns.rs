@@ -1,5 +1,9 @@
-//! Generates the SQL for `clearColumns` and `clearWith`: the value that replaces a column's content
-//! in a row that is kept, and the condition that detects a column that has not been cleared.
+//! Generates the PostgreSQL expressions for erasure rules that anonymize a row instead of deleting
+//! it. `clearColumns` lists the columns to clear, and `clearWith` gives replacement values other
+//! than NULL.
+//!
+//! Each column needs two expressions: the value that replaces its content, and the condition with
+//! which the probe (the read-back after an erasure) detects that it has not been cleared.
 
 use postgres_protocol::escape::escape_literal;
 

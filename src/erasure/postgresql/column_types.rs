@@ -1,5 +1,5 @@
-//! Defines the column types that can be matched with an identifier, and converts identifiers to
-//! those types.
+//! Defines the PostgreSQL column types that can be matched with an identifier (a value by which a
+//! data subject is found, such as a customer ID), and converts identifiers to those types.
 //!
 //! Identifiers are strings. The column is never cast, because that would prevent the use of its
 //! index. The identifier is converted to the column's type instead, from any spelling that

@@ -1,4 +1,5 @@
-//! Generates the SQL that compares a column with an identifier.
+//! Generates the PostgreSQL condition that compares a column with an identifier (a value by which a
+//! data subject is found, such as an email address), in the mode that the erasure rule sets.
 //!
 //! Determines which spellings of the identifier are searched for, and whether they are compared
 //! with the column itself or with an expression on it. Every such expression can be indexed.

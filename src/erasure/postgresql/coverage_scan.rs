@@ -1,9 +1,11 @@
-//! Runs the PostgreSQL coverage scan, which finds data that a target's rules omit and rules that
-//! will fail, before a request depends on them.
+//! Runs the PostgreSQL coverage scan: a periodic check for personal data that the erasure rules
+//! (the configured entries that select a data subject's rows in a table) miss, and for rules that
+//! will fail, before a privacy request depends on them. A "listed" table is one that an erasure
+//! rule names.
 //!
 //! This module queries the catalog as the worker's role, in one read-only transaction with a
 //! timeout. The `findings` module evaluates the results without I/O, and [`cache`] keeps what
-//! erasures and probes need from the last scan.
+//! erasures and probes (the read-backs that verify them) need from the last scan.
 //!
 //! The scan reads object names and counts, and looks up the values of `only` filters in the planner
 //! statistics. It never reads the application's rows or calls its functions.
@@ -53,6 +55,8 @@ const GENERIC_COLUMN_NAMES: [&str; 10] = [
 ];
 
 impl PostgreSqlConnector {
+    /// Runs one scan on `connection`, updates the scan cache, and returns the findings, most severe
+    /// first.
     async fn check_rules(
         &self,
         connection: &TargetConnection,
@@ -103,7 +107,7 @@ impl PostgreSqlConnector {
         all_findings.sort_by_key(|finding| finding.severity);
         self.scan_cache.set(CachedScan {
             finished_at: Instant::now(),
-            failures: report.failures,
+            blocking_messages: report.blocking_messages,
             unlisted_views: report.unlisted_views,
             large_tables: large,
             search,
@@ -111,6 +115,7 @@ impl PostgreSqlConnector {
         Ok(all_findings)
     }
 
+    /// Runs `query` and deserializes each result row, by way of JSON, into a `T`.
     async fn query_catalog<T: DeserializeOwned>(
         &self,
         connection: &TargetConnection,

@@ -1,4 +1,5 @@
-//! Erases batches of data subjects from PostgreSQL, and builds the evidence.
+//! Erases the rows of batches of data subjects from a PostgreSQL database, and builds the evidence:
+//! a JSON record for each subject with the row counts and the commit's WAL position.
 //!
 //! Each batch is one transaction, so a subject is erased from all tables or from none. A commit
 //! whose wait for synchronous replication was canceled never counts as successful, and a commit
@@ -124,8 +125,11 @@ impl PostgreSqlConnector {
         Ok(evidence.collect())
     }
 
-    /// Applies the layout's rules in one statement, and writes the journal entry if one is given.
-    /// Returns the row counts by rule index and batch position.
+    /// Applies the layout's rules in one statement, and writes the entry for the erasure journal
+    /// (the list of erasures that a restore replays) if one is given.
+    ///
+    /// Returns the row counts by `(rule index, subject's position in the batch)`. Rows that a rule
+    /// kept because other subjects share them are counted under its index plus `rules.len()`.
     async fn erase_rows(
         &self,
         connection: &TargetConnection,
@@ -238,6 +242,8 @@ impl PostgreSqlConnector {
         })
     }
 
+    /// Implements `Connector::erase`: validates the identifiers, erases in batches, and bisects a
+    /// batch that fails. Returns one result for each subject.
     pub(super) async fn erase_all(
         &self,
         subjects: &[Subject<'_>],
@@ -251,8 +257,9 @@ impl PostgreSqlConnector {
         Ok(bisection.into_results())
     }
 
-    /// Erases a batch. Retries after a stale connection, once in reverse table order, and once if
-    /// rows were missed.
+    /// Erases a batch. Retries after a stale connection, once in reverse table order after a
+    /// conflict with a trigger, and once if the statement left child rows behind (see
+    /// `missed_rows_error`).
     async fn erase_with_retry(
         &self,
         batch: &[BatchItem<'_>],
@@ -289,8 +296,8 @@ impl PostgreSqlConnector {
     }
 }
 
-/// Returns the error for child rows that were not erased. Without their parent rows, no probe could
-/// find them.
+/// Returns the error for child rows that were not erased. Without their parent rows, the read-back
+/// that verifies the erasure could not find them.
 fn missed_rows_error(table: &str) -> ConnectorError {
     let message = format!(
         "the erasure was rolled back, because rows of {table} were not erased. With their parent rows gone, Domicile could not have \

@@ -1,9 +1,11 @@
-//! Records erasures in the erasure journal of a store that has backups, so that a restore can
-//! replay them.
+//! Writes the erasure journal of a store (a PostgreSQL cluster that Domicile runs) that has
+//! backups. The journal is an encrypted list of erasures, which a restore replays so that erased
+//! data does not come back.
 //!
 //! An entry is a row of `domicile.erased`, inserted by the transaction that erases. It contains
-//! only the identifiers that the rules use. A step stays open until its entry is archived to the
-//! backup bucket, because the entry could otherwise be lost with the store.
+//! only the identifiers that the erasure rules use. The probe (the read-back that verifies an
+//! erasure) does not confirm the erasure until its entry is archived to the backup bucket, because
+//! the entry could otherwise be lost with the store.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -60,6 +62,7 @@ pub async fn insert_entry(
 }
 
 /// Returns [`Presence::NotDurable`] if the journal entry of an erasure is not yet archived.
+/// `erased` is the erasure's evidence, and `unarchived` the result of `unarchived_entries`.
 pub fn pending_presence(
     erased: Option<&Evidence>,
     unarchived: &BTreeSet<Uuid>,

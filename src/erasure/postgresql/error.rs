@@ -1,4 +1,5 @@
-//! Classifies PostgreSQL errors by SQLSTATE, and builds their messages.
+//! Classifies the errors that the PostgreSQL connector gets while it erases or exports personal
+//! data, by SQLSTATE, and builds their messages.
 //!
 //! PostgreSQL's own message and detail are never passed on, because they quote values. Only error
 //! codes and object names are used.
@@ -20,9 +21,10 @@ const REWRITE_RULE_UNSUPPORTED: &str =
     "erasure is not supported on a table that has a rewrite rule";
 /// For a domain that does not allow NULL, where the error names no column.
 const NULL_NOT_ALLOWED: &str = "a cleared column does not allow NULL";
-/// The messages for errors in which only PostgreSQL's message text names the object, each with the
-/// kind of coverage finding that names it too. A trigger function with the wrong search path fails
-/// in the same way as one whose table was dropped.
+/// Pairs of an error message and a kind of finding of the coverage scan (the periodic check of the
+/// erasure rules). For these errors, only PostgreSQL's message text names the trigger, table or
+/// column at fault, but the finding names it too. A trigger function with the wrong search path
+/// fails in the same way as one whose table was dropped.
 const FINDING_KIND_BY_MESSAGE: [(&str, &str); 5] = [
     (MISSING_OBJECT, kinds::FAILING_TRIGGERS),
     (INSUFFICIENT_PRIVILEGE, kinds::FAILING_TRIGGERS),

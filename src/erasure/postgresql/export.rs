@@ -1,4 +1,6 @@
-//! Exports a data subject's rows from PostgreSQL.
+//! Exports a data subject's rows from PostgreSQL to answer an access request. The rows are found by
+//! the same erasure rules (the configured entries that select a data subject's rows in a table)
+//! that an erasure uses.
 //!
 //! One transaction reads all tables from the same snapshot and streams the rows to the writer. At
 //! most one row, or one chunk of a large value, is held in memory. An export never reads from a
@@ -31,6 +33,7 @@ use domicile_ledger::model::{Evidence, Finding, Severity};
 use domicile_shared::target_error::{FailureReason, TargetError};
 
 impl PostgreSqlConnector {
+    /// Implements `Connector::export`: runs `export_tables` under the operation timeout.
     pub(super) async fn export_all(
         &self,
         subject: Subject<'_>,
@@ -47,6 +50,8 @@ impl PostgreSqlConnector {
             .map_err(|error| error.failure)
     }
 
+    /// Streams the subject's rows of all tables to `writer`, and returns the evidence: a JSON
+    /// record with the row count of each table.
     async fn export_tables(
         &self,
         subject: Subject<'_>,

@@ -1,5 +1,7 @@
-//! The kinds of coverage findings that can explain a PostgreSQL error. The coverage scan names the
-//! object that the error does not.
+//! Names the kinds of findings of the PostgreSQL coverage scan (a periodic check of a database for
+//! personal data that the configured erasure rules miss) that can explain a failed erasure. The
+//! connector looks up a finding by its kind to name the trigger, table or column at fault, which
+//! the SQLSTATE does not.
 
 /// Triggers that fail under the worker's role.
 pub const FAILING_TRIGGERS: &str = "triggers";

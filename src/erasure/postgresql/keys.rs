@@ -1,4 +1,6 @@
-//! Reads primary and foreign keys from the system catalog.
+//! Reads and caches primary and foreign keys from the PostgreSQL system catalog. The connector
+//! needs them to build and check the joins between erasure rules (the configured entries that
+//! select a data subject's rows in a table). A "listed" table is one that an erasure rule names.
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;
@@ -114,7 +116,8 @@ pub fn are_needed(rules: &[TableErasure]) -> bool {
             .any(|rule| rule.columns.is_empty() || !rule.follow.is_empty())
 }
 
-/// Returns whether the joins also depend on the keys of unlisted tables. See
+/// Returns whether the joins also depend on the keys of unlisted tables. That is the case if all
+/// rules of some table clear only the columns by which they find a row. See
 /// [`crate::rule_graph::RuleGraph::alternative_key`].
 fn need_descendants(rules: &[TableErasure]) -> bool {
     let erases_more = rules
@@ -193,14 +196,14 @@ impl PostgreSqlConnector {
         &self,
         connection: &TargetConnection,
         rules: &[TableErasure],
-        descendants: bool,
+        include_descendants: bool,
     ) -> Result<Vec<KeyConstraint>, ConnectorError> {
         let action = "read the foreign keys";
         let (schemas, tables) = split_tables(rules);
         let parameters: [Parameter<'_>; 3] = [
             (&schemas, Type::TEXT_ARRAY),
             (&tables, Type::TEXT_ARRAY),
-            (&descendants, Type::BOOL),
+            (&include_descendants, Type::BOOL),
         ];
         let rows = self
             .await_query(connection.query(KEYS_SQL, &parameters), action)

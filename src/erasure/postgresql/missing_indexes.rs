@@ -1,5 +1,5 @@
-//! Reports large tables in which no index supports a rule, so that each erasure would scan the
-//! whole table.
+//! Reports large PostgreSQL tables in which no index supports an erasure rule (the configured
+//! conditions that select a data subject's rows), so that each erasure would scan the whole table.
 //!
 //! The check asks PostgreSQL's planner with `EXPLAIN`, and never executes the query.
 

@@ -1,5 +1,6 @@
-//! Builds the array parameters of the statements in [`super::queries`] from a batch of data
-//! subjects.
+//! Builds the array parameters of the erasure, read-back and export statements in
+//! [`super::queries`] from the identifiers (customer IDs, email addresses and so on) of a batch of
+//! data subjects.
 //!
 //! The arrays contain every combination of the values and spellings of each subject's identifiers.
 //! The caller must already have checked the limit on combinations.
@@ -19,8 +20,9 @@ pub(super) const MAX_BATCH_SIZE: usize = 500;
 /// The statement parameters for one batch.
 pub struct BatchParameters {
     parameters: Vec<(RedactedArray, Type)>,
-    /// For each source of the layout, the batch positions of the subjects that it cannot match,
-    /// because an identifier is not a valid value of the column's type.
+    /// For each source (a set of array parameters that rules share; see `ParameterLayout`), the
+    /// batch positions of the subjects that it cannot match, because an identifier is not a valid
+    /// value of the column's type.
     unmatchable: Vec<Vec<usize>>,
 }
 

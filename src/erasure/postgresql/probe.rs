@@ -1,5 +1,8 @@
-//! Verifies an erasure by reading back from the primary, and reports how many standbys have
-//! replayed it.
+//! Implements the PostgreSQL connector's probe: verifies an erasure by reading back from the
+//! primary, and reports how many standbys have replayed it.
+//!
+//! The result also states the residue period: how long erased rows may remain in data files, WAL or
+//! backups. It depends on whether the database is in a store (a cluster that Domicile runs).
 //!
 //! A probe never reads from a standby. It counts as proof only if the server has the same system
 //! identifier as the one that ran the erasure, and a WAL position at or after the erasure's commit.
@@ -46,6 +49,15 @@ const BACKUPS_SUSPENDED_TEXT: &str = "the data remains in the existing backups u
 pub(super) const LSN_KEY: &str = "position";
 /// The evidence key for the server's system identifier.
 pub(super) const SYSTEM_IDENTIFIER_KEY: &str = "system";
+
+/// How far a store's standbys have replayed an erasure.
+#[derive(Clone, Copy)]
+struct ReplayProgress {
+    /// The number of standbys that are streaming.
+    streaming: usize,
+    /// How many of those have replayed the erasure.
+    replayed: usize,
+}
 
 /// The result of probing a batch, and the state of the server at that time.
 struct BatchProbe {
@@ -155,13 +167,12 @@ impl PostgreSqlConnector {
         })
     }
 
-    /// Returns how many standbys are streaming, and how many of them have replayed the WAL up to
-    /// `lsn`. Waits briefly for them to catch up.
+    /// Waits briefly for the standbys to replay the WAL up to `lsn`, and returns their progress.
     async fn wait_for_replay(
         &self,
         connection: &TargetConnection,
         lsn: &str,
-    ) -> Result<(usize, usize), ConnectorError> {
+    ) -> Result<ReplayProgress, ConnectorError> {
         let action = "check the standbys' replay progress with domicile.replayed, which must exist and be accessible to the worker's role";
         let started_at = Instant::now();
         let mut backoff = REPLAY_POLL_BACKOFF;
@@ -179,20 +190,24 @@ impl PostgreSqlConnector {
             );
             if replayed >= streaming || started_at.elapsed() >= self.limits.replication {
                 let count = |n| usize::try_from(n).unwrap_or(0);
-                return Ok((count(streaming), count(replayed)));
+                return Ok(ReplayProgress {
+                    streaming: count(streaming),
+                    replayed: count(replayed),
+                });
             }
             backoff.wait().await;
         }
     }
 
-    /// Probes a batch. Also returns the standbys' replay progress, and the journal entries that are
+    /// Probes a batch. Also returns the standbys' replay progress (only for a store), and the IDs
+    /// of the entries in the erasure journal (the list of erasures that a restore replays) that are
     /// not yet archived.
     async fn probe_with_replication_status(
         &self,
         connection: &TargetConnection,
         batch: &[BatchItem<'_>],
         erased: &[Evidence],
-    ) -> Result<(BatchProbe, Option<(usize, usize)>, BTreeSet<Uuid>), ConnectorError> {
+    ) -> Result<(BatchProbe, Option<ReplayProgress>, BTreeSet<Uuid>), ConnectorError> {
         let probe = self.probe_batch(connection, batch).await?;
         let batch_evidence = batch.iter().filter_map(|item| erased.get(item.index));
         let unarchived = self
@@ -217,6 +232,8 @@ impl PostgreSqlConnector {
         Ok((probe, replay_progress, unarchived))
     }
 
+    /// Implements `Connector::probe`: returns for each subject whether data remains. `erased` holds
+    /// the evidence of each subject's erasure, in the same order.
     pub(super) async fn probe_all(
         &self,
         subjects: &[Subject<'_>],
@@ -267,16 +284,23 @@ impl PostgreSqlConnector {
     fn absent_presence(
         &self,
         probe: &BatchProbe,
-        replay_progress: Option<(usize, usize)>,
+        replay_progress: Option<ReplayProgress>,
     ) -> Presence {
         let mut evidence = serde_json::Map::new();
         evidence.insert("readAt".into(), json!(probe.read_at));
         evidence.insert("readFrom".into(), json!("primary"));
         let declared_days = self.residue.map(|residue| residue.days);
-        let days = if let (Some(expected), Some((streaming, replayed))) =
-            (self.expected_standbys(), replay_progress)
+        let days = if let (
+            Some(expected),
+            Some(ReplayProgress {
+                streaming,
+                replayed,
+            }),
+        ) = (self.expected_standbys(), replay_progress)
         {
             let behind = expected.max(streaming).saturating_sub(replayed);
+            // Frozen evidence keys: `showIt` counts the standbys that have replayed the erasure,
+            // and `awayOrBehind` those that are offline or lagging.
             evidence.insert(
                 "standbys".into(),
                 json!({"showIt": replayed, "awayOrBehind": behind}),

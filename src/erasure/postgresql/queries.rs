@@ -1,5 +1,6 @@
-//! Generates the SQL statements that erase and probe a batch of data subjects by all rules of a
-//! target. [`export`] generates the statements for exports.
+//! Generates the PostgreSQL statements that erase the rows of a batch of data subjects, and that
+//! probe (read back) whether any remain, from the erasure rules (the configured entries that select
+//! a data subject's rows in a table). [`export`] generates the statements for exports.
 //!
 //! All tables are changed by a single statement, which sees each of them as it was before the
 //! statement. Deleting a parent row therefore does not hide its child rows, and foreign keys, even
@@ -122,7 +123,7 @@ struct StatementBuilder<'r> {
     parent_ctes: Vec<(ParentCteKey, String)>,
 }
 
-/// Identifies a CTE of parent rows by its rule indexes and referenced columns.
+/// Identifies a CTE of parent rows by `(rule indexes, referenced columns)`.
 type ParentCteKey = (Vec<usize>, Vec<String>);
 
 impl<'r> StatementBuilder<'r> {

@@ -1,4 +1,6 @@
-//! Selects the stored rules that a restore can replay.
+//! Selects the erasure rules that a restore can safely run again. After restoring a backup,
+//! Domicile replays later erasures from the erasure journal, whose entries hold the data subjects'
+//! identifiers and the rules that selected their rows.
 //!
 //! An earlier release accepted joins that contradict the keys, and the erasure journal still holds
 //! such rules. Replaying one would erase other data subjects' rows again; failing on it would make
@@ -55,6 +57,8 @@ impl PostgreSqlConnector {
     }
 }
 
+/// Removes the rules that contradict `keys`, and then those that join to a table that is left
+/// without a rule. `oids` holds the table of each rule.
 fn without_contradictions(
     mut rules: Vec<TableErasure>,
     mut oids: Vec<u32>,

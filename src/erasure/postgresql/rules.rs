@@ -1,5 +1,6 @@
-//! Resolves a target's rules against the catalog, and validates the tables, columns and privileges
-//! that they need.
+//! Resolves erasure rules (the configured entries that select a data subject's rows in a table)
+//! against the PostgreSQL catalog into the form from which SQL is generated. Validates the tables
+//! and columns that they name, and the privileges of the worker that erases.
 //!
 //! A rule is rejected if it could erase rows of another data subject, or miss rows that the
 //! worker's role cannot see. Performs no I/O.
@@ -301,6 +302,7 @@ fn check_collation_version(
     )))
 }
 
+/// Validates and resolves one rule, except for its joins, which `add_joins` adds.
 fn resolve_rule(rule: &TableErasure, table: &CatalogTable) -> Result<ResolvedRule, TargetError> {
     check_table(rule, table)?;
     let name = &rule.table;
@@ -380,6 +382,8 @@ fn resolve_filter(definition: &CatalogColumn, column: &str, value: &str) -> Opti
     })
 }
 
+/// Determines the value that anonymizes a column in `clearColumns`: NULL, or its `clearWith` value.
+/// Fails if that value cannot be written, or could not be verified afterward.
 fn resolve_cleared_column(
     rule: &TableErasure,
     table: &CatalogTable,

@@ -1,4 +1,5 @@
-//! Splits the rules of many tenants into several statements of one transaction.
+//! Splits an erasure into several SQL statements of one transaction when there are many erasure
+//! rules, as with one schema per tenant and one rule for each table of each tenant.
 //!
 //! PostgreSQL's planning time is quadratic in the number of a statement's tables, and its parser
 //! runs out of stack at a few thousand. A single statement is needed only where tables depend on
@@ -11,11 +12,12 @@ use super::catalog::{KeyConstraint, split_table_name};
 use super::rules::ResolvedRule;
 use domicile_api::rights_targets::TableErasure;
 
-/// A target declares at most this many rules, so only expanded ones are split.
+/// Users can configure at most this many rules for a database, so only rules that were expanded
+/// from a schema pattern (`tenant_*.orders`) are split.
 const MAX_RULES_PER_STATEMENT: usize = 64;
 
-/// Returns the rule indexes of each statement, in execution order. `listed` and `rules` correspond
-/// by index.
+/// Returns the rule indexes of each statement, in execution order. `listed` holds the rules as
+/// configured or expanded, and `rules` their resolved forms at the same indexes.
 pub fn statement_groups(
     listed: &[TableErasure],
     rules: &[ResolvedRule],

@@ -1,9 +1,16 @@
-//! The SQL that starts and ends the connector's transactions, and that reads the server's WAL and
-//! replication state.
+//! The SQL that starts and ends the PostgreSQL connector's transactions for erasures, probes (the
+//! read-backs that verify them) and exports, and that reads the server's WAL and replication state.
 //!
-//! The statements on the target's own tables are in [`super::queries`]. All other objects are
-//! schema-qualified, because the search path is left unchanged for the target's triggers, which may
-//! rely on it.
+//! A store (a cluster that Domicile runs) with backups has these settings, whose names are frozen:
+//!
+//! - `domicile.sealed_for`: the public key that encrypts the erasure journal (the list of erasures
+//!   that a restore replays)
+//! - `domicile.backups_gone_after_days`: the days until no backup can restore data erased now
+//! - `domicile.backups_rest`: not empty while backups are suspended
+//!
+//! The statements on the application's own tables are in [`super::queries`]. All other objects are
+//! schema-qualified, because the search path is left unchanged for the application's triggers,
+//! which may rely on it.
 
 /// Quotes a SQL identifier, so that it is taken literally and case-sensitively.
 #[must_use]
@@ -79,11 +86,12 @@ pub const FORCE_WAL_WRITE_SQL: &str = "SELECT pg_catalog.pg_current_xact_id()::p
      pg_catalog.current_setting('domicile.sealed_for', true) FROM pg_catalog.pg_logical_emit_message(true, 'domicile', '')";
 
 /// Inserts an erasure journal entry, from which the restore of an older backup replays the erasure.
+/// The column `sealed` holds the encrypted entry.
 pub const INSERT_JOURNAL_ENTRY_SQL: &str =
     "INSERT INTO domicile.erased (id, sealed) VALUES ($1, $2)";
 
-/// Selects those of the given journal entries that are not yet archived. Selects none if the store
-/// has no backups or they are suspended.
+/// Selects those of the given journal entries that are not yet archived to an `object` in the
+/// backup bucket. Selects none if the store has no backups or they are suspended.
 pub const UNARCHIVED_ENTRIES_SQL: &str = "SELECT e.id FROM domicile.erased AS e \
      WHERE e.id OPERATOR(pg_catalog.=) ANY ($1) AND e.object IS NULL \
      AND pg_catalog.current_setting('domicile.sealed_for', true) OPERATOR(pg_catalog.<>) '' \

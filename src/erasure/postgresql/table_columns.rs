@@ -1,4 +1,6 @@
-//! Reads the column names against which `withhold` is validated and possible secrets are reported.
+//! Reads the column names of the PostgreSQL tables that are exported for access requests. They are
+//! used to validate the `withhold` setting (the columns to keep out of exports), and to report
+//! columns that may hold secrets.
 
 use tokio_postgres::types::Type;
 
@@ -43,6 +45,8 @@ const TABLE_COLUMNS_SQL: &str = "WITH RECURSIVE reached(oid, deletes) AS ( \
        WHERE c.relispartition AND p.oid OPERATOR(pg_catalog.<>) c.oid) AS parents";
 
 impl PostgreSqlConnector {
+    /// Returns the columns of the tables that the erasure rules reach, directly or through `ON
+    /// DELETE CASCADE`, and of the tables in any schema that are named in `more_tables`.
     pub(super) async fn read_table_columns(
         &self,
         more_tables: &[String],

@@ -1,4 +1,6 @@
-//! Adds PostgreSQL equality operators to the joins that [`crate::joins`] resolves.
+//! Defines the PostgreSQL form of the joins by which an erasure rule finds a data subject's rows
+//! through another table. [`crate::joins`] determines the columns to join on, and this module adds
+//! the schema-qualified equality operator for each pair of columns.
 
 use super::catalog::{DEFAULT_SCHEMA, KeyConstraint};
 use super::statements::quote_ident;

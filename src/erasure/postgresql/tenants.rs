@@ -1,7 +1,9 @@
-//! Resolves schema patterns against the catalog.
+//! Expands erasure rules with a schema pattern, such as `tenant_*.orders`, to the tenant schemas
+//! that exist in the PostgreSQL catalog.
 //!
-//! Every erasure, probe and export resolves them again. Nothing is cached, so a proof covers each
-//! tenant that existed at the time of the probe.
+//! Every erasure, probe (the read-back that verifies an erasure) and export expands them again.
+//! Nothing is cached, so a verified erasure covers each tenant that existed at the time of the
+//! probe.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -195,7 +197,8 @@ impl PostgreSqlConnector {
     }
 
     /// Removes the tables without rows from an export's evidence, to keep it short. Exports use the
-    /// real table names rather than the declared ones, because `withhold` is matched against them.
+    /// real table names rather than the declared ones, because `withhold` (the columns to keep out
+    /// of exports) is matched against them.
     pub(super) fn without_empty_tenants(&self, mut evidence: Evidence) -> Evidence {
         if self.has_patterns()
             && let Some(serde_json::Value::Object(counts)) = evidence.0.get_mut("rows")

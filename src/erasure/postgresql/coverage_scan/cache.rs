@@ -1,4 +1,6 @@
-//! Caches the last coverage scan, and uses it to add detail to the results of erasures and probes.
+//! Starts the PostgreSQL coverage scan (a periodic check of a database for personal data that the
+//! configured erasure rules miss), and caches its last result. The cache adds detail to the errors
+//! of erasures, and to the evidence of probes (the read-backs that verify erasures).
 //!
 //! Only one scan runs at a time. An erasure rarely waits for one, because the worker scans every
 //! minute. A failed scan never fails an erasure or a probe.
@@ -62,8 +64,8 @@ impl ScanCache {
 #[derive(Debug)]
 pub struct CachedScan {
     pub finished_at: Instant,
-    /// The messages of the findings that make erasures fail, by kind.
-    pub failures: BTreeMap<&'static str, Vec<String>>,
+    /// The messages of the findings that make erasures fail, by kind of finding.
+    pub blocking_messages: BTreeMap<&'static str, Vec<String>>,
     /// Materialized views that no rule lists.
     pub unlisted_views: Vec<String>,
     /// Listed tables that are too large for a store to rewrite, so that erased bytes may remain in
@@ -97,8 +99,9 @@ impl PostgreSqlConnector {
         self.scan_cache.get_fresh(max_age)
     }
 
-    /// Replaces the message of each failure that names no object with the matching finding, which
-    /// does. PostgreSQL names the object only in its message text, which may quote personal data.
+    /// Replaces the message of each failure that does not name the trigger, table or column at
+    /// fault with that of the matching finding, which does. PostgreSQL gives the name only in its
+    /// message text, which may quote personal data.
     pub async fn explain_failures<T>(
         &self,
         mut result: Result<SubjectResults<T>, TargetError>,
@@ -114,7 +117,7 @@ impl PostgreSqlConnector {
             if let Some(kind) = error::related_finding_kind(failure)
                 && let Some(last) = self.recent_scan(MAX_AGE_FOR_ERRORS).await
                 && let Some(message) = last
-                    .failures
+                    .blocking_messages
                     .get(kind)
                     .and_then(|messages| messages.first())
             {
@@ -124,8 +127,9 @@ impl PostgreSqlConnector {
         result
     }
 
-    /// Adds to each proof the places where data may outlast the residue period: materialized views
-    /// that no rule lists, and the free space of a store's large tables.
+    /// Adds to the evidence of each verified erasure the places where data may outlast the residue
+    /// period (the stated time for which erased bytes may remain): materialized views that no rule
+    /// lists, and the free space of large tables in a store (a cluster that Domicile runs).
     pub async fn add_residue_exceptions(
         &self,
         results: Result<SubjectResults<Presence>, TargetError>,
@@ -165,6 +169,7 @@ impl PostgreSqlConnector {
         self.scan_locked(&mut failed_at).await
     }
 
+    /// Runs a scan while the caller holds `scan_lock`, whose content is `failed_at`.
     async fn scan_locked(
         &self,
         failed_at: &mut Option<Instant>,

@@ -1,6 +1,10 @@
-//! Reports copies of the listed tables' data that an erasure does not reach: materialized views,
-//! related and look-alike tables, other databases and servers, large objects, statement statistics
-//! and retained WAL.
+//! Part of the PostgreSQL coverage scan (a periodic check of a database for personal data that the
+//! configured erasure rules miss). Reports copies of data that an erasure does not reach:
+//! materialized views, related and look-alike tables, other databases and servers, large objects,
+//! statement statistics and retained WAL.
+//!
+//! Most findings are omissions, which the user must cover with a rule or explicitly accept. A
+//! "listed" table is one that an erasure rule names.
 
 use std::collections::{BTreeMap, BTreeSet};
 

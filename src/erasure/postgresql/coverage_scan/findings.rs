@@ -1,9 +1,12 @@
-//! Derives the findings of a coverage scan from a catalog snapshot, without I/O.
+//! Derives the findings of the PostgreSQL coverage scan (a periodic check of a database for
+//! personal data that the configured erasure rules miss) from a snapshot of the catalog, without
+//! I/O.
 //!
-//! The order of the checks matters, because only the first omission for an object is kept, so the
-//! most informative check runs first. [`super::tables`] checks keys and columns,
-//! [`super::triggers`] checks triggers, [`super::data_copies`] checks for data outside the listed
-//! tables, and [`super::rule_scope`] checks for rules that match the wrong rows.
+//! The order of the checks matters. Only the first omission (finding of uncovered data) for a table
+//! or other database object is kept, so the most informative check runs first. [`super::tables`]
+//! checks keys and columns, [`super::triggers`] checks triggers, [`super::data_copies`] checks for
+//! data outside the tables that have rules, and [`super::rule_scope`] checks for rules that match
+//! the wrong rows.
 
 use super::report::{CoveredTables, ReportBuilder, ScanReport};
 use super::snapshot::CatalogSnapshot;

@@ -1,4 +1,6 @@
-//! Determines heuristically which tables a SQL or PL/pgSQL function reads and writes.
+//! Determines heuristically which tables a SQL or PL/pgSQL function reads and writes. The coverage
+//! scan (a periodic check of a database's erasure rules) uses this to find triggers that copy
+//! personal data to other tables, or that would fail under the role of the worker that erases.
 //!
 //! The source is tokenized, not parsed. Comments are skipped, and string literals are scanned like
 //! code, because functions build statements from strings. A name counts only if the catalog has
@@ -271,7 +273,8 @@ pub struct TableAccess<'a> {
     pub in_search_path: bool,
 }
 
-/// Returns all table accesses of a function, including those of the functions that it calls.
+/// Returns all table accesses of the function with the OID `function`, including those of the
+/// functions that it calls. `path` is the session's search path.
 #[must_use]
 pub fn table_accesses<'a>(
     function: u32,

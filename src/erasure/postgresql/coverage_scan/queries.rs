@@ -1,4 +1,6 @@
-//! The catalog queries of the coverage scan.
+//! The catalog queries of the PostgreSQL coverage scan (a periodic check of a database for personal
+//! data that the configured erasure rules miss). A "listed" table is one that an erasure rule
+//! names. A "workflow" is the `RightsWorkflow` resource in which users write the rules.
 //!
 //! The scan converts each result row to JSON and deserializes it, mostly into a type of
 //! [`super::snapshot`]. The queries rely on the scan setting the search path to `pg_catalog`. `$1`
@@ -257,9 +259,9 @@ pub const IDENTIFIER_COLUMNS_SQL: &str = concat!(
 /// Selects the installed extensions.
 pub const EXTENSIONS_SQL: &str = "SELECT extname AS name FROM pg_extension ORDER BY 1";
 
-/// Selects the additional databases that a store's spec declares or used to declare. `$1` is the
-/// setting that marks them. Selects nothing when it runs in one of those databases, or in that of a
-/// failover drill.
+/// Selects the additional databases that the spec of a store (a cluster that Domicile runs)
+/// declares or used to declare. `$1` is the setting that marks them. Selects nothing when it runs
+/// in one of those databases, or in that of a failover drill (a chaos test of the store).
 pub const DECLARED_DATABASES_SQL: &str = "WITH marked AS (SELECT d.datname FROM pg_database AS d JOIN pg_db_role_setting AS s \
        ON s.setdatabase = d.oid AND s.setrole = 0 AND $1 = ANY (s.setconfig)) \
      SELECT datname AS name FROM marked WHERE current_database() !~ '^drill-' \

@@ -1,7 +1,10 @@
-//! Collects the findings of a coverage scan, and indexes the rules by the tables that they cover.
+//! Collects the findings of the PostgreSQL coverage scan (a periodic check of a database for
+//! personal data that the configured erasure rules miss), and indexes the rules by the tables that
+//! they cover.
 //!
-//! Each object is reported as an omission only once, and the number of findings of each kind is
-//! capped.
+//! An omission is a finding that a table or other database object may hold personal data that no
+//! rule covers. Each object is reported as an omission only once, and the number of findings of
+//! each kind is capped.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -12,7 +15,7 @@ use domicile_api::rights_targets::TableErasure;
 use domicile_ledger::model::{Finding, Severity};
 
 /// The maximum number of listed findings of one kind; the rest are only counted. Workers store the
-/// findings in the ledger every minute.
+/// findings in the ledger (the database of privacy requests) every minute.
 const MAX_FINDINGS_PER_KIND: usize = 2_000;
 /// The maximum number of names that one message lists.
 const MAX_LISTED_NAMES: usize = 5;
@@ -92,7 +95,7 @@ pub struct ReportBuilder {
     omitted_objects: HashSet<String>,
     /// The objects for which any finding blocks erasures, including a finding that was dropped as a
     /// duplicate.
-    blocking: HashSet<String>,
+    blocking_objects: HashSet<String>,
     tenants: TenantSchemas,
 }
 
@@ -123,7 +126,7 @@ impl ReportBuilder {
             finding.about = Some(name);
         }
         if finding.blocks_erasure {
-            self.blocking.extend(finding.about.clone());
+            self.blocking_objects.extend(finding.about.clone());
         }
         let group = self.findings.entry((finding.severity, kind)).or_default();
         let is_new = match &finding.about {
@@ -155,17 +158,17 @@ impl ReportBuilder {
     #[must_use]
     pub fn build(self, unlisted_views: Vec<String>) -> ScanReport {
         let mut findings = Vec::new();
-        let mut failures = BTreeMap::new();
+        let mut blocking_messages = BTreeMap::new();
         for ((severity, kind), mut group) in self.findings {
             for finding in &mut group {
                 finding.blocks_erasure = finding
                     .about
                     .as_ref()
-                    .is_some_and(|object| self.blocking.contains(object));
+                    .is_some_and(|object| self.blocking_objects.contains(object));
             }
             if severity == Severity::Blocking {
                 let details = group.iter().map(|finding| finding.detail.clone());
-                failures.insert(kind, details.collect());
+                blocking_messages.insert(kind, details.collect());
             }
             if severity == Severity::Omission {
                 // Earlier releases listed fewer omissions, and users accepted the rest under the
@@ -197,7 +200,7 @@ impl ReportBuilder {
         }
         ScanReport {
             findings,
-            failures,
+            blocking_messages,
             unlisted_views,
         }
     }
@@ -208,7 +211,7 @@ pub struct ScanReport {
     /// All findings, most severe first.
     pub findings: Vec<Finding>,
     /// The messages of the findings that make erasures fail, by kind.
-    pub failures: BTreeMap<&'static str, Vec<String>>,
+    pub blocking_messages: BTreeMap<&'static str, Vec<String>>,
     /// Materialized views that no rule lists.
     pub unlisted_views: Vec<String>,
 }

@@ -1,5 +1,8 @@
-//! Reports rules that match the wrong rows: polymorphic columns without a filter, `only` filters
-//! that match nothing, and rows that also identify another data subject.
+//! Part of the PostgreSQL coverage scan (a periodic check of a database for personal data that the
+//! configured erasure rules miss). Reports rules that match the wrong rows: polymorphic ID columns
+//! (`item_id` beside `item_type`) without a filter on the type, `only` filters (constant column
+//! values that a rule requires) that match nothing, and rows that also identify another data
+//! subject.
 
 use super::report::ReportBuilder;
 use super::snapshot::{CatalogSnapshot, ListedColumn, UnmatchedFilter};

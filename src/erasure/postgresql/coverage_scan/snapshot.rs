@@ -1,5 +1,6 @@
-//! The catalog data that a coverage scan reads: the result types of the queries in
-//! [`super::queries`].
+//! The catalog data that is read by the PostgreSQL coverage scan (a periodic check of a database
+//! for personal data that the configured erasure rules miss): the result types of the queries in
+//! [`super::queries`]. A "listed" table is one that an erasure rule names.
 //!
 //! These types hold object names and counts, never the contents of the application's rows.
 
@@ -36,9 +37,9 @@ pub struct CatalogSnapshot {
     pub unmatched_filters: Vec<UnmatchedFilter>,
     pub similar: SimilarTables,
     pub extensions: Vec<NameRow>,
-    /// The schemas that the rules' patterns matched.
+    /// The schemas that patterns in the rules, such as `tenant_*.orders`, matched.
     pub tenants: TenantSchemas,
-    /// Other databases of the same store.
+    /// Other databases of the same store (a PostgreSQL cluster that Domicile runs).
     pub databases: Vec<NameRow>,
     pub inactive_slots: Vec<NameRow>,
     /// The number of prepared transactions that are older than one hour.

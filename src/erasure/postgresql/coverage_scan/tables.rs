@@ -1,5 +1,9 @@
-//! Reports foreign keys, column constraints, publications and rewrite rules that make an erasure
-//! fail or leave rows behind.
+//! Part of the PostgreSQL coverage scan (a periodic check of a database for personal data that the
+//! configured erasure rules miss). Reports foreign keys, column constraints, publications and
+//! rewrite rules (`CREATE RULE`) that make an erasure fail or leave rows behind.
+//!
+//! A "listed" table is one that an erasure rule names. Such a rule deletes the data subject's rows
+//! or, with `clearColumns`, sets columns to NULL or to their `clearWith` value.
 
 use super::report::{CoveredTables, ReportBuilder};
 use super::snapshot::{CatalogSnapshot, IncomingKey};
@@ -98,6 +102,8 @@ fn add_rule_advice(key: &IncomingKey, covered: &CoveredTables<'_>) -> String {
     )
 }
 
+/// Checks a foreign key from a table without a rule. Depending on its `ON DELETE` action, the
+/// referencing rows are deleted too, lose their link to the data subject, or block the erasure.
 fn check_unlisted_child(
     key: &IncomingKey,
     covered: &CoveredTables<'_>,
@@ -263,6 +269,7 @@ fn report_other_subjects_rows(
     );
 }
 
+/// Reports cleared columns whose new value would violate a NOT NULL or a unique constraint.
 fn check_column_constraints(
     snapshot: &CatalogSnapshot,
     covered: &CoveredTables<'_>,
@@ -314,6 +321,7 @@ fn check_column_constraints(
     }
 }
 
+/// Reports published tables without a replica identity, in which PostgreSQL rejects the erasure.
 fn check_replica_identity(
     snapshot: &CatalogSnapshot,
     covered: &CoveredTables<'_>,

@@ -1,5 +1,6 @@
-//! Reports triggers that would fail under the worker's role, skip deletions, or copy personal data
-//! to tables that no rule covers.
+//! Part of the PostgreSQL coverage scan (a periodic check of a database for personal data that the
+//! configured erasure rules miss). Reports triggers that would fail under the database role of the
+//! worker that erases, skip deletions, or copy personal data to tables that no rule covers.
 
 use std::collections::HashSet;
 

@@ -1,4 +1,5 @@
-//! Generates the SQL statements that export a data subject's rows.
+//! Generates the PostgreSQL statements that export a data subject's rows for an access request,
+//! from the erasure rules (the configured entries that select a data subject's rows in a table).
 //!
 //! Large values are returned in chunks, so that memory use is bounded. For a row of another data
 //! subject, only the columns that refer to the requesting subject are exported.
