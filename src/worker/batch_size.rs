@@ -1,7 +1,10 @@
-//! Adapts the number of steps that a worker claims at once, and the interval between claims.
+//! Adapts the number of steps that a worker claims at once from the ledger (the database of privacy
+//! requests), and the interval between claims. A step is the work for one privacy request at one
+//! target (a system that holds personal data).
 //!
 //! The size grows while full batches are fast, and shrinks when batches are slow or fail. A batch
-//! therefore stays well within its lease, and a poison item is soon isolated.
+//! therefore stays well within its lease (the time for which the claim is exclusive), and a poison
+//! item (a data subject that makes its whole batch fail) is soon isolated.
 
 use std::time::Duration;
 
@@ -15,7 +18,7 @@ pub const HALF_OPEN_BATCH_SIZE: u32 = 4;
 /// batch.
 const SMALL_BATCH_SIZE: u32 = 16;
 /// The duration to aim for. It is shorter than a lease, so that few leases need renewal.
-pub const TARGET_DURATION: Duration = Duration::from_millis(1_000);
+pub const DESIRED_BATCH_DURATION: Duration = Duration::from_millis(1_000);
 
 /// Minimum and maximum interval after a claim that drained the queue.
 const CLAIM_INTERVAL_RANGE: (Duration, Duration) =
@@ -69,9 +72,11 @@ impl BatchSize {
             // Halve the number actually claimed: if a small batch fails, a larger one is no more
             // likely to succeed.
             claimed.min(self.0) / 2
-        } else if elapsed > TARGET_DURATION.saturating_mul(2) && self.0 > SMALL_BATCH_SIZE {
+        } else if elapsed > DESIRED_BATCH_DURATION.saturating_mul(2) && self.0 > SMALL_BATCH_SIZE {
             (claimed.min(self.0) / 2).max(SMALL_BATCH_SIZE)
-        } else if claimed >= self.0 && (elapsed < TARGET_DURATION || self.0 < SMALL_BATCH_SIZE) {
+        } else if claimed >= self.0
+            && (elapsed < DESIRED_BATCH_DURATION || self.0 < SMALL_BATCH_SIZE)
+        {
             self.0.saturating_mul(2)
         } else {
             self.0
@@ -89,11 +94,15 @@ mod tests {
     fn grows_to_maximum_while_full_batches_are_fast() {
         let mut size = BatchSize::default();
         for _ in 0..3 {
-            size = size.adjust(size.get(), TARGET_DURATION / 10, CallsOutcome::AllSucceeded);
+            size = size.adjust(
+                size.get(),
+                DESIRED_BATCH_DURATION / 10,
+                CallsOutcome::AllSucceeded,
+            );
         }
         assert_eq!(size.get(), MAX_BATCH_SIZE);
         assert_eq!(
-            size.adjust(3, TARGET_DURATION / 10, CallsOutcome::AllSucceeded)
+            size.adjust(3, DESIRED_BATCH_DURATION / 10, CallsOutcome::AllSucceeded)
                 .get(),
             MAX_BATCH_SIZE,
             "a short queue must not shrink the batch size"
@@ -128,11 +137,15 @@ mod tests {
     fn shrinks_after_failures_and_recovers() {
         let mut size = BatchSize::default();
         for _ in 0..20 {
-            size = size.adjust(4, TARGET_DURATION, CallsOutcome::SomeFailed);
+            size = size.adjust(4, DESIRED_BATCH_DURATION, CallsOutcome::SomeFailed);
         }
         assert_eq!(size.get(), 1);
         for _ in 0..8 {
-            size = size.adjust(size.get(), TARGET_DURATION / 2, CallsOutcome::AllSucceeded);
+            size = size.adjust(
+                size.get(),
+                DESIRED_BATCH_DURATION / 2,
+                CallsOutcome::AllSucceeded,
+            );
         }
         assert_eq!(size.get(), MAX_BATCH_SIZE);
     }
@@ -147,8 +160,8 @@ mod tests {
             for _ in 0..20 {
                 size = size.adjust(size.get(), cost(size.get()), CallsOutcome::AllSucceeded);
             }
-            prop_assert!(size.get() <= SMALL_BATCH_SIZE || cost(size.get()) <= TARGET_DURATION * 2);
-            prop_assert!(size.get() == MAX_BATCH_SIZE || cost(size.get()) >= TARGET_DURATION / 2);
+            prop_assert!(size.get() <= SMALL_BATCH_SIZE || cost(size.get()) <= DESIRED_BATCH_DURATION * 2);
+            prop_assert!(size.get() == MAX_BATCH_SIZE || cost(size.get()) >= DESIRED_BATCH_DURATION / 2);
         }
 
         #[test]

@@ -1,8 +1,9 @@
-//! Accumulates batch durations, from which the operator's autoscaler estimates the service time per
-//! step.
+//! Accumulates the durations of a worker's batches, from which the operator's autoscaler estimates
+//! the service time per step. A step is the work for one privacy request at one target (a system
+//! that holds personal data).
 //!
-//! The statistics are reported to the ledger on a best-effort basis. A report that fails is
-//! dropped.
+//! The statistics are reported to the ledger (the database of privacy requests) on a best-effort
+//! basis. A report that fails is dropped.
 
 use std::time::Duration;
 

@@ -1,5 +1,6 @@
-//! Implements a target's circuit breaker. While the target as a whole is failing, its steps stay
-//! unclaimed in the ledger.
+//! Implements the worker's circuit breaker for a target (a system that holds personal data). While
+//! the target as a whole is failing, the worker leaves the target's steps (one for each privacy
+//! request) unclaimed in the ledger (the database of privacy requests).
 //!
 //! The caller supplies the time and the jitter. An unreachable target is retried at least every
 //! [`MAX_PROBE_INTERVAL`], so that latency returns to normal within five seconds after a fault
@@ -61,7 +62,7 @@ pub enum BreakerFault {
 pub struct CircuitBreaker {
     state: BreakerState,
     /// Consecutive failures with the same cause.
-    failures: u32,
+    consecutive_failures: u32,
     /// The cause of the most recent failure.
     fault: Option<BreakerFault>,
     /// Whether a batch has succeeded since the breaker was created.
@@ -72,7 +73,7 @@ impl Default for CircuitBreaker {
     fn default() -> Self {
         Self {
             state: BreakerState::Closed,
-            failures: 0,
+            consecutive_failures: 0,
             fault: None,
             has_succeeded: false,
         }
@@ -123,7 +124,7 @@ impl CircuitBreaker {
     pub fn retry_now(&mut self, now: BootInstant) {
         if let BreakerState::Open { .. } = self.state {
             self.state = BreakerState::Open { until: now };
-            self.failures = 0;
+            self.consecutive_failures = 0;
         }
     }
 
@@ -137,11 +138,13 @@ impl CircuitBreaker {
         // Restart the backoff when the cause changes, for example on the first rejected login after
         // a long outage.
         if self.fault.replace(fault) != Some(fault) {
-            self.failures = 0;
+            self.consecutive_failures = 0;
         }
-        self.failures = self.failures.saturating_add(1);
+        self.consecutive_failures = self.consecutive_failures.saturating_add(1);
         let factor = 0.5 + jitter.clamp(0.0, 1.0) / 2.0;
-        let delay = backoff.delay_after(self.failures).mul_f64(factor);
+        let delay = backoff
+            .delay_after(self.consecutive_failures)
+            .mul_f64(factor);
         self.state = BreakerState::Open {
             until: now.saturating_add(delay),
         };

@@ -1,7 +1,10 @@
-//! Stores a connector's exported data in the ledger as encrypted chunks.
+//! Stores the data that a connector exports for an access request as encrypted chunks in the ledger
+//! (the database of privacy requests), from which the gateway (the requests API) builds the
+//! archive.
 //!
 //! The writer buffers at most one chunk and one record. It fails as soon as the ledger reports that
-//! the step's lease was lost.
+//! the worker has lost its lease (its exclusive, time-limited claim) on the step, which is the
+//! export of one request from one target system.
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
@@ -28,6 +31,8 @@ pub struct ChunkWriter<'a> {
     /// Encoded frames that have not been stored yet.
     buffer: Vec<u8>,
     next_chunk: i32,
+    /// The table or index of the last record. A frame with its name is written only when it
+    /// changes.
     collection: Option<String>,
     file_count: u32,
     lease_lost: bool,

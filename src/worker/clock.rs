@@ -1,8 +1,8 @@
 //! Provides the worker's monotonic clock.
 //!
-//! The worker never reads the wall clock, which may be wrong or jump backward. The database decides
-//! when a step is due and when its lease expires in the ledger. This clock only measures elapsed
-//! time.
+//! The worker never reads the wall clock, which may be wrong or jump backward. The PostgreSQL
+//! server of the ledger (the database of privacy requests) decides when work is due and when a
+//! worker's claim on it expires. This clock only measures elapsed time.
 
 use std::time::Duration;
 

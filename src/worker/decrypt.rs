@@ -1,4 +1,6 @@
-//! Decrypts the identifiers of a claimed step's data subject. Errors and logs never contain an
+//! Decrypts the data subject's identifiers (such as an email address) in a step that the worker has
+//! claimed from the ledger (the database of privacy requests). A step is the work for one privacy
+//! request at one target (a system that holds personal data). Errors and logs never contain an
 //! identifier.
 
 use tracing::warn;

@@ -1,9 +1,11 @@
-//! Executes a batch of erasure steps against a connector: erases each subject's data, and verifies
-//! the erasure with a probe.
+//! Executes a worker's batch of erasure steps. A step is the work for one privacy request at one
+//! target (a system that holds personal data). The target's connector (its driver) erases each data
+//! subject's data, and then probes (reads back) to verify that it is gone.
 //!
-//! No call starts after the lease has expired, and no further part of the batch starts after
-//! shutdown has begun. A missing result is never treated as success. This module does not access
-//! the ledger.
+//! No connector call starts after the worker's lease (its time-limited claim on the steps) has
+//! expired, and no further part of the batch starts after shutdown has begun. A missing result is
+//! never treated as success. This module does not access the ledger (the database of privacy
+//! requests).
 
 use std::time::Duration;
 
@@ -34,11 +36,11 @@ pub struct ErasureStep {
     pub identifiers: Identifiers,
     /// The step awaits its second verification. It is probed first, and erased again only if the
     /// data has reappeared.
-    pub settling: bool,
-    /// The evidence that earlier attempts recorded.
+    pub awaits_second_probe: bool,
+    /// The evidence (the JSON record of erasures and probes) that earlier attempts recorded.
     pub prior_evidence: Evidence,
     /// The number of earlier failed attempts.
-    pub failures: u32,
+    pub failed_attempts: u32,
 }
 
 /// The result of executing a batch.
@@ -86,7 +88,7 @@ pub async fn erase_and_verify(
         .iter()
         .enumerate()
         .map(|(i, _)| i)
-        .partition(|i| steps.get(*i).is_some_and(|p| p.failures == 0));
+        .partition(|i| steps.get(*i).is_some_and(|p| p.failed_attempts == 0));
     let first_suspect = order.len();
     order.extend(suspects);
 
@@ -96,7 +98,7 @@ pub async fn erase_and_verify(
         steps,
         metrics,
         results: vec![None; steps.len()],
-        failures: vec![None; steps.len()],
+        last_errors: vec![None; steps.len()],
         unverified: vec![Vec::new(); steps.len()],
         pending_evidence: Vec::new(),
     };
@@ -130,11 +132,11 @@ pub async fn erase_and_verify(
     }
 
     let any_failed = bisector.any_failed();
-    let failures: Vec<u32> = order
+    let failed_attempts: Vec<u32> = order
         .iter()
-        .map(|i| steps.get(*i).map_or(0, |p| p.failures))
+        .map(|i| steps.get(*i).map_or(0, |p| p.failed_attempts))
         .collect();
-    let (verdicts, health) = bisector.finish(was_healthy, &failures);
+    let (verdicts, health) = bisector.finish(was_healthy, &failed_attempts);
     for (i, verdict) in order.iter().zip(verdicts) {
         batch.apply_verdict(*i, verdict);
     }
@@ -160,10 +162,10 @@ struct BatchExecution<'a> {
     metrics: TargetMetrics<'a>,
     results: Vec<Option<ErasureResult>>,
     /// For each step, the error of the last failed call that included it.
-    failures: Vec<Option<TargetError>>,
+    last_errors: Vec<Option<TargetError>>,
     unverified: Vec<Vec<Evidence>>,
-    /// The erasure evidence of the current call. If the call fails, this is the only record that
-    /// the subject had data.
+    /// The erasure evidence of the current call, each with its index in `steps`. If the call fails,
+    /// this is the only record that the subject had data.
     pending_evidence: Vec<(usize, Evidence)>,
 }
 
@@ -184,18 +186,19 @@ impl<'a> BatchExecution<'a> {
         result
     }
 
-    /// Probes the settling steps. Then erases the other steps and those whose data reappeared, and
-    /// probes them.
+    /// Probes the steps that await their second probe. Then erases the other steps and those whose
+    /// data reappeared, and probes them.
     async fn erase_and_probe(
         &mut self,
         indices: &[usize],
     ) -> Result<Result<CallOutcome, TargetError>, LeaseExpiredError> {
-        let is_settling = |i: &usize| self.steps.get(*i).is_some_and(|p| p.settling);
-        let (settling, mut to_erase): (Vec<usize>, Vec<usize>) =
-            indices.iter().partition(|i| is_settling(i));
+        let awaits_second_probe =
+            |i: &usize| self.steps.get(*i).is_some_and(|p| p.awaits_second_probe);
+        let (to_recheck, mut to_erase): (Vec<usize>, Vec<usize>) =
+            indices.iter().partition(|i| awaits_second_probe(i));
         let mut call_results = CallResults::default();
-        if !settling.is_empty() {
-            let prior_erasures: Vec<Evidence> = settling
+        if !to_recheck.is_empty() {
+            let prior_erasures: Vec<Evidence> = to_recheck
                 .iter()
                 .map(|i| {
                     self.steps
@@ -203,11 +206,11 @@ impl<'a> BatchExecution<'a> {
                         .map_or_else(Evidence::default, |p| last_erasure(&p.prior_evidence))
                 })
                 .collect();
-            match self.probe(&settling, &prior_erasures).await? {
-                Err(failure) if requires_new_erasure(&failure) => to_erase.extend(settling),
+            match self.probe(&to_recheck, &prior_erasures).await? {
+                Err(failure) if requires_new_erasure(&failure) => to_erase.extend(to_recheck),
                 Err(failure) => return Ok(Err(failure)),
                 Ok(response) => {
-                    for (i, presence) in settling.into_iter().zip(response) {
+                    for (i, presence) in to_recheck.into_iter().zip(response) {
                         match presence {
                             Err(failure) if requires_new_erasure(&failure) => to_erase.push(i),
                             Ok(Presence::Present) => {
@@ -403,7 +406,7 @@ impl<'a> BatchExecution<'a> {
     }
 
     fn record_failure(&mut self, i: usize, failure: TargetError) {
-        if let Some(slot) = self.failures.get_mut(i) {
+        if let Some(slot) = self.last_errors.get_mut(i) {
             *slot = Some(failure);
         }
     }
@@ -414,7 +417,7 @@ impl<'a> BatchExecution<'a> {
         if self.results.get(i).is_some_and(Option::is_some) {
             return;
         }
-        let failure = self.failures.get_mut(i).and_then(Option::take);
+        let failure = self.last_errors.get_mut(i).and_then(Option::take);
         if let Some(failure) = &failure {
             self.metrics.record_step_failure(failure.reason);
         }
@@ -499,25 +502,25 @@ impl CallResults {
         match presence {
             Ok(Presence::Absent {
                 evidence,
-                residue_until: bounded,
+                residue_until,
             }) => {
                 let result = ErasureResult::Absent {
                     erased,
                     probed: evidence,
-                    residue_until: bounded,
+                    residue_until,
                     recheck_after: None,
                 };
                 self.entries.push((i, Ok(result)));
             }
             Ok(Presence::NotDurable {
                 evidence,
-                retry_after: again,
+                retry_after,
             }) => {
                 let result = ErasureResult::Absent {
                     erased,
                     probed: evidence,
                     residue_until: None,
-                    recheck_after: Some(again),
+                    recheck_after: Some(retry_after),
                 };
                 self.entries.push((i, Ok(result)));
             }

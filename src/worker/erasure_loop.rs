@@ -1,5 +1,7 @@
-//! Runs the erasure loop of one target: claims a batch of steps, executes it, and records the
-//! results in the ledger.
+//! Runs the worker's erasure loop for one target (a system that holds personal data): claims a
+//! batch of steps from the ledger (the database of privacy requests), executes it, and records the
+//! results there. A step is the work for one request at this target. A claim is a lease, which the
+//! loop renews while the batch runs.
 //!
 //! Each loop has its own connector, circuit breaker and batch size. Loops share only the ledger
 //! connection pool, and hold a connection for one call at a time, so a hung target does not block
@@ -67,12 +69,13 @@ pub struct ErasureLoop {
     pub connector: Arc<dyn Connector>,
     /// Directory with the target's credentials, if it has any.
     pub credentials_dir: PathBuf,
-    /// The [digest](Target::rules_digest) of the target's rules, which is recorded with each
-    /// result.
+    /// The [digest](Target::rules_digest) of the target's rules (the configured entries that select
+    /// a data subject's data), which is recorded with each result.
     pub rules_digest: Arc<str>,
-    /// Whether the workflow has a revision. Only then does the ledger track rule digests.
+    /// Whether the configuration has a revision number, which operators of earlier releases do not
+    /// set. Only then does the ledger track rule digests.
     pub has_revision: bool,
-    /// Becomes true after the first rule check.
+    /// Becomes true after the `RuleChecker` has first checked the rules against the target.
     pub rules_checked: watch::Sender<bool>,
     pub keys: Keyring,
     pub metrics: Arc<Metrics>,
@@ -263,9 +266,9 @@ impl ErasureLoop {
                     erasure_steps.push(ErasureStep {
                         request: step.step.request,
                         identifiers,
-                        settling: step.settling,
+                        awaits_second_probe: step.settling,
                         prior_evidence,
-                        failures: step.failures,
+                        failed_attempts: step.failures,
                     });
                     steps.push(step);
                 }
@@ -436,7 +439,7 @@ impl ErasureLoop {
             BootInstant::now().duration_since(claim_sent_at),
         );
         let context = StepContext {
-            settling: step.settling,
+            is_second_probe: step.settling,
             settle_time: u64::try_from(self.target.settle_seconds)
                 .ok()
                 .filter(|seconds| *seconds > 0)

@@ -1,4 +1,6 @@
-//! Merges the evidence of a step across all of its attempts.
+//! Merges the evidence (the JSON record of what was erased, and how that was verified) of a step
+//! across all of the worker's attempts. A step is the work for one privacy request at one target (a
+//! system that holds personal data). A probe is the read-back that verifies an erasure.
 //!
 //! The evidence holds the results of the erasures, the result of the last probe, and whether the
 //! target had any data on the subject (`found`). If any erasure's result is missing, `found` is
@@ -74,7 +76,7 @@ pub fn merge_evidence(prior: Evidence, erased: Option<Evidence>, probed: Evidenc
     Evidence(fields)
 }
 
-/// Returns the evidence of the most recent erasure, which the probe of a settling step needs.
+/// Returns the evidence of the most recent erasure, which a step's delayed second probe needs.
 #[must_use]
 pub fn last_erasure(prior: &Evidence) -> Evidence {
     let last = prior

@@ -1,4 +1,7 @@
-//! Executes the export steps of access requests for one target, one step at a time.
+//! Runs the worker's export loop for one target (a system that holds personal data). The loop
+//! claims one step (the export for one access request) at a time from the ledger (the database of
+//! privacy requests), reads the data subject's data from the target, and stores it encrypted in the
+//! ledger. A claim is a lease, which the loop renews while the export runs.
 //!
 //! The loop has its own connector and connections, so that neither a large export nor a target that
 //! cannot export delays erasures. It never erases, and it executes only access requests.
@@ -54,6 +57,7 @@ pub struct ExportLoop {
     pub keys: Keyring,
     pub metrics: Arc<Metrics>,
     pub wakeups: WakeupReceiver,
+    /// Becomes true after the target's rules were first checked. The loop waits for that.
     pub rules_checked: RulesChecked,
     pub stop: CancellationToken,
 }
@@ -185,6 +189,7 @@ impl ExportLoop {
         self.sleep(delay).await;
     }
 
+    /// Streams the data subject's data into the ledger, and marks the step as completed there.
     async fn export(
         &self,
         step: &ClaimedStep,

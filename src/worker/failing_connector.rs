@@ -1,8 +1,9 @@
-//! Provides a stand-in connector for a target whose real connector cannot be created, for example
-//! because its rules are contradictory.
+//! Provides the worker with a stand-in connector (driver) for a target (a system that holds
+//! personal data) whose real connector cannot be created, for example because its erasure rules are
+//! contradictory.
 //!
-//! Every call fails with the same error, so the target's steps report the cause like those of any
-//! other failing target.
+//! Every call fails with the same error, so the waiting privacy requests report the cause as they
+//! would for any other failing target.
 
 use futures::future::{BoxFuture, ready};
 

@@ -1,4 +1,6 @@
-//! Tracks a batch's lease on the worker's side, where it always expires earlier than in the ledger.
+//! Tracks a worker's lease: its exclusive, time-limited claim on a batch of erasure or export work
+//! in the ledger (the database of privacy requests). The worker's own view of the lease always
+//! expires earlier than the ledger's.
 //!
 //! The local lease is measured from before the claim was sent. [`while_held`] checks the clock
 //! before each poll of the work, so no work continues after expiry.
@@ -32,6 +34,7 @@ pub struct LeaseExpiredError;
 /// The worker's view of a batch's lease.
 #[derive(Debug)]
 pub struct LocalLease {
+    /// The local expiry in milliseconds since boot, as in `BootInstant`, or `ABANDONED`.
     expires_at: AtomicU64,
     abandoned: CancellationToken,
 }

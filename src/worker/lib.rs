@@ -1,5 +1,7 @@
-//! Runs the worker (`domicile worker`), which claims the steps of its region's targets, erases or
-//! exports data, and records the results in the ledger.
+//! Runs the worker (`domicile worker`), which executes erasure and access requests in the targets
+//! (systems that hold personal data) of its region. It claims steps (the work for one request at
+//! one target) from the ledger (the database of privacy requests), erases or exports the data, and
+//! records the results. Its configuration is that of one workflow (a `RightsWorkflow` resource).
 //!
 //! - [`erasure_loop`], [`export_loop`]: the two loops of each target; [`target_diff`]: which loops
 //!   to start and stop
@@ -166,6 +168,8 @@ struct ActiveWorkflow {
 }
 
 impl Worker {
+    /// Reloads the configuration and publishes the worker's health until `stop` is canceled, and
+    /// then waits for the loops to finish.
     async fn run(self) {
         let mut tasks = JoinSet::new();
         let mut active: Option<ActiveWorkflow> = None;
@@ -299,6 +303,8 @@ impl Worker {
         active.workflow = workflow;
     }
 
+    /// Creates the ledger's connection pool, and starts the notification listener and the
+    /// maintenance tasks. The result has no running targets yet.
     fn connect_ledger(
         &self,
         workflow: Workflow,

@@ -1,8 +1,13 @@
-//! Runs the worker's background maintenance of the ledger.
+//! Runs the worker's background maintenance of the ledger (the database of privacy requests).
 //!
-//! The tasks publish the workflow's targets and accepted omissions, resume held requests, close
-//! requests whose keys are lost, expire exports that were not downloaded, purge old requests, and
-//! re-encrypt contact addresses.
+//! The tasks:
+//!
+//! - publish the configured targets (systems to erase from) and accepted omissions (data that no
+//!   erasure rule covers, and that the user has accepted as such)
+//! - resume requests that were held open by an omission
+//! - close requests whose encryption keys are lost
+//! - expire exports that were not downloaded, and purge old requests
+//! - re-encrypt contact addresses
 //!
 //! Every worker runs all tasks, and they are safe to run concurrently. A worker never decides that
 //! keys are lost: an administrator declares that in the configuration.
@@ -185,7 +190,8 @@ async fn purge_loop(ledger: &Ledger, workflow: watch::Receiver<Workflow>) {
     }
 }
 
-/// Re-encrypts and expires contact addresses. Also runs without a desk, because addresses remain when the desk is removed.
+/// Re-encrypts and expires contact addresses. Also runs without a desk (the web console), because
+/// addresses remain when the desk is removed.
 async fn rotate_contacts(ledger: &Ledger, keys: &Keyring) {
     loop {
         let delay = match ledger.rotate_contacts(keys).await {

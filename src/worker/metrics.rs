@@ -1,5 +1,13 @@
 //! Defines the worker's metrics and encodes them as OpenMetrics text.
 //!
+//! Metric and label names are frozen, and some differ from the terms in the code:
+//!
+//! - `sink`: a target (a system that the worker erases from or exports from)
+//! - `task`: one batch of steps (a step is the work for one privacy request at one target)
+//! - `propagation`: the time from accepting a request until its erasure is verified
+//! - `resurrections`: erased data that was found again
+//! - `residual_bound`: how long erased bytes can remain in files, replicas or snapshots
+//!
 //! No label identifies a data subject or a request. Label values are target names, target types,
 //! the worker's region, [`FailureReason`] codes and outcomes.
 
@@ -229,7 +237,8 @@ impl TargetMetrics<'_> {
         }
     }
 
-    /// Initializes the target's series when its loop starts.
+    /// Initializes the target's series when its loop starts. `residue` is how long erased bytes can
+    /// remain in the target, if it declares that.
     pub fn init(&self, residue: Option<Duration>) {
         self.set_breaker_state(BreakerState::Closed);
         // Export these counters as 0 from the start, so that alerts detect their first increase.
@@ -368,6 +377,9 @@ impl TargetMetrics<'_> {
             .set(value);
     }
 
+    /// Counts a failed call to the ledger (the database of privacy requests). `call` is a frozen
+    /// label value. Among these, `tell` reports a target's health, `hurry` reschedules failed
+    /// steps, and `deliver` completes an export.
     pub fn record_ledger_error(&self, call: &'static str) {
         let labels = CallLabels {
             sink: self.target.name.clone(),

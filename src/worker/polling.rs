@@ -1,4 +1,6 @@
-//! Decides when an erasure loop polls the ledger without a notification.
+//! Decides when a worker's erasure loop polls the ledger (the database of privacy requests) for due
+//! steps without having been notified. A step is the work for one privacy request at one target (a
+//! system that holds personal data).
 //!
 //! Steps that the loop itself deferred become due at known times. A slow poll finds all other work,
 //! such as the steps of a worker that died.

@@ -1,4 +1,6 @@
-//! Renews a batch's lease in the ledger while the batch runs, and abandons the lease at shutdown.
+//! Renews a worker's leases (its exclusive, time-limited claims on steps) in the ledger (the
+//! database of privacy requests) while a batch runs, and abandons them at shutdown. A step is the
+//! work for one privacy request at one target (a system that holds personal data).
 //!
 //! The futures here never complete. Callers race them against the work, which either finishes or
 //! observes that its lease has ended.

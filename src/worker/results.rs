@@ -1,8 +1,11 @@
-//! Records step results and batch statistics in the ledger.
+//! Records the results of a worker's steps, and its batch statistics, in the ledger (the database
+//! of privacy requests). A step is the work for one privacy request at one target (a system that
+//! holds personal data).
 //!
 //! The call is retried, so that a ledger failover does not lose verified erasures. Retrying is
-//! safe, because the ledger accepts a result only once, and only from the lease holder. If the
-//! ledger rejects a batch, the batch is split, so that one bad result does not block the others.
+//! safe, because the ledger accepts a result only once, and only from the worker that holds the
+//! step's lease (its exclusive claim). If the ledger rejects a batch, the batch is split, so that
+//! one bad result does not block the others.
 
 use std::borrow::Borrow;
 use std::time::Duration;
@@ -35,8 +38,8 @@ const DEFER_DELAY: DelayRange = DelayRange::from_millis(500, 2_000);
 pub struct StepReport {
     /// The result to store in the ledger.
     pub finished: FinishedStep,
-    /// Set if this attempt first verified the data as absent. Holds the request's submission time
-    /// and the step's claim time, both from the ledger's clock.
+    /// Set if this attempt first verified the data as absent. Holds `(request's submission time,
+    /// step's claim time)`, both from the ledger's clock, for the `propagation` latency metric.
     pub propagation_times: Option<(Timestamp, Timestamp)>,
 }
 

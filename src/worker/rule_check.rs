@@ -1,8 +1,10 @@
-//! Periodically checks a target's rules against the target, and reports the findings to the ledger.
+//! Runs the worker's periodic check of the rules (the configured entries that select a data
+//! subject's data) of a target (a system that holds personal data), and reports the findings to the
+//! ledger (the database of privacy requests).
 //!
 //! Rules that cannot be applied are therefore noticed before a request misses its deadline, and no
-//! request finishes despite an unaccepted omission. Once a problem is fixed, the target's failed
-//! steps are retried immediately.
+//! request finishes despite an omission (data that no rule covers) that the user has not accepted.
+//! Once a problem is fixed, the target's failed steps (one per request) are retried immediately.
 //!
 //! The checker runs alongside the target's loops, which wait only for the first check. A check
 //! never queries a data subject's data.
@@ -217,7 +219,8 @@ impl RuleChecker {
         }
     }
 
-    /// Returns the inode and change time of each credential file, without reading its contents.
+    /// Returns `(inode, ctime seconds, ctime nanoseconds)` of each credential file, without reading
+    /// its contents.
     fn credentials_fingerprint(&self) -> [Option<(u64, i64, i64)>; 2] {
         ["url", "ca.crt"].map(|name| {
             let file = std::fs::metadata(self.credentials_dir.join(name)).ok()?;
@@ -292,6 +295,8 @@ struct CheckUpdate {
 }
 
 impl CheckHistory {
+    /// Stores the result of a check, and decides when to check next. An error counts as a blocking
+    /// finding, except for a single transient one.
     fn record(&mut self, result: Result<Vec<Finding>, TargetError>) -> CheckUpdate {
         let (findings, maybe_fixed, delay) = match result {
             Ok(findings) => {

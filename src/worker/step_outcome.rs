@@ -1,7 +1,9 @@
-//! Decides the outcome of an erasure step from the result of its erasure and probe.
+//! Decides what the worker does with an erasure step after an attempt: complete it, verify it again
+//! later, or retry it. A step is the work for one privacy request at one target (a system that
+//! holds personal data).
 //!
-//! A step completes only after a probe has found no data. To settle means to probe once more after
-//! a delay.
+//! A step completes only after a probe (a read-back from the target) has found no data. To settle
+//! means to probe once more after a delay, which catches data that a concurrent writer put back.
 //!
 //! | Claimed as | Probe result | Outcome |
 //! |---|---|---|
@@ -20,7 +22,7 @@ use super::evidence::merge_evidence;
 use domicile_connectors::{FailureReason, Residue, TargetError};
 use domicile_ledger::model::{Evidence, FinalOutcome};
 
-/// Classifies a failure by whether a single subject can have caused it.
+/// Classifies a failure by whether a single data subject in a batch can have caused it.
 #[must_use]
 pub fn failure_scope(reason: FailureReason) -> FailureScope {
     match reason {
@@ -82,7 +84,7 @@ pub enum StepOutcome {
 #[derive(Clone, Copy, Debug)]
 pub struct StepContext {
     /// Whether the step was claimed for its second probe.
-    pub settling: bool,
+    pub is_second_probe: bool,
     /// The target's delay before the second probe, or `None` if it needs no second probe.
     pub settle_time: Option<Duration>,
     /// How long the target retains erased bytes.
@@ -110,7 +112,7 @@ pub fn decide_outcome(
         } => {
             let settle_time = context
                 .settle_time
-                .filter(|_| !context.settling || erased.is_some());
+                .filter(|_| !context.is_second_probe || erased.is_some());
             let evidence = merge_evidence(prior_evidence, erased, probed);
             if let Some(after) = settle_time.max(recheck_after) {
                 return StepOutcome::Settle(after, evidence);
@@ -191,8 +193,8 @@ mod tests {
             prop::option::of(1u32..4_000),
             arbitrary_timestamp(),
         )
-            .prop_map(|(settling, settle_time, days, now)| StepContext {
-                settling,
+            .prop_map(|(is_second_probe, settle_time, days, now)| StepContext {
+                is_second_probe,
                 settle_time,
                 residue: days.map(|days| Residue { days }),
                 now,
@@ -217,7 +219,7 @@ mod tests {
                 let ErasureResult::Absent { erased, recheck_after, .. } = result else {
                     return Err(TestCaseError::fail("done without a probe"));
                 };
-                prop_assert!(context.settle_time.is_none() || (context.settling && erased.is_none()));
+                prop_assert!(context.settle_time.is_none() || (context.is_second_probe && erased.is_none()));
                 prop_assert!(recheck_after.is_none(), "done while the target could still lose the erasure");
             }
         }
@@ -248,7 +250,7 @@ mod tests {
             let settle_time = Some(Duration::from_secs(1));
             let mut prior_evidence = Evidence::default();
             for (n, erased) in erasures.iter().enumerate() {
-                let context = StepContext { settling: n > 0, settle_time, residue: None, now };
+                let context = StepContext { is_second_probe: n > 0, settle_time, residue: None, now };
                 let result = ErasureResult::Absent {
                     erased: Some(erased.clone()),
                     probed: Evidence::default(),
@@ -261,7 +263,7 @@ mod tests {
                 prop_assert_eq!(&last_erasure(&next), erased);
                 prior_evidence = next;
             }
-            let context = StepContext { settling: true, settle_time, residue: None, now };
+            let context = StepContext { is_second_probe: true, settle_time, residue: None, now };
             let result = ErasureResult::Absent { erased: None, probed: Evidence::default(), residue_until: None, recheck_after: None };
             let StepOutcome::Done(FinalOutcome::Absent, proof) = decide_outcome(&context, prior_evidence, result) else {
                 return Err(TestCaseError::fail("not done"));

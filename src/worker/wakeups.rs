@@ -1,4 +1,5 @@
-//! Broadcasts the ledger's notifications of new work to all target loops.
+//! Broadcasts the notifications of new work (`LISTEN`/`NOTIFY`) from the ledger (the database of
+//! privacy requests) to all erasure and export loops of a worker.
 //!
 //! One connection listens on behalf of all loops. Notifications are only hints: a missed one delays
 //! work until the next poll. A notification that arrives while a loop is busy is retained, and

@@ -161,15 +161,15 @@ fn step(id: &str) -> ErasureStep {
     ErasureStep {
         request: Uuid::nil(),
         identifiers: Identifiers::from_iter([("id", id)]),
-        settling: false,
+        awaits_second_probe: false,
         prior_evidence: Evidence::default(),
-        failures: 0,
+        failed_attempts: 0,
     }
 }
 
 fn settling_step(id: &str) -> ErasureStep {
     ErasureStep {
-        settling: true,
+        awaits_second_probe: true,
         ..step(id)
     }
 }
@@ -403,7 +403,7 @@ async fn missing_identifier_leaves_target_health_unknown() {
 async fn previously_failed_steps_run_in_separate_call() {
     let connector = FakeConnector::with_subjects(&["a", "b", "c"]);
     let mut suspect = step("b");
-    suspect.failures = 1;
+    suspect.failed_attempts = 1;
     run_batch(&connector, &[step("a"), suspect, step("c")]).await;
     assert_eq!(
         *connector.erase_calls.lock().unwrap(),
