@@ -1,4 +1,5 @@
-//! Describes audit log events for display.
+//! Turns audit log events (who did what to a privacy request) into English text for the desk, the
+//! privacy team's web console.
 //!
 //! Events that this release does not recognize are still shown.
 
@@ -29,7 +30,7 @@ pub fn display_name(actor: &str) -> &str {
 }
 
 /// Returns whether `user` submitted the request and therefore cannot approve it. Ignores
-/// submissions that allow self-approval.
+/// submissions that allow self-approval. The audit log stores a submission as the action `file`.
 #[must_use]
 pub fn is_submitted_by(user: &str, history: &[AuditEvent]) -> bool {
     let actor = actor_id(user);
@@ -51,7 +52,8 @@ pub fn describe_actor(event: &AuditEvent, viewer: &str) -> String {
     }
 }
 
-/// Describes the action as a phrase that follows the actor's name.
+/// Describes the action as a phrase that follows the actor's name, such as "approved the request".
+/// The matched strings are the action names that the audit log stores.
 #[must_use]
 pub fn describe_action(event: &AuditEvent) -> String {
     let detail = |name: &str| event.details.get(name).and_then(Value::as_str);
@@ -83,7 +85,8 @@ pub fn describe_action(event: &AuditEvent) -> String {
     text.to_owned()
 }
 
-/// Returns the details of an audit entry as labels and values. Details that this release does not know keep their stored value.
+/// Returns the details of an audit entry as labels and values. Details that this release does not
+/// know keep their stored value.
 #[must_use]
 pub fn describe_details(event: &AuditEvent) -> Vec<(String, String)> {
     match &event.details {
@@ -138,6 +141,7 @@ fn format_references(ids: &Value) -> String {
     }
 }
 
+/// Returns the label for the stored reason code of a denied request.
 #[must_use]
 pub fn denial_reason_label(code: &str) -> &str {
     match code {

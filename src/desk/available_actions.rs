@@ -1,7 +1,10 @@
-//! Determines which actions a user can take on a request, and their button labels.
+//! Decides which buttons the desk (web console) shows on the page of a privacy request. That
+//! depends on the request's state, its pending task (the manual work that it waits for) and the
+//! user's permissions.
 //!
-//! This module applies no action. Another user or a worker may change the request first, so the
-//! ledger makes the final decision.
+//! This module applies no action. Another user or a worker (a pod that executes requests) may
+//! change the request first, so the ledger (the database of privacy requests) makes the final
+//! decision.
 
 use domicile_ledger::deadline_extension::extended_deadline;
 use domicile_ledger::desk::{RequestDetails, TaskKind};
@@ -30,7 +33,8 @@ pub struct AvailableActions {
     pub approve: bool,
     pub download_export: bool,
     pub close: Vec<CloseAction>,
-    /// Submit a replacement request with the identifier that a target needs.
+    /// Submit a replacement request with the identifier that a target (a system that holds personal
+    /// data) needs.
     pub resubmit: bool,
     /// Mark the request as replaced by another one.
     pub supersede: bool,
@@ -40,6 +44,7 @@ pub struct AvailableActions {
     pub extend: Option<String>,
     /// Record that the requester withdrew the request.
     pub withdraw: bool,
+    /// Deny the request.
     pub refuse: bool,
 }
 
@@ -76,6 +81,8 @@ impl AvailableActions {
     }
 }
 
+/// Returns the buttons that complete `task` by closing the request. The outcome `nobody-found`
+/// means that no data matched, and the action `hand-over` marks an export as delivered.
 fn close_actions(
     kind: PrivacyRequestKind,
     task: Option<TaskKind>,
@@ -103,6 +110,7 @@ fn close_actions(
     }
 }
 
+/// Returns the label of the retry button, or `None` if there is nothing to retry.
 fn retry_label(view: &RequestView, task: Option<TaskKind>) -> Option<&'static str> {
     let is_waiting = |step: &StepView| step.state == StepState::Waiting && !step.settling;
     match task {
@@ -130,7 +138,9 @@ fn extended_due_date(details: &RequestDetails, now: Timestamp) -> Option<String>
     Some(context.due_date(new_deadline, now).day)
 }
 
-/// Returns whether no data has been erased yet, as far as `view` shows.
+/// Returns whether no data has been erased yet, as far as `view` shows. A step (the work at one
+/// target) may have erased data if a worker is executing it (`Leased`), or if it awaits its second
+/// verification (`settling`).
 fn has_erased_nothing(view: &RequestView) -> bool {
     let untouched = |step: &StepView| match step.state {
         StepState::Leased => false,

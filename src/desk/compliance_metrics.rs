@@ -1,7 +1,9 @@
-//! Builds the yearly compliance metrics, by request type and disposition.
+//! Builds the yearly compliance report of the desk (web console): counts of privacy requests and
+//! response times, by law, request type and disposition (how a request ended).
 //!
-//! The rows are those that 11 CCR 7102 and Civ. Code 1798.99.85 require. This module decides which
-//! requests count toward each row, and performs no I/O.
+//! The rows are those that California's 11 CCR 7102 and Civ. Code 1798.99.85 require. The input is
+//! a list of tallies, each of which counts the requests that share these properties. This module
+//! decides which requests count toward each row, and performs no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -44,7 +46,8 @@ pub struct MetricsRow {
     pub values: [String; REQUEST_KINDS.len()],
 }
 
-/// Returns one report per law. A report for all requests comes first, unless there is only one law.
+/// Returns one report per law. A report for all requests (the tallies whose `law` is empty) comes
+/// first, unless there is only one law.
 #[must_use]
 pub fn build_reports(tallies: &[RequestTally], labels: Labels) -> Vec<MetricsReport> {
     let mut laws: BTreeMap<&str, LawTallies<'_>> = BTreeMap::new();
@@ -143,6 +146,7 @@ impl LawTallies<'_> {
         reasons.into_iter().map(to_row).collect()
     }
 
+    /// Returns a row that counts, per request type, the requests whose tally matches `predicate`.
     fn count_row(
         &self,
         label: impl Into<String>,
@@ -154,6 +158,7 @@ impl LawTallies<'_> {
         })
     }
 
+    /// Returns a row with a `statistic` of the days until the final response, per request type.
     fn response_time_row(
         &self,
         label: &str,

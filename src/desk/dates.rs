@@ -1,4 +1,5 @@
-//! Formats deadlines and timestamps for display.
+//! Formats the legal deadlines of privacy requests, and other timestamps, for the pages and letters
+//! of the desk (web console). A regime is a privacy law, such as the GDPR.
 //!
 //! A deadline is shown in the time zone of the law that governs the request, because its last day
 //! ends there. This module neither reads the clock nor defines deadline rules.
@@ -56,6 +57,7 @@ pub struct DeadlineContext<'a> {
     /// The IDs of the applicable laws.
     pub regimes: &'a [String],
     pub received_at: Timestamp,
+    /// Whether the response deadline has been extended.
     pub extended: bool,
 }
 
@@ -102,13 +104,15 @@ impl DeadlineContext<'_> {
         receipt_date(self.regimes, self.kind, self.received_at)
     }
 
-    /// Whether only the day of receipt was entered. Such a request is stored as received in that day's last second under one of its laws.
+    /// Whether only the day of receipt was entered. Such a request is stored as received in that
+    /// day's last second under one of its laws.
     #[must_use]
     pub fn is_received_by_day(&self) -> bool {
         let mut laws = self.known_regimes().into_iter().map(rules);
         laws.any(|law| is_end_of_day(self.received_at, law.zones.received_in))
     }
 
+    /// Formats the response deadline, with the time that remains at `now`.
     #[must_use]
     pub fn due_date(&self, deadline: Timestamp, now: Timestamp) -> DueDate {
         DueDate::new(self.governing_law(deadline), deadline, now)

@@ -1,4 +1,6 @@
-//! Summarizes the evidence of a step for display.
+//! Summarizes evidence for the request page of the desk (web console). Evidence is the JSON record
+//! of what was erased or exported for one privacy request at one target (a system that holds
+//! personal data), and of how that was verified.
 //!
 //! The summary gives the amount of data found and the time of the last read. The page also shows
 //! every field of the evidence, with the same labels as the CLI.
@@ -10,7 +12,8 @@ use domicile_ledger::model::Evidence;
 use jiff::Timestamp;
 use serde_json::{Map, Value};
 
-/// A counter that connectors report, and the nouns for what it counts.
+/// A counter that connectors (the drivers for each type of target) report in the evidence, and the
+/// nouns for what it counts.
 struct Counter {
     json_key: &'static str,
     singular: &'static str,
@@ -42,6 +45,7 @@ const COUNTERS: [Counter; 8] = [
     ),
 ];
 
+/// The evidence from one target, formatted for display.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct EvidenceSummary {
     /// The data that was found, such as `2 rows in customer, 5 in orders`.
@@ -53,6 +57,8 @@ pub struct EvidenceSummary {
 }
 
 impl EvidenceSummary {
+    /// Summarizes `evidence`. Its key `erased` lists the erasures, and `probed` holds the read that
+    /// verified them.
     #[must_use]
     pub fn new(evidence: &Evidence) -> Self {
         let object = &evidence.0;

@@ -1,13 +1,16 @@
-//! The original wording of `/register.csv` and `/figures.csv`.
+//! Selects the wording of the two yearly CSV reports of the desk (web console), and holds their
+//! original wording: `/register.csv` (one row per privacy request) and `/figures.csv` (compliance
+//! metrics).
 //!
-//! Scripts match on these headings and values, so they must not change. The query parameter `labels=standard` selects the terms that
-//! the pages use instead.
+//! Scripts match on these headings and values, so they must not change. The query parameter
+//! `labels=standard` selects the terms that the pages use instead.
 
 use domicile_ledger::compliance_metrics::Disposition;
 use domicile_ledger::model::{Channel, PrivacyRequestKind};
 
 use crate::{audit_events, ui_text};
 
+/// The original headings, in the order of their standard terms in `ui_text::REGISTER_COLUMNS`.
 const REGISTER_COLUMNS: [&str; ui_text::REGISTER_COLUMNS.len()] = [
     "reference",
     "received",
@@ -107,7 +110,8 @@ impl Labels {
         }
     }
 
-    /// Returns the label of the metric that counts requests with data retained on this legal ground.
+    /// Returns the label of the metric that counts requests with data retained on this legal
+    /// ground.
     #[must_use]
     pub fn retained(self, ground: &str) -> String {
         match self {

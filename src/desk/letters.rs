@@ -1,5 +1,6 @@
-//! Drafts the letters to a data subject: acknowledgment, extension notice, denial notice and final
-//! response.
+//! Drafts the letters that the desk (web console) offers for answering a data subject's privacy
+//! request: acknowledgment (`Letter::Receipt`), extension notice (`Extension`), denial notice
+//! (`Refusal`) and final response (`Answer`).
 //!
 //! This module has the default texts, which users copy and send themselves, and decides which
 //! letters apply. `custom_templates` loads a team's own texts. A letter never contains a name, and
@@ -20,7 +21,7 @@ use jiff::civil::Date;
 use crate::dates::DeadlineContext;
 pub use custom_templates::{CustomTemplates, DEFAULT_LANGUAGE, PlaceholderValue, Placeholders};
 
-/// Marks where the user must write a reason that the ledger does not record.
+/// Marks where the user must write a reason that is not stored with the request.
 pub const REASON_PLACEHOLDER: &str = "[state the reason]";
 
 /// A letter that can be sent now.
@@ -131,6 +132,8 @@ fn text_value(text: &str) -> PlaceholderValue {
     PlaceholderValue::Text(text.to_owned())
 }
 
+/// Returns the template placeholders that all letters have, plus the `specific` ones, which are
+/// pairs of name and value.
 fn build_placeholders<const N: usize>(
     view: &RequestView,
     now: Timestamp,
@@ -175,6 +178,8 @@ fn opening_sentence(view: &RequestView) -> String {
     )
 }
 
+/// Explains a denial. `reason` is the stored reason code, and `section` is the legal provision of
+/// an exemption.
 fn denial_body(view: &RequestView, reason: &str, section: Option<&str>) -> String {
     let explanation = match (reason, section) {
         ("not-verifiable", _) => "we could not verify your identity. We require verification to protect your personal data".to_owned(),
@@ -189,6 +194,7 @@ fn denial_body(view: &RequestView, reason: &str, section: Option<&str>) -> Strin
     )
 }
 
+/// Drafts the final response to a closed request, or returns `None` if its state calls for none.
 fn final_response_draft(view: &RequestView, now: Timestamp) -> Option<LetterDraft> {
     let kind = view.kind.to_string();
     let (name, result) = match (view.state, view.kind) {
@@ -232,7 +238,8 @@ fn final_response_draft(view: &RequestView, now: Timestamp) -> Option<LetterDraf
     if is_appealable {
         paragraphs.push(remedies::APPEAL_PARAGRAPH.to_owned());
     }
-    // Article 15(1)(f) GDPR requires every response to an access request to mention the right to complain.
+    // Article 15(1)(f) GDPR requires every response to an access request to mention the right to
+    // complain.
     if is_appealable || view.kind == PrivacyRequestKind::Access {
         paragraphs.push(remedies::complaint_sentence(&view.regimes));
     }
@@ -289,7 +296,8 @@ fn residue_expiry(view: &RequestView) -> Option<Timestamp> {
     expiries.max()
 }
 
-/// Returns whether the request was replaced by one with an identifier that it lacked.
+/// Returns whether the request was replaced by one with an identifier that it lacked. The stored
+/// evidence records that as the reason `filed-anew`.
 #[must_use]
 pub fn is_resubmitted(view: &RequestView) -> bool {
     let mut steps = view.steps.iter();
@@ -300,7 +308,8 @@ pub fn is_resubmitted(view: &RequestView) -> bool {
         })
 }
 
-/// Lists the legal provisions and the accepted omissions under which data was retained.
+/// Lists the grounds on which data was retained: legal exemptions, and the reasons given for data
+/// that the erasure rules intentionally leave out (omissions accepted as `KeptKnowingly`).
 fn retention_grounds(view: &RequestView) -> Option<String> {
     let outcomes = view.steps.iter().filter_map(|step| step.outcome.as_ref());
     let sections = outcomes.filter_map(|outcome| match outcome {

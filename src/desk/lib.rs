@@ -1,4 +1,6 @@
-//! The desk: the web console in which a privacy team handles a workflow's data subject requests.
+//! The desk: the web console in which a privacy team handles data subject requests, such as erasure
+//! and access. One desk serves one workflow (a `RightsWorkflow` resource), whose requests are
+//! stored in the ledger (a PostgreSQL database).
 //!
 //! - [`server`]: startup and shutdown of `domicile desk`
 //! - [`settings`]: flags and configuration files
@@ -15,8 +17,9 @@
 //! - `ui_text`, `dates`, `evidence`, `audit_events`: text formatting
 //!
 //! The desk is stateless apart from a cached task list, so any number of replicas can run. It never
-//! connects to a target. It shows a page only to users whom the API server authorizes, and reveals
-//! a data subject only after the access is in the audit log.
+//! connects to a target (a system from which data is erased or exported). It shows a page only to
+//! users whom the API server authorizes, and reveals a data subject's identifiers only after the
+//! access is in the audit log.
 
 pub mod http_security;
 pub mod metrics;

@@ -1,4 +1,5 @@
-//! Serves the desk's health probes and its OpenMetrics metrics for request latency and errors.
+//! Serves the Kubernetes health probes of the desk (web console), and its OpenMetrics metrics for
+//! HTTP latency and errors.
 //!
 //! Label values never come from browser input. A test checks that docs/metrics.md lists every
 //! metric.
@@ -29,9 +30,12 @@ struct PageLabels {
     result: &'static str,
 }
 
+/// The metrics of one desk process.
 #[derive(Debug)]
 pub struct DeskMetrics {
     page_latency: Family<PageLabels, Histogram>,
+    /// Attempts to view or search for a data subject that a user's hourly limit blocked. Exported
+    /// as `rights_desk_stopped_looks_total`.
     blocked_lookups: Counter,
     registry: Registry,
 }
@@ -111,6 +115,8 @@ pub fn router(state: ProbeState) -> Router {
         .with_state(state)
 }
 
+/// Reports ready from the first successful read of the ledger (the database of privacy requests)
+/// until shutdown begins.
 async fn readyz(State(state): State<ProbeState>) -> (StatusCode, &'static str) {
     let unavailable = StatusCode::SERVICE_UNAVAILABLE;
     if *state.phase.borrow() != ServerPhase::Serving {

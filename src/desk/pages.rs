@@ -1,10 +1,11 @@
-//! The desk's routes, and the layout, caching and error responses that all pages share.
+//! The HTTP routes of the desk (the web console for privacy requests), and the layout, caching and
+//! error responses that all pages share. Pages read from the ledger (the database of requests).
 //!
 //! - `overview`: counts, a weekly trend and the next deadlines
 //! - `tasks`: requests that are waiting for a user
 //! - `lists`: open and closed requests; `refusals`: the filter for denied ones
 //! - `reference`: search by reference; `subject_search`: search by identifier
-//! - `request`: one request; `steps`: its status and evidence per target
+//! - `request`: one request; `steps`: its status and evidence per target system
 //! - `actions`: actions on one request; `bulk_actions`: actions on many
 //! - `action_notices`: the pages for an action that was rejected or not confirmed
 //! - `form_values`: the encoding of hidden form fields and enum values
@@ -14,7 +15,7 @@
 //! - `subject_data`: a data subject's identifiers and export
 //! - `compliance_metrics`, `register`: yearly reports
 //! - `audit_log`: the audit log
-//! - `lookup_limits`: users who have reached the lookup limit
+//! - `lookup_limits`: users who have reached the hourly limit of data subject lookups
 //! - `assets`: stylesheet, script and icon
 //! - [`notice`]: error and message pages
 //!
@@ -113,6 +114,11 @@ enum Tab {
 
 /// Returns the desk's routes. All but the static assets and the 404 page require an authenticated
 /// user.
+///
+/// Some paths differ from the terms on the pages: `/several` is bulk actions, `/file` submits a
+/// request, `/file/table` imports a spreadsheet, `/looks` is lookup limits, `/ended` is closed
+/// requests, `/figures` is compliance metrics, `/record` is the audit log, `copy` is an export, and
+/// `{deed}` is the name of an action.
 pub fn router(desk: Arc<Desk>) -> Router {
     Router::new()
         .route("/", get(tasks::page))
@@ -172,6 +178,7 @@ pub fn router(desk: Arc<Desk>) -> Router {
         .with_state(desk)
 }
 
+/// Middleware that authenticates the HTTP request and adds the `User` to its extensions.
 async fn require_user(State(desk): State<Arc<Desk>>, request: Request, next: Next) -> Response {
     let (parts, body) = request.into_parts();
     match desk.authenticator.authenticate(&parts).await {
@@ -345,8 +352,8 @@ impl Page<'_> {
         response
     }
 
-    /// Renders the page and splits it at `marker`, so that large or delayed content can be streamed
-    /// in between.
+    /// Renders the page and returns the HTML before and after `marker`, so that large or delayed
+    /// content can be streamed in between.
     fn render_split(
         &self,
         desk: &Desk,

@@ -1,7 +1,8 @@
-//! Builds the rows of the request register for auditors.
+//! Builds the CSV rows of the request register: the list of one year's privacy requests and their
+//! outcomes that the desk (web console) provides to auditors.
 //!
-//! The columns are those that 11 CCR 7101 requires and the ICO recommends. They contain no personal
-//! data of data subjects.
+//! The columns are those that California's 11 CCR 7101 requires and the UK regulator (ICO)
+//! recommends. They contain no personal data of data subjects.
 
 use domicile_ledger::compliance_metrics::{Disposition, RegisterEntry};
 use jiff::Timestamp;
@@ -20,6 +21,7 @@ pub fn deadline_context(request: &RegisterEntry) -> DeadlineContext<'_> {
     }
 }
 
+/// Returns the cells for one request, in the order of `ui_text::REGISTER_COLUMNS`.
 #[must_use]
 pub fn register_row(
     request: &RegisterEntry,

@@ -1,4 +1,5 @@
-//! Runs `domicile desk`: starts the HTTPS and probe servers, and drains in-flight requests at
+//! Runs `domicile desk`, the web console for privacy requests: starts the HTTPS server for the
+//! pages and the HTTP server for health probes and metrics, and drains in-flight requests at
 //! shutdown.
 //!
 //! Pages are served only behind the authentication and security middleware.

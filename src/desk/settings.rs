@@ -1,4 +1,5 @@
-//! The desk's flags, and the configuration files that the operator generates.
+//! The command-line flags of the desk (the web console for privacy requests), and the configuration
+//! files that the operator generates for it from a `RightsWorkflow` resource (the workflow).
 //!
 //! The files are read once, because the operator replaces the pod when they change. Secrets can be
 //! rotated at run time, so their consumers read them on use.
@@ -65,7 +66,8 @@ pub struct Args {
 /// The contents of the configuration files.
 #[derive(Clone, Debug)]
 pub struct DeskSettings {
-    /// The workflow's name, ledger and targets.
+    /// The workflow's name, its ledger (the database of requests) and its targets (the systems from
+    /// which data is erased or exported).
     pub workflow: Workflow,
     /// `spec.desk` of the RightsWorkflow.
     pub desk: DeskSpec,

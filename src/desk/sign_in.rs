@@ -1,4 +1,5 @@
-//! Authenticates users, with OpenID Connect or with a Kubernetes token.
+//! Authenticates the users of the desk (web console), with an OpenID Connect identity provider or
+//! with a Kubernetes bearer token, and checks their Kubernetes RBAC permissions.
 //!
 //! - `provider`: the OpenID Connect client; `transport`: its HTTP client; `claims`: maps claims to
 //!   a user
@@ -54,8 +55,8 @@ use provider::{AuthRequestSecrets, Provider};
 use refresh::Refresher;
 use session::Session;
 
-/// Holds a [`Session`]. It is issued only when the provider confirms the user. Each refresh restarts its lifetime, so the session has its
-/// own absolute limit.
+/// Holds a [`Session`]. It is issued only when the provider confirms the user. Each refresh
+/// restarts its lifetime, so the session has its own absolute limit.
 const SESSION_COOKIE: CookieSpec = CookieSpec {
     name: "__Host-desk",
     max_age_seconds: 10 * 3600,
@@ -82,10 +83,11 @@ const INTERACTION_ERRORS: [&str; 4] = [
 
 pub struct SignInConfig {
     pub client: kube::Client,
-    /// The workflow, and the accepted token audiences.
+    /// The `RightsWorkflow` on which permissions are checked, and the accepted token audiences.
     pub subject: ReviewScope,
     /// `spec.desk` of the RightsWorkflow.
     pub desk: DeskSpec,
+    /// The directory with the OpenID Connect client secret and the provider's CA bundle.
     pub secrets_dir: PathBuf,
     /// The directory of the keys that encrypt cookies.
     pub cookie_keys_dir: PathBuf,
@@ -112,15 +114,18 @@ struct PendingSignIn {
     secrets: AuthRequestSecrets,
     #[serde(rename = "to")]
     return_to: String,
+    /// Whether the provider was asked not to prompt the user (`prompt=none`).
     silently: bool,
 }
 
-/// Why a silent re-authentication is not repeated yet.
+/// Why a silent re-authentication (a redirect through the provider with `prompt=none`) failed and
+/// is not repeated yet.
 #[derive(Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
 enum Postponement {
     /// The desk's own call to the provider failed.
     ObservedOutage,
-    /// The callback URL reported an outage. The user can edit that URL, so this never extends a session.
+    /// The callback URL reported an outage. The user can edit that URL, so this never extends a
+    /// session.
     ReportedOutage,
 }
 
@@ -219,7 +224,8 @@ impl SignIn {
             .merge(routes)
     }
 
-    /// Sends the browser to the provider, to return to the path `return_to` afterwards.
+    /// Sends the browser to the provider, to return to the path `return_to` afterwards. `silently`
+    /// forbids the provider to prompt the user, and `previous` supplies the login hint.
     async fn authorize(
         &self,
         oidc: &Oidc,
@@ -262,7 +268,8 @@ impl Authenticator for SignIn {
 type RefreshOutcome = Result<Session, SignInError>;
 
 impl Oidc {
-    /// Returns the request's session, and whether refreshing it failed because the provider is unavailable.
+    /// Returns the request's session, and whether refreshing it failed because the provider is
+    /// unavailable.
     fn current_session(&self, request: &Parts) -> Option<(Session, bool)> {
         let outage = match request.extensions.get::<RefreshOutcome>() {
             Some(Ok(refreshed)) => return Some((refreshed.clone(), false)),
@@ -273,7 +280,8 @@ impl Oidc {
         (!has_ended).then_some((session, outage))
     }
 
-    /// Returns the user's names in RoleBindings. Groups that the workflow no longer lists are dropped.
+    /// Returns the user's names in RoleBindings. Groups that the workflow no longer lists are
+    /// dropped.
     fn rbac_subject(&self, identity: &Identity) -> Principal {
         let settings = &self.provider.settings;
         let prefixed = |name: &String| format!("{}{name}", settings.prefix);
@@ -288,7 +296,8 @@ impl Oidc {
     }
 }
 
-/// Renews the session with its refresh token. This needs no redirect, so it also works for forms and background requests.
+/// Renews the session with its refresh token. This needs no redirect, so it also works for forms
+/// and background requests.
 async fn refresh_session(
     State(auth): State<Arc<SignIn>>,
     mut request: Request,
@@ -301,7 +310,8 @@ async fn refresh_session(
             .read::<Session>(request.headers(), SESSION_COOKIE)
         && let Some(token) = session.due_refresh_token(clock::now().as_second())
     {
-        // A failure leaves the cookie alone: another replica may just have replaced it, using the same single-use token.
+        // A failure leaves the cookie alone: another replica may just have replaced it, using the
+        // same single-use token.
         let outcome: RefreshOutcome = oidc
             .refresher
             .refresh(&oidc.provider, token, &session)
@@ -443,7 +453,8 @@ async fn sign_out(State(auth): State<Arc<SignIn>>, headers: HeaderMap) -> Respon
     )
 }
 
-/// Redirects to `/sign-in`, which returns to the requested page.
+/// Redirects to `/sign-in`, which returns to the requested page. `silently` forbids the provider to
+/// prompt the user.
 fn redirect_to_sign_in(request: &Parts, silently: bool) -> Response {
     let return_to = request
         .uri

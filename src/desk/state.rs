@@ -1,7 +1,9 @@
-//! The state that all request handlers share.
+//! The state that all HTTP handlers of the desk (web console) share: the configuration of its
+//! workflow (a `RightsWorkflow` resource), connections to the ledger (the PostgreSQL database of
+//! privacy requests), and concurrency limits.
 //!
-//! The only cached ledger data is the latest task list, which is shown while no ledger instance
-//! responds. It contains no personal data.
+//! The only cached ledger data is the latest task list (the requests that wait for manual work),
+//! which is shown while no ledger instance responds. It contains no personal data.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -38,7 +40,7 @@ const MAX_CACHED_TASKS: u16 = 200;
 pub struct Desk {
     pub(crate) namespace: String,
     pub(crate) workflow_name: String,
-    /// The names of the workflow's identifiers.
+    /// The names of the identifiers by which the workflow finds data subjects, such as `email`.
     pub(crate) identifiers: Vec<String>,
     pub(crate) identifier_labels: IdentifierLabels,
     /// The laws, identifiers and targets against which new requests are validated.
@@ -49,6 +51,7 @@ pub struct Desk {
     pub(crate) reader: LedgerReader,
     /// Connects to the ledger's primary.
     pub(crate) writer: Ledger,
+    /// Notifies the workers (the pods that execute requests) of new work.
     pub(crate) notifier: WorkNotifier,
     /// The directory of the workflow's encryption keys. They are rarely needed, so they are read on
     /// each use.
@@ -122,7 +125,8 @@ impl Desk {
     /// Sets the request types that their submitter may not approve.
     #[must_use]
     pub fn with_two_person_approval(mut self, kinds: &[RequestKind]) -> Self {
-        // The desk's own spec stays current while an invalid workflow keeps its previous `workflow.json`.
+        // The desk's own spec stays current while an invalid workflow keeps its previous
+        // `workflow.json`.
         self.workflow.second_person = kinds.to_vec();
         self
     }
@@ -154,7 +158,8 @@ impl Desk {
         self
     }
 
-    /// Tracks the primary's LSN and refreshes the task cache. Never returns.
+    /// Tracks the LSN of the ledger's primary, by which the age of a standby's data is measured,
+    /// and refreshes the cached task list. Never returns.
     pub async fn run_background_tasks(&self) {
         tokio::join!(self.reader.track_primary_lsn(), self.refresh_task_cache());
     }

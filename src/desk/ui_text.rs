@@ -1,4 +1,6 @@
-//! English labels and messages for requests, tasks and blockers. Static headings are in the
+//! The English labels and messages of the desk (web console) for privacy requests, tasks (manual
+//! work that a request waits for) and blockers (problems that stop requests). The texts say
+//! "system" for a target, from which data is erased or exported. Static headings are in the
 //! templates.
 //!
 //! The texts use a privacy professional's terms instead of internal codes where possible, and never
@@ -16,7 +18,7 @@ use serde::Deserialize as _;
 use serde::de::value::{Error, StrDeserializer};
 use uuid::Uuid;
 
-/// The column headings of the request register.
+/// The column headings of the request register (the yearly list of requests for auditors).
 pub const REGISTER_COLUMNS: [&str; 17] = [
     "reference",
     "received",
@@ -64,6 +66,7 @@ pub fn request_heading(kind: PrivacyRequestKind) -> &'static str {
     }
 }
 
+/// Returns the label for the way in which a request reached the organization.
 #[must_use]
 pub fn channel_label(channel: Channel) -> &'static str {
     match channel {
@@ -98,7 +101,8 @@ pub struct Badge {
     pub tone: &'static str,
 }
 
-/// Returns the status badge of a request. A denied request has no state of its own, so its outcome decides.
+/// Returns the status badge of a request. A denied request has no state of its own, so its outcome
+/// decides.
 #[must_use]
 pub fn status_badge(status: RequestState, outcome: Option<&str>) -> Badge {
     if outcome == Some("refused") {
@@ -174,7 +178,8 @@ pub fn capitalize(text: &str) -> String {
     first.chain(chars).collect()
 }
 
-/// Returns the label for the reason of a deadline extension. API clients can record reasons of their own.
+/// Returns the label for the reason of a deadline extension. API clients can record reasons of
+/// their own.
 #[must_use]
 pub fn extension_reason_label(code: &str) -> String {
     match code {
@@ -317,7 +322,7 @@ pub struct BlockerText {
     pub remedy: &'static str,
 }
 
-/// Describes the failure code of a target or its steps.
+/// Describes the failure code `reason` of a target, or of the work for a request at that target.
 #[must_use]
 pub fn describe_blocker(target: Option<&str>, reason: &str) -> BlockerText {
     let has_target = target.is_some();
@@ -399,7 +404,8 @@ pub fn task_count(n: u32) -> String {
     capped_count(n, TASK_COUNT_LIMIT)
 }
 
-/// Formats a count that stopped at `limit`, such as `1,234` or `10,000+`. Only for counts below a million.
+/// Formats a count that stopped at `limit`, such as `1,234` or `10,000+`. Only for counts below a
+/// million.
 #[must_use]
 pub fn capped_count(n: u32, limit: u32) -> String {
     let suffix = if n >= limit { "+" } else { "" };
@@ -409,15 +415,20 @@ pub fn capped_count(n: u32, limit: u32) -> String {
     }
 }
 
-/// Returns the status label of a step that has no outcome yet.
+/// Returns the status label of a step (the work for one request at one target) that has no outcome
+/// yet. `awaits_second_probe` means that the erasure was verified once and will be verified again.
 #[must_use]
-pub fn step_status_label(state: StepState, settling: bool, failures: u32) -> &'static str {
+pub fn step_status_label(
+    state: StepState,
+    awaits_second_probe: bool,
+    failed_attempts: u32,
+) -> &'static str {
     match state {
         StepState::Parked => "Waiting for approval",
-        StepState::Waiting | StepState::Ready | StepState::Leased if settling => {
+        StepState::Waiting | StepState::Ready | StepState::Leased if awaits_second_probe => {
             "Deleted; verification pending"
         }
-        StepState::Ready if failures == 0 => "Queued",
+        StepState::Ready if failed_attempts == 0 => "Queued",
         StepState::Leased => "In progress",
         StepState::Ready | StepState::Waiting => "Retrying",
         StepState::Done => "Completed",

@@ -1,4 +1,5 @@
-//! The interface between sign-in and the pages: the authenticated user and their permissions.
+//! The authenticated user of the desk (the web console for privacy requests) and their permissions,
+//! and the trait through which the pages obtain that user from the sign-in code.
 
 use std::fmt;
 

@@ -1,4 +1,5 @@
-//! Loads a team's custom letter templates from a mounted ConfigMap and fills in their placeholders.
+//! Loads a privacy team's own templates for the letters that the desk (web console) drafts to data
+//! subjects, and fills in their placeholders. The templates come from a mounted ConfigMap.
 //!
 //! Each file is named after its letter and language. An invalid template is reported, and the
 //! default letter is used in its place.
@@ -95,6 +96,8 @@ impl CustomTemplates {
         templates
     }
 
+    /// Validates and stores the ConfigMap entry `file`, which is the signature or a template named
+    /// `NAME[.LANGUAGE][.txt]`. `text` is `None` if the entry could not be read as UTF-8.
     fn add(&mut self, file: &str, text: Option<String>) -> anyhow::Result<()> {
         let text = text.context("the value is not valid UTF-8 text")?;
         let file = file.strip_suffix(".txt").unwrap_or(file);
@@ -172,6 +175,8 @@ fn name_suffixes(letter: Letter) -> &'static [&'static str] {
     }
 }
 
+/// The start of each letter's template names: `receipt` is the acknowledgment, `refusal` the denial
+/// notice and `answer` the final response.
 const BASE_NAMES: [(&str, Letter); 4] = [
     ("receipt", Letter::Receipt),
     ("extension", Letter::Extension),
@@ -241,6 +246,7 @@ fn render_template(
     Ok(lines.join("\n").trim_end().to_owned())
 }
 
+/// Fills in each `{name}` or `{name:date format}`. Returns `None` if a placeholder has no value.
 fn render_line(
     line: &str,
     language: &str,
@@ -291,8 +297,8 @@ fn render_line(
     Ok(filled.map(|filled| filled + rest))
 }
 
-/// Replaces `%B` with the month's name in the letter's language, because strftime has English names only. Returns `None` if the
-/// format needs a name that is not available in that language.
+/// Replaces `%B` with the month's name in the letter's language, because strftime has English names
+/// only. Returns `None` if the format needs a name that is not available in that language.
 fn localize_format(format: &str, language: &str, day: Date) -> Option<String> {
     let language = language.split('-').next().unwrap_or(language);
     if language == DEFAULT_LANGUAGE {

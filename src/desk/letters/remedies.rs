@@ -1,4 +1,5 @@
-//! The paragraphs that tell a data subject how to appeal a decision and where to complain.
+//! The paragraphs of the default letters to a data subject that explain how to appeal the decision
+//! on a privacy request, and to which regulator to complain.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +9,8 @@ pub(super) const APPEAL_PARAGRAPH: &str = "If you disagree with this decision, y
 
 /// Returns the sentence about complaints under the laws of a request.
 ///
-/// A request has several laws if the data subject's residence is unknown. The sentence then names no single regulator.
+/// A request has several laws if the data subject's residence is unknown. The sentence then names
+/// no single regulator.
 pub(super) fn complaint_sentence(regimes: &[String]) -> String {
     let regulators: BTreeSet<&str> = regimes.iter().map(|id| regulator(id)).collect();
     let recipient = match Vec::from_iter(regulators).as_slice() {
@@ -30,6 +32,7 @@ pub(super) fn complaint_sentence(regimes: &[String]) -> String {
     }
 }
 
+/// Returns the regulator that takes complaints under the privacy law with the ID `regime`.
 fn regulator(regime: &str) -> &'static str {
     match regime {
         "uk-gdpr" => "the Information Commissioner's Office (ICO)",

@@ -1,4 +1,5 @@
-//! The pages that explain why an action on a request was rejected or could not be confirmed.
+//! The error pages of the desk (web console) for an action on a privacy request, such as an
+//! approval, that was rejected or that the ledger (the database of requests) did not confirm.
 
 use axum::http::StatusCode;
 use axum::response::Response;
@@ -37,6 +38,7 @@ pub(super) fn version_conflict(
     conflict(id, message)
 }
 
+/// Returns the 409 page for an action that the request's state no longer permits.
 pub(super) fn too_late(id: Uuid) -> Response {
     let message = "This action is no longer available. The request is closed or processing has started, and deleted data cannot be restored.";
     conflict(id, message)
@@ -52,6 +54,7 @@ pub(super) fn conflict(id: Uuid, message: impl Into<String>) -> Response {
         .respond(StatusCode::CONFLICT)
 }
 
+/// Returns the 503 page for a failed ledger call, after which the action may or may not be applied.
 pub(super) fn outcome_unknown(id: Uuid, e: &LedgerError) -> Response {
     warn!(error = %e, "failed to confirm an action on a request");
     let notice = Notice::new("The action could not be confirmed").paragraph(

@@ -1,8 +1,9 @@
-//! Handles the forms that apply an action to one request.
+//! Handles the forms with which a user of the desk (web console) acts on one privacy request, for
+//! example to approve, deny, extend or close it.
 //!
-//! Each form carries the version of the request that the page showed, and the action is rejected if
-//! the request has changed since. Afterwards the user sees the next task, or the reason why nothing
-//! changed.
+//! Each form carries the version of the request that the page showed, and the ledger (the database
+//! of requests) rejects the action if the request has changed since. Afterwards the user sees the
+//! next task (a request that waits for manual work), or the reason why nothing changed.
 
 use std::sync::Arc;
 
@@ -33,6 +34,7 @@ use crate::state::Desk;
 use crate::ui_text;
 use crate::user::{Permissions, User};
 
+/// The fields of all action forms. Each action uses only some of them.
 #[derive(Debug, Deserialize)]
 pub(super) struct ActionForm {
     /// The version of the request that the page showed. See [`super::form_values::encode_version`].
@@ -41,9 +43,13 @@ pub(super) struct ActionForm {
     /// The position in the task list. See [`super::form_values::encode_task_position`].
     #[serde(rename = "among")]
     task_position: Option<String>,
+    /// The reason code of a denial or an extension.
     reason: Option<String>,
+    /// The legal provision under which a request is denied as exempt.
     section: Option<String>,
+    /// How a request is closed: `done` (fulfilled) or `nobody-found` (no data matched).
     outcome: Option<String>,
+    /// The letter to mark as sent.
     letter: Option<String>,
     /// The reference of the request that replaces this one.
     replacement: Option<String>,
@@ -52,7 +58,8 @@ pub(super) struct ActionForm {
 }
 
 /// Returns the RBAC verb that an action requires, and whether the user has it. Returns `None` for
-/// an unknown action.
+/// an unknown action. `refuse` denies a request, `supersede` marks it as replaced, `letter` marks a
+/// letter as sent, and `hand-over` marks an export as delivered.
 fn required_verb(action_name: &str, permissions: Permissions) -> Option<(&'static str, bool)> {
     match action_name {
         "approve" | "refuse" => Some(("approve", permissions.approve)),
@@ -64,6 +71,8 @@ fn required_verb(action_name: &str, permissions: Permissions) -> Option<(&'stati
     }
 }
 
+/// Handles `POST /requests/{id}/{action}`: checks the permission and the form, applies the action
+/// in the ledger, and redirects to the next task.
 pub(super) async fn apply_action(
     State(desk): State<Arc<Desk>>,
     Extension(user): UserExtension,

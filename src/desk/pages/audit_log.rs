@@ -1,4 +1,8 @@
-//! The audit log: a page to read and filter its entries, and the download for offline verification. Both need the verb `audit`.
+//! The audit log page of the desk (web console), and the log's download for offline verification.
+//! The audit log is the hash-chained record of what users did with privacy requests. It is stored
+//! in the ledger (the database of requests).
+//!
+//! Both need the RBAC verb `audit`. In routes and template names, the audit log is called `record`.
 
 use std::sync::Arc;
 
@@ -26,7 +30,8 @@ use crate::dates::DisplayTime;
 use crate::state::Desk;
 use crate::ui_text::short_reference;
 
-/// The ledger returns batches of 1,000 entries, oldest first, and cannot filter them. This bounds the work for one page.
+/// The ledger returns batches of 1,000 entries, oldest first, and cannot filter them. This bounds
+/// the work for one page.
 const MAX_BATCHES_PER_PAGE: usize = 20;
 
 #[derive(Template)]
@@ -112,7 +117,8 @@ impl AuditRow {
     }
 }
 
-/// Reads one page of matching entries, and the number after which the next page starts, if there is one.
+/// Reads one page of matching entries, and the number after which the next page starts, if there is
+/// one.
 async fn read_entries(
     desk: &Desk,
     filter: &AuditFilter,
@@ -138,6 +144,7 @@ async fn read_entries(
     Ok((rows, Some(after)))
 }
 
+/// Handles `GET /record`: shows one page of the entries that match the filter, oldest first.
 pub(super) async fn page(
     State(desk): State<Arc<Desk>>,
     Extension(user): UserExtension,

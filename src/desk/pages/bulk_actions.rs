@@ -1,4 +1,6 @@
-//! Applies one action to the selected requests, or to all requests with one kind of task.
+//! Handles the bulk actions of the desk (web console): approves, closes or retries the selected
+//! privacy requests, or all requests that wait for one kind of task (manual work, such as
+//! approval).
 //!
 //! Requests are processed in batches, and processing stops if the browser disconnects. An action
 //! never affects more requests than the page showed, nor a request whose state has changed since.
@@ -95,6 +97,7 @@ struct BulkActionForm {
 }
 
 impl BulkActionForm {
+    /// Parses the URL-encoded form. Returns `None` if a value is invalid.
     fn parse(body: &[u8]) -> Option<Self> {
         let mut form = Self::default();
         for (name, value) in form_urlencoded::parse(body) {
@@ -130,6 +133,8 @@ impl BulkActionForm {
     }
 }
 
+/// Handles `POST /several`: checks the permission and the confirmation, applies the action batch by
+/// batch, and reports the counts.
 pub(super) async fn apply_bulk_action(
     State(desk): State<Arc<Desk>>,
     Extension(user): UserExtension,
@@ -196,6 +201,8 @@ pub(super) async fn apply_bulk_action(
     result_page(bulk_action, totals, None, &back_url)
 }
 
+/// Applies the action to `ids` in the ledger (the database of requests), and notifies the workers
+/// that execute requests if that created work for them.
 async fn apply_to_batch(
     desk: &Desk,
     user: &User,

@@ -1,4 +1,9 @@
-//! Checks that a delivery or a replacement has happened before the desk records it. Neither action can be undone.
+//! Checks that the desk (web console) makes before two actions that close a privacy request and
+//! cannot be undone:
+//!
+//! - Marking an export (the archive of a data subject's data) as delivered deletes it. If it was
+//!   never downloaded, the user must confirm.
+//! - Marking a request as replaced needs a valid replacement request.
 
 use askama::Template;
 use axum::http::StatusCode;

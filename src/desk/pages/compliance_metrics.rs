@@ -1,4 +1,7 @@
-//! Serves the yearly compliance metrics as a page and as a CSV file.
+//! Serves the yearly compliance metrics (counts of privacy requests and response times, per law) in
+//! the desk (web console), as a page at `/figures` and as a CSV file at `/figures.csv`.
+//!
+//! The request register (`pages/register.rs`) shares the helpers for years and CSV files.
 
 use std::sync::Arc;
 
@@ -26,8 +29,8 @@ struct YearParams {
     year: Option<i16>,
 }
 
-/// Returns the year that the URL selects, by default the current one. Returns `None` if the year is
-/// invalid.
+/// Returns the year that the URL selects, by default the current one, as a number and as a
+/// reporting period. Returns `None` if the year is invalid.
 pub(super) fn parse_year(desk: &Desk, uri: &Uri) -> Option<(i16, ReportingYear)> {
     let Query(params) = Query::<YearParams>::try_from_uri(uri).ok()?;
     let default_year = || current_year(&desk.workflow.regimes, Timestamp::now());
@@ -40,7 +43,8 @@ struct LabelsQuery {
     labels: Option<String>,
 }
 
-/// Returns the terms that the URL of a CSV file selects, or the response that rejects the URL.
+/// Returns the wording (legacy or standard) that the `labels` parameter selects for a CSV file, or
+/// the response that rejects the URL.
 pub(super) fn csv_labels(uri: &Uri) -> Result<Labels, Box<Response>> {
     match Query::<LabelsQuery>::try_from_uri(uri).map(|Query(query)| query.labels) {
         Ok(None) => Ok(Labels::Legacy),
@@ -122,6 +126,7 @@ pub(super) async fn download_csv(
     }
 }
 
+/// Checks the RBAC verb `list`, and returns the selected year with its reports, or an error page.
 async fn load_reports(
     desk: &Desk,
     user: &User,

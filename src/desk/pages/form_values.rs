@@ -1,4 +1,5 @@
-//! Encodes and decodes the values of form fields: request versions, task positions and enum names.
+//! Encodes and decodes the values that the forms of the desk (web console) carry: the version of a
+//! privacy request, its position in the list of tasks (pending manual work), and enum names.
 
 use domicile_ledger::Cursor;
 use domicile_ledger::actions::RequestVersion;
@@ -8,7 +9,8 @@ use serde::de::DeserializeOwned;
 
 use super::encode_cursor;
 
-/// Encodes a request's version for a hidden form field.
+/// Encodes a request's version as `STATE.LAST_ENTRY_ID` for a hidden form field. It lets an action
+/// be rejected if the request changed after the page was loaded.
 pub(super) fn encode_version(version: RequestVersion) -> String {
     format!("{}.{}", to_wire_name(&version.state), version.last_entry_id)
 }
@@ -36,6 +38,7 @@ pub(super) fn to_wire_name<T: Serialize>(value: &T) -> String {
     value.as_str().unwrap_or_default().to_owned()
 }
 
+/// Parses a unit variant from its serde name.
 pub(super) fn from_wire_name<T: DeserializeOwned>(name: &str) -> Option<T> {
     serde_json::from_value(name.into()).ok()
 }

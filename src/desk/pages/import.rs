@@ -1,11 +1,12 @@
-//! Imports requests from an uploaded spreadsheet.
+//! The import page of the desk (web console), at `/file/table`: creates privacy requests in bulk
+//! from an uploaded spreadsheet.
 //!
 //! The page previews how `domicile-table` parsed the file. The user resolves any ambiguities, and
 //! the requests are then submitted exactly as previewed. Nothing is submitted while an ambiguity
 //! remains.
 //!
-//! Replicas keep no state between these steps: the file travels encrypted in a hidden form field.
-//! Personal data never appears in a URL, a page title or a log.
+//! Desk replicas keep no state between these pages: the file travels encrypted in a hidden form
+//! field. Personal data never appears in a URL, a page title or a log.
 
 mod choices;
 mod payload;
@@ -116,9 +117,13 @@ struct Upload {
     bytes: Bytes,
     choices: ImportChoices,
     settings: ImportSettings,
+    /// How the requests reached the organization. The default, `operator`, means by mail, by phone
+    /// or in person.
     channel: String,
 }
 
+/// Handles the import form. Submits the requests if the user confirmed a preview with the same
+/// choices and no ambiguity remains. Otherwise shows the preview.
 pub(super) async fn preview_or_submit(
     State(desk): State<Arc<Desk>>,
     Extension(user): UserExtension,
@@ -133,6 +138,9 @@ pub(super) async fn preview_or_submit(
     }
 }
 
+/// Does the work of `preview_or_submit`. The form confirms a preview with `do=file` and the digest
+/// of the previewed choices in `agreed`.
+///
 /// Both variants hold a response, so that `?` can return an error page.
 async fn handle_upload(
     desk: &Arc<Desk>,
@@ -240,7 +248,8 @@ async fn acquire_import_permit(desk: &Desk) -> Result<OwnedSemaphorePermit, Box<
     })
 }
 
-/// Returns the properties of the workflow that the spreadsheet parser needs.
+/// Returns what the spreadsheet parser needs to know about the workflow (the `RightsWorkflow` that
+/// this desk serves).
 fn parser_context(workflow: &Workflow, now: Timestamp) -> WorkflowContext {
     let targets = workflow.targets.iter();
     WorkflowContext {

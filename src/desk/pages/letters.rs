@@ -1,5 +1,5 @@
-//! Shows a request's letters as text to copy, from default or custom templates, with a form to mark
-//! each as sent.
+//! The letters page of the desk (web console). Shows the letters to the data subject of a privacy
+//! request as text to copy, from default or custom templates, with a form to mark each as sent.
 
 use std::sync::Arc;
 
@@ -35,6 +35,7 @@ struct LetterView {
     language: String,
     /// The file name of the missing template, if there is none in the selected language.
     missing_template: Option<String>,
+    /// The form value that identifies the letter.
     name: String,
     /// Who marked the letter as sent, and when.
     sent: Option<(String, DisplayTime)>,
@@ -50,8 +51,10 @@ struct LettersPage {
     languages: Vec<String>,
     language: String,
     letters: Vec<LetterView>,
+    /// The encoded version of the request, by which a form from an outdated page is rejected.
     version: String,
-    /// Set for a final response, after which the next pending one opens.
+    /// The request's position in the list of pending final responses, so that the next one opens
+    /// after this one is marked as sent. `None` if no final response is pending.
     task_position: Option<String>,
     can_mark_sent: bool,
     can_show_contact: bool,
@@ -66,6 +69,7 @@ pub(super) struct LanguageParams {
     language: Option<String>,
 }
 
+/// Handles `GET /requests/{id}/letters`.
 pub(super) async fn page(
     State(desk): State<Arc<Desk>>,
     Extension(user): UserExtension,

@@ -1,5 +1,5 @@
-//! Serves the lists of open requests (earliest deadline first) and closed requests (most recently
-//! closed first).
+//! Serves two lists of privacy requests in the desk (web console): open requests at `/open`
+//! (earliest deadline first) and closed requests at `/ended` (most recently closed first).
 //!
 //! Filters are query parameters, so that the Back button and bookmarks preserve them.
 
@@ -115,6 +115,7 @@ fn parse_filter_value<T: DeserializeOwned>(value: &str) -> Result<Option<T>, Err
     T::deserialize(StrDeserializer::new(value)).map(Some)
 }
 
+/// A privacy request, formatted as a row of a list.
 pub(super) struct ListRow {
     pub(super) id: Uuid,
     pub(super) short_reference: String,
@@ -150,6 +151,8 @@ impl ListRow {
     }
 }
 
+/// Describes how many target systems have completed the request, or why it is on hold. Empty if it
+/// is not being executed.
 fn describe_progress(entry: &RequestRow) -> String {
     if entry.held {
         return "On hold: some data is not covered by the workflow's rules".to_owned();
@@ -225,8 +228,11 @@ pub(super) async fn open_page(
     page.respond(&desk, &headers, &body)
 }
 
+/// The cursor after which a page starts, or `None` for the first page.
 type PageStart = Option<Cursor>;
 
+/// Parses the query string of the open list into its raw values, the filter for the database query,
+/// and the page start. Returns `None` if it is invalid.
 fn parse_open_filter(uri: &Uri, now: Timestamp) -> Option<(ListParams, OpenFilter, PageStart)> {
     let (params, state, kind, after) = parse_params::<4>(uri, &OPEN_STATES)?;
     let due_before = match &*params.due {
@@ -252,7 +258,8 @@ fn parse_open_filter(uri: &Uri, now: Timestamp) -> Option<(ListParams, OpenFilte
     Some((params, filter, after.or(start)))
 }
 
-/// Parses the query string. Returns `None` if it is invalid or names a state outside `states`.
+/// Parses the query string into its raw values, the states to list, the request type and the page
+/// start. Returns `None` if it is invalid or names a state outside `states`.
 fn parse_params<const N: usize>(
     uri: &Uri,
     states: &[RequestState; N],

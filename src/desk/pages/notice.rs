@@ -1,4 +1,5 @@
-//! A standalone page for errors and short messages. It needs no signed-in user.
+//! A standalone HTML page for the errors and short messages of the desk (web console). It needs no
+//! signed-in user.
 
 use askama::Template;
 use axum::http::StatusCode;
@@ -11,6 +12,7 @@ pub struct Notice {
     title: String,
     paragraphs: Vec<String>,
     code: Option<String>,
+    /// The URL and text of each link.
     links: Vec<(String, String)>,
     new_tab: bool,
     show_search: bool,
@@ -52,7 +54,7 @@ impl Notice {
         self
     }
 
-    /// Adds the search by reference.
+    /// Adds the form that finds a privacy request by its reference number.
     #[must_use]
     pub fn with_search(mut self) -> Self {
         self.show_search = true;

@@ -1,4 +1,5 @@
-//! The overview: counts of open requests, a weekly trend, and the next deadlines.
+//! The overview page of the desk (web console): counts of open privacy requests, a chart of the
+//! requests received and closed per week, and the next legal deadlines.
 //!
 //! The page does not refresh itself, because its query reads far more rows than that of a list.
 
@@ -24,7 +25,8 @@ use crate::ui_text;
 const WEEKS: u8 = 8;
 /// The number of requests under "Next deadlines".
 const NEXT_DEADLINES: u16 = 5;
-/// The chart's baseline and the height of its tallest bar, in pixels. `overview.html` draws the axis at the same baseline.
+/// The chart's baseline and the height of its tallest bar, in pixels. `overview.html` draws the
+/// axis at the same baseline.
 const BASELINE: u32 = 170;
 const MAX_BAR_HEIGHT: u32 = 148;
 
@@ -46,7 +48,8 @@ struct TypeRow {
     percent: u32,
 }
 
-/// One week of the chart. Its geometry is set with SVG attributes, because the Content Security Policy forbids inline styles.
+/// One week of the chart. Its geometry is set with SVG attributes, because the Content Security
+/// Policy forbids inline styles.
 struct WeekColumn {
     /// The left edge, in percent of the chart's width.
     left: f32,
@@ -80,6 +83,7 @@ struct OverviewPage {
     closed: bool,
 }
 
+/// Handles `GET /overview`.
 pub(super) async fn page(
     State(desk): State<Arc<Desk>>,
     Extension(user): UserExtension,

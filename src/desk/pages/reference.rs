@@ -1,4 +1,5 @@
-//! Search by request reference: the full ID from a letter, or the 12-character short form from a list.
+//! Finds a privacy request in the desk (web console) by its reference: the full request ID from a
+//! letter, or the ID's last 12 hexadecimal digits, which lists show.
 
 use std::sync::Arc;
 
@@ -33,7 +34,8 @@ enum Reference {
 }
 
 impl Reference {
-    /// Ignores case, spacing and punctuation, which vary when a reference is dictated or copied from a letter.
+    /// Ignores case, spacing and punctuation, which vary when a reference is dictated or copied
+    /// from a letter.
     fn parse(text: &str) -> Option<Self> {
         let digits = text.replace(|c: char| !c.is_alphanumeric(), "");
         if digits.len() == 12 && digits.bytes().all(|b| b.is_ascii_hexdigit()) {
@@ -63,8 +65,9 @@ struct MatchesPage {
     results: Vec<SearchResultRow>,
 }
 
-/// Always redirects, and never to a URL that contains the input: a user may type an identifier by mistake, and browsers store both
-/// URLs and the form data of the page that they show.
+/// Handles the search form. Always redirects, and never to a URL that contains the input: a user
+/// may type a data subject's identifier by mistake, and browsers store both URLs and the form data
+/// of the page that they show.
 pub(super) async fn search(
     State(desk): State<Arc<Desk>>,
     Extension(user): UserExtension,
@@ -124,7 +127,8 @@ pub(super) async fn matches_page(
 }
 
 async fn find_requests(desk: &Desk, suffix: &str) -> Result<Vec<RequestRow>, LedgerError> {
-    // Slow queries run one at a time, so that they cannot occupy the connections that user actions need.
+    // Slow queries run one at a time, so that they cannot occupy the connections that user actions
+    // need.
     let _permit = desk.slow_query_permits.acquire().await;
     desk.writer.find_by_id_suffix(suffix, PAGE_SIZE).await
 }

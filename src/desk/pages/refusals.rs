@@ -1,7 +1,9 @@
-//! Separates refused requests from other closed ones.
+//! Separates refused (denied) privacy requests from other closed ones, for the status filter of the
+//! list of closed requests in the desk (web console).
 //!
-//! A refusal is not a state: the ledger stores a refused deletion or access request as withdrawn, and a refused correction or opt-out
-//! as closed. So the desk reads batches in those states and filters them by outcome.
+//! A refusal is not a state: the ledger (the database of requests) stores a refused deletion or
+//! access request as withdrawn, and a refused correction or opt-out as closed. So the desk reads
+//! batches in those states and filters them by outcome.
 
 use domicile_ledger::desk::RequestRow;
 use domicile_ledger::model::{PrivacyRequestKind, RequestState};
@@ -20,7 +22,8 @@ pub(super) struct ClosedPage {
     pub(super) next: Option<Cursor>,
 }
 
-/// Lists the refused requests, or with `state` the requests in that state that were not refused.
+/// Returns one page of the refused requests if `state` is `None`, and otherwise of the requests in
+/// `state` that were not refused.
 pub(super) async fn list_by_outcome(
     ledger: &LedgerReader,
     state: Option<RequestState>,
@@ -56,6 +59,8 @@ pub(super) async fn list_by_outcome(
     Ok(ReadResult { value: page, as_of })
 }
 
+/// Merges batches into one page, newest first. Keeps only the refused requests if `refused` is
+/// true, and only the others if it is false.
 fn merge_batches(batches: Vec<Vec<RequestRow>>, refused: bool) -> ClosedPage {
     let order = |cursor: Cursor| (cursor.at, cursor.id);
     // Beyond the end of a full batch, entries of that batch's state are missing.

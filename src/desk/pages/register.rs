@@ -1,5 +1,5 @@
-//! Serves the yearly request register for auditors, as a CSV file and as a page with a random
-//! sample.
+//! Serves the request register (a list of one year's privacy requests and their outcomes, for
+//! auditors) in the desk (web console), as a CSV file and as a page with a random sample.
 //!
 //! The CSV file is streamed in batches and never held in memory. A failed read aborts the download,
 //! so a truncated file cannot be mistaken for a complete one.
@@ -119,6 +119,7 @@ pub(super) async fn page(
     page.respond(&desk, &headers, &body)
 }
 
+/// Handles `GET /register.csv`: streams the register of the selected year.
 pub(super) async fn download_csv(
     State(desk): State<Arc<Desk>>,
     Extension(user): UserExtension,
@@ -155,6 +156,7 @@ pub(super) async fn download_csv(
 /// The batch to send next, and whether it is the first.
 type StreamState = (Option<RegisterPage>, bool);
 
+/// Encodes `batch` as CSV and reads the following batch. Returns `None` after the last one.
 async fn next_csv_chunk(
     desk: &Desk,
     year: &ReportingYear,

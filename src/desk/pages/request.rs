@@ -1,5 +1,9 @@
-//! Serves the page of one request: its deadline, pending task, available actions, evidence per
-//! target and audit history.
+//! Serves the page of one privacy request in the desk (web console): its deadline, its pending task
+//! (the manual work that it waits for), the available actions, its audit history, and the evidence
+//! of what was done at each target (a system that holds personal data).
+//!
+//! The data comes from the ledger (the database of requests). The data subject's identifiers stay
+//! hidden until the user reveals them.
 
 use std::sync::Arc;
 
@@ -44,9 +48,11 @@ struct ResponseStatus {
     contact_expires: Option<DisplayTime>,
 }
 
+/// An audit log event of the request, formatted for display.
 struct ActivityRow {
     actor: String,
     action: String,
+    /// Labels and values.
     details: Vec<(String, String)>,
     time: DisplayTime,
 }
@@ -85,6 +91,7 @@ struct RequestPage {
     acknowledged: Option<DisplayTime>,
     export_expires: Option<DisplayTime>,
     closed_at: Option<DisplayTime>,
+    /// Whether the request was closed after its deadline.
     late: bool,
     response: Option<ResponseStatus>,
     decided_by: Option<String>,
@@ -95,6 +102,7 @@ struct RequestPage {
     previous_action: Option<PreviousAction>,
     subject: SubjectDisplay,
     actions: AvailableActions,
+    /// The encoded version of the request, by which a form from an outdated page is rejected.
     version: String,
     task_position: Option<String>,
     history: Vec<ActivityRow>,
@@ -113,6 +121,7 @@ pub(super) struct RequestParams {
     done: Option<Uuid>,
 }
 
+/// Handles `GET /requests/{id}`.
 pub(super) async fn page(
     State(desk): State<Arc<Desk>>,
     Extension(user): UserExtension,
@@ -263,7 +272,8 @@ fn pending_task(view: &RequestView) -> Option<TaskKind> {
     }
 }
 
-/// Returns the targets that need another identifier.
+/// Returns the targets whose step (the request's work at that target) last failed because the
+/// request lacks an identifier that the target needs.
 fn targets_missing_identifier(view: &RequestView) -> Vec<String> {
     let steps = view.steps.iter().filter(|step| {
         step.state != StepState::Done
@@ -273,6 +283,7 @@ fn targets_missing_identifier(view: &RequestView) -> Vec<String> {
     steps.map(|step| step.target.clone()).collect()
 }
 
+/// Converts a stored request to the values of the page, with the actions that `user` may take.
 fn build_page(
     desk: &Desk,
     details: RequestDetails,
@@ -374,7 +385,8 @@ fn build_page(
     }
 }
 
-/// Explains why a request is still on hold although all of its targets are processed.
+/// Explains why a request is still on hold although all of its targets are processed: a target has
+/// omissions (data that its erasure rules do not cover) that no administrator has accepted.
 fn hold_reason(view: &RequestView) -> Option<String> {
     if !view.held {
         return None;

@@ -1,4 +1,5 @@
-//! Builds the per-target status rows of the request page.
+//! Builds the table of steps on the request page of the desk (web console). A step is the work for
+//! one privacy request at one target (a system from which data is erased or exported).
 
 use domicile_ledger::desk::PERSISTENT_FAILURE_THRESHOLD;
 use domicile_ledger::model::{Acceptance, Evidence, FinalOutcome, Omission};
@@ -15,18 +16,27 @@ pub(super) struct StepRow {
     pub(super) status: ui_text::Badge,
     /// The legal provision under which the target retains data.
     pub(super) exemption: Option<String>,
+    /// When the erased data that remains in the target's files, logs or backups will be gone.
     pub(super) residue_expires: Option<DisplayTime>,
     pub(super) evidence: EvidenceSummary,
+    /// When the target was read, to verify an erasure or to build an export.
     pub(super) read_at: Option<DisplayTime>,
+    /// The problem that keeps the step from completing, with its remedy.
     pub(super) blocker: Option<ui_text::BlockerText>,
+    /// The error message behind `blocker`.
     pub(super) detail: Option<String>,
     pub(super) next_retry: Option<DisplayTime>,
+    /// The parts of the target that may hold personal data but that its rules do not cover.
     pub(super) omissions: Vec<String>,
+    /// The target's `withhold` entries (data to keep out of exports) that matched.
     pub(super) withheld: Vec<String>,
+    /// The exported columns and fields whose names suggest a secret.
     pub(super) possible_secrets: Vec<String>,
 }
 
 impl StepRow {
+    /// Formats a step for display. `step.settling` means that the erasure was verified once and
+    /// awaits its second verification.
     pub(super) fn new(step: StepView, request_closed: bool, now: Timestamp) -> Self {
         let evidence = step
             .evidence
@@ -92,7 +102,8 @@ impl StepRow {
     }
 }
 
-/// Describes data that the rules do not cover, with the reason why the omission was accepted.
+/// Describes data that the target's rules do not cover, with the reason why an administrator
+/// accepted that.
 fn describe_omission(omission: &Omission) -> String {
     let explanation = match &omission.accepted {
         None => "not yet accepted by an administrator".to_owned(),

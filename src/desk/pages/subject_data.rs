@@ -1,8 +1,10 @@
-//! Decrypts a request's identifiers and message, and serves its export.
+//! Gives a user of the desk (web console) access to the personal data of a privacy request:
+//! decrypts the data subject's identifiers and message, and serves the export (the archive of their
+//! data that an access request produces).
 //!
-//! The ledger writes each access to the audit log before it returns data. Identifiers appear only
-//! on the requested page. A download does not mark the export as delivered, because the user
-//! reviews it first.
+//! The ledger (the database of requests) writes each access to the audit log before it returns
+//! data. Identifiers appear only on the requested page. A download does not mark the export as
+//! delivered, because the user reviews it first.
 
 use std::sync::Arc;
 
@@ -29,6 +31,7 @@ use crate::audit_events;
 use crate::state::Desk;
 use crate::user::User;
 
+/// The decrypted personal data that came with a request.
 pub(super) struct DataSubject {
     pub(super) identifiers: Identifiers,
     /// The message that came with the request.
@@ -86,6 +89,8 @@ pub(super) async fn download_export(
     }
 }
 
+/// Records the download in the audit log, and returns a response that decrypts and streams the
+/// export.
 async fn stream_export(desk: &Desk, user: &User, id: Uuid) -> Result<Response, Box<Response>> {
     let permit = desk.export_permits.clone().try_acquire_owned().map_err(|_| {
         let error = "The desk is already serving the maximum number of export downloads. Try again in a moment.";

@@ -1,4 +1,6 @@
-//! Searches for a data subject's requests by one identifier.
+//! The search page of the desk (web console): finds a data subject's privacy requests by one
+//! identifier, such as an email address. The ledger (the database of requests) receives only hashes
+//! of the value.
 //!
 //! The search covers the common variants of the value. The form uses POST so that the value never
 //! appears in a URL, and the results have a URL of their own. The value is never displayed again.
@@ -76,6 +78,8 @@ pub(super) struct SearchResultParams {
 const RATE_LIMITED: &str = "many";
 const LEDGER_UNAVAILABLE: &str = "away";
 
+/// Handles `GET /find`: shows the form, and the results of the search that the `look` parameter
+/// names.
 pub(super) async fn page(
     State(desk): State<Arc<Desk>>,
     Extension(user): UserExtension,
@@ -125,7 +129,8 @@ pub(super) async fn page(
     page.respond(&desk, &headers, &body)
 }
 
-/// Always redirects, because browsers store the form data of the page that they display.
+/// Handles `POST /find`: runs the search and redirects to its results. It redirects on errors too,
+/// because browsers store the form data of the page that they display.
 pub(super) async fn search(
     State(desk): State<Arc<Desk>>,
     Extension(user): UserExtension,

@@ -1,9 +1,11 @@
-//! Serves the form for submitting a request on behalf of a data subject who wrote, called or came
-//! in person, and its confirmation page.
+//! Serves the form in which a user of the desk (web console) submits a privacy request for a data
+//! subject who wrote, called or came in person (`/file`), and its confirmation page
+//! (`/filed/{id}`).
 //!
-//! The form keeps its values until the request is accepted. It carries an idempotency key, so
-//! submitting it repeatedly creates one request. Validation and deadlines follow the gateway's
-//! rules. Personal data never appears in a URL.
+//! The form keeps its values until the ledger (the database of requests) accepts the request. It
+//! carries an idempotency key, so submitting it repeatedly creates one request. Validation and
+//! deadlines are those of the gateway (the HTTPS API for requests). Personal data never appears in
+//! a URL.
 
 mod duplicates;
 mod form;
@@ -59,7 +61,7 @@ struct IdentifierField {
     label: String,
     value: String,
     error: Option<String>,
-    /// The targets that cannot be searched without this identifier, comma-separated.
+    /// The target systems that cannot be searched without this identifier, comma-separated.
     required_by: String,
 }
 
@@ -76,7 +78,8 @@ struct SubmitPage<'a> {
     received: &'a str,
     channels: Vec<FormOption>,
     identifiers: Vec<IdentifierField>,
-    /// The state of the checkbox for incomplete requests. `None` if every identifier satisfies all targets on its own.
+    /// The state of the checkbox for incomplete requests. `None` if every identifier satisfies all
+    /// targets on its own.
     incomplete: Option<bool>,
     message: &'a str,
     max_message_chars: usize,
@@ -98,6 +101,7 @@ pub(super) struct SubmitParams {
     replaces: Option<Uuid>,
 }
 
+/// Shows the form: empty, or prefilled from the request that the new one replaces.
 pub(super) async fn page(
     State(desk): State<Arc<Desk>>,
     Extension(user): UserExtension,
@@ -141,6 +145,8 @@ fn new_idempotency_key() -> String {
     Uuid::new_v4().simple().to_string()
 }
 
+/// Validates, encrypts and stores the request, and redirects to the confirmation page. If a field
+/// is invalid or the ledger does not accept the request, shows the form again with its values.
 pub(super) async fn submit_request(
     State(desk): State<Arc<Desk>>,
     Extension(user): UserExtension,

@@ -1,5 +1,8 @@
-//! Serves the task list: requests that are waiting for a user, earliest deadline first, and
-//! blockers that an administrator must resolve.
+//! Serves the start page of the desk (web console). It lists tasks (privacy requests that wait for
+//! manual work, such as an approval), earliest deadline first, and blockers (problems that stop
+//! requests until an administrator resolves them).
+//!
+//! If the ledger (the database of requests) does not respond, the page shows the last cached list.
 
 use std::sync::Arc;
 
@@ -32,7 +35,8 @@ struct TaskListParams {
 
 struct TaskRow {
     id: uuid::Uuid,
-    /// Distinguishes the rows of a request that has an acknowledgment and other work pending.
+    /// Distinguishes the two rows of a request that has an acknowledgment (`a`) and other work
+    /// (`r`) pending.
     row_prefix: &'static str,
     short_reference: String,
     due: DueDate,
@@ -155,6 +159,7 @@ struct TasksPage {
     bulk: Option<BulkActionBar>,
 }
 
+/// Handles `GET /`: shows one page of tasks, optionally of one kind.
 pub(super) async fn page(
     State(desk): State<Arc<Desk>>,
     Extension(user): UserExtension,

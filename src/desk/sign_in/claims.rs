@@ -1,4 +1,5 @@
-//! Maps verified OpenID Connect claims to a user name and groups. Performs no I/O.
+//! Maps verified OpenID Connect claims to the name and groups of a user of the desk (web console),
+//! as `spec.desk.signIn` of the `RightsWorkflow` ("the spec") configures. Performs no I/O.
 
 use domicile_api::rights_desk::{DeskSignIn, EmailVerification};
 use serde::{Deserialize, Serialize};
@@ -35,7 +36,8 @@ pub(super) struct Identity {
 /// Why a user has none of the groups that the spec lists.
 #[derive(Clone, Deserialize, Serialize)]
 pub(super) enum GroupMismatch {
-    /// The provider replaced the claim with a reference (`_claim_names`), as Entra ID does above 200 groups.
+    /// The provider replaced the claim with a reference (`_claim_names`), as Entra ID does above
+    /// 200 groups.
     Overage,
     /// The provider sent no groups.
     NoClaim,
@@ -50,6 +52,8 @@ pub(super) fn are_incomplete(claims: &Claims, settings: &DeskSignIn) -> bool {
         || (!settings.groups.is_empty() && !claims.contains_key(&settings.groups_claim))
 }
 
+/// Whether the user name is an email address that must be verified, and no claim reports whether it
+/// is.
 fn lacks_verification(claims: &Claims, settings: &DeskSignIn) -> bool {
     settings.user_claim == "email"
         && settings.email_verification != Some(EmailVerification::Optional)

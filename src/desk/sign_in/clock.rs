@@ -1,4 +1,5 @@
-//! The wall clock against which sessions, cookies and ID tokens expire.
+//! The wall clock against which the sign-in sessions, cookies and OpenID Connect ID tokens of the
+//! desk (web console) expire. Unit tests get a frozen clock.
 
 use jiff::Timestamp;
 

@@ -1,4 +1,5 @@
-//! Encrypted, expiring cookies that only the desk replicas of one workflow can read or issue.
+//! Encrypted, expiring cookies that hold the sign-in state of the desk (web console). Only the desk
+//! replicas of one `RightsWorkflow` can read or issue them.
 //!
 //! The operator provides the keys, so every replica accepts every session without server-side
 //! storage. Cookies are never visible to scripts or to other hosts.
@@ -82,6 +83,8 @@ impl CookieCodec {
         Ok(header.try_into()?)
     }
 
+    /// Returns the string that binds a ciphertext to this cookie's name and to the identity
+    /// provider.
     fn purpose(&self, cookie: CookieSpec) -> String {
         format!("{} {}", cookie.name, self.provider)
     }

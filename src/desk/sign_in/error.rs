@@ -1,5 +1,5 @@
-//! The error of a failed sign-in. It can quote claims, so it is shown only to the user whom it
-//! concerns.
+//! The error of a failed OpenID Connect sign-in to the desk (web console). It can quote the user's
+//! claims, so it is shown only to that user.
 
 use std::error::Error;
 use std::fmt;

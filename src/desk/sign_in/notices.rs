@@ -1,6 +1,7 @@
-//! The pages for users who are not admitted. Each explains the problem and its remedy.
+//! The pages that the desk (web console) shows around sign-in and sign-out, mostly to users who are
+//! not signed in or lack permission. Each error page explains the problem and its remedy.
 //!
-//! They show no ledger data and no navigation.
+//! They show no data from privacy requests and no navigation.
 
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
@@ -15,7 +16,7 @@ use crate::user::User;
 
 const SERVICE_ACCOUNT_PREFIX: &str = "system:serviceaccount:";
 
-/// Builds the pages for one workflow.
+/// Builds the pages for the desk of one `RightsWorkflow`.
 pub(super) struct SignInNotices {
     namespace: String,
     workflow: String,
@@ -50,7 +51,8 @@ impl SignInNotices {
             .respond(StatusCode::UNAUTHORIZED)
     }
 
-    /// For a form or background request without a valid session. `navigation`: this page replaces the form in the browser.
+    /// Returns the 401 page for a form or background request without a valid session. `navigation`
+    /// is true if the browser displays this page in place of the form.
     pub(super) fn session_expired(&self, navigation: bool) -> Response {
         let retry = if navigation {
             "reload this page: your browser sends the form again, with everything you entered"
@@ -66,8 +68,9 @@ impl SignInNotices {
             .respond(StatusCode::UNAUTHORIZED)
     }
 
-    /// Sends the browser to the identity provider. Chromium applies the CSP directive `form-action` to every redirect that follows a
-    /// form, so a redirect would be blocked there. A refresh starts a new navigation.
+    /// Sends the browser to the identity provider. Chromium applies the CSP directive `form-action`
+    /// to every redirect that follows a form, so a redirect would be blocked there. A refresh
+    /// starts a new navigation.
     pub(super) fn continue_at_provider(&self, url: &str) -> Response {
         let page = Notice::new("Signing in").link(url, "Continue to your identity provider");
         (
@@ -77,6 +80,8 @@ impl SignInNotices {
             .into_response()
     }
 
+    /// Returns the 403 page for a signed-in user without access, with the `kubectl` command that
+    /// grants it. `mismatch` explains why the user has none of the configured groups.
     pub(super) fn access_denied(&self, user: &User, mismatch: Option<&GroupMismatch>) -> Response {
         let (namespace, workflow) = (&self.namespace, &self.workflow);
         let user_name = &user.name;

@@ -1,4 +1,5 @@
-//! Checks a user's RBAC permissions with the Kubernetes API server, and caches the results.
+//! Asks the Kubernetes API server which RBAC verbs a user of the desk (web console) has on the
+//! privacy requests of its `RightsWorkflow`, and caches the results.
 //!
 //! Users are never identified by a header that a proxy could set. Tokens and names are never
 //! logged.
@@ -38,6 +39,7 @@ pub(super) enum Principal {
     OidcUser { user: String, groups: Vec<String> },
 }
 
+/// Checks permissions through a cache, and limits the concurrent checks at the API server.
 pub(super) struct PermissionChecker {
     reviewer: ReviewClient,
     cache: AccessCache<User>,
@@ -95,6 +97,8 @@ impl PermissionChecker {
     }
 }
 
+/// Authenticates a bearer token with a TokenReview, and checks each verb with a
+/// SubjectAccessReview. A user is admitted to the desk only with the verb `list`.
 async fn review_access(
     reviewer: &ReviewClient,
     principal: Principal,

@@ -1,7 +1,8 @@
-//! The OpenID Connect client: discovery, the authorization code flow with PKCE, token refresh and sign-out.
+//! The client with which the desk (web console) signs users in at an OpenID Connect identity
+//! provider: discovery, the authorization code flow with PKCE, token refresh and sign-out.
 //!
-//! The `openidconnect` crate implements the protocol and verifies ID tokens. Errors can quote claims, so they are shown only to the
-//! user whom they concern. Only discovery errors are logged.
+//! The `openidconnect` crate implements OpenID Connect and verifies ID tokens. Errors can quote
+//! claims, so they are shown only to the user whom they concern. Only discovery errors are logged.
 
 mod types;
 
@@ -38,7 +39,8 @@ const AVAILABILITY_TTL: Duration = Duration::from_secs(30);
 const DISCOVERY_BACKOFF: Duration = Duration::from_secs(10);
 /// How far the provider's clock may be behind.
 const MAX_CLOCK_SKEW: Duration = Duration::from_secs(60);
-/// An authorization code that no provider issues. A working token endpoint rejects it with a 4xx status.
+/// An authorization code that no provider issues. A working token endpoint rejects it with a 4xx
+/// status.
 const PROBE_CODE: &str = "availability-probe";
 const MAX_SECRET_BYTES: u64 = 1 << 20;
 
@@ -64,6 +66,7 @@ pub(super) struct Provider {
     pub(super) settings: DeskSignIn,
     redirect_uri: String,
     secrets_dir: PathBuf,
+    /// The result of the latest discovery, and when it finished.
     cached: Mutex<Option<(DiscoveryResult, Instant)>>,
 }
 
@@ -78,13 +81,15 @@ impl Provider {
         }
     }
 
-    /// False only during an outage. A provider that rejects discovery, for example for a disabled realm, is available.
+    /// False only during an outage. A provider that rejects discovery, for example for a disabled
+    /// realm, is available.
     pub(super) async fn is_available(&self) -> bool {
         let discovery = self.discovery(AVAILABILITY_TTL).await;
         !matches!(discovery, Err(SignInError::Unavailable(_)))
     }
 
-    /// Returns the URL at which a browser signs in. `silently` forbids the provider to prompt the user.
+    /// Returns the URL at which a browser signs in, and the secrets with which to check the
+    /// response. `silently` forbids the provider to prompt the user.
     pub(super) async fn authorization_request(
         &self,
         silently: bool,
@@ -146,8 +151,8 @@ impl Provider {
         let discovery = self.discovery(DISCOVERY_TTL).await?;
         let client = self.client(&discovery)?;
         let tokens = match request_tokens(&client, &discovery, code, secrets).await {
-            // An outage extends a session, and the user can edit the code. So a failure counts as an outage only if it also occurs
-            // with a code that the desk chose.
+            // An outage extends a session, and the user can edit the code. So a failure counts as
+            // an outage only if it also occurs with a code that the desk chose.
             Err(SignInError::Unavailable(message)) => {
                 let probe = request_tokens(&client, &discovery, PROBE_CODE, secrets).await;
                 return Err(match probe {
@@ -243,7 +248,8 @@ impl Provider {
         })
     }
 
-    /// Maps claims to a user. Providers may omit claims from the ID token and serve them at the UserInfo endpoint instead.
+    /// Maps claims to a user. Providers may omit claims from the ID token and serve them at the
+    /// UserInfo endpoint instead.
     async fn resolve_identity(
         &self,
         discovery: &Discovery,
@@ -297,6 +303,8 @@ impl Provider {
             .set_redirect_uri(redirect_uri))
     }
 
+    /// Returns the provider's metadata and signing keys, from the cache if they are younger than
+    /// `max_age`. A failure is cached for `DISCOVERY_BACKOFF`.
     async fn discovery(&self, max_age: Duration) -> DiscoveryResult {
         let mut cached = self.cached.lock().await;
         if let Some((result, at)) = &*cached
@@ -385,7 +393,8 @@ fn verify_id_token(
     let verifier = client
         .id_token_verifier()
         .set_time_fn(|| (SystemTime::from(clock::now()) - MAX_CLOCK_SKEW).into())
-        // Further audiences are acceptable if `azp` names this client. The crate does not check `azp`.
+        // Further audiences are acceptable if `azp` names this client. The crate does not check
+        // `azp`.
         .set_other_audience_verifier_fn(|_| true);
     let claims = match nonce {
         Some(nonce) => token.claims(&verifier, &Nonce::new(nonce.to_owned()))?,

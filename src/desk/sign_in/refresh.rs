@@ -1,6 +1,8 @@
-//! Shares one token refresh among the requests of a session.
+//! Shares one OpenID Connect token refresh among the concurrent HTTP requests of a user's session
+//! in the desk (web console).
 //!
-//! Providers that rotate refresh tokens accept each only once, while a browser may send several requests with the same cookie.
+//! Providers that rotate refresh tokens accept each only once, while a browser may send several
+//! requests with the same cookie.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -19,14 +21,15 @@ const OUTCOME_TTL: Duration = Duration::from_secs(60);
 
 type SharedRefresh = Shared<BoxFuture<'static, RefreshOutcome>>;
 
-/// Recent refreshes, by refresh token.
+/// Recent refreshes with their start times, by refresh token.
 #[derive(Default)]
 pub(super) struct Refresher {
     recent: Mutex<HashMap<String, (Instant, SharedRefresh)>>,
 }
 
 impl Refresher {
-    /// Starts a refresh with `token`, or joins a recent one. A refresh whose request is cancelled continues with the next request.
+    /// Starts a refresh with `token`, or joins a recent one. A refresh whose request is cancelled
+    /// continues with the next request.
     pub(super) fn refresh(
         &self,
         provider: &Arc<Provider>,

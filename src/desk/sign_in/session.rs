@@ -1,8 +1,10 @@
-//! The content of a session cookie, and its deadlines. Times are Unix seconds.
+//! The session of a user who signed in to the desk (web console) at an OpenID Connect provider: the
+//! content of the session cookie, and when it expires. Times are Unix seconds.
 //!
-//! A session expires one hour after the provider last confirmed the user. A refresh token renews it in the background. Without one,
-//! a page load shortly before the expiry renews it through the provider. Neither a refresh nor an outage extends a session beyond ten hours
-//! after the browser signed in, which limits the use of a copied cookie.
+//! A session expires one hour after the provider last confirmed the user. A refresh token renews it
+//! in the background. Without one, a page load shortly before the expiry renews it through the
+//! provider. Neither a refresh nor an outage extends a session beyond ten hours after the browser
+//! signed in, which limits the use of a copied cookie.
 
 use serde::{Deserialize, Serialize};
 
@@ -12,11 +14,14 @@ use super::claims::Identity;
 const VALIDITY_SECONDS: i64 = 3600;
 /// How long after sign-in a session ends, regardless of refreshes.
 const MAX_LIFETIME_SECONDS: i64 = 10 * 3600;
-/// The age at which the refresh token is used. Must stay below providers' idle timeouts (30 minutes by default in Keycloak).
+/// The age at which the refresh token is used. Must stay below providers' idle timeouts (30 minutes
+/// by default in Keycloak).
 const REFRESH_AGE_SECONDS: i64 = 600;
-/// How long before the expiry a page load re-authenticates, so that a form is usable for at least this long.
+/// How long before the expiry a page load re-authenticates, so that a form is usable for at least
+/// this long.
 const RENEWAL_WINDOW_SECONDS: i64 = 600;
-/// Encoded, this is a cookie of about 3,000 bytes. By default, nginx limits all response headers together to 4 KiB.
+/// Encoded, this is a cookie of about 3,000 bytes. By default, nginx limits all response headers
+/// together to 4 KiB.
 const MAX_JSON_BYTES: usize = 2150;
 
 /// A signed-in user. Replicas of earlier releases read and write only `person` and `next`.
@@ -24,9 +29,11 @@ const MAX_JSON_BYTES: usize = 2150;
 pub(super) struct Session {
     #[serde(rename = "person")]
     pub(super) identity: Identity,
+    /// When the provider must confirm the user again.
     #[serde(rename = "next")]
     pub(super) expires_at: i64,
-    /// The absolute limit. Unset in sessions of earlier releases, which have no refresh token and end with their cookie.
+    /// The absolute limit. Unset in sessions of earlier releases, which have no refresh token and
+    /// end with their cookie.
     #[serde(default)]
     pub(super) ends_at: Option<i64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -37,7 +44,8 @@ pub(super) struct Session {
 }
 
 impl Session {
-    /// Starts a session for a user whom the provider confirmed at `now`. Tokens that do not fit into the cookie are dropped.
+    /// Starts a session for a user whom the provider confirmed at `now`. Tokens that do not fit
+    /// into the cookie are dropped.
     pub(super) fn new(
         identity: Identity,
         refresh_token: Option<String>,
@@ -61,7 +69,8 @@ impl Session {
         session
     }
 
-    /// Applies the absolute limit of the session that this one renews. Drops the refresh token once it cannot extend the session.
+    /// Applies the absolute limit of the session that this one renews. Drops the refresh token once
+    /// it cannot extend the session.
     pub(super) fn limit_to(mut self, ends_at: Option<i64>) -> Self {
         if let Some(limit) = ends_at {
             self.ends_at = ends_at;
@@ -86,6 +95,7 @@ impl Session {
         now >= self.expires_at
     }
 
+    /// Whether the session has expired or expires within `RENEWAL_WINDOW_SECONDS`.
     pub(super) fn expires_soon(&self, now: i64) -> bool {
         self.is_expired(now + RENEWAL_WINDOW_SECONDS)
     }

@@ -1,4 +1,6 @@
-//! The HTTP client through which the `openidconnect` crate calls the identity provider.
+//! The HTTPS client through which the `openidconnect` crate calls the identity provider when users
+//! sign in to the desk (web console). It limits call time and response size, and follows no
+//! redirects.
 
 use std::fmt::Display;
 use std::time::Duration;

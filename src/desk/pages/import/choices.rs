@@ -1,6 +1,7 @@
-//! Converts the fields of the import form to parser settings. Performs no I/O.
+//! Converts the fields of the spreadsheet import form in the desk (web console) to settings for the
+//! spreadsheet parser, such as the date order or the meaning of a column. Performs no I/O.
 //!
-//! `keep.SETTING` repeats an answer from an earlier page, `column.N` maps a column, and
+//! The field `keep.SETTING` repeats an answer from an earlier page, `column.N` maps a column, and
 //! `say.SETTING.N` answers a question.
 
 use domicile_table::exclusions::describe_row_group;
@@ -16,7 +17,8 @@ use crate::ui_text::IdentifierLabels;
 pub(super) struct ImportChoices(Vec<(String, String)>);
 
 impl ImportChoices {
-    /// Collects the choices from the form. New answers override earlier choices.
+    /// Collects the choices from the form's fields, which are pairs of name and value. New answers
+    /// override earlier choices.
     pub(super) fn from_fields(fields: &[(String, String)]) -> Self {
         let mut choices = Self::default();
         for (prefix, setting) in [
@@ -89,7 +91,8 @@ impl ImportChoices {
     }
 }
 
-/// Describes a choice for display. `sheet` is `None` if the file cannot be parsed yet.
+/// Describes a choice for display. `sheet` is `None` if the file cannot be parsed yet. As a value,
+/// `file` means "submit these rows".
 pub(super) fn describe_choice(
     setting: &str,
     value: &str,

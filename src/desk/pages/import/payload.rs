@@ -1,8 +1,9 @@
-//! Compresses and encrypts a spreadsheet or its results for a hidden form field.
+//! Compresses and encrypts an uploaded spreadsheet of privacy requests, or its import results, so
+//! that the desk (web console) can carry it from page to page in a hidden form field.
 //!
-//! The payload is encrypted with the workflow's keys, bound to one user, and stored only in that
-//! user's page. Any replica can therefore decrypt it, none has to keep it, and a browser's page
-//! cache holds no plaintext.
+//! The payload is encrypted with the keys of the desk's `RightsWorkflow`, bound to one user, and
+//! stored only in that user's page. Any desk replica can therefore decrypt it, none has to keep it,
+//! and a browser's page cache holds no plaintext.
 
 use std::io::Read as _;
 
@@ -25,6 +26,7 @@ pub(super) enum PayloadKind {
 }
 
 impl PayloadKind {
+    /// Returns the string that binds a ciphertext to this kind of payload and to `user`.
     fn purpose(self, user: &str) -> String {
         let name = match self {
             Self::Spreadsheet => "table",

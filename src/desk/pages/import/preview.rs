@@ -1,7 +1,8 @@
-//! Builds the import preview: the column mapping, questions about ambiguities, and the rows that
+//! Builds the preview that the desk (web console) shows before it imports a spreadsheet of privacy
+//! requests: the column mapping, questions about ambiguities, sample requests, and the rows that
 //! cannot be submitted.
 //!
-//! Only the samples contain identifiers. This module performs no I/O.
+//! Only the samples contain data subjects' identifiers. This module performs no I/O.
 
 use domicile_api::rights_workflow::Regime;
 use domicile_ledger::model::Channel;
@@ -82,6 +83,7 @@ pub(super) struct SheetPreview {
     pub(super) row_count: usize,
     pub(super) header_row: Option<u32>,
     pub(super) columns: Vec<ColumnMapping>,
+    /// The number of columns beyond `MAX_DISPLAYED_COLUMNS`, which the preview omits.
     pub(super) hidden_column_count: usize,
     /// Values that are not recognized as request types, with the types to choose from.
     pub(super) unknown_kinds: Vec<Question>,
@@ -89,6 +91,7 @@ pub(super) struct SheetPreview {
     pub(super) known_kinds: Vec<Question>,
     pub(super) submittable_count: usize,
     pub(super) kind_counts: String,
+    /// The earliest and latest date received, formatted.
     pub(super) date_range: Option<(String, String)>,
     pub(super) samples: Vec<RequestSample>,
     pub(super) duplicate_count: usize,
@@ -161,6 +164,7 @@ impl SheetPreview {
     }
 }
 
+/// Builds the drop-down list in which the user selects what `column` holds.
 fn column_mapping(
     column: &Column,
     choices: &ImportChoices,
@@ -300,6 +304,7 @@ pub(super) fn previous_answers(
         .collect()
 }
 
+/// Returns the options for how the requests reached the organization, such as by mail or web form.
 pub(super) fn channel_options(selected: &str) -> Vec<FormOption> {
     let options = [
         Channel::Operator,

@@ -1,4 +1,5 @@
-//! Submits the requests of a spreadsheet in batches while streaming progress to the browser.
+//! The last stage of a spreadsheet import in the desk (web console): writes the privacy requests to
+//! the ledger (the database of requests) in batches while streaming progress to the browser.
 //!
 //! The response starts immediately and reports each batch, so that proxies do not time out.
 //! Submission stops if the browser disconnects. Each request's idempotency key is derived from its
@@ -146,6 +147,7 @@ impl ImportJob {
         self.aborted || self.processed == self.request_indices.len()
     }
 
+    /// Validates, encrypts and submits the next batch. A ledger error aborts the import.
     async fn process_next_batch(&mut self) {
         let batch = self
             .request_indices
@@ -182,6 +184,8 @@ impl ImportJob {
         }
     }
 
+    /// Submits the valid requests of a batch and records the outcome of each entry. An entry is a
+    /// row number and request type, with the encrypted request or its validation error.
     async fn submit(
         &mut self,
         prepared: Vec<(
@@ -250,6 +254,8 @@ impl ImportJob {
 }
 
 impl ResponseStream {
+    /// Produces the next part of the page: its head, a progress line per batch, and then the
+    /// results.
     async fn next_chunk(mut self) -> Option<(Result<Bytes, Infallible>, Self)> {
         self.delivery.record_progress();
         let chunk = if let Some(page_head) = self.page_head.take() {
@@ -265,7 +271,7 @@ impl ResponseStream {
     }
 }
 
-/// Validates and encrypts the request of one row.
+/// Validates and encrypts the request of one row. `n` is its position in the batch.
 fn prepare_row(
     desk: &Desk,
     keyring: &Keyring,
@@ -290,6 +296,8 @@ fn prepare_row(
     )
 }
 
+/// Converts the ledger's response to the values of the results file, in which `filed` means
+/// submitted.
 fn row_outcome(submit_result: SubmitResult, prepared: &PreparedSubmission) -> RowOutcome {
     let id = prepared.submission.id;
     let (reference, result) = match submit_result {

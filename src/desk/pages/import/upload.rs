@@ -1,4 +1,5 @@
-//! Reads the multipart form of the import page and enforces its size limits.
+//! Reads the multipart form with which a user of the desk (web console) uploads a spreadsheet of
+//! privacy requests, and enforces its size limits.
 //!
 //! A body whose declared length exceeds the limit is not read. Errors never quote the content.
 
@@ -27,7 +28,7 @@ const UPLOAD_TIMEOUT: Duration = Duration::from_secs(300);
 pub(super) struct ImportForm {
     /// A newly uploaded file.
     pub(super) file: Option<Bytes>,
-    /// The encrypted payload from the previous page.
+    /// The encrypted spreadsheet or results from the previous page (the field `carried`).
     pub(super) payload: Option<Bytes>,
     /// All other fields, as name and value.
     pub(super) fields: Vec<(String, String)>,

@@ -1,4 +1,6 @@
-//! Detects an open request of the same type for the data subject of a new request.
+//! Detects whether the data subject of a privacy request that was just submitted in the desk (web
+//! console) already has an open request of the same type, so that the confirmation page can note
+//! it.
 
 use domicile_ledger::LedgerError;
 use domicile_ledger::identifier_variants::normalize;
@@ -12,8 +14,9 @@ use crate::user::User;
 
 /// Returns another open request of the same type that shares an identifier with the request `id`.
 ///
-/// The result links an identifier to a request. So it needs the verb `identify`, and the ledger logs it like any search. The request
-/// is already submitted, so a failed search only omits the note.
+/// The result links an identifier to a request. So the user needs the RBAC verb `identify`, and the
+/// search is recorded in the audit log like any other. The request is already submitted, so a
+/// failed search only omits the note.
 pub(super) async fn find_open_duplicate(
     desk: &Desk,
     user: &User,

@@ -1,5 +1,5 @@
-//! Parses and validates the new-request form, and converts it to a gateway request. Performs no
-//! I/O.
+//! Parses and validates the form for a new privacy request in the desk (web console), and converts
+//! it to the JSON body that the gateway (the HTTPS API for requests) accepts. Performs no I/O.
 //!
 //! Each error names its field, so that the page can show it there. Submitted values are shown only
 //! in the form itself.
@@ -25,6 +25,7 @@ use serde_json::Value;
 
 use crate::pages::form_values::{from_wire_name, to_wire_name};
 
+/// Starts the name of each field for an identifier of the data subject, as in `who.email`.
 pub(super) const IDENTIFIER_FIELD_PREFIX: &str = "who.";
 
 /// The raw values of the form.
@@ -35,6 +36,7 @@ pub(super) struct SubmissionForm {
     pub(super) kind: String,
     pub(super) law: String,
     pub(super) received: String,
+    /// How the request reached the organization. `operator` means by mail, by phone or in person.
     pub(super) channel: String,
     pub(super) message: String,
     /// Values by identifier name. Multiple values are separated by line breaks.

@@ -1,4 +1,6 @@
-//! Instantiates the generic types of the `openidconnect` crate.
+//! Instantiates the generic types of the `openidconnect` crate for signing in to the desk (web
+//! console), so that they keep non-standard claims and accept the token responses of more
+//! providers.
 
 use std::time::Duration;
 
@@ -52,7 +54,8 @@ pub(super) type Client = openidconnect::Client<
     EndpointMaybeSet,
 >;
 
-/// The token endpoint's response. Unlike the crate's own type, it ignores `expires_in`, which some providers send as a string.
+/// The token endpoint's response. Unlike the crate's own type, it ignores `expires_in`, which some
+/// providers send as a string.
 #[derive(Debug, Deserialize, Serialize)]
 pub(super) struct Tokens {
     access_token: AccessToken,
