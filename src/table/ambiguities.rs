@@ -1,4 +1,6 @@
-//! Detects ambiguities in the data rows, and offers the settings that would resolve them.
+//! Checks the data rows of an imported spreadsheet of privacy requests for ambiguities: questions
+//! that the user must answer before anything is submitted, such as whether the day or the month
+//! comes first. Each ambiguity offers the import settings that would resolve it.
 
 use std::collections::BTreeSet;
 
@@ -91,7 +93,8 @@ impl RowParser<'_> {
             PrivacyRequestKind::OptOut,
         ]
         .map(|k| k.to_string());
-        // One type for all rows is not offered if a column may hold the types: it could turn access requests into deletions.
+        // One type for all rows is not offered if a column may hold the types: it could turn access
+        // requests into deletions.
         let build_ambiguity =
             |message: &str| match request_type_columns(rows, self.columns).as_slice() {
                 [] => Ambiguity::new(message, "kind", kinds.clone()),

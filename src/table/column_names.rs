@@ -1,4 +1,6 @@
-//! Recognizes common column names in many languages.
+//! Recognizes the column names in an imported spreadsheet of privacy requests, in many languages:
+//! identifiers of the data subject (such as an email address), date received, request type, law,
+//! message and status.
 //!
 //! The user can map a name that is not listed here with the `column` setting.
 
@@ -27,7 +29,7 @@ pub fn normalize(text: &str) -> String {
 }
 
 /// Groups of identifier names that are equivalent, so that a column matches whichever name the
-/// workflow uses.
+/// `RightsWorkflow` resource uses.
 const IDENTIFIER_SYNONYMS: [&str; 5] = [
     // Email addresses.
     "email emails mail emailaddress emailaddresses mailaddress emailid customeremail useremail consumeremail consumeremailaddress \

@@ -1,4 +1,8 @@
-//! Assigns a role to each column, based on the user's settings and the column's name.
+//! Assigns a role to each column of an imported spreadsheet of privacy requests. The role is what
+//! the column holds, such as a data subject's identifier, the request type or the date received.
+//!
+//! The user's settings take precedence over the column's name. If several columns fit one role, the
+//! result includes an ambiguity (a question that the user must answer).
 
 use crate::SpreadsheetError;
 use crate::column_names::{
@@ -30,7 +34,8 @@ pub fn is_known_column_name(
                 .any(|(name, _)| !normalize(name).is_empty() && normalize(name) == normalize(text)))
 }
 
-/// Assigns a role to each column, and returns the columns with any ambiguous assignments.
+/// Assigns a role to each column, and returns the columns with any ambiguous assignments. `header`
+/// is the one-based number of the header row.
 ///
 /// Fails if a setting names an unknown column or role.
 pub fn assign_roles(
@@ -100,7 +105,8 @@ pub fn assign_roles(
             conflicting => ambiguities.push(ambiguous_role(&columns, conflicting, &role)),
         }
     }
-    // A tracker may have several status columns. Under a name such as "Date withdrawn", any value marks its row.
+    // A tracker may have several status columns. Under a name such as "Date withdrawn", any value
+    // marks its row.
     for column in columns
         .iter_mut()
         .filter(|c| is_unassigned(c) && c.role == ColumnRole::Unused)

@@ -1,4 +1,5 @@
-//! Describes the columns of a spreadsheet and the part of a request that each one holds.
+//! Describes the columns of an imported spreadsheet of privacy requests, and the part of a request
+//! that each one holds.
 
 use crate::grid::column_letters;
 

@@ -1,5 +1,5 @@
-//! Writes UTF-8 CSV exports for spreadsheet applications, with every cell escaped against formula
-//! injection.
+//! Writes UTF-8 CSV files, such as the yearly reports on privacy requests, for use in spreadsheet
+//! applications. Every cell is escaped against formula injection.
 
 use csv::Writer;
 

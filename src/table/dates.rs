@@ -1,4 +1,5 @@
-//! Parses the date on which a request was received, in the formats of many locales.
+//! Parses the date on which a privacy request was received from a cell of an imported spreadsheet,
+//! in the formats of many locales. Legal deadlines run from this date.
 //!
 //! The order of day and month in a date such as 03/04/2026 is never guessed. It is inferred from
 //! the other dates in the column, or specified by the user.

@@ -1,4 +1,5 @@
-//! Reads CSV and other delimited text files, detecting their encoding and field separator.
+//! Reads an imported list of privacy requests from a CSV or other delimited text file into a grid
+//! of cells, detecting the file's encoding and field separator.
 
 use chardetng::{EncodingDetector, Iso2022JpDetection, Utf8Detection};
 use csv::{ReaderBuilder, StringRecord};
@@ -94,6 +95,8 @@ fn decode(
     Ok((text.into_owned(), encoding, guessed))
 }
 
+/// Returns the encoding of a file without a byte order mark, and whether it is a guess that the
+/// user may have to confirm.
 fn detect_encoding(bytes: &[u8]) -> (&'static Encoding, bool) {
     // In most UTF-16 text every other byte is zero. Text in other encodings has no zero bytes.
     let sample = bytes.get(..4096).unwrap_or(bytes);

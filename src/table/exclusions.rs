@@ -1,9 +1,11 @@
-//! Finds rows that may not be meant for submission because of a status, strikethrough or a heading
-//! above them.
+//! Finds the rows of an imported spreadsheet of privacy requests that may not be meant for
+//! submission, because of a status such as "Rejected", strikethrough or a heading above them.
 //!
-//! A deletion cannot be undone, so such rows are never submitted or skipped without the user's
-//! decision. They form groups, and the `rows` setting decides each group by its key: `D:Rejected`,
-//! `struck` or `below:4`. The keys `D:*` and `below:*` cover the remaining groups.
+//! Deleting a person's data cannot be undone, so such rows are never submitted or skipped without
+//! the user's decision. They form groups, and the `rows` setting decides each group by its key:
+//! `D:Rejected` (a status in column D), `struck` or `below:4` (a heading in row 4). The keys `D:*`
+//! and `below:*` cover the remaining groups. The decision is `file` (submit) or `leave-out` (skip).
+//! An undecided group becomes an ambiguity: a question that the user must answer.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -17,14 +19,16 @@ use crate::settings::{Ambiguity, ImportSettings, RowAction};
 
 /// The number of groups that are listed at once. A further question covers the rest.
 const MAX_QUESTIONS: usize = 12;
-/// A row with more filled cells is an incomplete request, unless it has a stop phrase.
+/// A row with more filled cells than this is an incomplete request and not a heading, unless it
+/// contains one of `STOP_PHRASES`.
 const MAX_HEADING_CELLS: usize = 3;
 const STRUCK_KEY: &str = "struck";
 const BELOW_SCOPE: &str = "below";
 const EMPTY_LABEL: &str = "(empty)";
 /// The label of the status `*`, whose key would otherwise be the wildcard.
 const ASTERISK_LABEL: &str = "(asterisk)";
-/// The reason for a row that is either a heading or an incomplete request. It is reported as an error, so that no request is overlooked.
+/// The reason for a row that is either a heading or an incomplete request. It is reported as an
+/// error, so that no request is overlooked.
 pub(crate) const POSSIBLE_HEADING_REASON: &str =
     "this row looks like a heading: if it is a request, fill in the missing cells";
 const STRUCK_REASON: &str = "struck through";
@@ -162,8 +166,9 @@ pub(crate) fn exclude_rows(
     excluded
 }
 
-/// Returns the skip reason that records a row's formatting, including formatting that an earlier
-/// results file recorded.
+/// Returns "hidden", "struck through" or both as the reason for skipping a row. The formatting is
+/// read from the sheet, or from the reason column if the sheet is a results file (the CSV copy with
+/// outcomes that an earlier import wrote).
 ///
 /// This reason takes precedence over others, because a results file preserves statuses and headings
 /// but not formatting.
@@ -233,6 +238,7 @@ fn is_same_key(left: &str, right: &str) -> bool {
     left.to_lowercase() == right.to_lowercase()
 }
 
+/// Returns the user's decision for the group `key`, or else the one for its wildcard.
 fn configured_action(settings: &ImportSettings, key: &str) -> Option<RowAction> {
     let find = |key: &str| {
         settings
@@ -334,7 +340,8 @@ pub(crate) fn find_stop_phrase(text: &str) -> Option<&'static str> {
     })
 }
 
-/// Groups rows by the nearest heading above them. A possible heading starts a group, but does not end that of a certain one.
+/// Groups rows by the nearest heading above them. A possible heading starts a group, but does not
+/// end that of a certain one.
 fn section_groups(rows: &[&Row], headings: &[(u32, HeadingConfidence)]) -> Vec<RowGroup> {
     let mut sections = BTreeMap::<u32, Vec<u32>>::new();
     let mut headings = headings.iter().peekable();
@@ -359,7 +366,8 @@ fn section_groups(rows: &[&Row], headings: &[(u32, HeadingConfidence)]) -> Vec<R
     groups.collect()
 }
 
-/// Finds the rows that hold a caption instead of a request and have rows below them.
+/// Returns the numbers of the rows that hold a caption instead of a request and have rows below
+/// them.
 fn find_headings(rows: &[&Row], width: usize, columns: &[Column]) -> Vec<(u32, HeadingConfidence)> {
     if !columns
         .iter()
@@ -367,7 +375,8 @@ fn find_headings(rows: &[&Row], width: usize, columns: &[Column]) -> Vec<(u32, H
     {
         return Vec::new();
     }
-    // Any text is a valid customer number. It is a caption only in a column whose other values look different.
+    // Any text is a valid customer number. It is a caption only in a column whose other values look
+    // different.
     let is_code = |text: &str| text.contains(|c: char| c.is_ascii_digit()) && !has_words(text);
     let holds_codes = |column: &Column| {
         let cells = rows
@@ -385,7 +394,8 @@ fn find_headings(rows: &[&Row], width: usize, columns: &[Column]) -> Vec<(u32, H
                 .take(width)
                 .filter_map(|c| Some((c, row.cell(c.index)?)))
         };
-        // A valid date or request type is request data, so this only matters for rows that cannot be submitted.
+        // A valid date or request type is request data, so this only matters for rows that cannot
+        // be submitted.
         let fills_date_or_kind = filled().any(|(column, _)| {
             matches!(column.role, ColumnRole::Received | ColumnRole::RequestType)
         });

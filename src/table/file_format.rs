@@ -1,4 +1,5 @@
-//! Detects a file's format from its content, not its name, and reads the file into a grid.
+//! Detects the format of an imported spreadsheet (.xlsx, .ods, .xls or delimited text) from its
+//! content, not its name, and reads the file into a grid of cells.
 
 use crate::grid::MAX_FILE_BYTES;
 use crate::loaded_sheet::{LoadedSheet, SAVE_AS_HINT};

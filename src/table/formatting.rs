@@ -1,6 +1,8 @@
-//! Sheet formatting that changes the meaning of a row: number formats, strikethrough, and hidden rows and columns.
+//! The formatting that changes the meaning of a row in an imported spreadsheet of privacy requests:
+//! number formats (which can turn `4721` into the customer ID `C-004721`), strikethrough, and
+//! hidden rows and columns.
 //!
-//! calamine returns stored values only, so each workbook format has a reader here.
+//! The `calamine` crate returns stored values only, so each workbook format has a reader here.
 
 pub mod ods;
 pub mod xls;
@@ -28,7 +30,8 @@ pub struct Formatting {
     pub hidden_columns: BTreeSet<u32>,
     /// Non-blank cells whose text is struck through, in whole or in part.
     pub struck_cells: BTreeSet<Position>,
-    /// Whether a conditional formatting rule strikes cells through. Such rules are formulas and are not evaluated.
+    /// Whether a conditional formatting rule strikes cells through. Such rules are formulas and are
+    /// not evaluated.
     pub conditional_strikethrough: bool,
 }
 
@@ -40,6 +43,7 @@ struct CellStyle {
 }
 
 impl Formatting {
+    /// Records whether the cell at `position` is struck through, and applies its number format.
     fn apply_style(&mut self, cells: &mut Cells, position: Position, style: &CellStyle) {
         if style.struck {
             self.mark_struck(cells, position);

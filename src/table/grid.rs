@@ -1,5 +1,5 @@
-//! Holds the rows and cells of a spreadsheet independently of the file format, and enforces the
-//! size limits.
+//! Holds the rows and cells of an imported spreadsheet independently of the file format, and
+//! enforces the import's size limits.
 
 use std::collections::BTreeSet;
 

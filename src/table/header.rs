@@ -1,4 +1,5 @@
-//! Finds the header row, which holds the column names.
+//! Finds the header row of an imported spreadsheet: the row that the user specified, or else the
+//! one near the top with the most recognized column names.
 //!
 //! Titles, export dates and column group labels may precede the header row.
 

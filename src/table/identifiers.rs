@@ -1,4 +1,5 @@
-//! Parses and validates the data subject identifiers in a cell.
+//! Parses and validates a data subject's identifiers, such as email addresses or customer numbers,
+//! in a cell of an imported spreadsheet of privacy requests.
 //!
 //! Changes made by spreadsheet applications or by copying are undone only if that is unambiguous.
 //! Otherwise the value is rejected, because a number that lost its last digits may identify another
@@ -10,7 +11,7 @@ use crate::column_names::{IdentifierFormat, normalize};
 use crate::grid::{Cell, CellKind, is_invisible};
 use crate::settings::DigitCount;
 
-/// The gateway's limit for an identifier value.
+/// The limit that the gateway (the HTTPS API for privacy requests) sets for an identifier value.
 const MAX_VALUE_BYTES: usize = 512;
 /// Longer text is never treated as a placeholder.
 const MAX_PLACEHOLDER_BYTES: usize = 60;

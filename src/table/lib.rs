@@ -1,5 +1,5 @@
-//! Parses spreadsheets of privacy requests for bulk import, and reports the ambiguities that the
-//! user must resolve.
+//! Parses spreadsheets of privacy requests for bulk import through the web console or the CLI, and
+//! reports ambiguities: questions that the user must answer before anything is submitted.
 //!
 //! - [`file_format`]: detects the file format and reads the file into a [`grid`]
 //! - [`header`]: finds the header row

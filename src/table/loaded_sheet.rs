@@ -1,4 +1,5 @@
-//! Defines what the readers of workbooks and delimited text return.
+//! Defines `LoadedSheet`, the result of the first stage of a spreadsheet import: the cells that
+//! were read from a workbook or a delimited text file.
 
 use crate::grid::Grid;
 use crate::settings::Ambiguity;
@@ -16,5 +17,6 @@ pub struct LoadedSheet {
     pub separator: Option<char>,
     /// The name of the encoding, if it had to be detected heuristically.
     pub guessed_encoding: Option<&'static str>,
+    /// Questions that the user must answer, such as whether to submit hidden rows.
     pub ambiguities: Vec<Ambiguity>,
 }

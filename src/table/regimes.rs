@@ -1,4 +1,6 @@
-//! Matches the names of laws and jurisdictions in a cell against the workflow's regimes.
+//! Determines the regimes (privacy laws, such as the GDPR) that a cell of an imported spreadsheet
+//! names, by law, abbreviation or jurisdiction. Only the regimes that the `RightsWorkflow` resource
+//! (the workflow) configures can match.
 
 use domicile_api::rights_workflow::Regime;
 use domicile_rules::deadlines::{RegimeRules, rules};

@@ -1,5 +1,5 @@
-//! Recognizes request types (deletion, access, correction, opt-out) from cell text in many
-//! languages.
+//! Recognizes the type of a privacy request (deletion, access, correction, opt-out) from the text
+//! in a cell of an imported spreadsheet, in many languages.
 
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
@@ -48,7 +48,8 @@ const STEMS: [(PrivacyRequestKind, &str); 4] = [
         "optout donotsell dontsell dontshare donotshare nosell widerspr werbewiderspr oppos object bezwaar sprzeciw optar 利用停止 退出",
     ),
 ];
-/// Labels that name a type only as the whole text: "SAR" also begins "Sarah", and "know" occurs in any sentence.
+/// Labels that name a type only as the whole text: "SAR" also begins "Sarah", and "know" occurs in
+/// any sentence.
 const EXACT_LABELS: [(PrivacyRequestKind, &str); 2] = [
     (
         PrivacyRequestKind::Access,

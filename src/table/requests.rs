@@ -1,4 +1,5 @@
-//! Defines an imported request, its idempotency key and the JSON body that the gateway accepts.
+//! Defines a privacy request that was imported from a spreadsheet row, its idempotency key, and its
+//! JSON body for the gateway (the HTTPS API that accepts requests).
 //!
 //! The key is derived from the request type, identifiers, laws and date received. Importing the
 //! same row again therefore does not create a second request.
@@ -53,7 +54,8 @@ pub struct ImportedRequest {
     pub laws: Vec<Regime>,
     pub identifiers: Identifiers,
     pub received: ReceiptTime,
-    /// The data subject's own text. It is not part of the key, so that editing it does not create a second request.
+    /// The data subject's own text. It is not part of the key, so that editing it does not create a
+    /// second request.
     pub message: Option<String>,
 }
 
@@ -78,7 +80,9 @@ impl ImportedRequest {
         Sha256::digest(text).into()
     }
 
-    /// Returns the JSON body for submitting the request to the gateway.
+    /// Returns the JSON body for submitting the request to the gateway. `channel` is how the
+    /// request reached the organization. `workflow_regimes` are all configured privacy laws, which
+    /// apply if the request names none.
     #[must_use]
     pub fn to_gateway_body(
         &self,

@@ -1,4 +1,5 @@
-//! Names the columns that a results file appends, and recognizes them when that file is imported.
+//! Names the columns that a results file appends, and recognizes them when that file is imported
+//! again. A results file is the CSV copy of an imported spreadsheet with the outcome of each row.
 
 use crate::grid::Row;
 

@@ -1,4 +1,5 @@
-//! Writes the results file: a CSV copy of the spreadsheet with the outcome of each row.
+//! Writes the results file of a bulk import of privacy requests: a CSV copy of the imported
+//! spreadsheet with the outcome of each row.
 //!
 //! Cells are escaped against CSV formula injection, because data subjects control values such as
 //! their own name.
@@ -19,7 +20,7 @@ use crate::rows::RowDisposition;
 pub struct RowOutcome {
     /// The ID of the submitted request.
     pub reference: String,
-    /// A short status, such as `filed` or `not filed`.
+    /// A short status, such as `filed` (submitted) or `not filed`.
     pub result: String,
     /// The reason why the row was not submitted.
     pub reason: String,
@@ -55,8 +56,8 @@ pub fn outcomes_by_row(
     merged.collect()
 }
 
-/// Returns the outcome of every entry in [`ParsedSpreadsheet::rows`]. Requests that are missing
-/// from `submitted` get `unsent_reason`.
+/// Returns the row number and outcome of every entry in [`ParsedSpreadsheet::rows`]. Requests that
+/// are missing from `submitted` get `unsent_reason`.
 #[must_use]
 pub fn outcomes_by_request(
     spreadsheet: &ParsedSpreadsheet,

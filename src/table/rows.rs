@@ -1,4 +1,6 @@
-//! Converts each data row into requests, or into the reason why the row is not submitted.
+//! Converts each data row of an imported spreadsheet into privacy requests, or into the reason why
+//! the row is not submitted: it is a duplicate, invalid or skipped. Questions that the user must
+//! answer first are collected as ambiguities.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -21,7 +23,7 @@ use crate::settings::{
 };
 use crate::{exclusions, result_columns};
 
-/// The gateway's limit for a request's message.
+/// The limit that the gateway (the HTTPS API for privacy requests) sets for a request's message.
 pub const MAX_MESSAGE_CHARS: usize = 4_000;
 
 /// What the import does with a row.
@@ -47,6 +49,7 @@ pub(crate) struct RowParser<'t> {
     pub(crate) workflow: &'t WorkflowContext,
     pub(crate) today: Date,
     pub(crate) date_order: Option<DateOrder>,
+    /// The laws that the user's settings apply to every row. Empty if they name none.
     configured_laws: Vec<Regime>,
     identifier_columns: Vec<IdentifierColumn<'t>>,
     /// Parse results by cell text, cached because many rows have the same date or request type.
@@ -374,8 +377,8 @@ impl<'t> RowParser<'t> {
     }
 }
 
-/// Returns the disposition for a request. If an earlier row has the same request, that row takes
-/// over the message.
+/// Returns `Submit` for a new request, and `Duplicate` if an earlier row has the same request. A
+/// duplicate's message is appended to the earlier request, or is `Invalid` if it does not fit.
 ///
 /// `first_by_digest` maps the digests of earlier requests to their indexes in `dispositions`. The
 /// caller must push the result to `dispositions` next.

@@ -1,4 +1,5 @@
-//! Selects sample requests for the preview, with their values exactly as they will be submitted.
+//! Selects a few privacy requests from an imported spreadsheet for the preview that the user
+//! confirms, with their values exactly as they will be submitted.
 
 use std::collections::BTreeSet;
 

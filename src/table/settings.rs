@@ -1,5 +1,6 @@
-//! Defines the user's import settings, the workflow context, and the ambiguities that settings
-//! resolve.
+//! Defines the inputs of a spreadsheet import of privacy requests: the user's settings, and the
+//! configuration of the workflow (the `RightsWorkflow` resource that receives the requests). Also
+//! defines ambiguities: questions that the user answers by choosing a setting.
 //!
 //! Command-line options and web forms share the setting syntax that is parsed here.
 
@@ -187,7 +188,7 @@ pub fn parse_date_order(text: &str) -> Result<DateOrder, SettingError> {
         .ok_or(SettingError::DateOrder)
 }
 
-/// Parses `file` or `leave-out`.
+/// Parses `file` (submit the rows) or `leave-out` (skip them).
 pub fn parse_row_action(text: &str) -> Result<RowAction, SettingError> {
     match text {
         "file" => Ok(RowAction::Submit),
@@ -214,11 +215,12 @@ pub fn parse_row_decision(text: &str) -> Result<(String, RowAction), SettingErro
 /// The workflow configuration and current time against which rows are validated.
 #[derive(Clone, Debug)]
 pub struct WorkflowContext {
-    /// The names of the workflow's identifiers.
+    /// The names of the identifiers by which the workflow finds data subjects, such as `email`.
     pub identifiers: Vec<String>,
     /// The laws under which requests may be submitted.
     pub regimes: Vec<Regime>,
-    /// The name of each target, with the identifiers that it requires to find a data subject.
+    /// The name of each target (a system that holds personal data), with the identifiers that it
+    /// requires to find a data subject.
     pub requirements: Vec<(String, IdentifierRequirements)>,
     /// The maximum age of a request's date received.
     pub max_age_days: i64,

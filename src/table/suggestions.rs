@@ -1,4 +1,6 @@
-//! Suggests columns, based on their content, for a role that no column name matches.
+//! Suggests which columns of an imported spreadsheet may hold the data subject's identifier, the
+//! date received or the request type, judging by their content. Used if no column name is
+//! recognized.
 //!
 //! Users tend to accept a suggestion without checking it. Every plausible column is therefore
 //! offered, but never one that refers to a third party.

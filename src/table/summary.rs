@@ -1,4 +1,5 @@
-//! Counts the rows of a spreadsheet by disposition, and groups invalid rows by error.
+//! Summarizes an imported spreadsheet of privacy requests before the user confirms it: counts the
+//! requests to submit and the duplicate and skipped rows, and groups invalid rows by error.
 //!
 //! A summary never contains identifiers or other cell text from the rows.
 

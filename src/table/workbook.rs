@@ -1,4 +1,6 @@
-//! Reads a sheet from an .xlsx, .ods or .xls workbook.
+//! Reads one sheet of an imported .xlsx, .ods or .xls workbook into a grid of cells. The `calamine`
+//! crate reads the values, and the `formatting` module reads number formats, strikethrough and
+//! hidden rows.
 //!
 //! The uncompressed size is limited, because a file of a few kilobytes can expand enough to exhaust
 //! memory.
@@ -154,7 +156,8 @@ fn load_workbook_sheet(
 }
 
 /// Returns the name and cells of the requested sheet, or else of the only visible sheet with data.
-/// If several sheets have data, the user must select one.
+/// If several sheets have data, the user must select one. `sheets` holds each sheet's name and
+/// whether it is visible.
 fn select_sheet(
     workbook: &mut Workbook<'_>,
     sheets: &[(String, bool)],

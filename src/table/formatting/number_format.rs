@@ -1,14 +1,17 @@
-//! Renders a cell as the spreadsheet displays it, where a number format turns `4721` into an identifier such as `C-004721`.
+//! Applies Excel number formats during the import of a spreadsheet of privacy requests, so that a
+//! cell is read as the user sees it: a format can display `4721` as the customer ID `C-004721`.
 //!
-//! The stored number may be another data subject's identifier, so a cell whose displayed text cannot be reproduced is marked as
-//! [`CellKind::UnsupportedFormat`]. Formats that only group thousands or add decimals leave the stored number as it is.
+//! The stored number may be another data subject's identifier, so a cell whose displayed text
+//! cannot be reproduced is marked as [`CellKind::UnsupportedFormat`]. Formats that only group
+//! thousands or add decimals leave the stored number as it is.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use crate::grid::{Cell, CellKind};
 
-/// Excel rejects longer format codes. The limit also bounds the text that a format adds to each cell.
+/// Excel rejects longer format codes. The limit also bounds the text that a format adds to each
+/// cell.
 const MAX_CODE_CHARS: usize = 255;
 
 /// A parsed Excel format code, such as `"C-"000000` or `[<=9999999]###-####;(###) ###-####`.
@@ -50,6 +53,7 @@ impl NumberFormat {
         BTreeMap::from(codes.map(|(id, code): (u8, _)| (id.into(), Self::parse(code))))
     }
 
+    /// Parses a format code. Never fails: unknown characters become literals.
     pub fn parse(code: &str) -> Self {
         let (mut sections, mut section) = (Vec::new(), Section::default());
         let mut chars = code.chars().take(MAX_CODE_CHARS).peekable();
@@ -134,6 +138,8 @@ fn starts_with_ignore_case(chars: impl Iterator<Item = char>, lowercase: &str) -
 }
 
 impl Section {
+    /// Returns the text that this section displays for the `stored` value, or `None` if it cannot
+    /// be reproduced.
     fn render(&self, stored: &str) -> Option<String> {
         let has = |token: Token| self.tokens.contains(&token);
         if has(Token::Unsupported) {
@@ -211,6 +217,7 @@ pub fn apply_displayed_text(cell: &mut Cell, displayed: &str) {
     }
 }
 
+/// Replaces the cell's text with `displayed`. `None` marks the cell's format as unsupported.
 fn set_displayed(cell: &mut Cell, displayed: Option<String>) {
     match displayed {
         Some(text) if text == cell.text => {}

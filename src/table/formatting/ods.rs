@@ -1,4 +1,6 @@
-//! Reads the formatting of an .ods sheet.
+//! Reads hidden rows, strikethrough and the displayed text of numbers from an OpenDocument (.ods)
+//! sheet, because they change which privacy requests a spreadsheet import submits. Also limits the
+//! number of cells to which the file expands.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -30,6 +32,7 @@ struct SheetReader {
     /// Whether the default cell style of the current row is struck through. `None` if the row has
     /// no default style.
     struck_row: Option<bool>,
+    /// The zero-based rows that the current row element covers. It may be repeated.
     rows: Range<u32>,
     next_column: u32,
     cell: Option<ValueCell>,
@@ -37,7 +40,8 @@ struct SheetReader {
     in_annotation: bool,
 }
 
-/// Reads the formatting of a sheet and replaces formatted numbers in `cells` with their displayed text.
+/// Reads the formatting of a sheet and replaces formatted numbers in `cells` with their displayed
+/// text.
 pub fn read_formatting(bytes: &[u8], sheet: &str, cells: &mut Cells) -> Formatting {
     let mut reader = SheetReader::default();
     reader.read_styles(bytes);
@@ -61,7 +65,8 @@ pub fn read_formatting(bytes: &[u8], sheet: &str, cells: &mut Cells) -> Formatti
 }
 
 impl SheetReader {
-    /// Collects the styles that strike text through. Parent styles precede the styles that inherit from them.
+    /// Collects the styles that strike text through. Parent styles precede the styles that inherit
+    /// from them.
     fn read_styles(&mut self, bytes: &[u8]) {
         let mut name = String::new();
         for part in ["styles.xml", "content.xml"] {

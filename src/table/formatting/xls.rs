@@ -1,4 +1,6 @@
-//! Reads the dimensions and formatting of an .xls sheet.
+//! Reads hidden rows, strikethrough and number formats from a binary Excel (.xls) sheet, because
+//! they change which privacy requests a spreadsheet import submits. Also limits the sheets'
+//! dimensions.
 //!
 //! An .xls workbook is a stream of BIFF records. Each record starts with a two-byte type and a
 //! two-byte length.
@@ -36,7 +38,8 @@ const CELL_RECORDS: [u16; 8] = [
 const ROW_HIDDEN_FLAG: u16 = 0x20;
 /// The strikethrough bit in a font's flags.
 const FONT_STRIKETHROUGH_FLAG: u16 = 0x08;
-/// The version in the first record of Excel 95 workbooks, which store strings with one byte per character.
+/// The version in the first record of Excel 95 workbooks, which store strings with one byte per
+/// character.
 const BIFF5: u16 = 0x0500;
 
 fn workbook_stream(bytes: &[u8]) -> Option<Vec<u8>> {
@@ -196,6 +199,7 @@ fn read_styles(stream: &[u8]) -> Vec<CellStyle> {
     styles
 }
 
+/// Returns the number format code in a FORMAT record.
 fn format_code(record: &[u8], is_biff5: bool) -> Option<String> {
     let text = record.get(if is_biff5 { 3 } else { 5 }..)?;
     if !is_biff5 && record.get(4)? & 1 != 0 {

@@ -1,4 +1,6 @@
-//! Reads the formatting of an .xlsx sheet.
+//! Reads hidden rows and columns, strikethrough and number formats from an Excel (.xlsx) sheet,
+//! because they affect which privacy requests a spreadsheet import submits. An .xlsx file is a ZIP
+//! archive of XML files, which are called parts.
 
 use std::collections::BTreeSet;
 use std::io::Cursor;
@@ -71,7 +73,8 @@ pub fn read_formatting(bytes: &[u8], sheet: &str, cells: &mut Cells) -> Formatti
                         formatting.apply_style(cells, position, style);
                     }
                 }
-                // In a cell, this is a run of an inline string. Outside, it is an extended conditional format.
+                // In a cell, this is a run of an inline string. Outside, it is an extended
+                // conditional format.
                 "strike" if is_strikethrough(element) => match current_cell {
                     Some(position) => formatting.mark_struck(cells, position),
                     None => formatting.conditional_strikethrough = true,

@@ -1,4 +1,5 @@
-//! Streams the XML parts of a zipped workbook.
+//! Streams the parts (XML files) inside an .xlsx or .ods ZIP archive, for the readers that extract
+//! cell formatting during a spreadsheet import.
 
 use std::io::{BufReader, Cursor};
 
@@ -24,7 +25,8 @@ pub fn find_part(archive: &ZipArchive<Cursor<&[u8]>>, part: &str) -> Option<Stri
     Some(name.to_owned())
 }
 
-/// Passes each node of a part to `visit`, until it returns false. Returns `None` if the part is missing or malformed.
+/// Passes each node of a part to `visit`, until it returns false. Returns `None` if the part is
+/// missing or malformed.
 pub fn visit_nodes(
     bytes: &[u8],
     part: &str,
