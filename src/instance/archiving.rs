@@ -1,4 +1,9 @@
-//! `domicile archive`: a process next to PostgreSQL that uploads WAL and base backups to a bucket.
+//! `domicile archive`: the archiver, a process next to PostgreSQL that uploads encrypted WAL and
+//! base backups to a bucket. The instance manager (the process that supervises PostgreSQL in each
+//! pod) starts it.
+//!
+//! A backup lineage is a bucket directory with one unforked WAL history and its base backups. The
+//! erasure journal is the encrypted list of erasures that a restore re-applies.
 //!
 //! - `control`: the files through which the instance manager and the archiver communicate
 //! - `lineage`: selects the backup lineage that this WAL continues, or starts a new one
@@ -126,10 +131,12 @@ struct Archiver {
 struct Assignment {
     destination: BackupSecret,
     is_primary: bool,
+    /// The election term (as in Raft) in which the work began.
     term: u64,
     worker: RoleWorker,
 }
 
+/// The work that depends on the role: a primary uploads, and a standby retains unarchived WAL.
 enum RoleWorker {
     Primary(Box<(WalUploader, JournalUploader)>),
     Standby(ArchiveTracker),
@@ -144,6 +151,8 @@ struct BaseBackupJob {
 }
 
 impl Archiver {
+    /// Runs one iteration: uploads on a primary or polls the archive on a standby, and then starts
+    /// or collects the requested base backup.
     async fn tick(
         &mut self,
         destination: &BackupSecret,

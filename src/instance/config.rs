@@ -1,7 +1,8 @@
-//! The command line of `domicile instance`, and the paths, ports and timeouts that tests override.
+//! The configuration of the instance manager (the process that supervises PostgreSQL in each pod):
+//! the command line of `domicile instance`, and the paths, ports and timeouts that tests override.
 //!
 //! These values are fixed for the life of the process. Settings that can change come from the
-//! `PrivacyDataStore`.
+//! store, the `PrivacyDataStore` resource that defines this PostgreSQL cluster.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -79,7 +80,8 @@ pub struct InstanceConfig {
     pub roles: PathBuf,
     /// Directory with the backup destination. Empty if backups are disabled.
     pub backup: PathBuf,
-    /// Directory with the settings of the witness bucket. Empty if the witness is a ConfigMap.
+    /// Directory with the settings of the bucket that holds the witness (a tie-breaking voter
+    /// without data). Empty if the witness is a ConfigMap.
     pub witness: PathBuf,
     /// Directory with the PostgreSQL binaries. Detected automatically if unset.
     pub bin: Option<PathBuf>,
@@ -107,7 +109,8 @@ pub struct InstanceTiming {
     pub startup_poll_interval: Duration,
     /// Interval for checking certificates, credentials and PostgreSQL's resource usage.
     pub file_poll_interval: Duration,
-    /// How long to wait for the API server before using the store that is cached on the volume.
+    /// How long to wait for the API server before using the `PrivacyDataStore` that is cached on
+    /// the volume.
     pub use_cached_store_after: Duration,
     /// Timeout for the manager's SQL statements.
     pub statement_timeout: Duration,
@@ -125,8 +128,8 @@ pub struct InstanceTiming {
     /// Interval for checking for remnants of erased rows in files, and for WAL that slots retain
     /// needlessly.
     pub residue_check_interval: Duration,
-    /// Round-trip time from which an instance counts as distant, so that the relay keeps a
-    /// connection to it ready for a failover.
+    /// Round-trip time from which an instance counts as distant, so that the relay (a local
+    /// replication proxy) keeps a connection to it ready for a failover.
     pub relay_rtt_threshold: Duration,
 }
 

@@ -1,4 +1,6 @@
-//! Creates the databases, roles and extensions that the store's spec declares. Runs on the primary.
+//! Creates the declared databases, roles and extensions: those listed in the spec of a store (a
+//! `PrivacyDataStore`, one replicated PostgreSQL cluster). Runs in the primary's instance manager
+//! (the process that supervises PostgreSQL in each pod).
 //!
 //! The work runs in a background task, which the manager's loop only starts and collects. It runs
 //! when the spec changes, and periodically, because objects can be dropped with SQL. A run that
@@ -101,13 +103,15 @@ struct ReconcileReport {
 /// new primary reconciles again.
 #[derive(Debug, Default)]
 pub struct DeclaredReconciler {
+    /// The objects that the last successful run reconciled, and when its result was collected.
     last_run: Option<(DeclaredObjects, Instant)>,
+    /// The running task, and the objects that it reconciles.
     task: Option<(
         DeclaredObjects,
         AbortOnDropHandle<anyhow::Result<ReconcileReport>>,
     )>,
-    failures: u32,
-    not_before: Option<Instant>,
+    failed_attempts: u32,
+    retry_at: Option<Instant>,
     report: ReconcileReport,
 }
 
@@ -152,7 +156,7 @@ impl DeclaredReconciler {
     }
 
     fn is_due(&self, desired: &DeclaredObjects, now: Instant) -> bool {
-        if self.not_before.is_some_and(|at| now < at) {
+        if self.retry_at.is_some_and(|at| now < at) {
             return false;
         }
         match &self.last_run {
@@ -186,17 +190,17 @@ impl DeclaredReconciler {
                 new_errors.for_each(|message| warn!("{message}"));
                 self.report = report;
                 self.last_run = Some((desired, now));
-                (self.failures, self.not_before) = (0, None);
+                (self.failed_attempts, self.retry_at) = (0, None);
             }
             Err(e) => {
                 let message =
                     format!("failed to apply the declared roles, databases and extensions: {e:#}");
-                self.failures = self.failures.saturating_add(1);
-                self.not_before = Some(now + RETRY_BACKOFF.delay_after(self.failures));
-                if self.failures == REPORT_AFTER_FAILURES {
+                self.failed_attempts = self.failed_attempts.saturating_add(1);
+                self.retry_at = Some(now + RETRY_BACKOFF.delay_after(self.failed_attempts));
+                if self.failed_attempts == REPORT_AFTER_FAILURES {
                     warn!("{message}");
                 }
-                if self.failures >= REPORT_AFTER_FAILURES {
+                if self.failed_attempts >= REPORT_AFTER_FAILURES {
                     self.report.errors = vec![message];
                 }
             }
@@ -279,7 +283,7 @@ mod tests {
         assert!(reconciler.is_due(&declared, start + RESYNC_INTERVAL));
         reconciler.report.errors = vec!["a typo".into()];
         assert!(reconciler.is_due(&declared, start + RESYNC_INTERVAL_WITH_ERRORS));
-        reconciler.not_before = Some(start + RESYNC_INTERVAL * 2);
+        reconciler.retry_at = Some(start + RESYNC_INTERVAL * 2);
         assert!(!reconciler.is_due(&declared, start + RESYNC_INTERVAL));
     }
 }

@@ -1,10 +1,11 @@
-//! Creates and drops the databases of failover drills: one per run in the store's status, owned by
-//! a role of the same name.
+//! Creates and drops, on the primary, the scratch databases of failover drills (chaos tests that
+//! inject a fault into a store, one replicated PostgreSQL cluster). Each run (one execution of a
+//! drill) in the store's status gets a database, owned by a role of the same name.
 //!
 //! A drill database that is no longer listed is dropped, even if an earlier primary created it or
-//! it came from a restored backup. The work runs in a background task, which the manager's loop
-//! only starts and collects. The existing databases are read with each poll of PostgreSQL, so there
-//! is no state that another primary would lack.
+//! it came from a restored backup. The work runs in a background task, which the instance manager's
+//! loop only starts and collects. The existing databases are read with each poll of PostgreSQL, so
+//! there is no state that another primary would lack.
 //!
 //! This module touches only roles in the drill group and the same-named databases that they own. It
 //! never waits for a standby, and does nothing in a store without drills.
@@ -48,7 +49,8 @@ pub struct DrillDatabase {
     pub run: String,
     /// Whether the database exists and `PUBLIC` has no access to it.
     pub complete: bool,
-    /// Whether the database is ready for a shadow workflow.
+    /// Whether the database is ready for a shadow workflow (a temporary copy of a privacy request
+    /// workflow that erases only synthetic data subjects).
     pub shadow_ready: bool,
 }
 
@@ -107,8 +109,11 @@ pub fn reported_runs(existing: &[DrillDatabase], desired: &[String]) -> Vec<Stri
 /// The changes that are needed to reach the desired state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct PendingChanges {
+    /// The runs whose database must be created.
     create: Vec<String>,
+    /// The shadow workflows to set up.
     shadows: Vec<RightsAccess>,
+    /// The runs whose database and roles must be dropped.
     remove: Vec<String>,
 }
 
@@ -138,7 +143,7 @@ fn pending_changes(
 #[derive(Debug, Default)]
 pub struct DrillReconciler {
     task: Option<AbortOnDropHandle<anyhow::Result<()>>>,
-    not_before: Option<Instant>,
+    retry_at: Option<Instant>,
     error: Option<String>,
 }
 
@@ -172,7 +177,7 @@ impl DrillReconciler {
         let changes = pending_changes(existing, desired, shadows);
         if changes == PendingChanges::default() {
             self.error = None;
-        } else if self.task.is_none() && self.not_before.is_none_or(|at| now >= at) {
+        } else if self.task.is_none() && self.retry_at.is_none_or(|at| now >= at) {
             let task = apply_changes(changes, socket.clone());
             self.task = Some(AbortOnDropHandle::new(tokio::spawn(task)));
         }
@@ -185,7 +190,7 @@ impl DrillReconciler {
         {
             warn!("{message}");
         }
-        self.not_before = error.is_some().then(|| now + RETRY_DELAY);
+        self.retry_at = error.is_some().then(|| now + RETRY_DELAY);
         self.error = error;
     }
 }

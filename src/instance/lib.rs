@@ -1,5 +1,5 @@
-//! `domicile instance`: the instance manager, which runs as PID 1 of every store pod and supervises
-//! PostgreSQL.
+//! `domicile instance`: the instance manager, which supervises PostgreSQL as PID 1 of every pod of
+//! a store (a `PrivacyDataStore`, one replicated PostgreSQL cluster).
 //!
 //! - [`manager`]: the reconcile loop (observe, plan, apply, report)
 //! - [`agent`]: runs the failover protocol of [`domicile_failover`] in its own task
@@ -9,9 +9,9 @@
 //! - [`multi_cluster`]: stores that span several Kubernetes clusters
 //! - [`apiserver`]: watches the store and writes the instance's status
 //! - [`workflows`]: databases, roles and privileges for privacy requests
-//! - [`residue`]: remnants of erased rows in files
+//! - [`residue`]: removes erased rows that remain in data files and WAL
 //! - [`declared`]: the databases, roles and extensions in the store's spec
-//! - [`drills`]: the databases and roles of failover drills
+//! - [`drills`]: the databases and roles of failover drills (chaos tests)
 //! - [`archiving`]: WAL archiving and base backups
 //! - [`restore`]: restores a new store's first data directory from a backup, before the manager
 //!   starts

@@ -1,8 +1,9 @@
-//! Coordinates a switchover with the store's connection poolers.
+//! Lets the primary pause the connection poolers (PgBouncer pods) before a switchover, so that
+//! their clients' transactions can finish first.
 //!
-//! Poolers poll each instance. Before a switchover, the primary announces it in its responses and
-//! waits for the poolers to pause. It waits at most one second, and not at all if no pooler is
-//! polling.
+//! Poolers poll each instance's HTTP endpoint to find the primary. Before a switchover, the primary
+//! announces it in its responses and waits for the poolers to pause. It waits at most one second,
+//! and not at all if no pooler is polling.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -1,7 +1,7 @@
 //! Low-level control of PostgreSQL: its binaries, processes, files, configuration and roles.
 //!
-//! These modules provide mechanisms only. `manager` and `agent` decide when PostgreSQL starts,
-//! stops or changes its upstream.
+//! These modules provide mechanisms only. `manager` (the reconcile loop) and `agent` (the task that
+//! runs elections and failovers) decide when PostgreSQL starts, stops or changes its upstream.
 
 pub mod binaries;
 pub mod conninfo;

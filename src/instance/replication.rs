@@ -1,5 +1,6 @@
-//! Streaming replication: a standby's connection to its upstream, and the primary's synchronous
-//! standby configuration.
+//! Streaming replication: a standby's connection to its upstream (the instance that it streams WAL
+//! from), the primary's synchronous standby configuration, and the detection of unauthorized
+//! replication clients.
 
 pub mod overlapping_wal;
 pub mod relay;

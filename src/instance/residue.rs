@@ -1,8 +1,11 @@
-//! Removes the residue of erased rows (data remanence) from a store's files.
+//! Removes residue (erased rows that remain in data files, planner statistics or WAL) from the
+//! files of a store (a replicated PostgreSQL cluster). Runs in the instance manager (the process
+//! that supervises PostgreSQL in each pod).
 //!
 //! PostgreSQL hides a deleted row immediately, but its bytes remain in the table, its indexes, the
 //! planner statistics and the WAL. Query texts in `pg_stat_statements` can identify a data subject
-//! too. Soon after workers have erased data:
+//! too. Soon after the workers of a workflow (a `RightsWorkflow`, which processes erasure and
+//! access requests) have erased data:
 //!
 //! - The primary finds the affected tables (`poll`, `tracker`).
 //! - It cleans them (`cleanup`) once there is enough headroom (`headroom`) and no transaction can
@@ -10,7 +13,7 @@
 //! - It rotates out the old WAL segments (`wal_rotation`), and the standbys follow with
 //!   restartpoints (`standby`).
 //!
-//! Workflow ledgers are vacuumed as well (`ledger_vacuum`).
+//! Ledgers (the workflows' databases of privacy requests) are vacuumed as well (`ledger_vacuum`).
 //!
 //! All work runs in background tasks. A tick only starts tasks and collects their results, so it
 //! never delays the control loop, a commit or a failover. This module does not modify PostgreSQL's
@@ -94,15 +97,18 @@ fn spawn_task<T: Send + 'static>(future: impl Future<Output = T> + Send + 'stati
 #[derive(Debug, Default)]
 pub struct ResidueCleaner {
     tracker: CleanupTracker,
+    /// The running poll. It owns the tracker, and returns it together with the long jobs to start.
     poll_task: Option<Task<(CleanupTracker, anyhow::Result<Vec<CleanupJob>>)>>,
     /// Long-running jobs: at most one view refresh and one other job, so that neither waits for the
     /// other.
     background_jobs: Vec<(CleanupJob, Task<anyhow::Result<CleanupProgress>>)>,
+    /// When the last vacuum of the ledgers started, and its task.
     ledger_vacuum: Option<(Instant, Task<()>)>,
     last_poll: Option<Instant>,
     /// The end of the WAL at the last poll. `lsn_changed_at` is when it last differed.
     last_lsn: String,
     lsn_changed_at: Option<Instant>,
+    /// The running WAL rotation: the LSN up to which it removes the WAL, and its task.
     rotation: Option<(u64, Task<anyhow::Result<wal_rotation::RotationOutcome>>)>,
     /// The WAL up to this LSN has been removed.
     removed_lsn: u64,
@@ -116,7 +122,7 @@ pub struct ResidueCleaner {
 }
 
 impl ResidueCleaner {
-    /// Returns the problems to report, by workflow.
+    /// Returns the overdue cleanups to report, by workflow (`rightsTroubles` in the status).
     #[must_use]
     pub fn problems(&self) -> &[RightsTrouble] {
         &self.problems
@@ -265,6 +271,8 @@ impl ResidueCleaner {
         }
     }
 
+    /// Collects the results of the finished poll, background jobs and WAL rotation, and starts the
+    /// long jobs that the poll returned.
     fn collect_finished(
         &mut self,
         desired: &DesiredAccess,

@@ -1,4 +1,10 @@
-//! Implements `domicile restore`, which creates a store's first data directory from a backup.
+//! Implements `domicile restore`, which creates the first data directory of a new store (a
+//! replicated PostgreSQL cluster) from a backup, and re-applies the erasures of personal data made
+//! since.
+//!
+//! A lineage is a bucket directory with one unforked WAL history and its base backups. A ledger is
+//! a database of privacy requests. An erasure rule selects a data subject's rows in a table.
+//! `--drill` runs a restore test, whose result is discarded.
 //!
 //! It runs in an init container of the first primary, and only that container has the private keys.
 //! The steps are:
@@ -117,6 +123,7 @@ pub async fn run(args: RestoreArgs, stop: CancellationToken) -> anyhow::Result<(
     result.map(drop)
 }
 
+/// Runs the steps listed in the module documentation, and returns the record of the result.
 async fn restore(
     args: &RestoreArgs,
     children: &reaper::ChildRegistry,
@@ -340,13 +347,14 @@ fn sync_and_publish(root: &Path) -> std::io::Result<()> {
 struct RestoreContext<'a> {
     tools: &'a JobContext,
     volume: &'a Volume,
+    /// The backup location and its credentials, from the mounted Secret.
     mounted: &'a BackupSecret,
     keys: &'a Arc<Keyring>,
 }
 
 impl RestoreContext<'_> {
-    /// Extracts a base backup into `pgdata`, and recovers it up to `target`. Returns the running
-    /// server and the time that the extraction took.
+    /// Extracts a base backup into `pgdata`, and recovers it up to `target`. `name` names the
+    /// server's socket directory. Returns the running server and the time that the extraction took.
     async fn restore_into(
         &self,
         selected: &SelectedBackup,

@@ -1,5 +1,10 @@
-//! Provisions the databases, roles and privileges that privacy workflows need in this store. Runs
-//! on the primary.
+//! Provisions the databases, roles and privileges that each workflow (a `RightsWorkflow`, which
+//! processes erasure and access requests) needs in this store (a replicated PostgreSQL cluster).
+//! Runs in the primary's instance manager.
+//!
+//! A workflow keeps its requests in a database called the ledger, and its workers erase rows from
+//! the application's tables. `status.rights` (`RightsAccess`) lists what each workflow needs, and
+//! `rightsTroubles` (`RightsTrouble`) reports the problems.
 //!
 //! The SQL for the ledger databases and roles comes from `domicile_ledger`, and [`grants`] manages
 //! the workers' privileges on the application's tables. Reconciliation runs in a background task,
@@ -40,8 +45,8 @@ const DOMICILE_SCHEMA: &str = "domicile";
 const RESYNC_INTERVAL: Duration = Duration::from_secs(60);
 /// The interval while there are warnings, such as a missing table that may be created at any time.
 const INCOMPLETE_RESYNC_INTERVAL: Duration = Duration::from_secs(30);
-/// The interval while a workflow has a schema pattern. Its erasures fail until a new tenant's
-/// tables are granted.
+/// The interval while a workflow has a schema pattern (a wildcard that matches one schema per
+/// tenant). Its erasures fail until a new tenant's tables are granted.
 const TENANT_POLL_INTERVAL: Duration = Duration::from_secs(10);
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(60));
 /// Number of consecutive failures after which the error is reported to the workflows. A single
@@ -69,8 +74,8 @@ impl DesiredAccess {
     pub fn from_store(store: &PrivacyDataStore) -> Self {
         let status = store.status.as_ref();
         let mut workflows = status.map(|s| s.rights.clone()).unwrap_or_default();
-        // A drill's shadow workflow has no tables in the application's database and no ledger of
-        // its own. See `drills`.
+        // A shadow workflow (the temporary copy that a failover drill tests with) has no tables in
+        // the application's database and no ledger of its own. See `drills`.
         workflows.retain(|w| is_valid_workflow_name(&w.workflow) && !w.drill);
         // The API server keeps entries in insertion order. Sort them, so that the order does not
         // count as a change.
@@ -105,13 +110,16 @@ pub struct PostgresSocket {
 /// a new primary reconciles everything again.
 #[derive(Debug, Default)]
 pub struct WorkflowProvisioner {
+    /// The access that the last successful reconciliation applied, and when its result was
+    /// collected.
     last_applied: Option<(DesiredAccess, Instant)>,
+    /// The running task, and the access that it applies.
     task: Option<(
         DesiredAccess,
         AbortOnDropHandle<anyhow::Result<ReconcileReport>>,
     )>,
-    failures: u32,
-    not_before: Option<Instant>,
+    failed_attempts: u32,
+    retry_at: Option<Instant>,
     warnings: Vec<String>,
     problems: Vec<RightsTrouble>,
 }
@@ -125,7 +133,8 @@ struct ReconcileReport {
     problems: Vec<RightsTrouble>,
 }
 
-/// Builds a problem entry for the status, and truncates `message` to the schema's limit.
+/// Builds a problem entry for the status, and truncates `message` to the schema's limit. `blocks`
+/// is whether the problem blocks all of the workflow's requests.
 fn workflow_problem(workflow: &str, blocks: bool, message: &str) -> RightsTrouble {
     RightsTrouble {
         workflow: workflow.to_owned(),
@@ -164,7 +173,7 @@ impl WorkflowProvisioner {
     }
 
     fn is_due(&self, desired: &DesiredAccess, now: Instant) -> bool {
-        if self.not_before.is_some_and(|at| now < at) {
+        if self.retry_at.is_some_and(|at| now < at) {
             return false;
         }
         match &self.last_applied {
@@ -206,14 +215,14 @@ impl WorkflowProvisioner {
                 }
                 self.warnings = messages;
                 self.last_applied = Some((desired, now));
-                (self.failures, self.not_before) = (0, None);
+                (self.failed_attempts, self.retry_at) = (0, None);
             }
             Err(e) => {
                 let messages = format!("failed to prepare the store for privacy requests: {e:#}");
                 if self.warnings.first() != Some(&messages) {
                     warn!("{messages}");
                 }
-                if self.failures.saturating_add(1) >= REPORT_AFTER_FAILURES {
+                if self.failed_attempts.saturating_add(1) >= REPORT_AFTER_FAILURES {
                     let message =
                         format!("failed to prepare the store for privacy requests: {e:#}");
                     let workflows = desired.workflows.iter();
@@ -222,8 +231,8 @@ impl WorkflowProvisioner {
                         .collect();
                 }
                 self.warnings = vec![messages];
-                self.failures = self.failures.saturating_add(1);
-                self.not_before = Some(now + RETRY_BACKOFF.delay_after(self.failures));
+                self.failed_attempts = self.failed_attempts.saturating_add(1);
+                self.retry_at = Some(now + RETRY_BACKOFF.delay_after(self.failed_attempts));
             }
         }
     }
@@ -373,7 +382,7 @@ mod tests {
         assert!(provisioner.is_due(&desired_access(&["a", "b"]), start));
         provisioner.warnings = vec!["a table is missing".into()];
         assert!(provisioner.is_due(&single, start + INCOMPLETE_RESYNC_INTERVAL));
-        provisioner.not_before = Some(start + INCOMPLETE_RESYNC_INTERVAL * 2);
+        provisioner.retry_at = Some(start + INCOMPLETE_RESYNC_INTERVAL * 2);
         assert!(!provisioner.is_due(&single, start + INCOMPLETE_RESYNC_INTERVAL));
         let empty = desired_access(&[]);
         let provisioner = WorkflowProvisioner {

@@ -1,5 +1,5 @@
-//! Takes a base backup: streams `pg_basebackup` through compression and encryption, and uploads the
-//! result in chunks.
+//! Takes a base backup in the archiver (the process that uploads backups): streams `pg_basebackup`
+//! through compression and encryption, and uploads the result to the bucket in chunks.
 //!
 //! Only a few chunks are in memory at a time. A backup is marked as complete only after the bucket
 //! has all the WAL that it needs.
@@ -126,6 +126,7 @@ struct UploadSummary {
     uncompressed_bytes: u64,
 }
 
+/// Runs `pg_basebackup` and uploads its output, encrypted with the public key `recipient`.
 async fn upload_backup(
     args: &ArchiveArgs,
     bucket: &BackupBucket,
@@ -324,7 +325,8 @@ async fn wait_for_archived_wal(
     let archived = async {
         let mut backoff = WAL_POLL_BACKOFF;
         loop {
-            // List only new objects, because a lineage can have many thousands.
+            // List only new objects, because a lineage (one unforked WAL history) can have many
+            // thousands.
             let after = last_key.clone();
             let mut pages = bucket.list_pages("wal/", &after);
             while let Some(page) = pages.next_page().await? {

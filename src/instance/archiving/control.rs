@@ -1,4 +1,6 @@
-//! The two files through which the instance manager and the archiver communicate.
+//! The two JSON files through which the instance manager (the process that supervises PostgreSQL in
+//! each pod) and the archiver (the process that uploads WAL and base backups) communicate:
+//! `orders.json` holds the manager's instructions, and `state.json` the archiver's status.
 //!
 //! Both are in the in-memory run directory and are replaced atomically, so neither process ever
 //! waits for the other.
@@ -16,7 +18,7 @@ pub struct ArchiverDirective {
     /// Whether this instance is the primary.
     #[serde(rename = "leads")]
     pub is_primary: bool,
-    /// The store's term.
+    /// The current election term, which increases with every election of a primary, as in Raft.
     pub term: u64,
     /// The term that wrote each part of the local WAL. Timeline IDs alone are ambiguous.
     #[serde(default)]

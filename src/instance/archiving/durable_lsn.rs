@@ -1,4 +1,5 @@
-//! Determines the LSN up to which the WAL survives any failover.
+//! Determines the LSN up to which the primary's WAL survives any failover, and may therefore be
+//! uploaded to the WAL archive.
 //!
 //! WAL that a synchronous quorum has flushed is part of every later primary's history. Archiving
 //! only up to that LSN keeps the archive from forking, even if a partitioned primary continues to

@@ -1,13 +1,14 @@
-//! Uploads the erasure journal (`domicile.erased`) to the backup bucket, so that a restore can
-//! replay later erasures.
+//! Uploads the erasure journal (the table `domicile.erased`, an encrypted list of erased data
+//! subjects) to the backup bucket, so that a restore can re-apply the erasures made after its
+//! recovery target. Runs in the primary's archiver process.
 //!
-//! Workers insert an encrypted row with each erasure. The primary uploads the rows and records the
-//! object number in each. Objects are numbered without gaps, and `written.json` holds the highest
-//! number. A row is marked as archived only after `written.json` covers it. The rows cannot be
-//! decrypted here.
+//! Workers (the pods that execute privacy requests) insert a row with each erasure; its column
+//! `sealed` holds the ciphertext. The primary uploads the rows and records the object number in
+//! each. Objects are numbered without gaps, and `written.json` holds the highest number. A row is
+//! marked as archived only after `written.json` covers it. The rows cannot be decrypted here.
 //!
-//! This module also writes the marker that tells a restore that the store contains workflow
-//! ledgers.
+//! This module also writes the marker that tells a restore that this PostgreSQL cluster contains
+//! ledgers (the databases of privacy requests, named `rights-*`).
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -40,14 +41,17 @@ const DELETE_EXPIRED_ROWS_SQL: &str = "DELETE FROM domicile.erased WHERE object 
 
 /// Uploads new journal rows from the primary.
 pub struct JournalUploader {
+    /// The primary's election term, which is part of each object's name.
     term: u64,
     /// The number of the last object, from any term.
     last_number: u64,
-    /// The end of this lineage's journal, or `None` if it has no objects.
+    /// The highest object number (its field `erased`) and its upload time, as in `written.json`.
+    /// `None` if this backup lineage (one unforked WAL history) has no journal objects.
     watermark: Option<JournalWatermark>,
     /// Whether this uploader has written `written.json`. It is rewritten after each start, because
     /// a lifecycle rule could otherwise expire it.
     watermark_uploaded: bool,
+    /// The name of the application's database, and the session on it.
     session: Option<(String, Session)>,
     last_housekeeping: Option<Instant>,
     table_exists: bool,

@@ -1,9 +1,11 @@
-//! Selects the backup lineage (one unforked WAL history in the bucket) that the local WAL
-//! continues.
+//! Selects the backup lineage (a bucket directory with one unforked WAL history and its base
+//! backups) to which the primary archives its WAL. The object `line.json` holds a lineage's
+//! metadata.
 //!
 //! If the archived WAL is not a prefix of the local history, a new lineage is started and the old
 //! one is left untouched. That happens, for example, after a user has accepted data loss, or when a
-//! store adopts an old volume.
+//! store (a replicated PostgreSQL cluster) adopts an old volume. Timeline IDs can repeat, so
+//! histories are also compared by term (the number of the election that chose the writing primary).
 
 use std::path::Path;
 
@@ -186,11 +188,11 @@ pub async fn find_or_create(
     }
     let dir = layout::lineage_dir(&destination.destination.store_uid, term);
     let lineage = open()?.with_subdir(&dir);
-    let start_term = LineageMetadata {
+    let metadata = LineageMetadata {
         begun_at: Some(Timestamp::now()),
         ..local.metadata.clone()
     };
-    write_metadata(&store_bucket, &lineage, &start_term).await?;
+    write_metadata(&store_bucket, &lineage, &metadata).await?;
     info!(line = dir, "started a new backup lineage in the bucket");
     Ok((lineage, None))
 }

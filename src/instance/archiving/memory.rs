@@ -1,4 +1,5 @@
-//! Limits the memory of the archiver, which shares a container with PostgreSQL.
+//! Limits the memory of the archiver (the process that uploads WAL and base backups), which shares
+//! a container with PostgreSQL.
 //!
 //! Since Kubernetes 1.28, an OOM kill on cgroup v2 takes down all processes of a container
 //! (`memory.oom.group`), so a spike in the archiver would also kill PostgreSQL. The archiver makes

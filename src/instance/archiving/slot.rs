@@ -1,4 +1,5 @@
-//! Manages the replication slot that retains WAL until it is archived.
+//! Creates and advances the physical replication slot that retains WAL until it has been uploaded
+//! to the backup bucket.
 //!
 //! Every instance has this slot, because any of them may have to upload the remaining WAL after a
 //! promotion. No client streams from it. Like all slots, it is limited by `max_slot_wal_keep_size`,

@@ -1,4 +1,5 @@
-//! Retains WAL on a standby until the primary has archived it.
+//! Retains WAL on a standby, with a replication slot, until the primary has uploaded it to the
+//! backup bucket. After a promotion, the standby can then upload the rest.
 //!
 //! The standby lists the bucket itself to track the archive's progress, because no other instance
 //! may be available when the WAL is needed.
@@ -17,12 +18,15 @@ const POLL_INTERVAL: Duration = Duration::from_secs(15);
 #[derive(Default)]
 pub struct ArchiveTracker {
     last_poll_at: Option<Instant>,
-    /// The lineage's directory, and the last object that was listed in it.
+    /// The bucket directory of the current backup lineage (one unforked WAL history), and the name
+    /// of the last object that was listed in it.
     cursor: Option<(String, String)>,
     archived_lsn: u64,
 }
 
 impl ArchiveTracker {
+    /// Lists the newly archived WAL and advances the slot to its end, at most once per
+    /// `POLL_INTERVAL`.
     pub async fn poll_if_due(
         &mut self,
         session: &Session,

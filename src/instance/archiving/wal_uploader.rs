@@ -1,8 +1,9 @@
-//! Uploads WAL from the primary to the bucket.
+//! Compresses and encrypts the primary's WAL segments, and uploads them to the backup bucket.
 //!
-//! Complete segments are uploaded concurrently as soon as they are durable. The current segment is
-//! uploaded every `tailSeconds` if it has grown, padded with zeros. The uploader never forces a WAL
-//! switch, which would stream the padding to every standby.
+//! Complete segments are uploaded concurrently as soon as they are durable (flushed by the
+//! synchronous quorum). The current segment is uploaded every `spec.backup.tailSeconds` if it has
+//! grown, padded with zeros. The uploader never forces a WAL switch, which would stream the padding
+//! to every standby.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -30,10 +31,12 @@ const UPLOAD_CONCURRENCY: usize = 4;
 /// Limits the length of one tick, so that the archiver's other work is not starved.
 const MAX_SEGMENTS_PER_TICK: usize = 16;
 
-/// Uploads the primary's WAL to one lineage.
+/// Uploads the primary's WAL to one backup lineage (a bucket directory with one unforked WAL
+/// history and its base backups).
 pub struct WalUploader {
     bucket: BackupBucket,
     destination: BackupSecret,
+    /// The primary's election term, which is part of each object's name.
     term: u64,
     history: LocalWalHistory,
     wal_dir: PathBuf,
@@ -144,7 +147,7 @@ impl WalUploader {
         self.archived_lsn = self.archived_lsn.max(uploaded_to);
         let due = self
             .partial_uploaded_at
-            .is_none_or(|start_lsn| start_lsn.elapsed() >= partial_interval);
+            .is_none_or(|at| at.elapsed() >= partial_interval);
         let within_segment =
             durable > self.next_segment_lsn && durable < self.next_segment_lsn + segment_bytes;
         if failed.is_none()
@@ -227,6 +230,8 @@ impl WalUploader {
         Ok(content)
     }
 
+    /// Uploads the WAL file named `file`. For a partial segment, `partial_length` is the number of
+    /// bytes before the padding.
     async fn encrypt_and_upload(
         &self,
         file: String,

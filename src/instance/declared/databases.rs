@@ -1,4 +1,5 @@
-//! Creates the databases in `spec.databases`.
+//! Creates the declared databases on the primary: those in `spec.databases` of the
+//! `PrivacyDataStore`.
 //!
 //! Only the owner and its members can connect to a database that is created here. Declared
 //! databases are marked with a database-level setting, so that a later primary or a restored backup
@@ -114,6 +115,7 @@ async fn create(client: &Client, name: &str, owner: &str) -> anyhow::Result<()> 
     restrict_and_enable(client, name).await
 }
 
+/// Revokes access from `PUBLIC`, marks the database as declared, and then allows connections.
 async fn restrict_and_enable(client: &Client, name: &str) -> anyhow::Result<()> {
     let quoted = escape_identifier(name);
     let sql = format!(

@@ -1,4 +1,5 @@
-//! Creates the declared extensions of a database, and reports those that the image lacks.
+//! Creates the PostgreSQL extensions that the `PrivacyDataStore`'s spec lists for a database, and
+//! reports those that the container image lacks.
 //!
 //! Extensions are created by the superuser, together with their dependencies, in the schema
 //! `public` unless they specify their own. They are never dropped or updated.

@@ -1,10 +1,12 @@
-//! Creates the roles in `spec.roles`, with their memberships, connection limits and passwords.
+//! Creates the declared PostgreSQL roles on the primary: those in `spec.roles` of the
+//! `PrivacyDataStore`, with their memberships, connection limits and passwords.
 //!
 //! A role that is removed from the list can no longer log in. All declared roles are members of one
 //! group role, so that a later primary or a restored backup recognizes them.
 //!
 //! Roles and their objects are never dropped. A role whose privileges could bypass Domicile's
-//! guarantees never gets a password. Only memberships that the superuser granted are revoked.
+//! guarantees (such as `SUPERUSER`, `REPLICATION` or `CREATEROLE`) never gets a password. Only
+//! memberships that the superuser granted are revoked.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,7 @@
-//! Sets up a shadow workflow in a drill's database: its ledger, its roles, and the table of
-//! synthetic data subjects.
+//! Sets up a shadow workflow in the database of a failover drill (a chaos test of one PostgreSQL
+//! cluster). A shadow workflow is a temporary copy of a `RightsWorkflow` that tests erasure
+//! requests during the fault. It needs a ledger (the tables of privacy requests), roles, and a
+//! table of synthetic data subjects (`PEOPLE`).
 //!
 //! These objects are created like those of a real workflow, and are dropped with the drill. The
 //! roles are members of the drill's role, which identifies them and lets them connect to the
@@ -25,7 +27,8 @@ use domicile_ledger::migrate::{grants_sql, migrate};
 
 const SESSION_OPTIONS: &str = "-c statement_timeout=60s";
 
-/// Returns the access requirements of the shadow workflows in the store's status.
+/// Returns the roles and privileges that the shadow workflows need, from `status.rights`. The
+/// `workflow` of each entry is the name of the drill's run, which also names its database and role.
 #[must_use]
 pub fn desired_shadows(store: &PrivacyDataStore) -> Vec<RightsAccess> {
     let runs = super::desired_runs(store);
@@ -36,8 +39,8 @@ pub fn desired_shadows(store: &PrivacyDataStore) -> Vec<RightsAccess> {
         .collect()
 }
 
-/// Creates the missing objects of a shadow workflow. Granting `CONNECT_TIMEOUT` is the last step,
-/// and marks the setup as complete.
+/// Creates the missing objects of a shadow workflow. Granting `CONNECT` is the last step, and marks
+/// the setup as complete.
 pub(super) async fn ensure(
     client: &Client,
     socket: &PostgresSocket,

@@ -194,7 +194,7 @@ pub async fn run_checked(
     bail!("the command failed ({}): {last_line}", out.status)
 }
 
-/// Runs a short command and returns its stdout and stderr, regardless of its exit status.
+/// Runs a short command and returns `(stdout, stderr)`, regardless of its exit status.
 pub async fn run_unchecked(
     command: Command,
     timeout: Duration,

@@ -1,4 +1,5 @@
-//! Builds the libpq connection strings with which a standby connects to its upstream.
+//! Builds the libpq connection strings with which a standby connects to its upstream (the instance
+//! that it streams WAL from).
 //!
 //! The kernel of a frozen primary still accepts connections and acknowledges data, so TCP
 //! connections set `connect_timeout` as well as `tcp_user_timeout`. The strings contain no secrets,
@@ -95,7 +96,7 @@ pub fn render_database(upstream: &Upstream, downstream: &Downstream, database: &
 }
 
 /// Returns the connection string with which a WAL receiver connects to the
-/// [`crate::replication::relay`] socket in `socket_dir`.
+/// [`crate::replication::relay`] (a local replication proxy) through its socket in `socket_dir`.
 #[must_use]
 pub fn render_relay(
     socket_dir: &Path,

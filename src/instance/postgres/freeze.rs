@@ -1,4 +1,5 @@
-//! Freezes and resumes all processes of a PostgreSQL server with SIGSTOP and SIGCONT.
+//! Freezes and resumes all processes of a PostgreSQL server with SIGSTOP and SIGCONT, and checks in
+//! `/proc` whether they are running, frozen or gone.
 
 use std::io;
 

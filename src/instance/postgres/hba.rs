@@ -1,12 +1,14 @@
 //! Renders `pg_hba.conf` and `pg_ident.conf`.
 //!
 //! Every TCP connection requires TLS. The superuser cannot connect over TCP. The replication role
-//! and the roles of workflows and drills authenticate only with client certificates.
+//! and the roles of privacy request workflows and of failover drills (chaos tests) authenticate
+//! only with client certificates.
 
 use super::conninfo::DATABASE;
 use domicile_api::names::rights::GROUP_ROLE;
 use domicile_api::names::{REPLICATION_ROLE, SUPERUSER, drills};
 
+/// Renders `pg_hba.conf`, which is the same for every instance.
 #[must_use]
 pub fn render_hba_conf() -> String {
     format!(
@@ -36,8 +38,8 @@ pub fn render_hba_conf() -> String {
     )
 }
 
-/// Renders `pg_ident.conf`, which maps the manager's `os_user` to the superuser and the instances
-/// of `store` to the replication role.
+/// Renders `pg_ident.conf`, which maps the instance manager's `os_user` to the superuser, and the
+/// certificates of the instances of `store` (this PostgreSQL cluster) to the replication role.
 ///
 /// A store name contains only lowercase letters, digits and `-`, so it needs no escaping in the
 /// regular expression.

@@ -1,4 +1,6 @@
-//! Forwards PostgreSQL's log output to the manager's log, without personal data.
+//! Forwards PostgreSQL's log output, without personal data, to the log of the instance manager (the
+//! process that supervises PostgreSQL in each pod). Also detects conditions in that output, such as
+//! a full disk.
 //!
 //! Error messages can quote values ("invalid input syntax for type date: ..."), so errors of client
 //! backends are logged with their SQLSTATE only. Messages of PostgreSQL's own processes are logged
@@ -31,6 +33,7 @@ pub struct LogEvents {
     disk_full: AtomicBool,
     client_errors: AtomicU64,
     last_fatal: Mutex<Option<String>>,
+    /// The last LOG message with an error SQLSTATE, which may explain the next fatal message.
     last_cause: Mutex<Option<String>>,
 }
 
@@ -82,6 +85,7 @@ impl LogEvents {
             .unwrap_or_else(PoisonError::into_inner) = None;
     }
 
+    /// Records the conditions that `record` indicates: a full disk, removed WAL or a fatal error.
     fn observe(&self, record: &LogRecord<'_>) {
         // A client's sort can exhaust its temporary space, and SQL can raise any SQLSTATE. Count
         // only errors that stop the server.
@@ -142,6 +146,7 @@ impl LogEvents {
 #[derive(Debug, PartialEq, Eq)]
 struct LogRecord<'a> {
     pid: &'a str,
+    /// The SQLSTATE.
     code: &'a str,
     backend: &'a str,
     severity: &'a str,

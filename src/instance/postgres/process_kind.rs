@@ -1,4 +1,5 @@
-//! Classifies the postmaster's children by their process titles and sockets.
+//! Classifies the child processes of PostgreSQL's postmaster by their titles and sockets in
+//! `/proc`, mainly to find WAL receivers without querying PostgreSQL.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -46,9 +47,9 @@ pub fn classify_process(process: ProcessId, postmaster_title: &[u8]) -> ProcessK
 /// than the postmaster's `listening` sockets.
 ///
 /// A WAL receiver that was mistaken for a backend could keep acknowledging WAL after this instance
-/// has voted. That cannot happen, because a receiver sets its title before it connects. The
-/// kernel's connection table would also give the answer, but scanning it for the whole machine
-/// takes longer than detaching from the upstream.
+/// has voted in the election of a new primary. That cannot happen, because a receiver sets its
+/// title before it connects. The kernel's connection table would also give the answer, but scanning
+/// it for the whole machine takes longer than stopping the receiver.
 #[must_use]
 pub fn is_client_backend(
     process: ProcessId,

@@ -1,4 +1,5 @@
-//! The state of the PostgreSQL process that the manager and the failover agent share.
+//! The state of the PostgreSQL process that two tasks of the instance manager share: the manager
+//! (the reconcile loop) and the agent (which runs elections and failovers).
 //!
 //! It records the most recently started postmaster, whether that may accept writes, and whether the
 //! agent is stopping it. The state of one postmaster is never attributed to another. This module
@@ -22,8 +23,8 @@ struct ProcessState {
     /// started for bootstrap.
     writable: bool,
     stopped_by_agent: bool,
-    /// When the lease expires and the watchdog kills the server, in milliseconds on the boot-time
-    /// clock.
+    /// When the primary's lease (the time for which a majority of voters lets it serve) expires and
+    /// the watchdog process kills the server, in milliseconds on the boot-time clock.
     lease_deadline: Option<u64>,
 }
 
@@ -43,7 +44,8 @@ impl PostgresProcess {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Records a newly started postmaster, replacing the state of the previous one.
+    /// Records a newly started postmaster, replacing the state of the previous one. `writable` is
+    /// whether it was started to accept writes rather than as a standby.
     pub fn record_start(&self, pid: u32, data: &Path, writable: bool) {
         *self.state() = ProcessState {
             tree: ProcessId::from_pid(pid).map(|p| ProcessTree::with_data_dir(p, data)),

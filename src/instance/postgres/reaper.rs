@@ -1,4 +1,5 @@
-//! Reaps orphaned processes, because the manager runs as PID 1.
+//! Reaps orphaned zombie processes, because the instance manager (which supervises PostgreSQL) runs
+//! as PID 1 of its container.
 //!
 //! Children that the manager spawned are registered and never reaped here, because their waiters
 //! would lose the exit status.

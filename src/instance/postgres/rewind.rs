@@ -1,20 +1,21 @@
-//! Rewinds a diverged data directory with `pg_rewind`, instead of re-cloning it.
+//! Rewinds a data directory whose WAL has diverged from the primary's with `pg_rewind`, so that the
+//! instance can rejoin as a standby without a new clone (`pg_basebackup`).
 //!
 //! A crashed primary may have WAL that no other instance received. `pg_rewind` fetches only the
 //! changed blocks and takes seconds, whereas a clone takes time proportional to the size of the
-//! store. Until either finishes, a two-instance store with `durability: Required` accepts no
-//! commits.
+//! store (the PostgreSQL cluster). Until either finishes, a two-instance store with `durability:
+//! Required` accepts no commits.
 //!
 //! The input is a cleanly shut down data directory, and the result can be started as a standby.
-//! After any failure, the manager falls back to a clone. A marker ([`RewindState::Started`]) is
-//! written to the volume before the rewind starts, so that a partially rewound directory is never
-//! mistaken for a valid one. Unlike a clone, a rewind does not keep the old directory. It contains
-//! no acknowledged commit that the other instances lack, and seconds without redundancy are a
-//! smaller risk than hours.
+//! After any failure, the instance manager falls back to a clone. A marker
+//! ([`RewindState::Started`]) is written to the volume before the rewind starts, so that a
+//! partially rewound directory is never mistaken for a valid one. Unlike a clone, a rewind does not
+//! keep the old directory. It contains no acknowledged commit that the other instances lack, and
+//! seconds without redundancy are a smaller risk than hours.
 //!
 //! # Limitations of `pg_rewind`
-//! - It treats two timelines with the same ID and start LSN as identical. The eras of the failover
-//!   protocol distinguish them, and such a directory is re-cloned.
+//! - It treats two timelines with the same ID and start LSN as identical. Eras (the WAL
+//!   ranges that each elected primary wrote) distinguish them, and such a directory is re-cloned.
 //! - In PostgreSQL 15 it reads timelines from the control files, which are not updated until the
 //!   first checkpoint after a promotion. This module waits for the primary's checkpoint. A
 //!   directory that crashed before its own checkpoint is re-cloned.

@@ -1,5 +1,5 @@
-//! Creates the replication role and the application's role and database, and reverts changes that
-//! users make to them in SQL.
+//! Creates the PostgreSQL replication role and the application's role and database on the primary,
+//! and reverts changes that users make to them in SQL.
 //!
 //! No other privileges are granted, and PostgreSQL's built-in roles are never changed. Passwords
 //! are not sent to PostgreSQL in clear text. Their SCRAM verifiers are computed here.

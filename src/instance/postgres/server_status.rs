@@ -1,4 +1,5 @@
-//! Polls PostgreSQL for its recovery, replication and configuration state.
+//! The queries with which the instance manager (the process that supervises PostgreSQL in each pod)
+//! polls the local server for its recovery, replication and configuration state.
 //!
 //! All queries are read-only. The callers decide what to do with the results.
 
@@ -27,7 +28,7 @@ pub struct ServerStatus {
     pub synchronous_standby_names: String,
     /// Standbys that stream from this primary. Excludes idle replication connections.
     pub replicas: Vec<Replica>,
-    /// The databases of failover drills. Empty on a standby.
+    /// The databases of failover drills (chaos tests). Empty on a standby.
     pub drills: Vec<DrillDatabase>,
     /// All sessions of the replication role (WAL senders and `pg_rewind`), with their client
     /// certificates.
@@ -88,7 +89,7 @@ pub struct WalReceiverStatus {
     /// The `status` column, such as `streaming`.
     pub state: String,
     /// The host from the connection string, or the upstream's name if the connection goes through
-    /// the relay.
+    /// the relay (a local replication proxy).
     pub host: String,
     /// Time since the last message from the upstream.
     pub since_last_message: Duration,

@@ -1,4 +1,5 @@
-//! Superuser connections to the local server, over the Unix socket with peer authentication.
+//! The instance manager's superuser connections to the PostgreSQL server in its own pod, over the
+//! Unix socket with peer authentication.
 //!
 //! Every statement of a [`Session`] has a timeout, and its errors contain the SQLSTATE but not
 //! PostgreSQL's message, which could quote the statement. Commits do not wait for standbys. The

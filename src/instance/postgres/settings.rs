@@ -1,5 +1,5 @@
-//! Renders `postgresql.conf` and `upstream.conf` from Domicile's defaults, the user's parameters
-//! and the fixed settings.
+//! Renders an instance's `postgresql.conf` from Domicile's defaults, the user's parameters and the
+//! fixed settings, and its include file `upstream.conf`, which sets `primary_conninfo`.
 //!
 //! Rendering is deterministic, so changes are detected by comparing the output. User parameters
 //! cannot weaken durability or TLS, and cannot enable the logging of statement text, which may
@@ -36,7 +36,8 @@ pub const UPSTREAM_FILE: &str = "upstream.conf";
 /// The file that sets `synchronous_standby_names`, next to `postgresql.conf`.
 pub const SYNC_FILE: &str = "sync.conf";
 
-/// The custom setting with the public key that workers use to encrypt erasure journal entries.
+/// The custom setting with the public key that workers (the pods that execute privacy requests) use
+/// to encrypt entries of the erasure journal (the list of erasures that a restore re-applies).
 /// Every session can read it.
 pub const JOURNAL_RECIPIENT_SETTING: &str = "domicile.sealed_for";
 /// The custom setting with the number of days after which no backup contains data that is erased
@@ -62,8 +63,8 @@ pub struct BackupSettings {
     pub suspended: bool,
 }
 
-/// The maximum `wal_keep_size` for a store that workflows erase from, while all instances are
-/// available.
+/// The maximum `wal_keep_size` for a store (this PostgreSQL cluster) from whose tables privacy
+/// request workflows erase, while all instances are available.
 pub const ERASURE_WAL_KEEP_MIB: u64 = 32;
 
 /// The remedy for an overridden `synchronous_standby_names`. It avoids `ALTER SYSTEM RESET`, which
@@ -83,7 +84,7 @@ pub struct ConfigurationInput<'a> {
     pub port: u16,
     /// The directory for sockets, keys and configuration files.
     pub run_dir: &'a Path,
-    /// `failover.detectionSeconds`.
+    /// The failure detection timeout, `spec.failover.detectionSeconds`.
     pub detection_seconds: u32,
     pub wal_budget: WalBudget,
     /// Whether workflows erase from the store's tables, in which case old WAL segments must be

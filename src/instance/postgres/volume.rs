@@ -1,5 +1,6 @@
-//! Manages the layout of the data volume: PGDATA, staging directories, the lock, and the instance
-//! manager's state files.
+//! Manages the layout of an instance's data volume (its PVC): PGDATA, staging directories, the lock
+//! file, and the state files of the instance manager (the process that supervises PostgreSQL in
+//! each pod).
 //!
 //! A database cluster appears as `data/` only when it is complete: `initdb` and base backups write
 //! to `data.new/`, and a rename publishes the result. Only [`publish_staged`] and
@@ -105,7 +106,7 @@ impl Volume {
         read_content(&self.root)
     }
 
-    /// Returns the free and total size of the volume, in bytes.
+    /// Returns the volume's `(free, total)` size, in bytes.
     pub fn space(&self) -> io::Result<(u64, u64)> {
         let stats = nix::sys::statvfs::statvfs(&self.root)?;
         let block_size = stats.fragment_size();

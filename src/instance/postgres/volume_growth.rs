@@ -1,4 +1,5 @@
-//! Decides when and by how much to expand the data volume, from its usage and growth rate.
+//! Decides when and by how much to expand PostgreSQL's data volume (its PVC), from its usage and
+//! growth rate.
 //!
 //! The logic performs no I/O. Excess retained WAL does not count as usage: an inactive slot or an
 //! unreachable bucket must be fixed, because it would fill a volume of any size.
@@ -53,6 +54,7 @@ impl VolumeUsage {
 /// The usage samples of the last hour, and the current expansion request.
 #[derive(Clone, Debug, Default)]
 pub struct GrowthTracker {
+    /// The time of each sample and the bytes used then, oldest first.
     samples: VecDeque<(Instant, u64)>,
     /// The volume's size at the time of the request, and the requested size. The request remains
     /// until the volume is resized or has enough free space again.

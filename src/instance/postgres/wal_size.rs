@@ -1,4 +1,5 @@
-//! Derives the WAL size limits from the size of the volume and the space that the data leaves free.
+//! Derives PostgreSQL's size limits (`max_wal_size`, `min_wal_size`, `max_slot_wal_keep_size` and
+//! `temp_file_limit`) from the size of the volume and the space that the data leaves free.
 //!
 //! PostgreSQL considers neither, and by default lets the WAL grow to 1 GB on any volume.
 

@@ -1,5 +1,7 @@
-//! The instance manager's handle to the watchdog, a separate process that kills the primary unless
-//! its deadline is extended in time.
+//! The instance manager's handle to the watchdog, a separate process that kills the PostgreSQL
+//! primary unless its deadline is extended in time. The deadline is the end of the primary's lease
+//! (the time for which a majority of voters lets it serve), so a primary stops even if the instance
+//! manager, which supervises it, hangs.
 //!
 //! This module starts the watchdog, sends it commands and reads its events. The process itself is
 //! in [`process`]. The caller chooses the deadlines. Sending a command never blocks.
@@ -58,6 +60,7 @@ pub struct Watchdog {
     child: Child,
     input: PipeWriter,
     output: Lines<BufReader<ChildStdout>>,
+    /// The last `serve` command, which a restarted watchdog is sent again. `None` while disarmed.
     armed_record: Option<[u8; RECORD_SIZE]>,
     _guard: ChildGuard,
 }

@@ -1,5 +1,9 @@
-//! A local replication proxy that lets a standby resume streaming from a distant upstream quickly
-//! after a failover.
+//! The relay: a proxy in a standby's instance manager that lets PostgreSQL resume streaming quickly
+//! after a failover to a distant upstream (the instance that it streams WAL from).
+//!
+//! A voter is an instance that votes in elections of the primary. The route is the relay's Unix
+//! socket for one upstream. To detach is to stop a standby's WAL receiver before it votes. An era
+//! is the WAL range that one elected primary wrote.
 //!
 //! The relay keeps idle replication sessions open to instances in other regions, and listens on a
 //! Unix socket for PostgreSQL's WAL receiver. It is not used for nearby upstreams, forwards nothing
@@ -77,7 +81,7 @@ const RTT_SAMPLES: usize = 3;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(CONNECT_TIMEOUT_SECONDS as u64);
 const CONNECT_TIMEOUT_SECONDS: u32 = 3;
 
-/// Another voter of the store.
+/// Another voter of the same PostgreSQL cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RelayPeer {
     pub address: IpAddr,

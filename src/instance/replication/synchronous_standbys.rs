@@ -1,7 +1,9 @@
 //! Renders `synchronous_standby_names` and writes the file that sets it.
 //!
-//! The failover protocol chooses the quorum. A standby must always have this setting too: if it
-//! were promoted by accident without it, it would acknowledge commits on its own.
+//! The failover protocol (`domicile_failover`) chooses the quorum: the synchronous standbys
+//! (`members`), and how many of them must confirm a commit (`acks`). A standby must always have
+//! this setting too: if it were promoted by accident without it, it would acknowledge commits on
+//! its own.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -13,7 +15,7 @@ use domicile_api::names;
 use domicile_failover::{Configuration, SyncQuorum};
 use domicile_shared::files;
 
-/// A value that blocks all commits, because no voter has this name.
+/// A value that blocks all commits, because no standby has this name.
 pub const UNSATISFIABLE_QUORUM: &str = "ANY 1 (\"-\")";
 
 /// Renders a quorum as a value of `synchronous_standby_names`.
@@ -48,8 +50,9 @@ pub fn write_conf(run_dir: &Path, standby_names: &str) -> io::Result<bool> {
     Ok(true)
 }
 
-/// Returns the names of the other instances in the store's status. If none is listed yet, returns
-/// the names that the `desired` number of instances will get.
+/// Returns the names of the other instances in the status of the store (this PostgreSQL cluster),
+/// given as `listed`. If none is listed yet, returns the names that the `desired` number of
+/// instances will get.
 #[must_use]
 pub fn other_instances(
     store: &str,
@@ -68,9 +71,9 @@ pub fn other_instances(
         .collect()
 }
 
-/// Returns whether commits are durable: the quorum is applied, requires acknowledgments from half
-/// of the instances (at least one) regardless of the durability setting, and enough of its members
-/// are streaming.
+/// Returns whether commits are durable: PostgreSQL has loaded the quorum (`applied`), the quorum
+/// requires acknowledgments from half of the instances (at least one) regardless of the durability
+/// setting, and enough of its members are streaming.
 #[must_use]
 pub fn is_durable<T>(
     configuration: &Configuration<String>,

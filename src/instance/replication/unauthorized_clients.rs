@@ -1,4 +1,5 @@
-//! Detects replication clients that are not instances of the store.
+//! Detects replication clients that are not instances of this store (a replicated PostgreSQL
+//! cluster), so that the instance manager can terminate and report them.
 //!
 //! The certificate, `application_name` and address of each client are compared with the store's
 //! instances. An unauthorized client necessarily holds an instance's private key, because

@@ -1,4 +1,6 @@
-//! Attaches a standby's WAL receiver to its upstream, and reliably detaches it.
+//! Points a standby's WAL receiver at its upstream (the instance to stream from), and detaches it:
+//! stops the receiver so that it can acknowledge no more commits. A standby must detach before it
+//! votes in the election of a new primary.
 //!
 //! The upstream is configured through `upstream.conf` and a reload. Detaching relies neither on
 //! `pg_stat_wal_receiver`, which omits a receiver that is still connecting, nor on clearing
@@ -51,8 +53,9 @@ use domicile_shared::{files, tls};
 const EXIT_POLL_BACKOFF: Backoff =
     Backoff::new(Duration::from_millis(1), Duration::from_millis(20));
 
-/// Configures the standby to stream from `upstream`. Takes effect at the next reload. `major` is
-/// the database cluster's major version.
+/// Configures the standby to stream from `upstream`. Takes effect at the next reload. `voter` is
+/// this instance's name with its volume ID, as in `synchronous_standby_names`. `major` is the
+/// database cluster's major version.
 pub fn set_upstream(
     run_dir: &Path,
     certificate: &tls::Certificate,
@@ -77,8 +80,8 @@ pub fn set_upstream(
     write_upstream_conf(run_dir, &conninfo::render(upstream, &downstream), instance).map(drop)
 }
 
-/// Like [`set_upstream`], but through the relay socket in `socket_dir`, which needs no client key.
-/// Returns whether the configuration changed.
+/// Like [`set_upstream`], but through the socket of the relay (a local replication proxy) in
+/// `socket_dir`, which needs no client key. Returns whether the configuration changed.
 pub fn set_upstream_via_relay(
     run_dir: &Path,
     socket_dir: &Path,

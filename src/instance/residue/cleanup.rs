@@ -1,9 +1,10 @@
-//! Runs the statements that remove erased rows from a table's files and planner statistics.
+//! Runs the SQL statements that physically remove rows from a table's files and planner statistics,
+//! after a privacy request has erased them.
 //!
 //! A small table is rewritten with `VACUUM FULL` if its lock is available immediately. A larger one
 //! gets a plain `VACUUM`. Planner statistics contain column values, so they are rebuilt.
-//! Materialized views that a workflow lists are refreshed, concurrently if they have a unique
-//! index.
+//! Materialized views that a `RightsWorkflow` (the configuration of erasures) lists are refreshed,
+//! concurrently if they have a unique index.
 //!
 //! Lock waits are short, because other sessions queue behind a waiting lock request. Exclusive
 //! locks are held for seconds at most, and long statements are canceled when they block other
@@ -174,6 +175,8 @@ pub async fn clean_table(
     Ok(progress)
 }
 
+/// Runs `timeouts_sql` and then `sql`. Unless `sql` takes an `exclusive` lock, it is canceled when
+/// it blocks another session.
 async fn run_with_timeouts(
     client: &Client,
     socket: &PostgresSocket,

@@ -1,7 +1,9 @@
-//! Computes the cooldown between two cleanups of the same object.
+//! Computes the cooldown between two cleanups of the same table or of the statistics catalogs. A
+//! cleanup (such as a `VACUUM`) removes erased rows from the data files.
 //!
 //! The more a cleanup has disturbed other sessions, the longer the cooldown, whether or not it
-//! succeeded.
+//! succeeded. Cooldowns are counted in poll intervals, the time between two checks for new erasures
+//! (30 seconds by default).
 
 use std::time::{Duration, Instant};
 
@@ -27,20 +29,20 @@ pub struct CleanupDurations {
 /// Tracks when an object may be cleaned again.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Cooldown {
-    until: Option<Instant>,
-    failures: u32,
+    ends_at: Option<Instant>,
+    failed_attempts: u32,
 }
 
 impl Cooldown {
     #[must_use]
     pub fn has_elapsed(&self, now: Instant) -> bool {
-        self.until.is_none_or(|until| now >= until)
+        self.ends_at.is_none_or(|at| now >= at)
     }
 
     /// Returns the number of failures since the last success.
     #[must_use]
     pub fn failures(&self) -> u32 {
-        self.failures
+        self.failed_attempts
     }
 
     /// Resets the failure count and starts the cooldown.
@@ -50,7 +52,7 @@ impl Cooldown {
         poll_interval: Duration,
         now: Instant,
     ) {
-        self.failures = 0;
+        self.failed_attempts = 0;
         self.start(durations, poll_interval, now);
     }
 
@@ -63,15 +65,15 @@ impl Cooldown {
         now: Instant,
     ) {
         self.start(durations, poll_interval, now);
-        self.failures = self.failures.saturating_add(1);
+        self.failed_attempts = self.failed_attempts.saturating_add(1);
     }
 
     fn start(&mut self, durations: CleanupDurations, poll_interval: Duration, now: Instant) {
         let cost = durations.concurrent.as_millis() / CONCURRENT_TIME_PER_POLL.as_millis()
             + durations.exclusive.as_millis() / EXCLUSIVE_TIME_PER_POLL.as_millis();
         let polls = u32::try_from(cost).unwrap_or(MAX_COOLDOWN_POLLS);
-        let min_polls = (MIN_COOLDOWN_POLLS << self.failures.min(6)).min(MAX_COOLDOWN_POLLS);
-        self.until = Some(now + poll_interval * polls.clamp(min_polls, MAX_COOLDOWN_POLLS));
+        let min_polls = (MIN_COOLDOWN_POLLS << self.failed_attempts.min(6)).min(MAX_COOLDOWN_POLLS);
+        self.ends_at = Some(now + poll_interval * polls.clamp(min_polls, MAX_COOLDOWN_POLLS));
     }
 }
 

@@ -1,12 +1,14 @@
-//! Decides whether there is enough disk and replication headroom to rewrite a relation.
+//! Decides whether the primary has enough free disk space, and its standbys are close enough, to
+//! rewrite a relation (`VACUUM FULL` or a materialized view refresh) in order to remove erased rows
+//! from its files.
 //!
 //! A rewrite takes space on every volume and in the WAL, and has to reach every standby.
 
 use super::tracker::CleanupJob;
 
 const MEGABYTE: u64 = 1 << 20;
-/// Limits the bytes rewritten per poll, so that a new primary, which cleans every table once,
-/// spreads out the work.
+/// Limits the bytes rewritten per poll (one periodic check for new erasures), so that a new
+/// primary, which cleans every table once, spreads out the work.
 const MAX_REWRITE_BYTES_PER_POLL: u64 = 64 * MEGABYTE;
 /// A standby counts as lagging above this.
 const MAX_LAG_BYTES: i64 = 16 << 20;
@@ -23,8 +25,8 @@ pub struct Headroom {
 }
 
 impl Headroom {
-    /// `others` are the store's other instances. `streaming` lists those that stream, with their
-    /// lag in bytes.
+    /// `others` are the other instances of this PostgreSQL cluster. `streaming` lists those that
+    /// stream, with their lag in bytes.
     #[must_use]
     pub fn new<'a>(
         free_bytes: u64,

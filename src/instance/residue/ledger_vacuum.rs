@@ -1,9 +1,10 @@
-//! Periodically vacuums the workflow ledgers in this store.
+//! Periodically vacuums the ledgers (the databases of privacy requests, one per `RightsWorkflow`)
+//! on the primary, so that deleted personal data and keys do not linger as dead rows.
 //!
-//! A closed request loses its ciphertext, and a day's key is deleted with that day's last request.
-//! Autovacuum starts only after thousands of dead rows, which can take years in a small ledger, so
-//! this module vacuums within hours. It never rewrites a table, which would block requests, and is
-//! throttled like the ledger's autovacuum.
+//! When a request closes, the ledger deletes its encrypted personal data. A day's encryption key is
+//! deleted with that day's last request. Autovacuum starts only after thousands of dead rows, which
+//! can take years in a small ledger, so this module vacuums within hours. It never rewrites a
+//! table, which would block requests, and is throttled like the ledger's autovacuum.
 
 use tracing::warn;
 
@@ -12,7 +13,7 @@ use crate::postgres::session::{LocalConnection, redact_error};
 use crate::workflows::{DesiredAccess, PostgresSocket};
 use domicile_api::names::rights::database;
 
-/// Number of poll intervals between two vacuum runs.
+/// Number of poll intervals (30 seconds each by default) between two vacuum runs.
 pub const VACUUM_EVERY_POLLS: u32 = 480;
 
 /// The same vacuum cost limits as on the ledger's tables, so that requests take priority.

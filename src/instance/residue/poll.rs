@@ -1,8 +1,9 @@
-//! Runs one cleanup poll: detects new erasures, finds the affected tables, and cleans those that
-//! are due.
+//! Runs one poll of the primary's cleanup of residue (erased rows that remain in data files,
+//! planner statistics or WAL): detects new erasures, finds the affected tables, and cleans those
+//! that are due.
 //!
 //! Short jobs run inline, one after another. Long jobs are returned to the caller. No job starts
-//! without enough headroom, and no row content is read.
+//! without enough headroom (free disk space and caught-up standbys), and no row content is read.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -24,8 +25,9 @@ use domicile_api::names::rights::{Role, role};
 use domicile_api::table_name::split_or;
 
 /// Returns the erasure count and the next XID. The count is the number of calls to
-/// `domicile.replayed`, which a worker calls for each batch of erased data subjects. Function calls
-/// are tracked only for worker roles.
+/// `domicile.replayed` (which reports the standbys' replay progress), because a worker (a pod that
+/// executes privacy requests) calls it for each batch of erased data subjects. Function calls are
+/// tracked only for worker roles.
 const ERASURE_COUNT_SQL: &str = "SELECT coalesce(sum(pg_stat_get_function_calls(p.oid)), 0)::bigint, \
       pg_snapshot_xmax(pg_current_snapshot())::text::bigint \
     FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace WHERE n.nspname = 'domicile' AND p.proname = 'replayed'";

@@ -1,12 +1,13 @@
-//! Removes residue on a standby, by following the primary's checkpoints and `pg_stat_statements`
-//! resets.
+//! Removes residue (erased personal data that remains in WAL segments and query texts) on a
+//! standby, by following the primary's checkpoints and `pg_stat_statements` resets.
 //!
 //! A standby removes WAL segments at a restartpoint. PostgreSQL creates one only every few minutes,
 //! and removes nothing until the slots of other instances have advanced after the previous one.
 //! This module requests restartpoints soon after the primary's checkpoints, when they are cheap.
 //!
 //! It does nothing while no WAL is replayed, or after the primary has failed: a restartpoint keeps
-//! the disk busy for seconds, which would delay persisting a vote.
+//! the disk busy for seconds, which would delay persisting this instance's vote in the election of
+//! a new primary.
 
 use std::time::{Duration, Instant};
 
@@ -31,6 +32,7 @@ pub struct StandbyCleaner {
     last_poll: Option<Instant>,
     /// The primary's reset marker at the time this standby last reset `pg_stat_statements`.
     reset_marker: Option<String>,
+    /// The running cleanup, which returns the current reset marker.
     task: Option<AbortOnDropHandle<anyhow::Result<Option<String>>>>,
 }
 

@@ -1,4 +1,5 @@
-//! Decides when to remove dead rows from the planner statistics catalogs.
+//! Decides when to remove dead rows from the planner statistics catalogs (`pg_statistic` and
+//! `pg_statistic_ext_data`), where values of erased personal data can remain.
 //!
 //! Rebuilding a table's statistics leaves the old ones, which contain column values, as dead rows.
 //! They can be removed only once no transaction can see them. This module does no I/O.
@@ -7,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use super::cooldown::{CleanupDurations, Cooldown};
 
+/// Dead rows in the statistics catalogs that are waiting for removal.
 #[derive(Clone, Debug)]
 struct PendingStatistics {
     /// Only transactions older than this XID can see the dead rows.

@@ -1,4 +1,9 @@
-//! Tracks which tables hold erased data, and decides which to clean next.
+//! Tracks, on the primary, which tables hold residue (erased rows that remain in data files,
+//! planner statistics or WAL), and decides which to clean next.
+//!
+//! Erasures are made by a workflow (a `RightsWorkflow`, which processes erasure and access
+//! requests). They are detected through the erasure count, a counter in PostgreSQL that grows with
+//! each batch of erasures.
 //!
 //! This module does no I/O. The caller passes in the observations and the time.
 
@@ -131,7 +136,7 @@ struct PendingCleanup {
     detected_at: Instant,
     /// All transactions that had erased from the table by then have a lower XID.
     xid_horizon: i64,
-    /// The erasure count and the table's changed-row count.
+    /// `(erasure count, the table's changed-row count)` at the time of detection.
     counters: (i64, i64),
     stage: CleanupStage,
 }
@@ -140,10 +145,11 @@ struct PendingCleanup {
 struct TrackedTable {
     name: String,
     workflows: BTreeSet<String>,
-    /// The erasure count and changed-row count up to which the table is clean.
+    /// `(erasure count, changed-row count)` up to which the table is clean.
     clean_counters: Option<(i64, i64)>,
     pending: Option<PendingCleanup>,
     cooldown: Cooldown,
+    /// Why the last cleanup failed or could not start.
     blocker: Option<String>,
     is_view: bool,
     /// Set once the table has proved too busy to rewrite.
@@ -155,6 +161,7 @@ struct TrackedTable {
 /// The cleanup state of all tables that workflows erase from.
 #[derive(Debug, Default)]
 pub struct CleanupTracker {
+    /// The tracked tables by OID.
     tables: BTreeMap<u32, TrackedTable>,
     /// The end of the WAL after the most recent cleanup.
     cleaned_lsn: u64,
@@ -233,8 +240,8 @@ impl CleanupTracker {
                 TableKind::Partitioned => CleanupStage::Analyze,
             };
             if let Some(pending) = &mut tracked.pending {
-                // Erasure steps wait until the view no longer contains the data subjects erased in
-                // the meantime, so refresh it again.
+                // Erasure requests wait until the view no longer contains the data subjects erased
+                // in the meantime, so refresh it again.
                 if tracked.is_view && pending.counters.0 != erasure_count {
                     *pending = PendingCleanup {
                         xid_horizon,
@@ -270,7 +277,7 @@ impl CleanupTracker {
     /// Returns the jobs that are due, view refreshes first and then by table size.
     ///
     /// A table waits for at least one poll interval, so that one cleanup covers many erasures. A
-    /// materialized view does not wait, because an erasure step depends on its refresh.
+    /// materialized view does not wait, because an erasure request depends on its refresh.
     #[must_use]
     pub fn due_jobs(
         &self,
@@ -385,7 +392,7 @@ impl CleanupTracker {
     pub fn overdue_messages(&self, is_overdue: impl Fn(Instant) -> bool) -> Vec<(String, String)> {
         let mut messages = BTreeMap::new();
         for tracked in self.tables.values() {
-            // An erasure step waits for the view, so report a refresh as soon as it has failed
+            // An erasure request waits for the view, so report a refresh as soon as it has failed
             // twice.
             let refresh_failing = |e: &PendingCleanup| {
                 e.stage == CleanupStage::Refresh && tracked.cooldown.failures() > 1

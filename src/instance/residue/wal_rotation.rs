@@ -1,4 +1,5 @@
-//! Rotates out the WAL segments that still contain erased data.
+//! Makes the primary remove the WAL segments that still contain personal data that a privacy
+//! request has erased.
 //!
 //! PostgreSQL removes a segment when a checkpoint no longer needs it, which can take weeks in a
 //! quiet store. This module advances the WAL with padding messages, small enough not to delay
@@ -19,8 +20,8 @@ use crate::workflows::PostgresSocket;
 
 /// Size of one padding message.
 const PADDING_MESSAGE_BYTES: i32 = 256 << 10;
-/// Padding messages per poll interval. This limits the write rate to 5 MiB/s at the default
-/// interval of 30 seconds.
+/// Padding messages per poll interval (the time between two checks for new erasures). This limits
+/// the write rate to 5 MiB/s at the default interval of 30 seconds.
 const MESSAGES_PER_POLL: u32 = 600;
 /// If other sessions have written more WAL than this since the last checkpoint, wait for
 /// PostgreSQL's own checkpoint instead of forcing one.

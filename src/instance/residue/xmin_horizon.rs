@@ -1,4 +1,5 @@
-//! Finds the transaction or replication slot that holds back the xmin horizon.
+//! Finds the transaction or replication slot that holds back the xmin horizon, and so keeps
+//! `VACUUM` from removing the rows that a privacy request has erased.
 //!
 //! PostgreSQL does not remove a row version that a snapshot could still see. This module only
 //! describes the holder, and never terminates it.

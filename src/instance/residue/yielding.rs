@@ -1,4 +1,5 @@
-//! Runs a long cleanup statement, and cancels it if it blocks another session.
+//! Runs a long statement that removes erased rows from the data files, such as `VACUUM`, and
+//! cancels it if it blocks another session.
 //!
 //! PostgreSQL does this only for autovacuum. Behind a manual `VACUUM`, an `ALTER TABLE` could wait
 //! for hours, and all other sessions would queue behind it. The cleanup statement is canceled

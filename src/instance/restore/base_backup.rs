@@ -1,4 +1,5 @@
-//! Downloads, decrypts and extracts a base backup as a stream.
+//! Downloads, decrypts and extracts a base backup as a stream, for a restore from the backup
+//! bucket. The backup is stored in numbered chunks (`pieces` in its metadata).
 //!
 //! Only a few chunks are in memory at a time. A backup that fails `pg_verifybackup` is rejected.
 
@@ -85,7 +86,8 @@ impl Read for ChunkReader {
     }
 }
 
-/// Error messages have no subject: the caller puts the backup's name before them.
+/// Decrypts, decompresses and unpacks the chunks into `pgdata`. Error messages are sentence
+/// fragments: the caller puts the backup's name before them.
 fn extract(chunks: ChunkReader, keys: &Keyring, pgdata: &Path) -> anyhow::Result<()> {
     let extract_error = |e: std::io::Error| anyhow!("could not be extracted: {e}");
     tls::create_private_dir(pgdata).map_err(extract_error)?;

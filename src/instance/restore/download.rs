@@ -1,4 +1,4 @@
-//! Downloads objects from the backup bucket, with retries.
+//! Downloads objects from the backup bucket during a restore, with retries.
 //!
 //! A read error is never mistaken for a missing object.
 

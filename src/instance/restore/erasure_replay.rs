@@ -1,8 +1,15 @@
-//! Re-applies the erasures made since the backup, before a restored store accepts connections.
+//! Re-applies the erasures of personal data made since a backup, before the restored store (a
+//! replicated PostgreSQL cluster) accepts connections.
+//!
+//! The erasure journal (the table `domicile.erased`, uploaded to the bucket as numbered objects)
+//! lists each erasure: its column `sealed` holds the encrypted identifiers of the data subjects,
+//! and the rules that select their rows in each table. Each lineage (one unforked WAL history in
+//! the bucket) has its own journal.
 //!
 //! This module determines the erasures from the erasure journal, and verifies that no rows of the
-//! data subjects remain. The ordinary PostgreSQL connector executes them, as a role that may modify
-//! all rows but nothing else, because the application's triggers run too.
+//! data subjects remain. The PostgreSQL connector (the driver that executes ordinary erasure
+//! requests) executes them, as a role that may modify all rows but nothing else, because the
+//! application's triggers run too.
 //!
 //! The restore fails if part of the journal or a key is missing, or if a table is unaccounted for.
 //! Identifiers are never logged or reported.
@@ -54,7 +61,8 @@ const MAX_WATERMARK_BYTES: usize = 1 << 10;
 const FETCH_CONCURRENCY: usize = 8;
 /// Rows per `INSERT` into `domicile.erased`.
 const INSERT_BATCH_SIZE: usize = 500;
-/// How many missing tables an error names. Each tenant may lack the same one.
+/// How many missing tables an error names. Each tenant (a schema that matches a rule's pattern) may
+/// lack the same one.
 const MAX_NAMED_TABLES: usize = 20;
 
 /// The inputs for replaying erasures on a restored server.
@@ -365,7 +373,7 @@ impl ErasureReplay<'_> {
         Ok(())
     }
 
-    /// Returns whether `rule` matches rows of these data subjects. A failed probe counts as a
+    /// Returns whether `rule` matches rows of these data subjects. A failed query counts as a
     /// match.
     async fn has_matching_rows(
         &self,

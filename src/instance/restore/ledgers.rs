@@ -1,8 +1,10 @@
-//! Brings the workflow ledgers up to date after a point-in-time recovery.
+//! Brings the ledgers (the databases of privacy requests, one per `RightsWorkflow`, named
+//! `rights-*`) up to date after a point-in-time recovery.
 //!
-//! Requests that were submitted after the recovery target, and their evidence, must not be lost. A
-//! temporary second copy is therefore recovered to the end of the WAL, and its ledgers replace the
-//! older ones. A restored store never keeps an outdated ledger.
+//! Requests that were submitted after the recovery target, and the records of what was erased, must
+//! not be lost. A temporary second copy of the backup is therefore recovered to the end of the WAL,
+//! and its ledgers replace the older ones. A restored store (PostgreSQL cluster) never keeps an
+//! outdated ledger.
 
 use std::path::Path;
 use std::time::Duration;

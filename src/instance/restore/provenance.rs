@@ -1,8 +1,8 @@
 //! Records which restore created a data directory, and guards against repeating a restore.
 //!
 //! `spec.restore` stays in manifests and may be applied again months later. By then the volume may
-//! hold data, or the store may have written its own backups. A restore must never silently discard
-//! that newer state.
+//! hold data, or the store (the `PrivacyDataStore` that the restore created) may have written its
+//! own backups. A restore must never silently discard that newer state.
 
 use std::path::Path;
 
@@ -22,7 +22,7 @@ use crate::postgres::volume::Volume;
 /// Records which restore created the data directory, and its result. The file is in PGDATA, so that
 /// every standby has it too.
 const PROVENANCE_FILE: &str = "domicile-restored.json";
-/// Size limit for a lineage's metadata object.
+/// Size limit for the metadata object of a lineage (one unforked WAL history in the bucket).
 const MAX_METADATA_BYTES: usize = 64 << 10;
 
 /// The content of [`PROVENANCE_FILE`].

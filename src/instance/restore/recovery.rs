@@ -1,5 +1,5 @@
-//! Runs PostgreSQL on an extracted base backup until it has replayed the WAL up to the recovery
-//! target and is promoted.
+//! The WAL replay phase of a restore: runs PostgreSQL on an extracted base backup until it has
+//! replayed the archived WAL up to the recovery target and is promoted.
 //!
 //! The server listens only on a Unix socket that only this process can use, and starts no workers
 //! that connect to other servers. It runs with `fsync` off, because an interrupted restore starts

@@ -1,4 +1,6 @@
-//! Adapts erasure rules to the schema of a restored backup.
+//! Adapts erasure rules to the schema of a restored backup, so that the erasures made since the
+//! backup can be re-applied. A rule (`TableErasure`) selects a data subject's rows in one table,
+//! which are deleted or have columns cleared.
 //!
 //! The rules date from the erasure, and the backup is older, so tables and columns may be missing
 //! or have different names. An object that may only have been renamed is never assumed to be

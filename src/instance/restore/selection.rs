@@ -1,8 +1,9 @@
-//! Selects the backup lineage and the base backup that a restore starts from.
+//! Selects the backup lineage (a bucket directory with one unforked WAL history and its base
+//! backups) and the base backup that a restore starts from.
 //!
-//! A store can have several lineages. A new one starts when the store is bootstrapped or restored,
-//! and when an administrator accepts data loss. Each lineage is one unforked WAL history, so
-//! recovery cannot follow the wrong branch.
+//! A store (a replicated PostgreSQL cluster) can have several lineages. A new one starts when the
+//! store is bootstrapped or restored, and when an administrator accepts data loss. Each lineage is
+//! one unforked WAL history, so recovery cannot follow the wrong branch.
 //!
 //! A base backup is never selected if WAL that it needs is missing, or if none of the keys decrypts
 //! it. Such a backup may belong to another cluster that writes to the same location by mistake.
@@ -37,7 +38,7 @@ pub struct SelectedBackup {
     pub lineage: LineageMetadata,
     /// The lineage's archived WAL.
     pub wal: WalIndex,
-    /// The first gap in the WAL after the start of the base backup.
+    /// The start and end LSN of the first gap in the WAL after the start of the base backup.
     pub gap: Option<(Lsn, Lsn)>,
     pub base_backup: BaseBackup,
     /// The directories of the other lineages of the same database cluster.
@@ -58,7 +59,7 @@ struct LineageContents {
 
 impl LineageContents {
     /// Returns when the lineage started. Earlier releases did not record this, so fall back to the
-    /// object timestamps, unless the bucket is a copy.
+    /// object timestamps, unless the bucket is a copy (`copied`).
     fn started_at(&self, copied: bool) -> Option<Timestamp> {
         let first_wal_time = || self.wal.first_write_time().filter(|_| !copied);
         self.metadata.begun_at.or_else(first_wal_time)

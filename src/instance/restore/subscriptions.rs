@@ -1,4 +1,5 @@
-//! Disables the logical replication subscriptions that a restored store inherits from its source.
+//! Disables the logical replication subscriptions that a restored store (a replicated PostgreSQL
+//! cluster) inherits from the source store, whose backup it restores.
 //!
 //! A publisher keeps one slot position per subscription. If both stores ran, the restored one would
 //! advance that slot, and the source store would miss those changes. The subscriptions stay

@@ -1,7 +1,9 @@
-//! Resolves schema patterns against a restored backup.
+//! Resolves schema patterns (wildcards that match one schema per tenant) against a restored backup,
+//! so that later erasures can be re-applied for every tenant.
 //!
-//! The erasure journal stores rules with their patterns. They are expanded for the backup's
-//! tenants, which may include some that were dropped before the erasure.
+//! The erasure journal (the list of erasures that is kept with the backups) stores the rules that
+//! select a data subject's rows with their patterns. They are expanded for the backup's tenants,
+//! which may include some that were dropped before the erasure.
 
 use super::schema::RestoredTables;
 use domicile_api::schema_pattern::{SchemaPattern, qualify};
@@ -21,7 +23,8 @@ pub fn group_by_schema(tables: &RestoredTables) -> SchemaTables {
     schemas
 }
 
-/// Adds each tenant's name for the patterns in `absentTables` and `unrelated`.
+/// Returns `request` with the patterns in `spec.restore.absentTables` and `spec.restore.unrelated`
+/// also spelled out for each matching schema.
 pub fn expand_request(request: &RestoreRequest, schemas: &SchemaTables) -> RestoreRequest {
     let expand = |names: &[String]| -> Vec<String> {
         let patterns = names.iter().filter_map(|name| SchemaPattern::split(name));

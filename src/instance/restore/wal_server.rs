@@ -1,9 +1,10 @@
-//! Serves archived WAL files to a recovering PostgreSQL, and prefetches the next segments.
+//! Serves archived WAL files from the backup bucket to PostgreSQL's `restore_command` during a
+//! restore, and prefetches the next segments.
 //!
 //! `restore_command` is a shell line that writes the request to one FIFO and reads the exit code
-//! from another, so no binary is started per file. Only one lineage is served, so recovery cannot
-//! switch to another. A bucket outage is never reported as a missing file, which PostgreSQL would
-//! take for the end of the WAL.
+//! from another, so no binary is started per file. Only one lineage (an unforked WAL history in the
+//! bucket) is served, so recovery cannot switch to another. A bucket outage is never reported as a
+//! missing file, which PostgreSQL would take for the end of the WAL.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};

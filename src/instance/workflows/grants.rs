@@ -1,9 +1,11 @@
-//! Reconciles the workers' privileges, and Domicile's own objects, in the application's database.
+//! Reconciles the SQL privileges of workers (the pods that erase and export personal data for a
+//! `RightsWorkflow`), and Domicile's own objects, in the application's database.
 //!
 //! `privileges` computes the desired grants. Domicile's objects are the function with which workers
-//! check the standbys' replay progress, and the erasure journal, which restores replay. All changes
-//! are made in one transaction, so a worker never has extra privileges or temporarily loses one
-//! that it keeps. No code that the application has defined is called.
+//! check the standbys' replay progress, and the erasure journal (the table `domicile.erased`, an
+//! encrypted list of erasures that a restore re-applies). All changes are made in one transaction,
+//! so a worker never has extra privileges or temporarily loses one that it keeps. No code that the
+//! application has defined is called.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,9 +26,9 @@ use domicile_api::privacy_data_store::RightsTrouble;
 
 /// The function that reports how many standbys have replayed an LSN.
 const REPLAYED_FUNCTION: &str = "domicile.replayed(pg_lsn)";
-/// Creates the erasure journal. `object` is the number of the bucket object that contains the row,
-/// or NULL until it is uploaded. The indexes serve the archiver, which polls for those rows and for
-/// the highest number.
+/// Creates the erasure journal. `sealed` is the encrypted entry. `object` is the number of the
+/// bucket object that contains the row, or NULL until it is uploaded. The indexes serve the
+/// archiver, which polls for those rows and for the highest number.
 pub(crate) const CREATE_JOURNAL_SQL: &str = "CREATE TABLE IF NOT EXISTS domicile.erased (id uuid PRIMARY KEY, sealed bytea NOT NULL, \
      erased_at timestamptz NOT NULL DEFAULT now(), object bigint); \
      CREATE INDEX IF NOT EXISTS erased_new ON domicile.erased (erased_at) WHERE object IS NULL; \
@@ -164,7 +166,7 @@ async fn rls_bypass_changes(
     row.try_get(0).map_err(|e| redact_error(&e))
 }
 
-/// Reads the catalog entries of those of `table_names` that exist.
+/// Reads the catalog entries of those `(schema, name)` pairs in `table_names` that exist.
 async fn read_tables(
     transaction: &Transaction<'_>,
     table_names: &[(String, String)],
@@ -352,8 +354,9 @@ async fn ensure_domicile_schema(transaction: &Transaction<'_>) -> anyhow::Result
 
 /// Returns the statements that grant the database owner access to the journal, if it lacks that.
 ///
-/// The owner needs `SELECT` because `pg_dump` would fail otherwise, and `INSERT` because a target
-/// can also connect as the owner. The rows are encrypted, so they do not reveal the data subjects.
+/// The owner needs `SELECT` because `pg_dump` would fail otherwise, and `INSERT` because a workflow
+/// can also be configured to connect as the owner. The rows are encrypted, so they do not reveal
+/// the data subjects.
 async fn owner_grants_sql(transaction: &Transaction<'_>) -> anyhow::Result<String> {
     let owner_without_access = transaction
         .query_opt(

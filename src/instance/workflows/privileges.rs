@@ -1,6 +1,8 @@
-//! Computes a worker's desired privileges, and the `GRANT` and `REVOKE` statements that apply them.
+//! Computes the SQL privileges that a worker (a pod that erases and exports personal data) needs on
+//! the application's tables, and the `GRANT` and `REVOKE` statements that apply them.
 //!
-//! A worker gets what its workflow requests, on the tables that exist. This module does no I/O.
+//! A worker gets what its workflow (the `RightsWorkflow` that it runs for) requests, on the tables
+//! that exist. This module does no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -36,6 +38,7 @@ pub(super) struct CatalogTable {
     pub(super) columns: BTreeSet<String>,
 }
 
+/// Relations by schema and name.
 pub(super) type CatalogTables = BTreeMap<(String, String), CatalogTable>;
 
 /// Removes the privileges that triggers may need, and the schemas used only for them, from a
@@ -117,6 +120,7 @@ pub(super) fn needs_rls_bypass(granted: &CatalogTables) -> bool {
     granted.values().any(|table| table.row_security)
 }
 
+/// Builds the status message for the requests that `desired_grants` could not meet.
 pub(super) fn describe_missing(database: &str, missing: &[String]) -> String {
     let named = missing
         .iter()

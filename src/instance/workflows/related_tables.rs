@@ -1,8 +1,10 @@
-//! Computes the read privileges that workers need on tables that no rule lists.
+//! Computes the read privileges that workers (the pods that erase and export personal data) need on
+//! tables that no rule lists. A rule is an entry in a `RightsWorkflow` that selects a data
+//! subject's rows in one table.
 //!
-//! An export reads the tables that a deletion would reach by `ON DELETE CASCADE`. A `referencedBy`
-//! rule reads the foreign key columns that refer to its table, to check whether a row is shared.
-//! Workers get no other privileges on unlisted tables.
+//! An export (for a data subject access request) reads the tables that a deletion would reach by
+//! `ON DELETE CASCADE`. A `referencedBy` rule reads the foreign key columns that refer to its
+//! table, to check whether a row is shared. Workers get no other privileges on unlisted tables.
 
 use std::collections::BTreeSet;
 

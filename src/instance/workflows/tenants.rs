@@ -1,5 +1,6 @@
-//! Resolves schema patterns in the tables of a workflow, for grants and for cleaning up after
-//! erasures.
+//! Expands schema patterns (wildcards that match one schema per tenant) in the table names that a
+//! `RightsWorkflow` erases from, against the catalog. The result determines the tables on which
+//! privileges are granted, and those that are vacuumed after erasures.
 
 use tokio_postgres::GenericClient;
 

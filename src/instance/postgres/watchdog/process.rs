@@ -1,5 +1,7 @@
-//! The watchdog process, which kills PostgreSQL when its deadline passes or the instance manager
-//! exits.
+//! The watchdog process, which kills the PostgreSQL primary when its deadline passes or the
+//! instance manager (the process that supervises PostgreSQL in each pod) exits. The manager keeps
+//! extending the deadline over standard input, so a primary whose manager hangs cannot keep serving
+//! after a failover.
 //!
 //! It is single-threaded, and uses only the standard library and system calls. It kills only the
 //! postmaster that it was given and that postmaster's processes, and never before the deadline
@@ -38,7 +40,9 @@ const MAX_RECORDS_PER_WAKEUP: usize = 64;
 /// A command from the instance manager.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum WatchdogCommand {
+    /// This postmaster may run until the deadline, in milliseconds of the boot-time clock.
     Serve(ProcessId, u64),
+    /// There is no primary to guard.
     Release,
 }
 
@@ -93,6 +97,8 @@ struct GuardedPrimary {
     deadline_ms: u64,
 }
 
+/// Applies the commands from `input`, kills PostgreSQL at the deadline or at EOF, and reports the
+/// result to `output`.
 fn run(mut input: impl io::Read + AsFd, output: &mut impl io::Write) -> io::Result<()> {
     let flags = OFlag::from_bits_retain(fcntl(input.as_fd(), FcntlArg::F_GETFL)?);
     fcntl(input.as_fd(), FcntlArg::F_SETFL(flags | OFlag::O_NONBLOCK))?;

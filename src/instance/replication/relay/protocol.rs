@@ -1,4 +1,5 @@
-//! Encodes and decodes the subset of PostgreSQL's wire protocol that the relay needs.
+//! Encodes and decodes the subset of PostgreSQL's wire protocol that the relay (a standby's local
+//! proxy for replication from a distant instance) needs.
 //!
 //! See "Message Formats" and "Streaming Replication Protocol" in PostgreSQL's documentation. The
 //! formats are the same in versions 15 to 18. Frames longer than [`MAX_FRAME_SIZE`] are rejected

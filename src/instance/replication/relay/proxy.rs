@@ -1,4 +1,10 @@
-//! Proxies one WAL receiver's connection to its upstream.
+//! Proxies one WAL receiver's connection to its upstream (the instance that it streams from), as
+//! part of the relay (a standby's local proxy for replication from a distant instance). It saves
+//! round trips after a failover by pipelining the receiver's commands and serving WAL from local
+//! files.
+//!
+//! A route is the relay's socket for one upstream, to which successive receivers connect. The
+//! upstream *serves* once the standby may stream from it, which sets `RouteState::local_end`.
 //!
 //! The proxy responds locally only with what the standby already has, and, before the upstream
 //! serves, with the system identifier. It never acknowledges WAL. It serves local WAL only if that
@@ -30,8 +36,9 @@ pub struct LocalWalEnd {
 }
 
 impl LocalWalEnd {
-    /// Locates the local WAL end `end` in the upstream's `history`. Returns `None` if it is unknown
-    /// which segments are complete up to `end`, or what the upstream will send.
+    /// Locates the local WAL end `end` in the upstream's `history` of eras (the WAL ranges that
+    /// each elected primary wrote). Returns `None` if it is unknown which segments are complete up
+    /// to `end`, or what the upstream will send.
     #[must_use]
     pub fn from_history(history: &[Era], end: Lsn) -> Option<Self> {
         let held = held_eras(history, end);

@@ -1,4 +1,6 @@
-//! A replication session with another instance's PostgreSQL, opened before it is needed.
+//! A replication session with another instance's PostgreSQL, which the relay (a standby's local
+//! proxy for replication from a distant instance) opens in advance so that a failover need not wait
+//! for the handshake.
 //!
 //! The session handles TLS, startup and liveness, and does not start streaming by itself. The
 //! server's certificate must be valid for the peer's name.

@@ -1,7 +1,8 @@
-//! Forwards the connection of PostgreSQL's slot sync worker to the upstream.
+//! Forwards the connection of PostgreSQL's slot sync worker through the relay (a standby's local
+//! proxy for replication from a distant instance) to the instance that the standby streams from.
 //!
-//! The worker uses `primary_conninfo` and therefore arrives at the relay's socket. It opens an ordinary SQL session, which must not
-//! displace the WAL receiver's connection.
+//! The worker uses `primary_conninfo` and therefore arrives at the relay's socket. It opens an
+//! ordinary SQL session, which must not displace the WAL receiver's connection.
 
 use std::sync::Arc;
 
