@@ -1,9 +1,11 @@
-//! Keeps the old primary from running for election after a switchover.
+//! Failover protocol: keeps the old primary from running for election after a switchover, so that
+//! the switchover target (the successor) can win. This pause is called the hold-off.
 //!
-//! On a busy machine, a standby needs seconds to detach and replay its WAL. An old primary that has
-//! shut down cleanly needs neither step, and would be reelected before its successor is ready. The
-//! hold-off lasts while the successor responds, and at most for the promotion timeout. It ends when
-//! the successor is known to be down, and does not keep this instance from voting.
+//! On a busy machine, a standby needs seconds to detach (stop its WAL receiver) and replay its WAL.
+//! An old primary that has shut down cleanly needs neither step, and would be reelected before its
+//! successor is ready. The hold-off lasts while the successor responds, and at most for the
+//! promotion timeout. It ends when the successor is known to be down, and does not keep this
+//! instance from voting.
 
 use super::message::{FailoverMilestone, Message};
 use super::mutations::Mutation;
@@ -12,7 +14,8 @@ use super::role::CandidacyHoldoff;
 use super::types::{Millis, VoterId};
 
 impl<I: VoterId> Node<I> {
-    /// Leaves the election to `successor`.
+    /// Starts the hold-off, which leaves the election to `successor`. `last_contact` is when the
+    /// successor was last known to be alive.
     pub(super) fn begin_holdoff(&mut self, now: Millis, successor: I, last_contact: Millis) {
         if self.has_mutation(Mutation::NoCandidacyHoldoff) {
             return;
@@ -26,8 +29,8 @@ impl<I: VoterId> Node<I> {
         });
     }
 
-    /// Probes the successor until the hold-off ends. The probe is a pre-vote, because it changes no
-    /// state and every version responds to it.
+    /// Probes the successor until the hold-off ends. The probe is a pre-vote ("would you vote for
+    /// me?"), because that changes no state and every release responds to it.
     pub(super) fn tick_holdoff(&mut self, now: Millis) {
         let Some(holdoff) = &self.holdoff else {
             return;

@@ -1,7 +1,9 @@
-//! Failure detection, candidate ranking and the pre-vote.
+//! Failover protocol: decides when an instance considers the PostgreSQL primary down, and when it
+//! runs for election.
 //!
-//! Before a candidate starts an election, it checks that a majority has also lost contact with the
-//! primary. No voter makes a promise at this stage. The vote itself is in `election`.
+//! Candidates start one after another, in ranked order. Each first sends a *pre-vote*, which checks
+//! that a majority of the voters has also lost contact with the primary. At this stage no voter
+//! promises a term (an election number, as in Raft). The vote itself is in `election`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,6 +16,8 @@ use super::types::{Configuration, Millis, Term, VoterId};
 impl<I: VoterId> Node<I> {
     // --- Failure detection
 
+    /// Considers the primary down from `now` on, and schedules this instance's candidacy. `direct`
+    /// means that there is evidence of the failure, as opposed to a timeout.
     pub(super) fn suspect_primary(&mut self, now: Millis, direct: bool) {
         if self.suspicion.is_some() {
             return;
@@ -73,6 +77,8 @@ impl<I: VoterId> Node<I> {
         config.may_be_primary.len() == 1 && config.may_be_primary.contains(&self.me)
     }
 
+    /// Returns whether this instance is an unfenced voter whose PostgreSQL runs as a standby, and
+    /// is neither being rebuilt nor stopping its WAL receiver.
     pub(super) fn can_run_for_election(&self) -> bool {
         let Some(config) = self.latest_configuration() else {
             return false;
@@ -95,9 +101,10 @@ impl<I: VoterId> Node<I> {
             .is_some_and(|config| self.may_be_primary_under(config))
     }
 
-    /// Returns whether `config` permits this instance to be primary. The operator's bar takes
-    /// precedence, because the configuration can lag behind it. If `may_be_primary` is empty, no
-    /// primary exists to change it, so the desired configuration alone decides.
+    /// Returns whether `config` permits this instance to be primary. The operator's bar
+    /// (`mayBePrimary: false`) takes precedence, because the configuration can lag behind it. If
+    /// `may_be_primary` is empty, no primary exists to change it, so the desired configuration
+    /// alone decides.
     pub(super) fn may_be_primary_under(&self, config: &Configuration<I>) -> bool {
         let listed = if config.may_be_primary.is_empty() {
             let desired = self.desired.as_ref();
@@ -116,6 +123,7 @@ impl<I: VoterId> Node<I> {
             && !self.has_mutation(Mutation::PolicyIgnored)
     }
 
+    /// Checks whether the primary has timed out, and starts, repeats or abandons the pre-vote.
     pub(super) fn tick_candidate(&mut self, now: Millis) {
         if self.has_mutation(Mutation::ResumedTerm) && self.resume_term(now) {
             return;
@@ -265,6 +273,8 @@ impl<I: VoterId> Node<I> {
         }
     }
 
+    /// Counts a voter's response to the pre-vote. `promised` is the highest term in which that
+    /// voter has voted.
     pub(super) fn on_pre_vote_response(
         &mut self,
         now: Millis,

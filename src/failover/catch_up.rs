@@ -1,8 +1,10 @@
-//! The catch-up before a proposal, in which the candidate and then the lagging voters fetch the WAL
-//! that they lack.
+//! Failover protocol: the WAL catch-up phase of an election. Once the candidate has enough votes,
+//! it streams the WAL that it lacks from the most advanced voter. If too few voters then have the
+//! same WAL, the lagging ones stream from the candidate.
 //!
-//! The result determines the members of the new synchronous quorum. A voter whose WAL is longer
-//! than the candidate's never counts as caught up.
+//! The voters that have caught up become the *members* (synchronous standbys) of the new primary's
+//! quorum. A voter whose WAL is longer than the candidate's never counts as caught up. WALs are
+//! compared by *era*, the WAL range that one elected primary wrote.
 
 use std::collections::BTreeSet;
 
@@ -15,8 +17,8 @@ use super::types::{Configuration, Lsn, Millis, Term, VoterId};
 
 impl<I: VoterId> Node<I> {
     /// Completes the candidate's WAL fetch once it has reached the target. The candidate detaches
-    /// and votes again, because the source's WAL may continue in another term, and because only a
-    /// detach reveals the true end position.
+    /// (stops its WAL receiver) and votes again, because the source's WAL may continue in another
+    /// term, and because only a detach reveals the true end position.
     pub(super) fn finish_wal_fetch(&mut self, from: &I, received: Lsn) {
         let Role::Electing(election) = &mut self.role else {
             return;
@@ -101,6 +103,7 @@ impl<I: VoterId> Node<I> {
         }
     }
 
+    /// Asks the voters that still lag to stream up to the end of the candidate's WAL.
     pub(super) fn request_catch_up(&mut self, now: Millis) {
         let Some(own_wal) = self.own_wal() else {
             return;
@@ -125,6 +128,8 @@ impl<I: VoterId> Node<I> {
         }
     }
 
+    /// Records that `from` has reached the end of the candidate's WAL, and proposes the new
+    /// configuration once enough voters have.
     pub(super) fn on_caught_up(&mut self, now: Millis, from: &I, term: Term, end: Lsn) {
         let own_wal = self.own_wal();
         let Role::Electing(election) = &mut self.role else {

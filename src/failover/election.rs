@@ -1,9 +1,13 @@
-//! Vote collection and counting (rules 2 and 3).
+//! Failover protocol: the candidate's side of electing a new PostgreSQL primary. Requests votes for
+//! a term (an election number, as in Raft), and counts them.
 //!
-//! Decides which votes are required, whose WAL the new primary continues from, and which voters may
-//! join the new synchronous quorum. The candidate always coordinates its own election. If it lacks
-//! WAL, it first streams that WAL from the most advanced voter. The proposal that follows is in
+//! The candidate needs a majority that includes a voter with every acknowledged commit. It
+//! continues from the most advanced WAL, which it first streams if it lacks any (rules 2 and 3 in
+//! `docs/dev/protocol.md`). It always coordinates its own election. The proposal that follows is in
 //! `promotion`.
+//!
+//! To *detach* is to stop the WAL receiver. An *era* is the WAL range that one elected primary
+//! wrote. The *members* of a quorum are its synchronous standbys, of which `acks` confirm a commit.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -39,6 +43,9 @@ impl<I: VoterId> Node<I> {
         self.request_votes(now);
     }
 
+    /// Enters the voting phase and detaches, which leads to the candidate's own vote. With
+    /// `accept_data_loss`, this is a promotion forced by an administrator, which needs no other
+    /// vote.
     pub(super) fn begin_election(&mut self, now: Millis, term: Term, accept_data_loss: bool) {
         let term = term.max(self.persistent.promised + 1);
         self.observe_term(term);
@@ -82,6 +89,7 @@ impl<I: VoterId> Node<I> {
         self.count_votes(now);
     }
 
+    /// Sends a vote request to each voter that has not yet voted with a WAL position.
     pub(super) fn request_votes(&mut self, now: Millis) {
         let voters = self
             .latest_configuration()
@@ -171,6 +179,8 @@ impl<I: VoterId> Node<I> {
         }
     }
 
+    /// Abandons the election and schedules another attempt. If the promotion has begun, PostgreSQL
+    /// is stopped.
     pub(super) fn abort_election(&mut self, now: Millis, reason: &'static str) {
         if let Role::Electing(election) = &self.role {
             let term = election.term;
@@ -185,6 +195,7 @@ impl<I: VoterId> Node<I> {
         }
     }
 
+    /// Resends unanswered requests, and handles the timeout of the current election phase.
     pub(super) fn tick_election(&mut self, now: Millis) {
         let Role::Electing(election) = &self.role else {
             return;
@@ -249,8 +260,8 @@ impl<I: VoterId> Node<I> {
         }
     }
 
-    /// Applies rules 2 and 3 to the votes so far. Returns `Ok(None)` if more votes are needed, and
-    /// an error if the election is outdated.
+    /// Checks whether the votes so far suffice, and selects the WAL to continue from. Returns
+    /// `Ok(None)` if more votes are needed, and an error if the election is outdated.
     pub(super) fn tally_votes(
         &self,
         election: &Election<I>,
@@ -324,6 +335,8 @@ impl<I: VoterId> Node<I> {
         }))
     }
 
+    /// Ends the voting phase once the votes suffice and the grace period for the remaining ones is
+    /// over. The candidate then fetches the WAL that it lacks, or has lagging voters catch up.
     pub(super) fn count_votes(&mut self, now: Millis) {
         let Role::Electing(election) = &self.role else {
             return;
@@ -493,6 +506,7 @@ impl<I: VoterId> Node<I> {
         }
     }
 
+    /// Returns the WAL state in the candidate's own vote.
     pub(super) fn own_wal(&self) -> Option<WalState> {
         match &self.role {
             Role::Electing(election) => election.votes.get(&self.me)?.wal.clone(),

@@ -1,10 +1,11 @@
-//! Exponential backoff of the election round timeout.
+//! Failover protocol: doubles the timeout of an election round after each election that this
+//! instance failed to complete as the candidate for primary.
 //!
-//! On a busy machine, PostgreSQL needs seconds to detach or to load a new quorum, and all instances
-//! are slow at once. With a fixed timeout, rounds would fail for as long as the load lasts, and
-//! candidates would keep preempting each other. The backoff does not slow down the first attempt.
-//! It also does not extend the wait for unreachable voters, which the pre-vote detects before an
-//! election begins.
+//! On a busy machine, PostgreSQL needs seconds to stop its WAL receiver or to load a new
+//! `synchronous_standby_names`, and all instances are slow at once. With a fixed timeout, rounds
+//! would fail for as long as the load lasts, and candidates would keep preempting each other. The
+//! backoff does not slow down the first attempt. It also does not extend the wait for unreachable
+//! voters, which the pre-vote (a non-binding poll of the voters) detects before an election begins.
 
 use super::node::Node;
 use super::types::{Millis, VoterId};

@@ -1,10 +1,13 @@
-//! The standby's side of the protocol: choosing an upstream, rebuilding, and detecting that the
-//! primary has stopped.
+//! Failover protocol: the standby's side. Handles the primary's heartbeats, chooses the upstream to
+//! stream WAL from, starts a rebuild (a rewind or re-clone of the data directory), and detects that
+//! the primary has stopped.
 //!
-//! A standby streams only from a serving or newly elected primary to which it has promised the
-//! term, and always restarts without an upstream (rule 8). It is marked as rebuilding before its
-//! data directory is modified, and its WAL counts in elections again only after it has caught up.
-//! WALs are compared by era, never by timeline.
+//! A standby streams only from a serving or newly elected primary to which it has *promised* the
+//! term (voted for in that numbered election), and always restarts without an upstream (rule 8 in
+//! `docs/dev/protocol.md`). It is marked as rebuilding before its data directory is modified, and
+//! its WAL counts in elections again only after it has caught up. WALs are compared by *era* (the
+//! WAL range that one elected primary wrote), never by timeline. To *detach* is to stop the WAL
+//! receiver.
 
 use std::collections::BTreeSet;
 
@@ -16,6 +19,8 @@ use super::role::Role;
 use super::types::{Configuration, Lsn, Millis, Term, VoterId};
 
 impl<I: VoterId> Node<I> {
+    /// Handles a heartbeat: adopts a newer configuration, or else follows the sender if that is
+    /// safe and acknowledges the heartbeat. `position` is a recent end of the sender's WAL.
     pub(super) fn on_heartbeat(
         &mut self,
         now: Millis,
@@ -45,9 +50,10 @@ impl<I: VoterId> Node<I> {
             // reports.
             return self.send(from, ack);
         }
-        // A higher promise to this same primary is either a renewal in progress (rule 9) or was
-        // requested after this heartbeat was sent. In the second case, the primary has stopped
-        // since, and following it now would stream WAL of its next era without recording that era.
+        // A higher promise to this same primary is either a term renewal in progress (the primary
+        // raises its own term without an election, rule 9) or was requested after this heartbeat
+        // was sent. In the second case, the primary has stopped since, and following it now would
+        // stream WAL of its next era without recording that era.
         let renewing = self.renewal_term == Some(promised)
             || self.has_mutation(Mutation::EveryPromiseIsRenewal);
         if term < promised && !renewing {
@@ -189,6 +195,8 @@ impl<I: VoterId> Node<I> {
         }
     }
 
+    /// Records that the WAL from upstream `from` has arrived up to `end`, and completes any
+    /// catch-up that was waiting for that position.
     pub(super) fn on_wal_received(&mut self, from: &I, end: Lsn) {
         let LocalState::Following {
             upstream,
@@ -320,6 +328,8 @@ impl<I: VoterId> Node<I> {
         self.last_heartbeat = None;
     }
 
+    /// Steps down or aborts the election after PostgreSQL has exited. `wiped` means that the data
+    /// directory is gone too.
     pub(super) fn on_postgres_lost(&mut self, now: Millis, wiped: bool) {
         match &self.role {
             Role::Primary(_) => self.step_down(now, "PostgreSQL stopped on this instance", true),
@@ -363,6 +373,8 @@ impl<I: VoterId> Node<I> {
         }
     }
 
+    /// Handles the primary's notice that its PostgreSQL has exited, although leftover processes may
+    /// still be running.
     pub(super) fn on_stopping(&mut self, now: Millis, from: &I, term: Term) {
         if self.dead_primary_term != Some(term) && self.is_primary_of_term(from, term) {
             self.stopping_primary = Some((term, from.clone(), now));
@@ -370,6 +382,8 @@ impl<I: VoterId> Node<I> {
         }
     }
 
+    /// Handles the primary's notice that it has fully stopped. `followers` are the standbys that
+    /// were streaming from it until then.
     pub(super) fn on_stepped_down(
         &mut self,
         now: Millis,

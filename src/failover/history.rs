@@ -1,5 +1,8 @@
-//! Era histories, which record the term that wrote each range of WAL and determine whether one
-//! instance can stream from another.
+//! Failover protocol: determines whether one PostgreSQL instance can stream WAL from another, or
+//! has diverged from it.
+//!
+//! An *era* is the WAL range written by the primary of one *term* (an election number, as in Raft).
+//! An instance's *history* is the list of its eras.
 //!
 //! Histories are compared by term, never by PostgreSQL timeline ID. Only the newest eras are
 //! retained, and one WAL counts as a prefix of another only if the retained eras prove it.

@@ -1,8 +1,10 @@
-//! The failover protocol, with which the instances of a store elect their primary.
+//! The failover protocol, with which the instances of a store (one replicated PostgreSQL cluster)
+//! elect their primary.
 //!
 //! The protocol is a pure state machine: [`Node::step`] takes an [`Event`] and returns the
-//! [`Effect`]s that the instance manager must execute. This crate performs no I/O, and takes the
-//! time and the random seed as arguments. It does not assume that the voters share an API server.
+//! [`Effect`]s that the instance manager (the process that supervises PostgreSQL in each pod) must
+//! execute. This crate performs no I/O, and takes the time and the random seed as arguments. It
+//! does not assume that the voters share an API server.
 //!
 //! # Design
 //! A commit is acknowledged once enough synchronous standbys have flushed it. In an election, each
@@ -34,7 +36,8 @@
 //! - An instance is promoted only if it is in `may_be_primary` of a configuration that a majority
 //!   has accepted. An instance that the operator has barred is not promoted once a majority knows
 //!   of the bar.
-//! - An instance that is `rebuilding` counts toward a majority, but its WAL position is ignored.
+//! - An instance that is `rebuilding` (being rewound or re-cloned) counts toward a majority, but
+//!   its WAL position is ignored.
 
 mod candidacy_holdoff;
 mod candidate;

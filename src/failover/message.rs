@@ -1,4 +1,11 @@
-//! The inputs and outputs of the protocol: peer messages, events and effects.
+//! The inputs and outputs of the failover protocol, the state machine with which PostgreSQL
+//! instances elect their primary: peer messages, local events, and effects for the caller to
+//! execute.
+//!
+//! A *term* is an election number, as in Raft, and a voter votes by *promising* it to a candidate.
+//! An *era* is the WAL range that one term's primary wrote. To *detach* is to stop the WAL
+//! receiver. The *witness* is a tie-breaking voter without data. The `serde(rename)` values are
+//! wire names, which must stay compatible with earlier releases.
 //!
 //! Any message can be lost, duplicated or delayed, so handling a message is idempotent. Messages
 //! contain no user data.
@@ -58,8 +65,9 @@ pub enum Message<I: VoterId> {
     /// Requests that the recipient promise `term` to the sender.
     RequestVote {
         term: Term,
-        /// Set for a term renewal (rule 9), in which the serving primary of this (term, version)
-        /// raises its term to win back a voter that promised a higher one. Only the term changes.
+        /// Set for a term renewal (rule 9 in `docs/dev/protocol.md`), in which the serving primary
+        /// of this (term, version) raises its term to win back a voter that promised a higher one.
+        /// Only the term changes.
         renewal: Option<(Term, u64)>,
         /// The term whose primary sent [`Message::SteppedDown`] directly to the candidate.
         #[serde(rename = "farewell")]

@@ -1,10 +1,15 @@
-//! Deliberate protocol bugs that mutation tests enable, one at a time, to prove that the test
-//! harnesses detect them.
+//! Deliberate bugs in the failover protocol (the election of the PostgreSQL primary), which
+//! mutation tests enable one at a time to prove that the test harnesses detect them.
+//!
+//! A *term* is an election number, which a voter *promises* to a candidate. *Members* are the
+//! synchronous standbys, of which `acks` confirm a commit. An *era* is the WAL range of one term's
+//! primary. To *detach* is to stop the WAL receiver. In a *renewal*, a primary raises its own term.
 //!
 //! Outside of tests, `Node::has_mutation` is always false, so the faulty branches are compiled out.
 
-/// A deliberate bug. Each of the first nine results from a plausible misreading of the rules.
-/// `DOMICILE_MISTAKE` selects a mutation by its variant name.
+/// A deliberate bug. Each of the first nine results from a plausible misreading of the rules in
+/// `docs/dev/protocol.md`. The environment variable `DOMICILE_MISTAKE` selects a mutation by its
+/// variant name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(not(test), expect(dead_code, reason = "only tests enable mutations"))]
 pub(super) enum Mutation {

@@ -1,4 +1,11 @@
-//! The protocol state of one instance, its accessors, and helpers that several rules share.
+//! `Node`, one instance's state in the failover protocol, with which PostgreSQL instances elect
+//! their primary. This file has its fields, accessors and shared helpers; `step` is the entry
+//! point.
+//!
+//! A *term* is an election number, as in Raft, and a voter votes by *promising* it to a candidate.
+//! An *era* is the WAL range that one term's primary wrote. To *detach* is to stop the WAL receiver
+//! (or PostgreSQL, on a primary). To *rebuild* is to rewind or re-clone the data directory. The
+//! *witness* is a tie-breaking voter without data.
 //!
 //! Only [`PersistentState`] survives a crash. It is written to disk before any effect that depends
 //! on it.
@@ -95,7 +102,8 @@ pub struct Node<I: VoterId> {
     /// The term whose primary announced that it has stopped or is stopping, and the successor that
     /// it named.
     pub(super) step_down_notice: Option<(Term, Option<I>)>,
-    /// The term and the followers from the latest [`Message::SteppedDown`].
+    /// The term in the latest [`Message::SteppedDown`], and the standbys that were streaming from
+    /// that primary when it began to stop.
     pub(super) final_followers: (Term, BTreeSet<I>),
     /// The term and identity of a primary that is known to be stopping, and when that became known.
     /// Cleared once that primary is known to have stopped. A newer configuration can be accepted in
@@ -116,7 +124,8 @@ pub struct Node<I: VoterId> {
     /// The arrival time, sender and content of a vote or pre-vote request that was denied because
     /// the primary still seemed alive.
     pub(super) deferred_request: Option<(Millis, I, Message<I>)>,
-    /// The term that this voter promised to the serving primary in a renewal (rule 9).
+    /// The term that this voter promised to a serving primary that is raising its own term (a term
+    /// renewal, rule 9 in `docs/dev/protocol.md`).
     pub(super) renewal_term: Option<Term>,
     /// Whether a detach is in progress. Until it completes, this instance does not follow, vote or
     /// promote.
@@ -129,6 +138,7 @@ pub struct Node<I: VoterId> {
     /// The candidate, term and target position of the [`Message::CatchUp`] in progress.
     pub(super) catch_up_target: Option<(I, Term, Lsn)>,
     pub(super) desired: Option<DesiredConfiguration<I>>,
+    /// Whether an administrator has fenced this instance, which then does not run for election.
     pub(super) fenced: bool,
     /// The term in which this instance's promotion failed or its PostgreSQL exited as primary. The
     /// peers are notified once the detach has stopped all remaining processes.
@@ -144,6 +154,7 @@ pub struct Node<I: VoterId> {
     /// starts.
     #[cfg(test)]
     pub(super) passive: bool,
+    /// The effects collected so far, which the current `step` call returns.
     pub(super) effects: Vec<Effect<I>>,
 }
 

@@ -1,4 +1,6 @@
-//! The voter state that survives a restart.
+//! Failover protocol: the state that an instance keeps on disk as a voter in elections of the
+//! PostgreSQL primary. A *term* is an election number, as in Raft, and a voter votes by *promising*
+//! it to a candidate.
 //!
 //! The serialized form must stay compatible with the files that earlier versions wrote.
 
@@ -19,7 +21,7 @@ pub struct PersistentState<I: VoterId> {
     /// Whether the data directory is being rewound or re-cloned. The voter then votes without a WAL
     /// position and does not run for election.
     pub rebuilding: bool,
-    /// The newest eras of the local WAL.
+    /// The newest eras of the local WAL. An era is the WAL range that one term's primary wrote.
     pub history: EraHistory,
 }
 

@@ -1,8 +1,11 @@
-//! Heartbeats and the lease (rule 6), for an instance that is the primary or is being promoted.
+//! Failover protocol: sends the heartbeats and extends the lease of an instance that is the
+//! PostgreSQL primary or is being promoted (rule 6 in `docs/dev/protocol.md`).
 //!
-//! The primary serves only while a majority has responded within the lease duration, and never
-//! resumes a term after it stops. Acknowledgments from a voter that has promised a higher term to
-//! another candidate do not count.
+//! The *lease* is the time until which the primary may serve clients. It serves only while a
+//! majority of the voters has responded within the lease duration, and never resumes its *term*
+//! (election number) after it stops. Acknowledgments from a voter that has promised (voted in) a
+//! higher term to another candidate do not count. The *witness* is a tie-breaking voter that is
+//! only a stored object, so each heartbeat to it costs a write.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,6 +19,8 @@ use super::types::{Configuration, Lsn, Millis, SyncQuorum, Term, VoterId};
 const MAX_TRACKED_HEARTBEATS: usize = 64;
 
 impl<I: VoterId> PrimaryState<I> {
+    /// Creates the state of an election winner. The voters in `accepted` have accepted the proposal
+    /// that was sent at `sent_at`, which starts the first lease.
     pub(super) fn new(
         committed: Configuration<I>,
         accepted: &BTreeSet<I>,
@@ -29,7 +34,8 @@ impl<I: VoterId> PrimaryState<I> {
             reconfiguration: None,
             era_acked_by: BTreeSet::new(),
             sent_heartbeats: BTreeMap::new(),
-            witness_ack: (false, 1),
+            witness_has_configuration: false,
+            configuration_first_seq: 1,
             next_seq: 1,
             next_heartbeat_at: 0,
             position,
@@ -42,7 +48,8 @@ impl<I: VoterId> PrimaryState<I> {
     }
 
     /// Returns the state after PostgreSQL has been promoted. Earlier acknowledgments do not prove
-    /// that a peer has persisted the new era.
+    /// that a peer has persisted the new era (the WAL range that this primary writes, from `start`
+    /// on).
     pub(super) fn after_promotion(&self, start: Lsn) -> Self {
         Self {
             position: start,
@@ -57,7 +64,8 @@ impl<I: VoterId> PrimaryState<I> {
     /// Adopts a configuration that a majority has accepted.
     pub(super) fn commit(&mut self, new: Configuration<I>) {
         self.committed = new;
-        self.witness_ack = (false, self.next_seq);
+        self.witness_has_configuration = false;
+        self.configuration_first_seq = self.next_seq;
         self.next_heartbeat_at = 0;
     }
 
@@ -72,7 +80,7 @@ impl<I: VoterId> PrimaryState<I> {
         if let Some(proposed) = self.proposed() {
             acked_at = acked_at.min(acked_without_witness(proposed));
         }
-        !self.witness_ack.0 || now >= acked_at + lease / 2
+        !self.witness_has_configuration || now >= acked_at + lease / 2
     }
 
     /// Returns the latest time since which a majority of `config` has acknowledged this primary.
@@ -132,6 +140,8 @@ impl<I: VoterId> Node<I> {
         }
     }
 
+    /// Steps down if the lease has expired. Otherwise sends due heartbeats, and advances a term
+    /// renewal or a reconfiguration.
     pub(super) fn tick_primary(&mut self, now: Millis) {
         if !matches!(self.role, Role::Primary(_)) {
             return;
@@ -216,6 +226,9 @@ impl<I: VoterId> Node<I> {
         }
     }
 
+    /// Counts an acknowledgment toward the lease. If the voter has instead promised a higher term
+    /// to another candidate (`coordinator`), schedules a term renewal, in which this primary raises
+    /// its own term.
     pub(super) fn on_heartbeat_ack(
         &mut self,
         now: Millis,
@@ -246,8 +259,10 @@ impl<I: VoterId> Node<I> {
             }
         } else if let Some(sent_at) = primary.sent_heartbeats.get(&seq).copied() {
             primary.era_acked_by.insert(from.clone());
-            if primary.committed.witness.as_ref() == Some(&from) && seq >= primary.witness_ack.1 {
-                primary.witness_ack.0 = true;
+            if primary.committed.witness.as_ref() == Some(&from)
+                && seq >= primary.configuration_first_seq
+            {
+                primary.witness_has_configuration = true;
             }
             let last_acked = primary.last_acked.entry(from).or_insert(0);
             *last_acked = sent_at.max(*last_acked);
@@ -255,7 +270,8 @@ impl<I: VoterId> Node<I> {
         self.tick_primary(now);
     }
 
-    pub(super) fn enforce_quorum(&mut self, quorum: &SyncQuorum<I>) {
+    /// Requests that PostgreSQL enforce `quorum`, unless that was the last request.
+    pub(super) fn request_quorum(&mut self, quorum: &SyncQuorum<I>) {
         if let Some(primary) = self.primary_mut()
             && primary.requested_quorum != *quorum
         {
@@ -289,7 +305,7 @@ mod tests {
             needs_witness(&primary, 10_001),
             "the witness lacks the configuration"
         );
-        primary.witness_ack.0 = true;
+        primary.witness_has_configuration = true;
         assert!(!needs_witness(&primary, 10_999));
         assert!(
             needs_witness(&primary, 11_000),

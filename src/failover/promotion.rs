@@ -1,4 +1,9 @@
-//! The candidate's proposal and promotion (rule 4), and forced promotion (rule 11).
+//! Failover protocol: the last phases of an election. The candidate proposes a configuration that
+//! names it as the primary, and promotes PostgreSQL once a majority has accepted it. An
+//! administrator can also force a promotion (rules 4 and 11 in `docs/dev/protocol.md`).
+//!
+//! A *term* is an election number, and a voter votes by *promising* it to a candidate. An *era* is
+//! the WAL range that one term's primary wrote. A quorum's *members* are its synchronous standbys.
 //!
 //! A candidate proposes at most one configuration per term. It is never promoted after it has
 //! promised a higher term, before PostgreSQL enforces the new quorum, or unless it is in
@@ -14,6 +19,8 @@ use super::role::{ElectionPhase, PrimaryState, Role};
 use super::types::{Configuration, Durability, Lsn, Millis, SyncQuorum, Term, VoterId};
 
 impl<I: VoterId> Node<I> {
+    /// Builds and proposes the new term's configuration, in which the voters that have caught up
+    /// are the synchronous standbys.
     pub(super) fn propose_configuration(&mut self, now: Millis) {
         let Role::Electing(election) = &self.role else {
             return;
@@ -53,6 +60,7 @@ impl<I: VoterId> Node<I> {
         self.submit_proposal(now, configuration);
     }
 
+    /// Persists `configuration`, has PostgreSQL load its quorum, and asks the voters to accept it.
     pub(super) fn submit_proposal(&mut self, now: Millis, configuration: Configuration<I>) {
         // Do not propose after a higher promise, or while one is being made.
         let holds_term = self.persistent.promised == configuration.term
@@ -78,6 +86,7 @@ impl<I: VoterId> Node<I> {
         self.request_acceptance(now);
     }
 
+    /// Returns the eras of the candidate's WAL, followed by the era that it would begin in `term`.
     pub(super) fn planned_history(&self, term: Term) -> EraHistory {
         // Omits recorded eras of which no WAL was received.
         self.own_wal().map_or_else(EraHistory::new, |own_wal| {
@@ -144,6 +153,8 @@ impl<I: VoterId> Node<I> {
         }
     }
 
+    /// Promotes PostgreSQL if a majority has accepted the proposal, the new quorum is enforced, and
+    /// the old primary is not known to be still stopping.
     pub(super) fn try_promote(&mut self, now: Millis) {
         let Role::Electing(election) = &self.role else {
             return;
@@ -209,6 +220,7 @@ impl<I: VoterId> Node<I> {
         }
     }
 
+    /// Starts serving as the primary. PostgreSQL has forked `timeline` at the LSN `start`.
     pub(super) fn on_promoted(&mut self, now: Millis, timeline: u32, start: Lsn) {
         let Role::Electing(election) = &self.role else {
             return;
@@ -263,6 +275,7 @@ impl<I: VoterId> Node<I> {
         self.begin_election(now, term, true);
     }
 
+    /// Proposes the configuration of a forced promotion, in which this instance is the only voter.
     pub(super) fn propose_as_sole_voter(&mut self, now: Millis) {
         let (Role::Electing(election), Some(base)) =
             (&self.role, self.persistent.configuration.clone())

@@ -1,10 +1,11 @@
-//! Reconfiguration within a term (rule 5): changes to the voters, the synchronous quorum and
-//! `may_be_primary`.
+//! Failover protocol: lets the PostgreSQL primary change, without an election, the set of voters,
+//! the synchronous quorum (`synchronous_standby_names`) and the instances that are eligible for
+//! promotion (rule 5 in `docs/dev/protocol.md`).
 //!
 //! The primary makes one change at a time, which adds or removes at most one voter:
 //!
-//! 1. PostgreSQL enforces both the old and the new quorum.
-//! 2. Every member of the new quorum flushes all previously acknowledged commits.
+//! 1. PostgreSQL enforces both the old and the new quorum (the *joint* quorum).
+//! 2. Every standby in the new quorum flushes all previously acknowledged commits.
 //! 3. Majorities of the old and of the new voters accept the change.
 //! 4. PostgreSQL stops enforcing the old quorum.
 //!
@@ -33,6 +34,8 @@ impl<I: VoterId> Node<I> {
         }
     }
 
+    /// Handles the report that PostgreSQL enforces `quorum`, at the latest from the LSN `position`
+    /// on.
     pub(super) fn on_quorum_enforced(
         &mut self,
         now: Millis,
@@ -53,6 +56,7 @@ impl<I: VoterId> Node<I> {
         }
     }
 
+    /// Starts the next configuration change, or advances the one in progress.
     pub(super) fn tick_reconfiguration(&mut self, now: Millis) {
         let Role::Primary(primary) = &self.role else {
             return;
@@ -150,7 +154,7 @@ impl<I: VoterId> Node<I> {
         if unproposed {
             primary.reconfiguration = None;
             let quorum = primary.committed.sync.clone();
-            self.enforce_quorum(&quorum);
+            self.request_quorum(&quorum);
         }
     }
 
@@ -159,7 +163,7 @@ impl<I: VoterId> Node<I> {
         if let Role::Primary(primary) = &mut self.role {
             primary.reconfiguration = None;
             let quorum = primary.committed.sync.clone();
-            self.enforce_quorum(&quorum);
+            self.request_quorum(&quorum);
         }
     }
 
@@ -254,7 +258,7 @@ impl<I: VoterId> Node<I> {
         let target = change.target.clone();
         primary.commit(target.clone());
         primary.reconfiguration = None;
-        self.enforce_quorum(&target.sync);
+        self.request_quorum(&target.sync);
         self.tick_primary(now);
     }
 }

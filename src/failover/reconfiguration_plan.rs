@@ -1,5 +1,7 @@
-//! Selects the next configuration change, including which standbys join the synchronous quorum and
-//! when.
+//! Failover protocol: selects the PostgreSQL primary's next change to the voters, to the instances
+//! eligible for promotion, or to the synchronous quorum. The quorum's *members* are the synchronous
+//! standbys, of which `acks` must confirm a commit. The *witness* is a tie-breaking voter without
+//! data.
 //!
 //! These are pure functions. The `reconfiguration` module applies the change.
 
@@ -12,6 +14,8 @@ use super::types::{Configuration, Durability, Millis, SyncQuorum, VoterId};
 
 impl<I: VoterId> PrimaryState<I> {
     /// Returns the configuration to change to next, if a change is needed and possible.
+    /// `skip_era_check` is true only in a mutation test. It admits standbys that have not recorded
+    /// the current era (the WAL range that this primary writes).
     pub(super) fn next_configuration(
         &self,
         now: Millis,
@@ -115,7 +119,8 @@ impl<I: VoterId> PrimaryState<I> {
     }
 }
 
-/// Returns the quorum for the `live` standbys, which are currently streaming.
+/// Returns the quorum for the `live` standbys, which are currently streaming. `has_obsolete_member`
+/// means that a current member is no longer a desired voter.
 fn next_quorum<I: VoterId>(
     new: &Configuration<I>,
     live: &BTreeSet<I>,

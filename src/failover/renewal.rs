@@ -1,7 +1,9 @@
-//! The primary's side of term renewal (rule 9).
+//! Failover protocol: term renewal, in which the serving PostgreSQL primary raises its own term
+//! (its election number, as in Raft) without a failover (rule 9 in `docs/dev/protocol.md`).
 //!
-//! The primary raises its own term to win back a voter that promised a higher term to a failed
-//! candidate. A renewal changes only the term.
+//! A voter that has promised (voted in) a higher term to a failed candidate rejects the primary. To
+//! win it back, the primary has a majority promise a still higher term and accept the same
+//! configuration in it. Only the term changes. This is unrelated to renewing the primary's lease.
 
 use std::collections::BTreeSet;
 
@@ -12,6 +14,8 @@ use super::role::{Role, TermRenewal};
 use super::types::{Configuration, Millis, Term, VoterId};
 
 impl<I: VoterId> Node<I> {
+    /// Starts a renewal if a voter has promised a competing term, or resends or times out the
+    /// renewal in progress.
     pub(super) fn tick_renewal(&mut self, now: Millis) {
         let Role::Primary(primary) = &self.role else {
             return;
@@ -59,6 +63,8 @@ impl<I: VoterId> Node<I> {
         self.request_renewal(now);
     }
 
+    /// Sends the vote request, or the proposal once there is one, to the peers that have not
+    /// granted it.
     fn request_renewal(&mut self, now: Millis) {
         let term_version = self.persistent.term_version();
         let peers = self.peers();
@@ -93,6 +99,7 @@ impl<I: VoterId> Node<I> {
         }
     }
 
+    /// Counts a vote for the renewal. Steps down if the voter has accepted a newer configuration.
     pub(super) fn on_renewal_vote(
         &mut self,
         now: Millis,
@@ -190,7 +197,7 @@ impl<I: VoterId> Node<I> {
             // Late acknowledgments of the old term's heartbeats must not count for the new term.
             primary.sent_heartbeats.clear();
             primary.commit(new.clone());
-            self.enforce_quorum(&new.sync);
+            self.request_quorum(&new.sync);
             self.send_heartbeats(now);
         }
         true

@@ -1,4 +1,10 @@
-//! The roles of an instance (voter, candidate and primary) and the in-memory state of each.
+//! Failover protocol: the roles that an instance has in electing the PostgreSQL primary (voter,
+//! candidate and primary), and the in-memory state of each.
+//!
+//! A *term* is an election number, as in Raft, and a voter votes by *promising* it to a candidate.
+//! An *era* is the WAL range that one term's primary wrote. The *lease* is the time until which a
+//! primary may serve. The *witness* is a tie-breaking voter without data. Rule numbers refer to
+//! `docs/dev/protocol.md`.
 //!
 //! The transitions are implemented in `candidate`, `election`, `primary`, `reconfiguration` and
 //! `candidacy_holdoff`.
@@ -92,7 +98,7 @@ pub struct Election<I: VoterId> {
     pub requested_at: Millis,
     /// The term whose primary notified this instance directly that it has stopped or is stopping.
     pub step_down_term: Option<Term>,
-    /// Whether this is a forced promotion (rule 11).
+    /// Whether this is a promotion that an administrator has forced despite data loss (rule 11).
     pub accept_data_loss: bool,
 }
 
@@ -121,9 +127,10 @@ pub struct PrimaryState<I: VoterId> {
     pub era_acked_by: BTreeSet<I>,
     /// The send times of recent heartbeats, by sequence number.
     pub sent_heartbeats: BTreeMap<u64, Millis>,
-    /// Whether the witness has acknowledged a heartbeat with the committed configuration, and the
-    /// sequence number of the first heartbeat that carries it.
-    pub witness_ack: (bool, u64),
+    /// Whether the witness has acknowledged a heartbeat with the committed configuration.
+    pub witness_has_configuration: bool,
+    /// The sequence number of the first heartbeat that carries the committed configuration.
+    pub configuration_first_seq: u64,
     /// The sequence number of the next heartbeat.
     pub next_seq: u64,
     pub next_heartbeat_at: Millis,
@@ -199,7 +206,8 @@ pub enum ReconfigurationStage<I: VoterId> {
     },
 }
 
-/// The state of a former primary's candidacy hold-off in favor of the switchover target.
+/// The period after a switchover in which the former primary does not run for election, so that the
+/// switchover target (`successor`) can win.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct CandidacyHoldoff<I: VoterId> {
     pub(super) successor: I,

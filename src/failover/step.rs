@@ -1,5 +1,6 @@
-//! [`Node::step`], the entry point of the state machine, which dispatches each event to its
-//! handler.
+//! [`Node::step`], the entry point of the failover protocol: the state machine with which
+//! PostgreSQL instances elect their primary. It dispatches each event and peer message to its
+//! handler, and performs no I/O.
 
 use super::history::newest_eras;
 use super::message::{Effect, Event, Message};
@@ -46,7 +47,8 @@ impl<I: VoterId> Node<I> {
 
     pub(super) fn on_message(&mut self, now: Millis, from: I, mut message: Message<I>) {
         if let Some(history) = message.history_mut() {
-            // Earlier versions send all eras.
+            // Earlier releases send all eras (the WAL ranges of past primaries), not only the
+            // newest.
             *history = newest_eras(std::mem::take(history), self.max_eras);
         }
         self.record_successor_contact(now, &from);
@@ -105,6 +107,7 @@ impl<I: VoterId> Node<I> {
         }
     }
 
+    /// Runs the timer-driven actions of the current role. Called after every event.
     fn tick(&mut self, now: Millis) {
         #[cfg(test)]
         if self.passive && matches!(self.role, Role::Voter) {

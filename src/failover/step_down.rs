@@ -1,4 +1,6 @@
-//! Step-down and switchover, and the notices that the primary sends to its peers (rule 10).
+//! Failover protocol: how an instance stops being the PostgreSQL primary, after a failure or in a
+//! switchover. It notifies its peers, so that they can elect a successor without waiting for a
+//! timeout (rule 10 in `docs/dev/protocol.md`).
 //!
 //! [`Message::SteppedDown`] is sent only after all of the primary's PostgreSQL processes have
 //! exited.
@@ -13,7 +15,7 @@ use super::types::{Lsn, Millis, Term, VoterId};
 impl<I: VoterId> Node<I> {
     /// Stops serving as the primary. With `announce`, the peers need not wait for the detection
     /// timeout: they receive [`Message::Stopping`] immediately, and [`Message::SteppedDown`] once
-    /// all PostgreSQL processes have exited. They detach in between.
+    /// all PostgreSQL processes have exited. They stop their WAL receivers in between.
     pub(super) fn step_down(&mut self, now: Millis, reason: &'static str, announce: bool) {
         let Role::Primary(primary) = &self.role else {
             return;
@@ -71,6 +73,8 @@ impl<I: VoterId> Node<I> {
         self.tick_primary(now);
     }
 
+    /// Completes a switchover after PostgreSQL has shut down: becomes a voter and notifies the
+    /// peers. `end` is the end of the WAL, if the shutdown was clean.
     pub(super) fn on_stopped_cleanly(&mut self, now: Millis, end: Option<Lsn>) {
         let Role::Primary(primary) = &self.role else {
             return;
@@ -107,7 +111,8 @@ impl<I: VoterId> Node<I> {
     }
 
     /// Notifies `peers` that this instance can no longer serve clients or acknowledge commits in
-    /// `term`.
+    /// `term`. `term` is the number of the election that it won, and `followers` are the standbys
+    /// that were streaming from it.
     pub(super) fn broadcast_step_down(
         &mut self,
         peers: BTreeSet<I>,

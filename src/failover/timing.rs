@@ -1,4 +1,5 @@
-//! Protocol timeouts and intervals, derived from the failure detection timeout.
+//! The timeouts and intervals of the failover protocol, with which PostgreSQL instances elect their
+//! primary. They derive from the failure detection timeout.
 
 use super::types::Millis;
 
@@ -21,9 +22,11 @@ pub struct Timing {
     pub retry_interval: Millis,
     /// The delay between the elections of successive candidates.
     pub candidate_stagger: Millis,
-    /// How long before the detection timeout expires the first candidate sends its pre-vote.
+    /// How long before the detection timeout expires the first candidate sends its pre-vote (a
+    /// check whether the voters would vote for it).
     pub pre_vote_lead: Millis,
-    /// How long a standby must stream before it joins the quorum with `Preferred` durability.
+    /// How long a standby must stream before it joins the quorum of synchronous standbys with
+    /// `Preferred` durability.
     pub min_streaming_time: Millis,
 }
 
@@ -45,10 +48,10 @@ impl Timing {
         }
     }
 
-    /// Adapts the timing for a multi-cluster store whose manifests specify different detection
-    /// timeouts, of which `shortest` is the smallest. The lease and the heartbeat interval derive
-    /// from `shortest`, so that the lease expires before any voter times out, and no voter suspects
-    /// a healthy primary that has a longer timeout.
+    /// Adapts the timing for instances that span several Kubernetes clusters, whose manifests
+    /// specify different detection timeouts, of which `shortest` is the smallest. The lease and the
+    /// heartbeat interval derive from `shortest`, so that the lease expires before any voter times
+    /// out, and no voter suspects a healthy primary that has a longer timeout.
     #[must_use]
     pub fn with_shortest_detection(self, shortest: Millis) -> Self {
         let shortest = Self::new(shortest.min(self.detection_timeout));

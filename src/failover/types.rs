@@ -1,4 +1,6 @@
-//! Core protocol types: terms, configurations, the synchronous quorum and quorum arithmetic.
+//! Core types of the failover protocol, with which PostgreSQL instances elect their primary: terms
+//! (election numbers), the configuration that the voters agree on, and the synchronous replication
+//! quorum with its arithmetic.
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;
@@ -114,7 +116,7 @@ pub struct Configuration<I: VoterId> {
     pub witness: Option<I>,
     pub sync: SyncQuorum<I>,
     pub durability: Durability,
-    /// The instances that the residency policy permits to become primary.
+    /// The instances that the data residency policy permits to become primary.
     pub may_be_primary: BTreeSet<I>,
 }
 

@@ -1,8 +1,9 @@
-//! The voter's side of the protocol: promising terms (rule 1) and accepting configurations (rule
-//! 4).
+//! Failover protocol: the voter's side of electing a PostgreSQL primary. Responds to vote requests
+//! and accepts the winner's configuration (rules 1 and 4 in `docs/dev/protocol.md`).
 //!
-//! A voter detaches first, then persists its state, and only then responds. A response is never
-//! sent before the effect that makes it true.
+//! A voter votes by *promising* a *term* (an election number, as in Raft) to a candidate, and then
+//! rejects all lower terms. It first *detaches* (stops its WAL receiver), then persists its state,
+//! and only then responds. A response is never sent before the effect that makes it true.
 
 use std::collections::BTreeSet;
 
@@ -16,6 +17,8 @@ use super::types::{Configuration, Lsn, Millis, Term, VoterId};
 impl<I: VoterId> Node<I> {
     // --- Vote requests
 
+    /// Tells a candidate whether this voter would vote for it in `term`, without promising
+    /// anything.
     pub(super) fn on_pre_vote(&mut self, now: Millis, from: &I, term: Term) {
         self.observe_candidacy(from, term);
         let would_grant = term > self.persistent.promised
@@ -66,6 +69,11 @@ impl<I: VoterId> Node<I> {
             .take_if(|(stopping_term, primary, _)| primary == from && term > *stopping_term);
     }
 
+    /// Rejects or defers a vote request, or starts the detach that precedes the vote.
+    ///
+    /// `renewal` is the (term, version) of a serving primary that is only raising its own term.
+    /// `stopped_term` and `stopping_term` name the term whose primary told the candidate that it
+    /// has stopped or is stopping.
     pub(super) fn on_request_vote(
         &mut self,
         now: Millis,
@@ -201,6 +209,8 @@ impl<I: VoterId> Node<I> {
 
     // --- Detach completion
 
+    /// Sends the vote, or accepts the configuration, that was waiting for the detach. `end` is the
+    /// end of the local WAL, if known.
     pub(super) fn on_detached(&mut self, now: Millis, end: Option<Lsn>) {
         self.detaching = false;
         if let Some(term) = self.pending_step_down_notice.take() {
@@ -227,10 +237,10 @@ impl<I: VoterId> Node<I> {
         }
     }
 
-    /// Marks this instance as rebuilding if its WAL extends into an era whose term it has not
-    /// accepted. This happens if the instance streamed past its catch-up target because the
-    /// upstream was promoted, or followed another instance, in the meantime. The origin of that WAL
-    /// is unknown, so it must not count in an election.
+    /// Marks this instance as rebuilding if its WAL extends into an era (one primary's WAL range)
+    /// whose term it has not accepted. This happens if the instance streamed past its catch-up
+    /// target because the upstream was promoted, or followed another instance, in the meantime. The
+    /// origin of that WAL is unknown, so it must not count in an election.
     pub(super) fn invalidate_unknown_wal(&mut self, end: Option<Lsn>) {
         let accepted_term = self.persistent.term_version().0;
         let has_unknown_wal = end.is_some_and(|end| {
@@ -244,6 +254,8 @@ impl<I: VoterId> Node<I> {
         }
     }
 
+    /// Persists the promise of `term` to the candidate `to`, and sends it the vote with this
+    /// voter's WAL position. The caller must have detached.
     pub(super) fn vote(&mut self, now: Millis, term: Term, to: &I) {
         let already_promised =
             term == self.persistent.promised && self.persistent.coordinator.as_ref() == Some(to);
@@ -300,6 +312,8 @@ impl<I: VoterId> Node<I> {
             && self.persistent.coordinator.as_ref() == Some(&configuration.primary)
     }
 
+    /// Handles a proposed configuration, detaching first unless its term was promised to the
+    /// proposer.
     pub(super) fn on_accept(
         &mut self,
         now: Millis,

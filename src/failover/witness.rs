@@ -1,4 +1,7 @@
-//! The witness: a passive tie-breaking voter that exists only as a stored object.
+//! Failover protocol: the voting logic of the witness, a passive voter that breaks ties when an
+//! even number of PostgreSQL instances elect their primary. It exists only as a stored object (a
+//! ConfigMap or an object in a bucket). Like any voter, it votes by *promising* a *term* (an
+//! election number, as in Raft) to a candidate.
 //!
 //! An instance acts on the witness's behalf. It reads the object, computes the response with
 //! [`WitnessState::handle_message`], and writes the object back with compare-and-swap. The witness
@@ -186,6 +189,7 @@ impl<I: VoterId> WitnessState<I> {
 /// Measures, on the local clock, how long the heartbeat in the witness object has been unchanged.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct HeartbeatMonitor {
+    /// The (term, sequence number) of the last heartbeat read, and when it was first seen.
     last_change: Option<((Term, u64), Millis)>,
 }
 
