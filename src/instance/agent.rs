@@ -1,21 +1,23 @@
-//! The failover agent: runs this instance's side of the failover protocol against PostgreSQL and
-//! the network.
+//! The failover agent: the task in each PostgreSQL pod that takes part in electing the primary. It
+//! runs the failover protocol's state machine against the local PostgreSQL and the network.
 //!
 //! The agent translates its inputs into [`Event`]s, and applies the resulting
 //! [`Effect`](domicile_failover::Effect)s in order:
 //! - Inputs: `inputs`, `polls`, `requests`, `desired_configuration`
 //! - Actions: `effects`, `operations`, `outcomes`, [`postgres`], `enforce_quorum`,
 //!   `clean_shutdown`, `early_receiver`
-//! - Durable votes and the lease: `state_file`, `lease_guard`, [`witness`], `witness_link`
+//! - Durable votes and the primary's lease (its time limit for serving): `state_file`,
+//!   `lease_guard`
+//! - The tie-breaking voter: [`witness`], `witness_link`
 //! - In-memory state: `upstream`, `peer_directory`, `shutdown_state`, `applied_quorum`,
 //!   `failover_tracker`
 //! - Status exchange with remote Kubernetes clusters: `cluster_link`
-//! - Suspension during a failover drill: `freeze`
+//! - Suspension during a failover drill (a chaos test): `freeze`
 //! - State shared with the rest of the instance: `publish`, `view`
 //!
-//! The agent has its own task, so that a slow SQL statement in the manager's loop cannot delay a
-//! vote. [`domicile_failover`] makes all decisions, and the manager starts and clones PostgreSQL.
-//! No further effect is applied until a state change has reached the disk.
+//! The agent has its own task, so that a slow SQL statement in the instance manager's reconcile
+//! loop cannot delay a vote. [`domicile_failover`] makes all decisions, and the manager starts and
+//! clones PostgreSQL. No further effect is applied until a state change has reached the disk.
 
 mod applied_quorum;
 mod clean_shutdown;
@@ -135,11 +137,11 @@ struct Agent {
     lease_guard: LeaseGuard,
     failover_tracker: FailoverTracker,
     shutdown_state: ShutdownState,
-    /// The last freeze request that ran to its end.
+    /// The last request of a failover drill to suspend this instance that ran to its end.
     completed_freeze: Option<StandStill>,
 }
 
-/// Discards the promises stored in `dir`, so that the instance starts as a new voter. Its data does
+/// Discards the votes stored in `dir`, so that the instance starts as a new voter. Its data does
 /// not count toward the quorum until it has caught up with a primary, or a user accepts the data
 /// loss.
 pub fn reset_votes(dir: &Path) -> anyhow::Result<()> {

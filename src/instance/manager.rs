@@ -1,4 +1,6 @@
-//! The instance manager's reconcile loop: observe, plan, apply, report.
+//! The reconcile loop of the instance manager, the process that runs PostgreSQL in each pod:
+//! observe, plan, apply, report. The *store* is the `PrivacyDataStore` resource of the replicated
+//! PostgreSQL cluster. The *agent* is a separate task that takes part in electing the primary.
 //!
 //! - `observe` reads the store, the mounted Secrets, the volume, finished jobs and PostgreSQL's
 //!   status.
@@ -93,7 +95,7 @@ struct Channels {
     agent: agent::AgentHandle,
     /// The state that the probe and status endpoints serve.
     published: watch::Sender<StatusSnapshot>,
-    /// The term of the last failover that was recorded in the metrics.
+    /// The term (election number) of the last failover that was recorded in the metrics.
     reported_term: u64,
 }
 

@@ -1,4 +1,5 @@
-//! The instance's Prometheus metrics, in OpenMetrics text format.
+//! The Prometheus metrics that the instance manager exports for its PostgreSQL instance, in
+//! OpenMetrics text format. Metric names are public and fixed; their help texts give the meaning.
 //!
 //! `usage` defines the metrics of PostgreSQL's resource usage. Label values never come from
 //! user-defined objects. They are limited to instance and slot names, roles, failover milestones
@@ -37,6 +38,7 @@ struct MilestoneLabels {
     milestone: &'static str,
 }
 
+/// The label `work` is the type of a job on the data directory, such as `initdb` or `clone`.
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
 struct WorkLabels {
     work: &'static str,
@@ -232,6 +234,7 @@ fn saturating_i64(n: u64) -> i64 {
 
 impl Metrics {
     /// Updates the role, readiness and replication metrics from the instance's status.
+    /// `acks_present` is the number of synchronous standbys that are streaming.
     pub fn record_status(&self, status: &Status, acks_present: usize) {
         for (role, name) in [
             (InstanceRole::Starting, "Starting"),
@@ -314,9 +317,9 @@ impl Metrics {
             .inc_by(errors.saturating_sub(self.client_errors.get()));
     }
 
-    pub fn record_job_duration(&self, work: &'static str, duration: Duration) {
+    pub fn record_job_duration(&self, job_type: &'static str, duration: Duration) {
         self.job_seconds
-            .get_or_create(&WorkLabels { work })
+            .get_or_create(&WorkLabels { work: job_type })
             .set(duration.as_secs_f64());
     }
 

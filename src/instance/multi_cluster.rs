@@ -1,4 +1,6 @@
-//! Gives an instance a merged view of a store that spans several Kubernetes clusters.
+//! Gives an instance manager a merged view of a store (one replicated PostgreSQL cluster, described
+//! by a `PrivacyDataStore`) that spans several Kubernetes clusters. Below, "cluster" means a
+//! Kubernetes cluster.
 //!
 //! Each cluster's API server lists only the local instances. The instances exchange the rest as
 //! [`report`]s, and [`remote_clusters`] merges them into one store object that the other modules

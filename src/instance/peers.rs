@@ -1,4 +1,5 @@
-//! Authenticated messaging between the instances of a store.
+//! Messaging over mutual TLS between the instance managers of a store (one replicated PostgreSQL
+//! cluster). The failover agent uses it for heartbeats, votes and status reports.
 //!
 //! This module manages connections, authenticates peers and detects that a peer's process has
 //! exited. Message bodies are opaque to it. Peer names come only from certificates of the store's

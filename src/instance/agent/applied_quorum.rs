@@ -1,4 +1,5 @@
-//! Tracks which quorum configuration PostgreSQL currently enforces, for the agent's view.
+//! Tracks the `synchronous_standby_names` (the quorum configuration) that the failover agent last
+//! applied to PostgreSQL, so that the instance manager can check and report it.
 
 use std::time::Instant;
 

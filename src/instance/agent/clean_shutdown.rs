@@ -1,4 +1,5 @@
-//! Shuts down the primary cleanly for a switchover.
+//! The failover agent's clean shutdown of the primary's PostgreSQL for a switchover. The successor
+//! is the standby that is to become the next primary.
 //!
 //! The shutdown waits until the final checkpoint is on disk and the successor has received it. It
 //! does not wait for other standbys, which can stream the rest from the successor. The end of the
@@ -108,8 +109,8 @@ impl LocalPostgres {
         };
         let process = process_tree.postmaster();
         let _ = process.signal(Signal::SIGINT);
-        // The shutdown checkpoint would wait until each logical consumer has confirmed everything, which some never do. They resume
-        // from their slots.
+        // The shutdown checkpoint would wait until each logical consumer has confirmed everything,
+        // which some never do. They resume from their slots.
         for sender in &senders.logical {
             let _ = sender.signal(Signal::SIGTERM);
         }
@@ -136,7 +137,7 @@ impl LocalPostgres {
     /// Returns whether all WAL is on disk and on the standbys, and the only remaining backends
     /// belong to clients that connected during the shutdown. PostgreSQL rejects such a client only
     /// after receiving its startup packet. That is slow for a distant client and takes a minute for
-    /// a silent one, during which the store would have no primary.
+    /// a silent one, during which there would be no primary.
     fn has_only_unauthenticated_backends(&self, postmaster: ProcessId) -> bool {
         // If the processes cannot be listed, let the shutdown take its normal course.
         wal::shutdown_end_lsn(&self.data_dir).is_some()

@@ -1,4 +1,6 @@
-//! Connects the agent to the store's instances in other Kubernetes clusters.
+//! The failover agent's status exchange for a store (one replicated PostgreSQL cluster) that spans
+//! several Kubernetes clusters. Here, "cluster" means a Kubernetes cluster, and its *report* lists
+//! its instances and their status.
 //!
 //! The agent sends the local cluster's report when the report changes, when a remote instance
 //! becomes reachable, and periodically. It forwards incoming reports to [`crate::multi_cluster`]
@@ -25,7 +27,8 @@ pub struct ClusterLink {
     remote_reports: mpsc::Sender<(String, ClusterReport)>,
     remote_detection_seconds: watch::Receiver<Vec<u32>>,
     last_sent_at: Option<Instant>,
-    /// The newest configuration seen in a primary's heartbeat.
+    /// The newest failover configuration (primary, voters and quorum) seen in a primary's
+    /// heartbeat.
     primary_configuration: Option<Configuration<String>>,
     /// The (term, version) of the configuration from which the desired configuration was last
     /// computed.

@@ -1,4 +1,6 @@
-//! Derives the desired set of voters from the store. The functions here are pure.
+//! Derives from the `PrivacyDataStore` resource which PostgreSQL instances should vote in elections
+//! of the primary, and which may be elected. The failover agent passes the result to the election
+//! state machine. The functions here are pure.
 
 use std::collections::BTreeSet;
 
@@ -8,9 +10,10 @@ use domicile_api::{PrivacyDataStore, names};
 use domicile_failover::{Configuration, DesiredConfiguration, Durability};
 
 /// Returns the desired voters and primary candidates: the instances that the operator lists, with
-/// the volume IDs that they report. The result excludes the witness.
+/// the volume IDs that they report. The result excludes the witness (the tie-breaking voter without
+/// data).
 ///
-/// `me` is this instance's voter ID, and `current` is its current configuration.
+/// `me` is this instance's voter ID (`NAME/VOLUME`), and `current` is its current configuration.
 pub(super) fn desired_configuration(
     store: &PrivacyDataStore,
     current: Option<&Configuration<String>>,
@@ -62,8 +65,8 @@ pub(super) fn desired_configuration(
     desired
 }
 
-/// Returns the current voters of the clusters that have never reported, each with its current
-/// eligibility as a primary.
+/// Returns the current voters of the remote Kubernetes clusters that have never reported, each with
+/// its current eligibility as a primary.
 fn voters_of_silent_clusters(
     store: &PrivacyDataStore,
     current: Option<&Configuration<String>>,

@@ -1,9 +1,10 @@
-//! Starts a standby's WAL receiver while the elected primary is still being promoted.
+//! Shortens a failover: the failover agent starts this standby's WAL receiver while the elected
+//! primary is still being promoted.
 //!
 //! A new primary cannot acknowledge commits until a standby streams from it. Across regions, most
 //! of that delay is work that needs no primary: reloading the configuration and starting the
 //! receiver process. This module overlaps that work with the promotion. No data passes between the
-//! receiver and the new primary until the protocol tells this instance to follow it.
+//! receiver and the new primary until the failover protocol tells this instance to follow it.
 
 use std::time::{Duration, Instant};
 
@@ -22,8 +23,8 @@ pub(super) struct ExpectedUpstream {
 }
 
 impl Agent {
-    /// Returns the term and voter ID of the primary that is about to be promoted, if this instance
-    /// has accepted its configuration and has no upstream.
+    /// Returns the term (election number) and voter ID of the primary that is about to be promoted,
+    /// if this instance has accepted its configuration and has no upstream.
     fn elected_primary(&self) -> Option<(u64, &String)> {
         let durable = self.node.persistent_state();
         let configuration = durable.configuration.as_ref()?;

@@ -1,8 +1,8 @@
-//! Applies the failover protocol's effects: disk writes, messages, PostgreSQL operations and log
-//! events.
+//! Executes the effects (actions) that the election state machine returns to the failover agent:
+//! disk writes, peer messages, PostgreSQL operations and log events.
 //!
-//! Effects are applied strictly in order. In particular, nothing follows a promise until that
-//! promise is on disk.
+//! Effects are applied strictly in order. In particular, nothing follows a vote until that vote is
+//! on disk.
 
 use std::time::Duration;
 
@@ -15,6 +15,8 @@ use super::{Agent, voter_ids};
 use domicile_failover::{Effect, FailoverMilestone, Message, PersistentState};
 
 impl Agent {
+    /// Executes one effect. Slow PostgreSQL operations are only queued or started, and report their
+    /// results later.
     pub(super) async fn apply_effect(&mut self, effect: Effect<String>) {
         match effect {
             Effect::Persist(state) => self.persist(state).await,
@@ -31,7 +33,7 @@ impl Agent {
                 );
                 self.following.upstream = None;
             }
-            Effect::EnforceQuorum(rule) => self.operations.push(Operation::EnforceQuorum(rule)),
+            Effect::EnforceQuorum(quorum) => self.operations.push(Operation::EnforceQuorum(quorum)),
             Effect::Promote => self.operations.push(Operation::Promote),
             Effect::ExtendLease { until } => {
                 if let Some(postmaster) = self.postgres.server.live_postmaster() {
@@ -55,8 +57,8 @@ impl Agent {
     }
 
     /// Writes the durable state, and retries until it succeeds. The agent sends no vote or
-    /// heartbeat in the meantime. If the write takes too long, the lease expires and the watchdog
-    /// kills PostgreSQL.
+    /// heartbeat in the meantime. If the write takes too long, the primary's lease expires and the
+    /// watchdog process kills PostgreSQL.
     pub(super) async fn persist(&mut self, state: PersistentState<String>) {
         loop {
             match self.state_file.write(&state) {

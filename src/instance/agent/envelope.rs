@@ -1,6 +1,8 @@
-//! Wire format of the failover protocol's messages between two agents.
+//! JSON wire format of the election messages that the failover agents of two PostgreSQL instances
+//! exchange.
 //!
-//! An encoded message always fits in one frame, regardless of the store's age.
+//! An encoded message always fits in one frame of the peer connection, however many failovers have
+//! taken place.
 
 use std::net::IpAddr;
 
@@ -8,7 +10,8 @@ use serde::{Deserialize, Serialize};
 
 use domicile_failover::Message;
 
-/// A protocol message with the voter IDs of its sender and recipient, and the sender's address.
+/// A failover protocol message with the voter IDs (`NAME/VOLUME`) of its sender and recipient, and
+/// the sender's address.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Envelope {
     pub(super) from: String,

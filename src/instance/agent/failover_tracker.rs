@@ -1,6 +1,7 @@
-//! Records and logs the milestones of a failover, and the reason why an election is stalled.
+//! Records and logs, for the failover agent, the milestones of a PostgreSQL failover (failure
+//! detected, old primary fenced, elected, promoted), and the reason why an election is stalled.
 //!
-//! This state is for reporting only and does not influence the protocol.
+//! This state is for reporting only and does not influence the election.
 
 use jiff::Timestamp;
 use tracing::{info, warn};
@@ -49,7 +50,8 @@ impl FailoverTracker {
         self.stall_reason
     }
 
-    /// Records and logs a milestone. `term` is the term of this instance's configuration.
+    /// Records and logs a milestone. `term` is the term (election number) of this instance's
+    /// configuration.
     pub(super) fn record(&mut self, milestone: FailoverMilestone<String>, term: Term) {
         let now = Some(Timestamp::now());
         match milestone {
@@ -89,7 +91,8 @@ impl FailoverTracker {
                 term,
                 reason: cause,
             } => {
-                // The watchdog stays on guard until PostgreSQL is gone: this process may be frozen before that.
+                // The watchdog stays on guard until PostgreSQL is gone: this process may be frozen
+                // before that.
                 warn!(term, reason = cause, "stepping down as primary");
             }
             FailoverMilestone::Blocked(cause) => {
@@ -102,7 +105,8 @@ impl FailoverTracker {
     }
 
     /// Returns the reason for the failover, as the API names it. `direct` means that the primary's
-    /// failure was observed, rather than inferred from a timeout.
+    /// failure was observed, rather than inferred from a timeout. `FOUNDING` is the first election
+    /// after `initdb`, and `HAND_OVER` is a switchover.
     fn failover_reason(&self, term: Term, direct: bool) -> &'static str {
         if term <= 1 {
             failover_reasons::FOUNDING

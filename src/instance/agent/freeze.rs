@@ -1,13 +1,15 @@
-//! Freezes the instance for a failover drill, as if its machine had hung: PostgreSQL is suspended
-//! and the agent is silent.
+//! Freezes the instance for a failover drill (a chaos test), as if its machine had hung: PostgreSQL
+//! is suspended, and the failover agent (the task that votes in elections) is silent. The drill
+//! requests this with the `stand-still` annotation (`StandStill`) on the `PrivacyDataStore`.
 //!
 //! PID 1 cannot be stopped from inside its container, so the agent simulates this by neither voting
 //! nor responding. Its peers observe the same as in a real outage. The manager's loop keeps
 //! running, leaves PostgreSQL alone, and reports the reason.
 //!
 //! The freeze ends when the request expires, when the annotation is removed, or when the manager
-//! stops. If the agent hangs, the watchdog kills PostgreSQL. An expired request never starts a
-//! freeze, and PostgreSQL never resumes after its lease has expired (see [`decision`]).
+//! stops. If the agent hangs, a separate watchdog process kills PostgreSQL. An expired request
+//! never starts a freeze, and PostgreSQL never resumes after its lease (a primary's time limit for
+//! serving) has expired (see [`decision`]).
 
 mod decision;
 

@@ -1,5 +1,7 @@
-//! Handles the agent's inputs: peer messages, witness events, messages from the manager, and store
-//! updates.
+//! Translates the failover agent's inputs into events for the state machine that elects the
+//! PostgreSQL primary. The inputs are messages from other instances, from the witness (the
+//! tie-breaking voter without data) and from the instance manager's reconcile loop, which also
+//! forwards updates of the store (the `PrivacyDataStore` resource).
 //!
 //! A sender's instance name is trusted only if it matches the peer's certificate.
 
@@ -23,6 +25,8 @@ use domicile_failover::{DesiredConfiguration, Event, Node};
 use domicile_shared::clock::boottime_ms;
 
 impl Agent {
+    /// Handles a message from another instance, or a change in its reachability. Returns the event
+    /// for the state machine, if any.
     pub(super) fn on_peer(&mut self, event: PeerEvent) -> Option<Event<String>> {
         match event {
             PeerEvent::Message { from, body } => {
@@ -100,6 +104,8 @@ impl Agent {
         self.peers.set_peers(peers);
     }
 
+    /// Handles a message from the instance manager. Returns the event for the state machine, if
+    /// any.
     pub(super) async fn on_input(&mut self, input: AgentInput) -> Option<Event<String>> {
         match input {
             AgentInput::Store(store) => return self.on_store_update(store).await,
@@ -199,6 +205,8 @@ impl Agent {
         self.peers.set_detection_timeout(detection);
     }
 
+    /// Returns the voters and primary candidates that `store` calls for, including a witness if one
+    /// is needed.
     fn compute_desired_configuration(
         &mut self,
         store: &PrivacyDataStore,

@@ -1,7 +1,9 @@
-//! Keeps a watchdog process running while PostgreSQL serves as the primary.
+//! The failover agent's handle to the watchdog, a separate process that guards PostgreSQL while it
+//! serves as the primary.
 //!
-//! The watchdog kills PostgreSQL when the lease expires, even if the agent hangs. This module only
-//! passes on the expiry time; the protocol renews the lease.
+//! A primary may serve only until its *lease* expires, which a majority of the voters must keep
+//! extending. The watchdog then kills PostgreSQL, even if the agent hangs. This module only passes
+//! on the expiry time; the failover protocol extends the lease.
 
 use std::path::PathBuf;
 

@@ -1,6 +1,8 @@
-//! Runs operations on PostgreSQL one at a time, in a task separate from the agent's loop.
+//! Queues the failover agent's operations on PostgreSQL (such as promote, shut down and status
+//! queries), and runs them one at a time in a task separate from the agent's loop.
 //!
-//! A canceled operation has always stopped before the following detach begins. The `outcomes`
+//! A *detach* (stopping the WAL receiver, or PostgreSQL itself on a primary) cancels all other
+//! operations, and a canceled operation has always stopped before the detach begins. The `outcomes`
 //! module interprets the results.
 
 use std::collections::VecDeque;
@@ -40,11 +42,17 @@ pub(super) enum Operation {
 
 /// The result of an [`Operation`].
 pub(super) enum OperationOutcome {
+    /// Holds the end of the local WAL, if known.
     Detached(Option<u64>),
+    /// Holds the quorum, and the end of the WAL after it took effect.
     QuorumEnforced(SyncQuorum<String>, u64),
+    /// Holds the new timeline, and the LSN at which it forked.
     Promoted(u32, u64),
+    /// Holds the end of the WAL, if the shutdown was clean.
     Stopped(Option<u64>),
+    /// Holds the LSN at which replay ended.
     Replayed(u64),
+    /// Holds the upstream's voter ID, and the LSN received from it.
     Received(String, u64),
     Standbys(ReplicationStatus),
     Terminated,

@@ -1,8 +1,8 @@
-//! Translates the results of PostgreSQL operations into protocol events, and handles failed
-//! operations.
+//! Translates the results of the failover agent's PostgreSQL operations into events for the state
+//! machine that elects the primary, and handles failed operations.
 //!
-//! A detach or termination is never abandoned, and its completion is always reported to the
-//! protocol.
+//! A detach (stopping the WAL receiver, or PostgreSQL on a primary) or a termination is never
+//! abandoned, and its completion is always reported to the state machine.
 
 use tracing::{debug, error, warn};
 
@@ -11,12 +11,13 @@ use super::operations::{FailedOperation, Operation, OperationOutcome};
 use domicile_failover::Event;
 
 impl Agent {
+    /// Records an operation's result, and returns the event for the state machine, if any.
     pub(super) async fn on_outcome(&mut self, outcome: OperationOutcome) -> Option<Event<String>> {
         match outcome {
             OperationOutcome::Detached(end) => {
                 self.following.upstream = None;
-                // Disarm the watchdog if PostgreSQL is gone, or is a standby whose promotion never
-                // began.
+                // Disarm the watchdog (which kills a primary whose lease expires) if PostgreSQL is
+                // gone, or is a standby whose promotion never began.
                 if self.postgres.server.live_postmaster().is_none()
                     || !self.postgres.server.is_writable()
                 {
@@ -58,6 +59,8 @@ impl Agent {
         }
     }
 
+    /// Logs a failed operation. Stops PostgreSQL if the promotion failed or a primary has been
+    /// unresponsive for too long, and otherwise retries a failed quorum change.
     async fn on_failure(&mut self, operation: FailedOperation, error: &anyhow::Error) {
         let error = format!("{error:#}");
         match operation {

@@ -1,4 +1,5 @@
-//! Schedules the queries that poll PostgreSQL's replication state.
+//! Schedules the queries with which the failover agent polls the local PostgreSQL's replication
+//! state.
 //!
 //! Tracks when PostgreSQL last responded and how long each standby has been streaming. No poll
 //! starts while another operation is running or queued.
@@ -95,8 +96,8 @@ impl Agent {
         self.operations.push(operation);
     }
 
-    /// Returns the query to poll with and its interval, which is shorter while the protocol is
-    /// waiting for the result.
+    /// Returns the query to poll with and its interval, which is shorter while the failover
+    /// protocol is waiting for the result.
     fn next_poll(&self) -> Option<(Operation, Duration)> {
         let rebuilding = self.node.persistent_state().rebuilding;
         match self.node.local_state() {

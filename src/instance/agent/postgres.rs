@@ -1,5 +1,7 @@
-//! The operations that the failover protocol performs on the local PostgreSQL: detach, follow,
-//! promote and status queries.
+//! The failover agent's operations on the local PostgreSQL: detach (stop the WAL receiver, or
+//! PostgreSQL itself on a primary), follow (stream from an upstream), promote, and status queries.
+//! An upstream with high latency is called *distant*, and is reached through the *relay*, a local
+//! proxy that opens replication connections in advance.
 //!
 //! Quorum changes are in `enforce_quorum`, and the switchover shutdown is in `clean_shutdown`. Each
 //! operation is bounded in time and can be canceled at any point in favor of a detach. A detach
@@ -271,7 +273,8 @@ impl LocalPostgres {
     }
 
     /// Configures the standby to stream from `upstream`, through the relay if the upstream is
-    /// distant. `wal_end` is the end of the local WAL, if known.
+    /// distant. `wal_end` is the end of the local WAL, if known. With `use_slot`, the WAL receiver
+    /// uses this instance's replication slot on the upstream.
     pub fn follow(
         &self,
         certificate: &Certificate,
@@ -390,6 +393,7 @@ impl LocalPostgres {
         Ok(status)
     }
 
+    /// Returns the shared SQL session, connecting first if it is missing or closed.
     pub(super) async fn ensure_session<'a>(
         &self,
         session_guard: &'a mut Option<Session>,

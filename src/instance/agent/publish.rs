@@ -1,4 +1,5 @@
-//! Builds the [`AgentView`] and publishes it to the rest of the instance whenever it changes.
+//! Builds the [`AgentView`], a snapshot of the failover agent's state (such as who is primary, the
+//! quorum and the upstream), and publishes it to the instance manager whenever it changes.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +13,7 @@ use domicile_failover::{Node, last_common_era};
 use domicile_shared::clock::boottime_ms;
 
 impl AgentView {
-    /// Builds a view of voter `me` from the protocol's state alone.
+    /// Builds a view of voter `me` from the election state machine alone.
     pub(super) fn from_node(node: &Node<String>, me: &str) -> Self {
         Self {
             me: me.to_owned(),
@@ -110,7 +111,8 @@ impl Agent {
         })
     }
 
-    /// Describes why there is no primary, as far as this instance knows.
+    /// Describes why there is no primary, as far as this instance knows, including any error of the
+    /// witness (the tie-breaking voter).
     fn stall_message(&self) -> Option<String> {
         let reason = self.failover_tracker.stall_reason()?;
         let witness = self

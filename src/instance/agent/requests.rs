@@ -1,8 +1,8 @@
-//! Acts on requests that a user or the operator makes through the store: switchover, accepting data
-//! loss, and fencing.
+//! The failover agent's handling of requests that a user or the operator makes on the store (the
+//! `PrivacyDataStore` resource): switchover, forced promotion with accepted data loss, and fencing.
 //!
-//! A request that had no effect is retried after a delay. Requests for another term or another
-//! instance are ignored.
+//! A request that had no effect is retried after a delay. Requests for another term (election
+//! number) or another instance are ignored.
 
 use std::time::{Duration, Instant};
 
@@ -15,13 +15,14 @@ use domicile_failover::{Event, LocalState, Role};
 
 /// Delay before a request that had no effect is retried.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
-/// How long a requested switchover waits for its target's failover slots. A slot without a consumer may never synchronize.
+/// How long a requested switchover waits for its target's failover slots (logical replication slots
+/// that are synchronized to standbys). A slot without a consumer may never synchronize.
 const SLOT_SYNC_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The requests that the agent has acted on.
 #[derive(Default)]
 pub(super) struct RequestState {
-    /// Target, term and time of the last switchover attempt.
+    /// Target instance (empty for any standby), term and time of the last switchover attempt.
     last_switchover: Option<(String, u64, Instant)>,
     /// When the agent last acted on a request to accept data loss.
     loss_accepted_at: Option<Instant>,

@@ -1,4 +1,5 @@
-//! Tracks whether the instance may shut down, which a primary may do only after a switchover.
+//! Tracks, for the failover agent, whether this PostgreSQL instance may shut down. A primary may do
+//! so only after a switchover.
 
 #[derive(Default)]
 pub(super) struct ShutdownState {
@@ -22,7 +23,7 @@ impl ShutdownState {
     }
 
     /// Returns whether no switchover remains to be done. This includes a primary that stopped
-    /// serving for another reason.
+    /// serving for another reason. `serving` is whether this instance is the serving primary.
     pub(super) fn may_shut_down(&self, serving: bool) -> bool {
         self.stopped_for_switchover || (self.requested && !serving)
     }

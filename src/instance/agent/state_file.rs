@@ -1,4 +1,5 @@
-//! Stores the voter's durable state on the volume.
+//! Stores the failover agent's election state (its latest vote, accepted configuration and WAL
+//! history) on the data volume, so that the instance keeps its votes across a restart.
 //!
 //! The state is written in place, alternating between two preallocated files. A full disk therefore
 //! cannot prevent a vote, and a torn write cannot destroy the previous state. A write returns only
@@ -16,9 +17,9 @@ use sha2::{Digest as _, Sha256};
 use domicile_failover::PersistentState;
 use domicile_shared::files;
 
-/// Size of each file, in bytes. A state with nine voters takes a few kilobytes, and a full era
-/// history about ten more. The size also accommodates states from earlier versions, which kept all
-/// eras.
+/// Size of each file, in bytes. A state with nine voters takes a few kilobytes, and a full history
+/// of eras (the WAL ranges of past primaries) about ten more. The size also accommodates states
+/// from earlier versions, which kept all eras.
 const FILE_SIZE: usize = 256 << 10;
 const FILE_NAMES: [&str; 2] = ["failover-a.json", "failover-b.json"];
 const DIGEST_HEX_LEN: usize = 64;
@@ -39,8 +40,8 @@ struct StateRecord {
 impl StateFile {
     /// Opens the files in `dir`, and returns the most recent state, if any.
     ///
-    /// Fails if a file is corrupt and neither holds a valid state, because continuing could break a
-    /// promise.
+    /// Fails if a file is corrupt and neither holds a valid state, because continuing could
+    /// contradict a vote that this instance has already cast.
     pub fn open(dir: &Path) -> anyhow::Result<(Self, Option<PersistentState<String>>)> {
         let mut newest: Option<StateRecord> = None;
         let mut torn = 0;

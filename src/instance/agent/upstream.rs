@@ -1,4 +1,5 @@
-//! Configures the standby to stream from the upstream that the protocol has chosen.
+//! The failover agent's control of `primary_conninfo`: configures this standby to stream WAL from
+//! the upstream instance that the failover protocol has chosen.
 //!
 //! If the upstream's address is not known yet, the configuration is deferred until it is.
 
@@ -25,7 +26,7 @@ pub(super) struct UpstreamState {
 }
 
 impl Agent {
-    /// Makes `voter` the upstream.
+    /// Makes the instance with the voter ID `voter` (`NAME/VOLUME`) the upstream.
     pub(super) fn start_following(&mut self, voter: &str) {
         let wal_end = self.local_wal_end();
         self.following = UpstreamState {
@@ -62,7 +63,8 @@ impl Agent {
         }
     }
 
-    /// Reconnects a WAL receiver that started without its slot during an election, if its upstream is the serving primary by now.
+    /// Reconnects a WAL receiver that started without its slot during an election, if its upstream
+    /// is the serving primary by now.
     pub(super) fn follow_with_slot(&mut self) {
         if !self.operations.is_running()
             && self.following.upstream.is_some()
@@ -120,8 +122,8 @@ impl Agent {
         LocalWalEnd::from_history(&self.node.persistent_state().history, *end)
     }
 
-    /// Tells the relay to open connections in advance to the instances that could become the
-    /// upstream.
+    /// Tells the relay (the local proxy for replication from distant instances) to open connections
+    /// in advance to the instances that could become the upstream.
     pub(super) fn prepare_relay_sessions(&self) {
         let upstream = self.following.upstream.as_ref().map(|u| u.name.as_str());
         let is_primary = self.node.local_state() == &LocalState::Primary;

@@ -1,4 +1,6 @@
-//! The types through which the manager and the agent communicate.
+//! The types through which two tasks in a PostgreSQL pod communicate: the instance manager, which
+//! runs PostgreSQL, and the failover agent, which takes part in electing the primary. The *store*
+//! is the `PrivacyDataStore` resource of their replicated PostgreSQL cluster.
 //!
 //! The manager reports facts and makes no failover decisions. It starts or clones PostgreSQL as
 //! [`AgentView::desired_mode`] requires.
@@ -54,7 +56,7 @@ pub enum AgentInput {
 /// The agent's state, as published to the rest of the instance.
 #[derive(Clone, Debug, PartialEq)]
 pub struct AgentView {
-    /// This instance's voter ID.
+    /// This instance's voter ID, `NAME/VOLUME`.
     pub me: String,
     /// The mode in which PostgreSQL must run.
     pub desired_mode: DesiredMode<String>,
@@ -64,7 +66,7 @@ pub struct AgentView {
     pub configuration: Option<Configuration<String>>,
     /// The configuration that the current primary reports in its heartbeats.
     pub primary_configuration: Option<Configuration<String>>,
-    /// The eras of the local WAL.
+    /// The eras of the local WAL. An era is the WAL range that one elected primary wrote.
     pub history: EraHistory,
     /// The instance name of the serving primary, if known.
     pub primary: Option<String>,
@@ -82,15 +84,17 @@ pub struct AgentView {
     pub has_held_data: bool,
     /// The most recently learned address of each instance.
     pub addresses: BTreeMap<String, IpAddr>,
-    /// The distant instances to which the relay has a connection ready.
+    /// The distant instances to which the relay (the local replication proxy) has a connection
+    /// ready.
     pub relay_sessions: Vec<String>,
     /// Whether the fence annotation names this instance.
     pub fenced: bool,
-    /// Set while a drill has frozen this instance. The manager must then leave PostgreSQL alone.
+    /// Set while a failover drill (a chaos test) has frozen this instance. The manager must then
+    /// leave PostgreSQL alone.
     pub freeze_message: Option<String>,
     /// Why there is no primary, as far as this instance knows.
     pub stall_message: Option<String>,
-    /// Why the bucket witness cannot vote.
+    /// Why the witness (the tie-breaking voter) cannot vote, if it is stored in a bucket.
     pub witness_error: Option<String>,
     /// The last failover that made this instance the primary.
     pub failover: Option<FailoverMilestones>,
@@ -101,14 +105,14 @@ pub struct AgentView {
 /// The milestones of one failover.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct FailoverMilestones {
-    /// The new term.
+    /// The new term (election number).
     pub term: u64,
     pub previous_primary: Option<String>,
     /// One of the API's failover reasons.
     pub reason: &'static str,
     /// When the old primary was declared dead.
     pub detected_at: Option<Timestamp>,
-    /// When enough voters had detached from the old primary.
+    /// When enough voters had stopped streaming from the old primary.
     pub fenced_at: Option<Timestamp>,
     /// When a majority accepted the new primary.
     pub elected_at: Option<Timestamp>,

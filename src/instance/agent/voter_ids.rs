@@ -1,4 +1,5 @@
-//! Formats and parses voter IDs.
+//! Formats and parses voter IDs, which identify the voters in elections of the PostgreSQL primary:
+//! the instances, and the witness (a tie-breaking voter that is only a stored object).
 //!
 //! An instance's voter ID is `NAME/VOLUME`: the name is stable, and the volume ID identifies the
 //! storage that holds the votes. The witness's ID is `witness/UID`. A recreated volume or witness

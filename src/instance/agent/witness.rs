@@ -1,10 +1,11 @@
-//! Client for the witness: a passive voter whose state is an object in the API server or in a
-//! bucket.
+//! The failover agent's client for the witness: a passive voter that breaks ties in elections of
+//! the PostgreSQL primary. Its state is a ConfigMap or an object in a bucket (the *witness
+//! object*).
 //!
 //! The instance that needs the witness's vote computes it on the witness's behalf. A background
-//! task runs one round at a time: it reads the object, lets the protocol compute the responses,
-//! writes the object back with compare-and-swap, and only then delivers the responses. The task
-//! also measures how long the primary has not written a heartbeat to the object.
+//! task runs one round at a time: it reads the object, lets the failover protocol compute the
+//! responses, writes the object back with compare-and-swap, and only then delivers the responses.
+//! The task also measures how long the primary has not written a heartbeat to the object.
 //!
 //! Every call has a timeout, after which the witness counts as a voter that did not respond. A
 //! message for an object with another UID gets no response. Unparsable content is an error, and is
@@ -54,7 +55,7 @@ pub enum WitnessEvent {
 pub struct WitnessContext {
     /// Time without a heartbeat after which the primary is considered dead.
     pub detection: Millis,
-    /// The term whose primary is known to be down.
+    /// The term (election number) whose primary is known to be down.
     pub dead_term: Option<Term>,
 }
 
@@ -170,6 +171,8 @@ struct WitnessWorker {
     shared: Arc<SharedState>,
     events: mpsc::UnboundedSender<WitnessEvent>,
     watch: HeartbeatMonitor,
+    /// The witness's voter ID. `None` before the first read, and `Some(None)` if the object does
+    /// not exist.
     observed_voter: Option<Option<String>>,
     /// The witness's voter ID and progress after the last round, used to detect a rollback.
     last_progress: Option<(String, Progress)>,
@@ -340,7 +343,7 @@ async fn with_timeout<T>(
 }
 
 /// Parses the witness's state. An empty object, or one that was restored with another object's
-/// state, is a voter that has promised nothing yet.
+/// state, is a voter that has not voted yet.
 fn parse_register(voter: &str, text: Option<&str>) -> anyhow::Result<WitnessState<String>> {
     let new = || WitnessState::new(voter.to_owned());
     let Some(text) = text.filter(|t| !t.is_empty()) else {

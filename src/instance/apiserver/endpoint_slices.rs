@@ -1,6 +1,9 @@
-//! Updates the EndpointSlices behind the store's Services.
+//! Updates, from the instance manager, the EndpointSlices behind PostgreSQL's read-write and
+//! read-only Services.
 //!
-//! An update never overwrites a slice from a later term, or one that has changed since it was read.
+//! Each slice is annotated with the *term* (election number) of the primary that it was written
+//! for. An update never overwrites a slice from a later term, or one that has changed since it was
+//! read.
 
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions, EndpointSlice};
 
@@ -15,7 +18,8 @@ use crate::apiserver::store_view::Endpoints;
 use domicile_api::labels;
 
 /// Updates an EndpointSlice if its content differs from `desired`. Returns whether it was written.
-/// `last_synced` caches the result for `RESYNC_INTERVAL`.
+/// `last_synced` holds the endpoints of the last successful sync and its time. The same endpoints
+/// are not checked again within `RESYNC_INTERVAL`.
 pub(super) async fn sync_slice(
     slices: &Api<EndpointSlice>,
     name: &str,

@@ -1,8 +1,9 @@
-//! The interface between an instance and the API server, and accessors for the `PrivacyDataStore`.
+//! The channels between a PostgreSQL instance and the API server, and accessors for the store (the
+//! `PrivacyDataStore` resource that describes the replicated PostgreSQL cluster).
 //!
 //! The parent module connects the channels to a real API server; tests feed them directly. The last
 //! known store is kept while the API server is unreachable, and is never replaced by one with an
-//! older term.
+//! older term (the number of the latest election of a primary).
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -33,7 +34,7 @@ pub struct ApiChannels {
     pub witness: Arc<dyn WitnessStorage>,
 }
 
-/// Storage for the witness object, with compare-and-swap.
+/// Storage for the witness object (the tie-breaking voter in elections), with compare-and-swap.
 pub trait WitnessStorage: Send + Sync + std::fmt::Debug {
     /// Reads the object, bypassing any cache. Returns `None` if it does not exist.
     fn read(&self) -> BoxFuture<'_, anyhow::Result<Option<ConfigMap>>>;
@@ -175,8 +176,8 @@ pub fn term(store: &PrivacyDataStore) -> i64 {
     store.status.as_ref().and_then(|s| s.term).unwrap_or(0)
 }
 
-/// Returns the store's system identifier. Falls back to the primary's until the operator has
-/// recorded it.
+/// Returns the store's PostgreSQL system identifier. Falls back to the primary's until the operator
+/// has recorded it.
 #[must_use]
 pub fn system_identifier(store: &PrivacyDataStore) -> Option<&str> {
     let status = store.status.as_ref()?;
@@ -247,7 +248,8 @@ pub fn is_fenced(store: &PrivacyDataStore, instance: &str) -> bool {
     annotation(store, labels::FENCE).is_some_and(|v| v.split(',').any(|n| n.trim() == instance))
 }
 
-/// Returns the freeze request that names the instance, even if it has expired.
+/// Returns a failover drill's request to suspend the instance (the `stand-still` annotation), even
+/// if it has expired.
 #[must_use]
 pub fn freeze_request(store: &PrivacyDataStore, instance: &str) -> Option<StandStill> {
     let request = StandStill::read(annotation(store, labels::STAND_STILL)?)?;

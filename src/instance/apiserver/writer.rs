@@ -1,8 +1,9 @@
-//! Writes the instance's status and the store's EndpointSlices to the API server.
+//! Writes a PostgreSQL instance's entry in the status of its store (the `PrivacyDataStore`
+//! resource), and the EndpointSlices of the store's Services, to the API server.
 //!
 //! The status is applied under the instance's own field manager, either immediately or after a
 //! short debounce. The writer skips unchanged values, and never writes to a store with another UID
-//! or to an EndpointSlice from a later term.
+//! or to an EndpointSlice from a later term (a later election of the primary).
 
 use std::time::Duration;
 
@@ -49,10 +50,13 @@ pub(super) struct StatusWriter {
     stores: Api<PrivacyDataStore>,
     slices: Api<EndpointSlice>,
     config: InstanceConfig,
+    /// The status that was last written, and when.
     pub(super) written: Option<(StatusReport, Instant)>,
     /// When a status change that is not urgent was first deferred.
     deferred_since: Option<Instant>,
+    /// The endpoints last synced to the read-write EndpointSlice, and when.
     read_write: Option<(Endpoints, Instant)>,
+    /// The same for the read-only EndpointSlice.
     read_only: Option<(Endpoints, Instant)>,
     /// The term of the last failover, and when the read-write Service was first pointed at this
     /// instance in that term.
@@ -214,6 +218,7 @@ impl StatusWriter {
         }
     }
 
+    /// Returns whether `report` must be written, given the last write and the watched store `view`.
     fn needs_write(
         &self,
         report: &StatusReport,
@@ -249,6 +254,8 @@ impl StatusWriter {
             || observed.map(own_fields).as_ref() != Some(&report.entry)
     }
 
+    /// Writes `report` with server-side apply. The status field `elsewhere` lists the instances in
+    /// other Kubernetes clusters.
     async fn patch_status(
         &self,
         desired: &StatusPatch,

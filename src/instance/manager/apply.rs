@@ -1,4 +1,6 @@
-//! Executes the step that `plan` has chosen. Long-running steps are started as background jobs.
+//! The apply phase of the instance manager's reconcile loop: executes the step that `plan` has
+//! chosen, such as running `initdb`, cloning the primary, or starting or stopping PostgreSQL.
+//! Long-running steps are started as background jobs.
 
 use super::Manager;
 use super::plan::NextStep;

@@ -1,7 +1,8 @@
-//! Supervises the archiver process while backups are enabled.
+//! The instance manager's supervision of the archiver, a child process that uploads WAL and base
+//! backups to the backup bucket. It runs while backups are enabled.
 //!
-//! The manager tells the archiver whether this instance is the primary and which base backup to
-//! take. It never waits for the archiver.
+//! In a file called the *directive*, the manager tells the archiver whether this instance is the
+//! primary and which base backup to take. It never waits for the archiver.
 
 use std::process::Stdio;
 use std::time::{Duration, Instant};
@@ -163,7 +164,8 @@ impl Manager {
         Ok(())
     }
 
-    /// Drops the archive slot, which would otherwise retain WAL that is never uploaded.
+    /// Drops the archiver's replication slot, which would otherwise retain WAL that is never
+    /// uploaded.
     async fn drop_archive_slot(&self, server_status: &ServerStatus) {
         if !server_status
             .slots

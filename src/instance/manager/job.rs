@@ -1,4 +1,5 @@
-//! Runs long jobs in the background: initdb, clone, rewind and cleanup.
+//! Runs the instance manager's long jobs on the PostgreSQL data directory in the background:
+//! initdb, clone, rewind and cleanup.
 //!
 //! Only one job runs at a time, and it never blocks the manager's loop.
 
@@ -87,7 +88,8 @@ impl Manager {
                     }
                 }
                 // The clone is a separate job, so that it starts from the primary's state at that
-                // time. A clone that is attributed to an earlier term would have to be repeated.
+                // time. A clone that is attributed to an earlier term (election) would have to be
+                // repeated.
                 Ok(Err(error)) if job.name == REWIND_JOB => {
                     info!(reason = %format!("{error:#}"), "the data directory was not rewound; re-cloning it instead");
                     self.rebuild.source_history = None;

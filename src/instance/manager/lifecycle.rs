@@ -1,4 +1,5 @@
-//! Starts, polls and stops PostgreSQL, and handles its exit.
+//! The instance manager's control of the PostgreSQL process: starts, polls and stops it, and
+//! handles its exit.
 //!
 //! `plan` decides when PostgreSQL runs and in which mode.
 
@@ -48,8 +49,8 @@ impl Manager {
         if let Some(certificate) = &self.secrets.certificate {
             certificate.install_server(&self.context.config.run_dir)?;
         }
-        // Always start without an upstream. Whatever this instance promised in earlier elections,
-        // it must not stream until the current primary is known.
+        // Always start without an upstream. However this instance voted in earlier elections, it
+        // must not stream until the current primary is known.
         wal_receiver::clear_upstream(&self.context.config.run_dir)?;
         // Always start with a quorum that no standby can satisfy, so that an accidentally promoted
         // standby cannot acknowledge commits.
@@ -236,10 +237,11 @@ impl Manager {
             return;
         }
         if responding_since.is_some_and(|since| since.elapsed() >= Duration::from_secs(60)) {
-            self.retry.failures = 0;
+            self.retry.failed_attempts = 0;
         }
-        // An expired lease is not a PostgreSQL failure, and a flapping network must not accumulate
-        // a long backoff. Wait briefly, because some processes may still be exiting.
+        // An expired lease (the primary lost contact with a majority of voters) is not a PostgreSQL
+        // failure, and a flapping network must not accumulate a long backoff. Wait briefly, because
+        // some processes may still be exiting.
         if killed && lease_expired {
             let reason = "PostgreSQL was killed because the primary lease expired";
             info!("{reason}");
@@ -265,7 +267,7 @@ impl Manager {
             let (free, size) = self.context.volume.space().unwrap_or(self.disk.space);
             // Use the maximum backoff, because each attempt runs crash recovery and writes to the
             // volume.
-            self.retry.failures = self.retry.failures.max(16);
+            self.retry.failed_attempts = self.retry.failed_attempts.max(16);
             format!(
                 "PostgreSQL stopped because the volume is full ({} of {} MiB free); increase spec.storage.size or free up space",
                 free >> 20,

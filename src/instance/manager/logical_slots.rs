@@ -1,7 +1,10 @@
-//! Keeps logical replication slots across a change of primary, and counts those that are lost.
+//! The instance manager's handling of logical replication slots: keeps them across a change of
+//! primary, and counts those that are lost.
 //!
-//! PostgreSQL 17 and later copy slots with the failover option to standbys. That needs `hot_standby_feedback`, so it is enabled only
-//! while such slots exist. Standbys learn of them from the primary's status entry, which has counts only: users choose slot names.
+//! PostgreSQL 17 and later copy slots with the failover option (*failover slots*) to standbys. That
+//! needs `hot_standby_feedback`, so it is enabled only while such slots exist. Standbys learn of
+//! them from the primary's entry in the status of the store (the `PrivacyDataStore`), which has
+//! counts only: users choose slot names.
 
 use std::collections::BTreeSet;
 
@@ -23,6 +26,7 @@ use domicile_failover::SyncQuorum;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct SlotCounts {
     logical: i32,
+    /// How many of the `logical` slots have the failover option.
     failover: i32,
 }
 
@@ -61,7 +65,8 @@ pub(super) struct SlotSync {
     primary: SlotCounts,
     /// This instance was the primary, and has not yet dropped its slots from that time.
     was_primary: bool,
-    /// The term of the last election that this instance won, and the number of slots lost in it.
+    /// The term (number) of the last election that this instance won, and the number of slots lost
+    /// in it.
     lost: Option<(u64, i32)>,
     /// The value of `synchronized_standby_slots`. `None` while the store has no failover slots.
     pub(super) standby_slots: Option<BTreeSet<String>>,
@@ -82,7 +87,8 @@ impl SlotSync {
             primary: primary.and_then(counts).unwrap_or_default(),
             was_primary: primary == Some(instance),
             lost: None,
-            // Starting without hot standby feedback would let the primary vacuum catalog rows that synchronized slots need.
+            // Starting without hot standby feedback would let the primary vacuum catalog rows that
+            // synchronized slots need.
             standby_slots: local.failover().map(|_| BTreeSet::new()),
         }
     }
@@ -111,14 +117,16 @@ impl SlotSync {
 }
 
 impl Manager {
-    /// Counts the slots lost in the last election, and selects the standbys that logical consumers wait for.
+    /// Counts the slots lost in the last election, and selects the standbys that logical consumers
+    /// wait for.
     pub(super) fn track_primary_slots(&mut self, server_status: &ServerStatus) {
         let view = self.channels.agent.view.borrow().clone();
         let existing = self.existing_standby_slots(server_status);
         let sync = &mut self.slot_sync;
         sync.local = SlotCounts::count(&server_status.logical_slots);
         sync.was_primary = true;
-        // Until the agent has recorded the election, keep the previous primary's counts and the list that waits for every standby.
+        // Until the agent has recorded the election, keep the previous primary's counts and the
+        // list that waits for every standby.
         let Some(configuration) = view.configuration.filter(|_| view.serving) else {
             return;
         };
@@ -139,13 +147,15 @@ impl Manager {
         sync.standby_slots = sync.local.failover().map(select);
     }
 
-    /// Enables slot synchronization while it is needed, and drops the slots that this instance had as primary.
+    /// Enables slot synchronization while it is needed, and drops the slots that this instance had
+    /// as primary.
     pub(super) async fn track_standby_slots(&mut self, server_status: &ServerStatus) {
         let primary = self.channels.agent.view.borrow().primary.clone();
         // Until another primary serves, this instance may be elected again and need its slots.
         let is_following = server_status.is_streaming()
             && primary.is_some_and(|name| self.record_primary_slots(&name));
-        // A standby ignores this list. It applies from the instant of a promotion, before the manager can select standbys.
+        // A standby ignores this list. It applies from the instant of a promotion, before the
+        // manager can select standbys.
         let all_standbys = self.existing_standby_slots(server_status);
         let was_primary = self.slot_sync.was_primary;
         if was_primary && !is_following {
@@ -153,7 +163,8 @@ impl Manager {
             self.slot_sync.standby_slots = local.failover().map(|_| all_standbys);
             return;
         }
-        // A slot with the failover option cannot be created on a standby. Any other slot can (PostgreSQL 16 and later).
+        // A slot with the failover option cannot be created on a standby. Any other slot can
+        // (PostgreSQL 16 and later).
         let (stale, kept): (Vec<_>, Vec<_>) = (server_status.logical_slots.iter())
             .partition(|slot| !slot.synced && (was_primary || slot.failover));
         if is_following {
@@ -162,7 +173,8 @@ impl Manager {
                 Err(error) => warn!(%error, "failed to drop a stale logical replication slot"),
             }
         }
-        // Only the slot sync worker can drop a synchronized slot, so it runs until the last one is gone.
+        // Only the slot sync worker can drop a synchronized slot, so it runs until the last one is
+        // gone.
         let enabled = self.slot_sync.primary.failover > 0 || kept.iter().any(|slot| slot.synced);
         self.slot_sync.local = SlotCounts::count(kept);
         self.slot_sync.standby_slots = enabled.then_some(all_standbys);
@@ -205,7 +217,8 @@ impl Manager {
         }
     }
 
-    /// Records the slots that the serving primary reports, if it has reported yet. Returns whether that is another instance.
+    /// Records the slots that the serving primary reports, if it has reported yet. Returns whether
+    /// that is another instance.
     fn record_primary_slots(&mut self, primary: &str) -> bool {
         let store = self.store_cache.store.as_deref();
         let entry = store.and_then(|store| store_view::instance_status(store, primary));
@@ -242,11 +255,14 @@ impl Manager {
     }
 }
 
-/// Selects `synchronized_standby_slots` on a primary, from the `existing` slots of the other instances.
+/// Selects `synchronized_standby_slots` on a primary, from the `existing` slots of the other
+/// instances.
 ///
-/// PostgreSQL waits for all listed slots, whereas a commit waits for any `acks` members of the quorum. WAL that `acks` members have
-/// flushed is on every later primary, so the list is safe if it has that many members. It has all standbys that stream, including those
-/// about to join the quorum. If too few members stream, it has the absent members too: consumers then wait, as commits do.
+/// PostgreSQL waits for all listed slots, whereas a commit waits for any `acks` members of the
+/// quorum. WAL that `acks` members have flushed is on every later primary, so the list is safe if
+/// it has that many members. It has all standbys that stream, including those about to join the
+/// quorum. If too few members stream, it has the absent members too: consumers then wait, as
+/// commits do.
 fn select_standby_slots(
     quorum: &SyncQuorum<String>,
     server_status: &ServerStatus,

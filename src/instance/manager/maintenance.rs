@@ -1,9 +1,10 @@
-//! Reconciles a running PostgreSQL server.
+//! The instance manager's recurring work on a running PostgreSQL server, once per tick (iteration
+//! of its reconcile loop). The *store* is the `PrivacyDataStore` resource.
 //!
-//! On every instance this covers `postgresql.conf`. On a primary it also covers roles, declared
-//! databases and the objects that privacy workflows need. On a standby it detects that streaming
-//! cannot resume. Each tick compares the observed state with the store's spec, so a missed tick has
-//! no lasting effect.
+//! On every instance this covers `postgresql.conf`. On a primary it also covers roles, the
+//! databases declared in the spec, and the objects that privacy workflows (which erase or export
+//! personal data) need. On a standby it detects that streaming cannot resume. Each tick compares
+//! the observed state with the store's spec, so a missed tick has no lasting effect.
 //!
 //! Replication slots are handled in `slots`. The failover agent owns the upstream and
 //! `synchronous_standby_names`, and `plan` decides whether PostgreSQL runs.
@@ -79,9 +80,13 @@ pub(super) struct MaintenanceState {
     /// The last error from reconciling the roles.
     pub(super) roles_error: Option<String>,
     pub(super) unauthorized_clients: UnauthorizedClientDetector,
+    /// Provisions the databases and privileges that privacy workflows need.
     pub(super) privileges: workflows::WorkflowProvisioner,
+    /// Removes residue (erased rows that remain in data files and WAL) on the primary.
     pub(super) residue: residue::ResidueCleaner,
+    /// Reconciles the databases that failover drills (chaos tests) use.
     pub(super) drills: drills::DrillReconciler,
+    /// Reconciles the databases, roles and extensions that the spec declares.
     pub(super) declared: declared::DeclaredReconciler,
     /// Whether all instances were available at the last check.
     pub(super) all_instances_ready: bool,
@@ -92,6 +97,7 @@ pub(super) struct MaintenanceState {
     pub(super) stat_statements_checked_at: Option<Instant>,
     /// The last error from that setup, or an empty string.
     pub(super) stat_statements_error: String,
+    /// Removes residue on a standby, by means of restartpoints.
     pub(super) restartpoints: residue::StandbyCleaner,
 }
 
@@ -155,8 +161,9 @@ impl Manager {
                 self.clean_up_residue(mode, &server_status);
             }
             RunMode::Standby => {
-                // The standby was promoted without an election, so its WAL contains an unelected
-                // era. Its data must not count as a valid replica, however much WAL it has.
+                // The standby was promoted without an election, so it has WAL that no elected
+                // primary wrote. Its data must not count as a valid replica, however much WAL it
+                // has.
                 let _ = self.channels.agent.input.send(agent::AgentInput::Stranded);
                 // A client with a multi-host connection URI would mistake it for the primary.
                 self.stop_postgres("this standby was promoted manually");
@@ -374,6 +381,8 @@ impl Manager {
 
     // --- primary
 
+    /// Ensures that the replication and application roles exist and match the Secret. During
+    /// bootstrap, also creates the application's database.
     async fn reconcile_roles(&mut self, mode: RunMode) -> anyhow::Result<()> {
         let session = self.postgres.as_ref().and_then(RunningPostgres::session);
         let (Some(session), Some(store)) = (session, &self.store_cache.store) else {

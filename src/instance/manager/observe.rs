@@ -1,5 +1,6 @@
-//! The observe phase of the reconcile loop: reads the store, the mounted Secrets, the volume,
-//! finished jobs and PostgreSQL's status.
+//! The observe phase of the instance manager's reconcile loop: reads the store (the
+//! `PrivacyDataStore` resource), the mounted Secrets, the volume, finished jobs and PostgreSQL's
+//! status.
 //!
 //! Each read has a bounded cost. This phase updates the manager's cached state and leaves decisions
 //! to `plan`. It also installs a new certificate, which must be in place before PostgreSQL reads
@@ -68,8 +69,8 @@ impl Manager {
         self.collect_job();
         if self.parameters.finish_validation() {
             self.retry.failed_starts = 0;
-            // Refresh the minimums, so that a value that cannot be lowered does not cause a
-            // restart.
+            // Refresh the primary's parameter values that a standby must match or exceed, so that a
+            // value that cannot be lowered does not cause a restart.
             let run_mode = self.postgres.as_ref().map(|p| p.process.mode());
             if run_mode.is_some_and(|mode| mode != RunMode::Bootstrap)
                 && let Some(Ok(binaries)) = self.disk.binaries.clone()

@@ -1,4 +1,5 @@
-//! Tracks which of the user's PostgreSQL parameters are in effect.
+//! Tracks, for the instance manager, which of the user's PostgreSQL parameters (`spec.postgres`)
+//! are in effect.
 //!
 //! New parameters are validated before PostgreSQL starts with them. If PostgreSQL still fails to
 //! start, the manager falls back to the last working set. `postgres::settings` renders the

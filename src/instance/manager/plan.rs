@@ -1,4 +1,6 @@
-//! Chooses the instance's next step as a pure function of its observed state.
+//! The plan phase of the instance manager's reconcile loop: chooses the next step for one
+//! PostgreSQL instance (such as initdb, clone, start or stop) as a pure function of its observed
+//! state. The *store* is the replicated PostgreSQL cluster, and its `PrivacyDataStore` resource.
 //!
 //! The planner decides when the data directory may be initialized or replaced, and when PostgreSQL
 //! is started or stopped. It performs no I/O and reads no clock. The failover protocol chooses the
@@ -12,7 +14,7 @@
 //! - Clients are not accepted until the store's status records the system identifier.
 //! - PostgreSQL is never started as a primary, except for the bootstrap, which uses only the Unix
 //!   socket.
-//! - No step is taken while the instance is frozen for a drill.
+//! - No step is taken while a failover drill (a chaos test) has frozen the instance.
 
 use std::time::Duration;
 
@@ -45,7 +47,7 @@ pub struct ObservedStore {
     /// Whether the instances have ever agreed on a configuration. From then on they elect the
     /// primary themselves.
     pub has_configuration: bool,
-    /// The remote clusters that the bootstrap of a new store is still waiting for.
+    /// The remote Kubernetes clusters that the bootstrap of a new store is still waiting for.
     pub missing_clusters: PendingClusters,
 }
 
@@ -54,7 +56,7 @@ pub struct ObservedStore {
 pub enum AssignedRole {
     /// No configuration is known, because the store or the volume is new.
     Unknown,
-    /// Run as a standby. The agent chooses the upstream.
+    /// Run as a standby. The failover agent chooses the upstream.
     Standby,
     /// The instance is the primary or is being promoted.
     Primary,

@@ -1,4 +1,6 @@
-//! Derives the role, readiness and status message of this instance from its observed state.
+//! Derives the role, readiness and status message of this PostgreSQL instance from its observed
+//! state. The instance manager uses them for the readiness probe and for the status of the store
+//! (the `PrivacyDataStore` resource).
 //!
 //! All functions are pure. The result never contains a timestamp, an LSN or a lag, because those
 //! would cause status updates on an idle store.
@@ -122,8 +124,8 @@ fn role_and_readiness(input: &ReadinessInput<'_>) -> (InstanceRole, Result<(), N
 /// obsolete before they are read.
 ///
 /// Other components wait for an instance to become ready and for changes to its address or data, so
-/// those are never deferred. Neither is a primary's loss of durability, because another instance
-/// may be about to be taken down.
+/// those are never deferred. Neither is a primary's loss of `durable` (enough synchronous standbys
+/// are streaming), because another instance may be about to be taken down.
 #[must_use]
 pub fn can_defer_update(current: &InstanceStatus, updated: &InstanceStatus) -> bool {
     let stable_fields = |entry: &InstanceStatus| InstanceStatus {
@@ -142,7 +144,8 @@ pub fn can_defer_update(current: &InstanceStatus, updated: &InstanceStatus) -> b
     };
     let became_ready = updated.ready == Some(true) && current.ready != Some(true);
     let lost_durability = updated.durable == Some(false) && current.durable == Some(true);
-    // A new primary reports drill databases that already existed, which is not a real change.
+    // A new primary reports the databases of failover drills (chaos tests) that already existed,
+    // which is not a real change.
     let drills_changed = current.role == updated.role && current.drills != updated.drills;
     !became_ready
         && !lost_durability

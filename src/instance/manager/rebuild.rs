@@ -1,7 +1,9 @@
-//! Rebuilds the data directory from the primary, by rewinding or cloning it.
+//! The instance manager's rebuild of a standby's data directory from the primary, with `pg_rewind`
+//! or by cloning it.
 //!
 //! The failover protocol decides that a data directory must be replaced. This module chooses the
-//! method, and reports the result or the loss of the data to the agent.
+//! method, and reports the result or the loss of the data to the failover agent, the task that runs
+//! that protocol.
 
 use tracing::warn;
 
@@ -19,7 +21,8 @@ pub(super) const REWIND_JOB: &str = "rewind";
 
 /// Progress of rebuilding the data directory.
 pub(super) struct RebuildState {
-    /// The history of the source, while a clone or rewind is running.
+    /// The source's WAL history (which primary wrote which range), while a clone or rewind is
+    /// running.
     pub(super) source_history: Option<EraHistory>,
     /// The rebuild has finished, but the agent has not processed that yet.
     pub(super) finished: bool,
@@ -58,7 +61,7 @@ impl RebuildState {
 
 impl Manager {
     /// Starts to rebuild the data directory: with a rewind if that can work, and with a clone
-    /// otherwise.
+    /// otherwise. `replace` means that a data directory already exists.
     pub(super) fn start_rebuild(&mut self, replace: bool) {
         let (Some(store), Some(job_context), Some(certificate)) = (
             &self.store_cache.store,
@@ -164,8 +167,8 @@ impl Manager {
     /// itself.
     pub(super) fn report_data_loss(&mut self) {
         // Report this only once there is a primary to clone from. Until then, a volume that is
-        // mounted late or is restored keeps its standing. An empty volume votes without data in any
-        // case.
+        // mounted late or is restored keeps counting in elections. An empty volume votes without
+        // data in any case.
         let empty = match &self.disk.content {
             VolumeContent::Empty => true,
             // Only leftovers of this instance's own data count, not unrelated files.

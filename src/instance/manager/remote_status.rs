@@ -1,9 +1,11 @@
-//! Computes what an instance reports to its local API server about the store's remote clusters. The
-//! functions here are pure.
+//! For a store (one replicated PostgreSQL cluster) that spans several Kubernetes clusters: computes
+//! what an instance manager reports to its local API server about the instances in the other
+//! Kubernetes clusters. The functions here are pure.
 //!
 //! Each Kubernetes cluster has its own store object, Services and operator. They learn of a remote
-//! primary from the first ready local instance. A configuration that was only proposed is never
-//! reported, because the operator deletes pods based on it.
+//! primary from the first ready local instance (the *reporter*). A failover configuration (primary,
+//! voters and quorum) that was only proposed is never reported, because the operator deletes pods
+//! based on it.
 
 use std::collections::BTreeSet;
 
@@ -30,8 +32,8 @@ fn is_in_local_cluster(store: &str, me: &str, instance: &str) -> bool {
 }
 
 /// Returns the status that `me` must report, or `None` if the store has no remote clusters or
-/// another instance is the reporter. `primary_configuration` comes from the current primary's
-/// heartbeats.
+/// another instance is the reporter. `serving` is whether `me` is the primary, which always
+/// reports. `primary_configuration` comes from the current primary's heartbeats.
 pub(super) fn build_remote_status(
     merged_store: &PrivacyDataStore,
     me: &str,

@@ -1,5 +1,6 @@
-//! The report phase of the reconcile loop: publishes the instance's state to the store's status,
-//! the Service endpoints, the probes and the metrics.
+//! The report phase of the instance manager's reconcile loop: publishes this PostgreSQL instance's
+//! state to the status of the store (the `PrivacyDataStore` resource), the Service endpoints, the
+//! probes and the metrics.
 //!
 //! This module collects the inputs for `readiness` and distributes the result. It never blocks on a
 //! consumer.
@@ -30,10 +31,11 @@ use domicile_api::privacy_data_store::{
 use domicile_failover::Configuration;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 
-/// The maximum number of drill databases in a status entry, as set in the CRD schema.
+/// The maximum number of databases of failover drills (chaos tests) in a status entry, as set in
+/// the CRD schema.
 const MAX_DRILL_DATABASES: usize = 16;
 
-/// Converts a term or version to the integer type of the CRDs.
+/// Converts a term (election number) or configuration version to the integer type of the CRDs.
 fn to_api_term(term: u64) -> i64 {
     i64::try_from(term).unwrap_or(i64::MAX)
 }
@@ -71,6 +73,7 @@ fn won_failover(view: &AgentView, instance: &str, slots: &SlotSync) -> Option<La
 }
 
 impl Manager {
+    /// Evaluates readiness after `step`, and publishes the status, the endpoints and the metrics.
     pub(super) fn report(&mut self, step: &NextStep) {
         let view = self.channels.agent.view.borrow().clone();
         let polled_at = self.postgres.as_ref().and_then(|p| p.polled_at);
@@ -205,6 +208,8 @@ impl Manager {
         });
     }
 
+    /// Returns the (read-write, read-only) Service endpoints. Both are `None` unless `ready`, which
+    /// means that this instance is a ready primary.
     fn endpoints(&self, view: &AgentView, ready: bool) -> (Option<Endpoints>, Option<Endpoints>) {
         let (Some(store), Some(server_status), Some(configuration), true) = (
             &self.store_cache.store,
@@ -239,6 +244,8 @@ impl Manager {
         )
     }
 
+    /// Passes `patch` to the task that writes to the API server. `serving` is whether this instance
+    /// is the primary.
     fn send_patch(&self, mut patch: StatusPatch, serving: bool) {
         let multi_cluster = self.store_cache.store.as_deref();
         let multi_cluster = multi_cluster.is_some_and(|s| !s.spec.other_clusters().is_empty());
@@ -378,6 +385,11 @@ impl Manager {
     }
 
     /// Builds this instance's entry in the store's status.
+    ///
+    /// Among the API's field names, `trusts` lists the trusted CAs, `strangers` the unauthorized
+    /// replication clients, and `left_databases` the databases that are no longer declared in the
+    /// spec. The `*_trouble` and `*_troubles` fields hold errors, with `rights` meaning privacy
+    /// workflows.
     fn status_entry(&self, view: &AgentView, state: &readiness::InstanceState) -> InstanceStatus {
         InstanceStatus {
             name: self.context.config.instance.clone(),
@@ -439,7 +451,9 @@ impl Manager {
         databases
     }
 
-    /// Builds the detailed status that the instance serves over HTTP.
+    /// Builds the detailed status that the instance serves over HTTP. `durable` means that this is
+    /// the primary and enough synchronous standbys are streaming. `quorum_applied` means that
+    /// PostgreSQL has the expected `synchronous_standby_names`.
     fn detailed_status(
         &self,
         view: &AgentView,

@@ -1,4 +1,5 @@
-//! Exponential backoff for failed jobs and PostgreSQL starts.
+//! The instance manager's exponential backoff after PostgreSQL has crashed or failed to start, or a
+//! job on the data directory (such as initdb or a clone) has failed.
 
 use std::time::{Duration, Instant};
 
@@ -13,7 +14,7 @@ pub(super) struct RetryState {
     /// The number of consecutive starts in which PostgreSQL exited before responding.
     pub(super) failed_starts: u32,
     /// The number of consecutive failed jobs and PostgreSQL crashes. Each doubles the delay.
-    pub(super) failures: u32,
+    pub(super) failed_attempts: u32,
     /// The last error, and the earliest time of the next attempt.
     backoff: Option<(String, Instant)>,
 }
@@ -21,10 +22,11 @@ pub(super) struct RetryState {
 impl RetryState {
     /// Records a failure and doubles the delay before the next attempt, up to the maximum.
     pub(super) fn record_failure(&mut self, reason: String, timing: &InstanceTiming) {
-        self.failures = self.failures.saturating_add(1);
-        let delay = Backoff::new(timing.backoff, timing.backoff_max).delay_after(self.failures);
+        self.failed_attempts = self.failed_attempts.saturating_add(1);
+        let delay =
+            Backoff::new(timing.backoff, timing.backoff_max).delay_after(self.failed_attempts);
         error!(
-            failures = self.failures,
+            failures = self.failed_attempts,
             error = %reason,
             retry_in = ?delay,
             "PostgreSQL is not running because of an error; retrying"
@@ -39,7 +41,7 @@ impl RetryState {
 
     /// Resets the backoff after a successful job.
     pub(super) fn record_success(&mut self) {
-        self.failures = 0;
+        self.failed_attempts = 0;
         self.backoff = None;
     }
 
@@ -86,7 +88,7 @@ mod tests {
         retry.delay_retry("the lease expired", &timing);
         assert!(retry.remaining_delay().unwrap() <= timing.backoff);
         assert_eq!(
-            retry.failures, 4,
+            retry.failed_attempts, 4,
             "a delayed retry does not count as a failure"
         );
         retry.record_success();

@@ -1,5 +1,6 @@
-//! State that is valid for only one run of PostgreSQL. It is dropped when the server exits, so it
-//! cannot be attributed to the next run.
+//! The instance manager's state for one run of the PostgreSQL server: the process, the SQL session
+//! and the last polled status. It is dropped when the server exits, so it cannot be attributed to
+//! the next run.
 
 use std::time::Instant;
 

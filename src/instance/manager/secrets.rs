@@ -1,5 +1,5 @@
-//! Reads the Secrets that are mounted into the pod: the certificate, role passwords and the backup
-//! destination.
+//! Reads, for the instance manager, the Secrets that are mounted into the PostgreSQL pod: the TLS
+//! certificate, role passwords and the backup destination.
 //!
 //! The files are reloaded periodically, and a new certificate is installed for PostgreSQL. The last
 //! certificate and application credentials are kept if their mount is temporarily missing.
@@ -28,7 +28,7 @@ pub(super) struct MountedSecrets {
     pub(super) certificate_expiry: Option<i64>,
     /// The credentials of the application's role.
     pub(super) credentials: Option<Credentials>,
-    /// The passwords of declared roles.
+    /// The passwords of the roles that the spec declares.
     pub(super) role_passwords: RolePasswords,
     /// The backup destination. `None` if no backups are to be written.
     pub(super) backup: Option<mounted_secret::BackupSecret>,
@@ -38,8 +38,8 @@ pub(super) struct MountedSecrets {
 }
 
 impl MountedSecrets {
-    /// Returns the backup settings that workers need, or `None` if no backup could restore erased
-    /// data.
+    /// Returns the backup settings that the workers (which erase personal data) need, or `None` if
+    /// no backup could restore erased data.
     pub(super) fn backup_settings(&self) -> Option<BackupSettings> {
         let today = retention::format_day(Timestamp::now());
         let Some(backup) = &self.backup else {

@@ -1,4 +1,4 @@
-//! Graceful shutdown of the instance.
+//! The instance manager's graceful shutdown when its PostgreSQL pod is terminated.
 //!
 //! The manager reports that it is stopping, switches over if it is the primary, and stops
 //! PostgreSQL, all within the pod's termination grace period. It does not wait indefinitely for
@@ -30,7 +30,8 @@ impl Manager {
         if mode == ShutdownMode::Fast {
             mode = self.step_down(started_at, timeout).await;
         } else if self.channels.agent.view.borrow().freeze_message.is_some() {
-            // A frozen server cannot handle signals, so have the agent end the freeze.
+            // A server that a failover drill (a chaos test) has suspended cannot handle signals, so
+            // have the failover agent end the suspension.
             let _ = self.channels.agent.input.send(AgentInput::Shutdown);
         }
         let Some(running) = self.postgres.take() else {
@@ -62,9 +63,9 @@ impl Manager {
         info!("PostgreSQL stopped");
     }
 
-    /// Leaves the failover protocol and returns the shutdown mode to use. A primary switches over
-    /// first and briefly remains a voter, so that the others need not wait for the failure
-    /// detection timeout. Standbys leave immediately.
+    /// Withdraws from elections of the primary, and returns the shutdown mode to use. A primary
+    /// switches over first and briefly remains a voter, so that the others need not wait for the
+    /// failure detection timeout. Standbys leave immediately.
     async fn step_down(&mut self, started_at: Instant, timeout: Duration) -> ShutdownMode {
         let was_primary = {
             let view = self.channels.agent.view.borrow();

@@ -1,4 +1,5 @@
-//! Reconciles the physical replication slots that retain WAL for the other instances.
+//! The instance manager's reconciliation of the physical replication slots that retain WAL for the
+//! other instances of the store (the replicated PostgreSQL cluster).
 //!
 //! Slots that do not belong to an instance of this store are never dropped.
 
@@ -50,8 +51,8 @@ impl Manager {
         );
         for slot in &desired {
             let existing = server_status.slots.iter().find(|s| s.name == *slot);
-            // Do not advance an awaited slot: logical consumers treat its position as the LSN that
-            // its standby has flushed.
+            // Do not advance a slot in `synchronized_standby_slots`: logical consumers treat its
+            // position as the LSN that its standby has flushed.
             let can_advance = existing.is_some_and(|s| !s.active && s.reserves_wal)
                 && !self.slot_sync.is_awaited(slot);
             if due && streaming.contains(slot) && can_advance {
@@ -127,11 +128,13 @@ impl Manager {
         );
         let unused = server_status.slots.iter().filter(|s| !s.active && due);
         for slot in unused.filter(|s| is_instance_slot(&self.context.config.store, &s.name)) {
-            // An xmin left from this instance's time as primary would reach the new primary as feedback, and block vacuum there.
+            // An xmin left from this instance's time as primary would reach the new primary as
+            // feedback, and block vacuum there.
             if slot.lost || slot.holds_xmin || !desired.contains(&slot.name) {
                 info!(slot = slot.name, "dropping a stale replication slot");
                 drop_slot(session, &slot.name).await?;
-                // Recreate it in the same tick, or it would be missing from `synchronized_standby_slots` in between.
+                // Recreate it in the same tick, or it would be missing from
+                // `synchronized_standby_slots` in between.
                 if desired.contains(&slot.name) {
                     session
                         .query_exists(agent::postgres::ENSURE_SLOT_SQL, &[&slot.name])

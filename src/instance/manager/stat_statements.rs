@@ -1,7 +1,9 @@
-//! Enables `pg_stat_statements`, which provides the data for `kubectl domicile slow`.
+//! The instance manager's setup of `pg_stat_statements`, which provides the data for the slow query
+//! report `kubectl domicile slow`.
 //!
-//! A failure here is logged and never keeps the store from serving. Where the query texts are
-//! stored, and how they are purged, is handled in the `postgres` and `residue` modules.
+//! A failure here is logged and never keeps PostgreSQL from serving. Query texts can contain
+//! personal data, so the `postgres` module keeps them in memory, and `residue` purges them after an
+//! erasure.
 
 use std::time::Instant;
 

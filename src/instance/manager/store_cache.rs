@@ -1,8 +1,10 @@
-//! Holds the latest `PrivacyDataStore` and caches it on the volume.
+//! Holds the instance manager's latest copy of the store (the `PrivacyDataStore` resource of its
+//! PostgreSQL cluster), and caches it on the data volume.
 //!
 //! The cache ensures that a restart during an API server outage does not fall back to an older
-//! version. Writes happen in the background: the manager and the agent share a thread, so a disk
-//! that stalls for seconds would cost a primary its lease.
+//! version. Writes happen in the background: the manager shares a thread with the failover agent,
+//! which sends the primary's heartbeats. A disk that stalls for seconds would otherwise let the
+//! primary's lease (its time limit for serving) expire.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -24,7 +26,8 @@ const CACHE_FILE: &str = "store.json";
 pub(super) struct StoreCache {
     /// `None` if this instance has never received the store.
     pub(super) store: Option<Arc<PrivacyDataStore>>,
-    /// The clusters that a new store is still waiting for, read together with `store`.
+    /// The remote Kubernetes clusters that the bootstrap of a new store is still waiting for, read
+    /// together with `store`.
     pub(super) pending: PendingClusters,
     /// Whether the API server has responded since this process started.
     pub(super) live: bool,

@@ -1,4 +1,6 @@
-//! Collects the metrics of PostgreSQL's resource usage and of certificate expiry.
+//! The instance manager's Prometheus collector for PostgreSQL's resource usage (connections,
+//! transaction age, deadlocks and replication slots) and for certificate expiry. Metric names are
+//! public and fixed; their help texts give the meaning.
 //!
 //! A metric is omitted while its value is unknown, for example because the server does not respond.
 

@@ -1,4 +1,5 @@
-//! Stores the witness in a bucket, for stores that span an even number of Kubernetes clusters.
+//! Stores the witness (a passive voter that breaks ties in elections of the PostgreSQL primary) in
+//! an object storage bucket, for instances that span an even number of Kubernetes clusters.
 //!
 //! The object holds only votes, and no data. A bucket is used only after a test has shown that it
 //! enforces conditional writes, because some object stores accept two conflicting writes. If no
@@ -22,7 +23,7 @@ use crate::apiserver::store_view::WitnessStorage;
 use domicile_backup::bucket::BackupBucket;
 use domicile_backup::mounted_secret::BackupSecret;
 
-/// The name of the witness object in the store's directory.
+/// The name of the witness object in this PostgreSQL cluster's directory of the bucket.
 const WITNESS_OBJECT: &str = "witness.json";
 /// Interval for rereading the mounted configuration and retrying the bucket test.
 const CONFIG_POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -184,6 +185,8 @@ async fn verify_conditional_writes(bucket: &BackupBucket, test_object: &str) -> 
     Ok(())
 }
 
+/// Reads the witness object, creating it if it is missing. It has the form of a ConfigMap, with the
+/// ETag as its `resourceVersion`.
 async fn read_or_create(bucket: &BackupBucket) -> anyhow::Result<ConfigMap> {
     loop {
         if let Some((text, etag)) = bucket.get_with_etag(WITNESS_OBJECT).await? {

@@ -1,10 +1,10 @@
-//! Detects that a volume is backed by a different disk than before, for example after a restore
-//! from a snapshot.
+//! Detects, when the instance manager starts, that the PostgreSQL data volume is backed by a
+//! different disk than before, for example after a restore from a snapshot.
 //!
-//! A restored instance has lost the promises and commits that it made after the snapshot. If it
-//! voted under its old identity, it could elect a primary that lacks them. On a different disk it
-//! therefore becomes a new voter, whose data does not count until it has caught up with a primary.
-//! The check runs once per pod, and is skipped if the operator passes no disk ID.
+//! A restored instance has lost the election votes and commits that it made after the snapshot. If
+//! it voted under its old identity, it could elect a primary that lacks them. On a different disk
+//! it therefore becomes a new voter, whose data does not count until it has caught up with a
+//! primary. The check runs once per pod, and is skipped if the operator passes no disk ID.
 
 use tracing::{info, warn};
 
@@ -32,7 +32,7 @@ pub fn reset_voter_if_changed(volume: &Volume, disk: Option<&str>) -> anyhow::Re
         }
         if recorded.is_some() {
             reset_voter(volume)?;
-            // Placeholder until the store's status has the disk ID.
+            // Placeholder until the `PrivacyDataStore` status has the disk ID.
             volume.write_state(DISK_ID_FILE, &disk)?;
         }
         return volume.write_state(PVC_ID_FILE, &pvc);

@@ -1,4 +1,7 @@
-//! Holds the reports of a store's remote clusters, and merges them with the local store object.
+//! For a store (one replicated PostgreSQL cluster) that spans several Kubernetes clusters: holds
+//! the status reports that instances in the other clusters have sent, and merges them with the
+//! local `PrivacyDataStore`. Below, "cluster" means a Kubernetes cluster. A cluster's *number* is
+//! the hundreds digit of its instance numbers.
 //!
 //! This module does no I/O. A cluster that stops reporting keeps its instances, and a cluster can
 //! report only on its own instances.
@@ -34,7 +37,7 @@ pub struct RemoteClusters {
     #[serde(default)]
     #[serde(rename = "list")]
     pub(super) last_cluster_list: Vec<Cluster>,
-    /// The latest report of each instance, by instance name.
+    /// The latest report of each instance, by instance name. `said` is its key in the cache file.
     #[serde(rename = "said")]
     reports: BTreeMap<String, ClusterReport>,
     /// When each report arrived, for reports that this process received.
@@ -186,7 +189,8 @@ impl RemoteClusters {
                 ready: entry.ready.filter(|_| is_fresh),
                 ..entry.clone()
             }));
-            // Within a term, the primary's own cluster is authoritative.
+            // Within a term (one election of a primary), the primary's own cluster is
+            // authoritative.
             let hosts_primary = |primary: Option<&String>, cluster| {
                 primary.and_then(|primary| names::cluster_of(store, primary)) == Some(cluster)
             };

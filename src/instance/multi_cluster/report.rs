@@ -1,7 +1,9 @@
-//! The report that instances send to the store's instances in other Kubernetes clusters.
+//! For a store (one replicated PostgreSQL cluster) that spans several Kubernetes clusters: the
+//! status report that each instance manager sends to the instances in the other Kubernetes
+//! clusters.
 //!
-//! A report always fits in one frame. It contains no addresses, because a pod's address is
-//! meaningful only within its own cluster.
+//! A report always fits in one frame of the peer connection. It contains no addresses, because a
+//! pod's address is meaningful only within its own cluster.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +18,7 @@ use domicile_api::{PrivacyDataStore, names};
 pub struct ClusterReport {
     /// The names of the clusters in the sender's `spec.clusters`, by cluster number.
     pub clusters: BTreeMap<u32, String>,
-    /// The latest term that the sender's cluster knows.
+    /// The latest term (the number of an election of the primary) that the sender's cluster knows.
     pub term: i64,
     /// The primary of that term.
     pub primary: Option<String>,

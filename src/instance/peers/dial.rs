@@ -1,4 +1,5 @@
-//! Opens an authenticated connection to a peer, trying all of its known addresses.
+//! Opens a mutual TLS connection to a peer (the instance manager of another PostgreSQL instance),
+//! trying all of its known addresses.
 //!
 //! A failure is classified as either refused or unreachable. `outgoing` decides whether the peer is
 //! down.
@@ -39,7 +40,8 @@ pub(super) struct PeerConnection {
     pub(super) generations: Generations,
 }
 
-/// The generations of the local certificate and of the peer's preferred address.
+/// The change counters of (the local certificate, the peer's preferred address). A connection that
+/// was opened under other values is replaced.
 pub(super) type Generations = (u64, u64);
 
 #[derive(Debug, thiserror::Error)]

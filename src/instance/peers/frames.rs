@@ -1,4 +1,5 @@
-//! Framing of peer messages inside TLS: a four-byte big-endian length, followed by the body.
+//! Framing of the messages between the instance managers of PostgreSQL instances (peers), inside
+//! TLS: a four-byte big-endian length, followed by the body.
 //!
 //! The reader rejects a length above [`MAX_MESSAGE_BYTES`] before it allocates a buffer for the
 //! body.

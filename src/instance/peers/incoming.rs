@@ -1,4 +1,5 @@
-//! Accepts, authenticates and reads the connections that peers open to this instance.
+//! Accepts, authenticates and reads the TLS connections that peers (the instance managers of the
+//! other PostgreSQL instances) open to this instance.
 //!
 //! The numbers of connections and of pending handshakes are limited. No message is read before its
 //! sender is authenticated.
@@ -143,6 +144,8 @@ async fn handshake_with_timeout(
         .context(from)
 }
 
+/// Authenticates the client and exchanges hellos (the first frames, with each side's listen
+/// address). Returns `None` if the client closed the connection without sending anything.
 async fn handshake(
     shared: &Arc<SharedState>,
     stream: TcpStream,
@@ -182,6 +185,8 @@ async fn handshake(
     }))
 }
 
+/// Forwards the peer's messages as events. After the local certificate changes, asks the peer to
+/// reconnect, and closes the connection after a grace period.
 async fn read_messages(shared: Arc<SharedState>, incoming: IncomingConnection) {
     let IncomingConnection {
         name,

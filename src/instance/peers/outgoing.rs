@@ -1,4 +1,5 @@
-//! Maintains the outgoing connection to one peer, and reports when the peer is down.
+//! Maintains the outgoing TLS connection to one peer (the instance manager of another PostgreSQL
+//! instance), sends the queued messages on it, and reports when the peer is down.
 //!
 //! A peer is reported as down only after it has closed or refused a connection and a confirming
 //! dial has failed too. A timeout alone never causes that report.
@@ -295,6 +296,7 @@ impl Dialer {
     }
 }
 
+/// A dial in progress whose connection will replace the working one.
 type Renewal = Pin<Box<dyn Future<Output = Result<PeerConnection, DialError>> + Send>>;
 
 async fn wait_for_renewal(renewal: &mut Option<Renewal>) -> Result<PeerConnection, DialError> {

@@ -1,4 +1,5 @@
-//! Per-peer state: the candidate addresses in order of preference, and the queue of outgoing
+//! The state that an instance manager keeps for each peer (the manager of another PostgreSQL
+//! instance): the addresses to dial, in order of preference, and the queue of outgoing message
 //! frames.
 
 use std::collections::{BTreeSet, VecDeque};
@@ -16,7 +17,7 @@ const MAX_ADDRESSES: usize = 4;
 /// How many of those addresses may come from an authenticated connection or from the peer's hello.
 const MAX_LEARNED_ADDRESSES: usize = 2;
 
-/// Another instance of the store.
+/// Another instance of the same replicated PostgreSQL cluster.
 #[derive(Debug)]
 pub(super) struct Peer {
     pub(super) name: String,

@@ -1,4 +1,5 @@
-//! TCP socket options that detect a dead connection quickly.
+//! TCP socket options that detect a dead connection quickly. The instance manager uses them for the
+//! election messages and the relayed replication connections between PostgreSQL instances.
 
 use std::io;
 use std::net::SocketAddr;
@@ -33,7 +34,7 @@ pub fn configure_keepalive(socket: &impl AsFd, detection_timeout: Duration) -> i
 
 /// Makes the kernel retransmit lost heartbeats at a constant interval. With exponential backoff, a
 /// one-second outage would silence the connection for two seconds, which is a primary's entire
-/// lease.
+/// lease (how long it may serve without an acknowledged heartbeat).
 pub fn enable_linear_retransmits(socket: &impl AsFd) {
     let socket = SockRef::from(socket);
     // Linux uses linear timeouts only after slow start, which a quiet connection never leaves under

@@ -1,8 +1,9 @@
-//! Decides what to do with PostgreSQL during and at the end of a freeze. The decision is a pure
-//! function.
+//! Decides whether to suspend, resume or kill PostgreSQL during and at the end of a freeze, in
+//! which a failover drill (a chaos test) simulates a hung machine. The decision is a pure function.
 //!
-//! PostgreSQL is never resumed after its lease has expired: the other instances may have elected a
-//! new primary, and the old one would answer its clients again.
+//! PostgreSQL is never resumed after its lease (a primary's time limit for serving) has expired:
+//! the other instances may have elected a new primary, and the old one would answer its clients
+//! again.
 
 use crate::postgres::freeze::Liveness;
 
@@ -23,11 +24,11 @@ pub(super) enum FreezeStep {
     Suspend,
     /// Do nothing.
     Hold,
-    /// Resume the processes and rejoin the protocol.
+    /// Resume the processes and take part in elections again.
     Resume,
     /// Kill the processes without resuming them.
     Kill,
-    /// Rejoin the protocol. PostgreSQL is not running.
+    /// Take part in elections again. PostgreSQL is not running.
     Finish,
 }
 
