@@ -1,5 +1,7 @@
-//! Defines the router, middleware and OpenAPI document of the requests API, and the helpers that
-//! its handlers share.
+//! Defines the router, middleware and OpenAPI document of the gateway (the HTTPS API for privacy
+//! requests), and the helpers that its handlers share. A gateway serves one workflow (a
+//! `RightsWorkflow` resource), and keeps all state in the ledger (the workflow's PostgreSQL
+//! database of privacy requests).
 //!
 //! Every handler authenticates the caller, applies the rate limit, limits the body size and
 //! validates the body before it writes to the ledger. A 2xx response is sent only for a durable
@@ -72,7 +74,8 @@ pub struct Gateway {
 pub type SharedGateway = Arc<Gateway>;
 
 impl Gateway {
-    /// Authenticates the caller, authorizes `verb` and applies the caller's rate limit.
+    /// Authenticates the caller, checks that it has the RBAC verb `verb`, and applies its rate
+    /// limit.
     async fn admit(
         &self,
         headers: &HeaderMap,
@@ -133,7 +136,9 @@ where
     })
 }
 
-/// Applies a user action to a request on behalf of `caller`.
+/// Applies a user action, such as an approval, to the privacy request `id` on behalf of `caller`.
+/// If the workflow has a desk (web console), the ledger also starts to track which requests still
+/// need a final response to the data subject.
 async fn apply_action(
     gateway: &Gateway,
     id: Uuid,

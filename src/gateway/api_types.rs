@@ -1,4 +1,9 @@
-//! Defines the JSON request and response bodies of the requests API.
+//! Defines the JSON request and response bodies of the gateway's HTTPS API for privacy requests,
+//! and their conversions from the types of the ledger (the database of privacy requests).
+//!
+//! A request has one step (unit of work) per target (a system that holds personal data). A target's
+//! rules select the data subject's data in it, and an omission is data that no rule covers. The doc
+//! comments of `ToSchema` types are published in the OpenAPI document.
 //!
 //! Field names are a stable public interface, independent of the ledger's types. Responses never
 //! contain a data subject's identifier or a hash of one.
@@ -267,7 +272,8 @@ pub struct HeldUp {
 }
 
 impl HeldUp {
-    /// Returns the blocker for a target that was removed from the workflow.
+    /// Returns the explanation of why no worker processes a target that was removed from the
+    /// workflow.
     fn retired(target: &str) -> Self {
         Self {
             reason: "retired".to_owned(),
@@ -279,8 +285,9 @@ impl HeldUp {
     }
 }
 
-/// Returns the blocker for a request that is complete in every target but is held by unaccepted
-/// omissions. Such a request can neither finish automatically nor be closed by a user.
+/// Explains which omissions keep a request from finishing, or returns `None` if none does. While an
+/// administrator has not accepted an omission, a request that is complete in every target can
+/// neither finish automatically nor be closed by a user.
 #[must_use]
 pub fn omission_blocker(view: &RequestView) -> Option<HeldUp> {
     let unaccepted = view.steps.iter().flat_map(|step| {

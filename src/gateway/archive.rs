@@ -1,5 +1,7 @@
-//! Builds the export archive of an access request: a ZIP file with the data in human-readable and
-//! machine-readable form.
+//! Builds the ZIP file that answers an access request (a data subject's request for a copy of their
+//! personal data). It holds the data from each target (a system that was searched) in
+//! human-readable and machine-readable form. The input is the chunks in which workers stored each
+//! target's export. A collection is a group of records, such as a table.
 //!
 //! | Path | Contents |
 //! |---|---|
@@ -39,7 +41,8 @@ const MAX_PAGE_BYTES: u64 = 2 << 20;
 /// A source of decrypted export chunks. Each chunk is read twice: once for the JSON files and once
 /// for the HTML pages.
 pub trait ChunkSource {
-    /// Returns chunk `number` of the archive part that `queue` identifies.
+    /// Returns chunk `number` (from 0) of one target's export. `queue` is `ArchivePart::queue`, the
+    /// ID that distinguishes the parts of an archive.
     fn read_chunk(&mut self, queue: i32, number: i32) -> io::Result<Zeroizing<Vec<u8>>>;
 }
 
@@ -66,6 +69,7 @@ struct TargetSummary {
     exported_at: Timestamp,
     records: u64,
     files: u64,
+    /// The archive paths of the target's HTML pages.
     #[serde(skip)]
     pages: Vec<String>,
 }
@@ -157,7 +161,8 @@ fn write_entries<W: Write>(
     Ok(())
 }
 
-/// Reads the frames of one archive part, fetching chunks on demand.
+/// Reads one target's export frame by frame, fetching chunks on demand. A frame is a collection
+/// name, a record, a file name or some bytes of a file.
 struct PartReader<'a> {
     chunks: &'a mut dyn ChunkSource,
     part: &'a ArchivePart,

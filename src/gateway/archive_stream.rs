@@ -1,4 +1,6 @@
-//! Streams an export archive to the client, building it from the encrypted chunks in the ledger.
+//! Streams an export archive (the ZIP file of a data subject's personal data) as an HTTP response.
+//! The archive is built during the download, from encrypted chunks in the ledger (the database of
+//! privacy requests).
 //!
 //! The archive is never held in memory whole. If building fails, the body ends with an error, so a
 //! truncated archive cannot be mistaken for a complete one.
@@ -23,8 +25,9 @@ use domicile_ledger::encryption::ChunkKey;
 /// Output is buffered until it reaches this size.
 const SEND_BUFFER_BYTES: usize = 64 << 10;
 
-/// Fetches a page of encrypted chunks and their numbers, given a queue and the number of the first
-/// chunk.
+/// Fetches a page of encrypted chunks of one exported system's data. The arguments are the ID of
+/// that part of the archive (`ArchivePart::queue`) and the number of the first chunk. Returns
+/// `(chunk number, ciphertext)` pairs.
 pub type FetchChunks =
     Box<dyn Fn(i32, i32) -> BoxFuture<'static, anyhow::Result<Vec<(i32, Vec<u8>)>>> + Send>;
 
@@ -140,7 +143,7 @@ struct LedgerChunkSource {
     fetch: FetchChunks,
     runtime: Handle,
     key: ChunkKey,
-    /// Chunks that have been fetched but not yet read.
+    /// The number and ciphertext of each chunk that has been fetched but not yet read.
     prefetched: VecDeque<(i32, Vec<u8>)>,
 }
 

@@ -1,5 +1,6 @@
-//! Streams the audit log from the ledger as a JSON Lines download. Both the gateway and the desk
-//! use this module.
+//! Streams the audit log (the hash-chained list of what users did with privacy requests) from the
+//! ledger (the database of those requests) as a JSON Lines download: a header, one line per entry,
+//! and a trailer. Both the gateway (the HTTPS API) and the desk (the web console) use this module.
 //!
 //! The log is never held in memory whole. If a read fails, the body ends with an error and without
 //! a trailer, so a truncated log cannot be mistaken for a complete one.
@@ -62,6 +63,7 @@ struct StreamState<E> {
 }
 
 impl<E: Send + 'static> StreamState<E> {
+    /// Returns the next lines of the body and the new state, or `None` after the trailer.
     async fn next_chunk(mut self) -> io::Result<Option<(String, Self)>> {
         self.delivery.record_progress();
         if let Some(header) = self.header.take() {

@@ -1,4 +1,6 @@
-//! Authenticates and authorizes API callers.
+//! Authenticates and authorizes the callers of the gateway (the HTTPS API for privacy requests). A
+//! caller is either a service integration or staff: a user who may see data subjects' identifiers
+//! in the desk (the web console), and who needs additional RBAC verbs for some actions.
 //!
 //! There are exactly two methods: a bearer token that the Kubernetes API server verifies
 //! ([`token_auth`], using [`review_client`] and [`cache`]), or a client certificate whose CA and
@@ -65,14 +67,18 @@ impl Verb {
 pub struct Caller {
     /// The name in the audit log.
     pub name: Arc<str>,
-    /// Set if the caller has the verb `identify`. Determined only for `create` and `update`, where the desk's controls apply.
+    /// Set if the caller is staff, that is, has the verb `identify`. Determined only when the verb
+    /// `create` or `update` is authorized, because only those calls have extra checks for staff.
     pub staff: Option<StaffPermissions>,
 }
 
-/// The verbs that staff need for some actions, as at the desk. For a service integration, `update` covers these actions.
+/// Which of the additional RBAC verbs a staff member has. The desk requires the same verbs. A
+/// service integration needs only `update` for these actions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StaffPermissions {
+    /// Has the verb `approve`: may approve and refuse requests.
     approve: bool,
+    /// Has the verb `fetch`: may record an export as delivered.
     fetch: bool,
 }
 

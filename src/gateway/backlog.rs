@@ -1,5 +1,6 @@
-//! Reads the request backlog from the ledger, and estimates the next retry time of each target with
-//! failed steps.
+//! Reads the counts of unfinished privacy requests from the ledger (the database of those
+//! requests). For each target (a system that holds personal data) with failed steps, it also
+//! estimates when the next retry is due. A step is the work for one request at one target.
 //!
 //! The API, the metrics and `kubectl domicile requests` all report these counts. They never
 //! identify an individual request.

@@ -1,4 +1,5 @@
-//! Batches concurrent submissions into shared ledger transactions (group commit).
+//! Batches the privacy requests that clients submit to the gateway concurrently into shared
+//! transactions (group commit) in the ledger, the PostgreSQL database of privacy requests.
 //!
 //! Each commit waits for synchronous replication, so one transaction per submission would limit
 //! throughput. Submissions that arrive during a transaction form the next batch. That batch starts
@@ -26,13 +27,14 @@ use domicile_shared::backoff::Backoff;
 
 /// Maximum number of queued submissions that share one transaction.
 pub const MAX_BATCH_SIZE: usize = 256;
+/// The number of batching tasks, each of which runs one transaction at a time.
 pub const MAX_CONCURRENT_BATCHES: usize = 4;
 /// The next batch starts concurrently once a transaction has run this long, which is about the
 /// latency of a commit within a region. Cross-region commits take longer, so several of them
 /// overlap.
 pub const OVERLAP_AFTER: Duration = Duration::from_millis(20);
-/// Stays short, because a failover takes about a second. Jitter keeps the gateways from retrying at
-/// the same time.
+/// The delay between attempts while the ledger is unavailable. It stays short, because a failover
+/// takes about a second. Jitter keeps the gateways from retrying at the same time.
 const RETRY_BACKOFF: Backoff =
     Backoff::new(Duration::from_millis(20), Duration::from_millis(250)).with_jitter();
 
@@ -80,7 +82,7 @@ impl std::fmt::Debug for GroupCommit {
 
 impl GroupCommit {
     /// Spawns the batching tasks. They stop when the `JoinSet` is dropped, or when all handles are
-    /// dropped and the queue is empty.
+    /// dropped and the queue is empty. `capacity` is the maximum number of queued submissions.
     #[must_use]
     pub fn start(
         ledger: Arc<dyn SubmissionStore>,

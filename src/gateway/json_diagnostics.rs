@@ -1,5 +1,5 @@
-//! Explains why a request body is not valid JSON, by recognizing mistakes that editors, shells,
-//! forms and users commonly make.
+//! Explains to a client of the gateway's API why its HTTP request body is not valid JSON, by
+//! recognizing mistakes that editors, shells, forms and users commonly make.
 //!
 //! The syntax diagnosis runs only after the parser has rejected a body. It scans the body for the
 //! first construct that is invalid in JSON. Messages give a line and a column, but never quote the
@@ -153,7 +153,7 @@ pub fn decode_utf8(body: &[u8]) -> Result<&str, Problem> {
 }
 
 /// Returns the error message for `text`, which the JSON parser rejected at `line` and `column`
-/// (counted in bytes).
+/// (counted in bytes). `is_eof` means that the parser failed because the input ended early.
 #[must_use]
 pub fn diagnose(text: &str, line: usize, column: usize, is_eof: bool) -> String {
     let line_start: usize = text
@@ -260,7 +260,8 @@ fn find_first_error(text: &str) -> Option<(usize, Diagnosis)> {
     None
 }
 
-/// Scans the token that starts with `c` at `offset`, and returns the offset of its end.
+/// Scans the token that starts with `c` at `offset`, and returns the offset of its end. The error
+/// holds the byte offset of the mistake and its diagnosis.
 fn scan_token(text: &str, offset: usize, c: char) -> Result<usize, (usize, Diagnosis)> {
     let fail = |cause| Err((offset, cause));
     match c {
@@ -297,6 +298,7 @@ fn scan_token(text: &str, offset: usize, c: char) -> Result<usize, (usize, Diagn
 }
 
 /// Scans a string whose contents begin at `start`, and returns the offset after its closing quote.
+/// The error holds the byte offset of the mistake and its diagnosis.
 fn scan_string(text: &str, start: usize) -> Result<usize, (usize, Diagnosis)> {
     let rest = text.get(start..).unwrap_or_default();
     let mut escaped = false;

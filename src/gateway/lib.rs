@@ -1,5 +1,7 @@
 //! Runs the gateway (`domicile gateway`), the HTTPS API through which clients submit and manage
-//! privacy requests.
+//! privacy requests, such as erasure and access requests under the GDPR. A gateway serves one
+//! workflow (a `RightsWorkflow` resource). It stores the requests in the ledger (the workflow's
+//! PostgreSQL database), from which worker pods execute them.
 //!
 //! - [`server`], [`tls`]: connection handling and certificates
 //! - [`auth`], [`limits`]: authentication, authorization and load limits
@@ -13,8 +15,8 @@
 //! - [`backlog`], [`probes`], [`metrics`]: observability
 //!
 //! The gateway is stateless: any number of replicas can run, and each can be killed at any time. It
-//! responds with 2xx only after the ledger's quorum has committed the change, and it denies access
-//! by default. It never logs an identifier, a token or a user name.
+//! responds with 2xx only after the ledger's synchronous standbys have confirmed the change, and it
+//! denies access by default. It never logs a data subject's identifier, a token or a user name.
 
 pub mod api;
 pub mod api_types;
@@ -218,7 +220,7 @@ pub async fn run_with(
         authenticator: Authenticator::new(tokens, allowed_common_names),
         limiter: limits::RequestLimiter::new(limits::LimiterConfig {
             max_in_flight: args.in_flight,
-            max_body_bytes: args.bodies_mib << 20,
+            max_total_body_bytes: args.bodies_mib << 20,
             rate: args.rate,
             burst: args.burst,
         }),

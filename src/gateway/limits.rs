@@ -1,4 +1,5 @@
-//! Limits concurrent requests, the memory used by request bodies, and each client's request rate.
+//! Protects the gateway (the HTTPS API for privacy requests) from overload: limits concurrent HTTP
+//! requests, the memory used by their bodies, and each client's request rate.
 //!
 //! The limits keep a flood from exhausting the gateway's memory, and one client from using all of
 //! its capacity. A request over a limit is rejected with 429 before it has any effect, so it can be
@@ -35,7 +36,7 @@ pub struct LimiterConfig {
     /// Maximum number of concurrent requests.
     pub max_in_flight: usize,
     /// Maximum total size of the request bodies held in memory.
-    pub max_body_bytes: usize,
+    pub max_total_body_bytes: usize,
     /// Requests per second per client. Each item of a bulk submission counts as one request.
     pub rate: NonZeroU32,
     /// Maximum burst of requests per client.
@@ -72,7 +73,7 @@ impl RequestLimiter {
             in_flight: Arc::new(Semaphore::new(config.max_in_flight)),
             // The largest body must fit.
             body_memory: Arc::new(Semaphore::new(
-                config.max_body_bytes.max(MAX_BULK_BODY_BYTES) / BYTES_PER_PERMIT,
+                config.max_total_body_bytes.max(MAX_BULK_BODY_BYTES) / BYTES_PER_PERMIT,
             )),
             rate_limiter: DefaultKeyedRateLimiter::keyed(quota),
             clock: DefaultClock::default(),
@@ -224,7 +225,7 @@ mod tests {
     fn test_limiter() -> RequestLimiter {
         RequestLimiter::new(LimiterConfig {
             max_in_flight: 2,
-            max_body_bytes: MAX_BULK_BODY_BYTES,
+            max_total_body_bytes: MAX_BULK_BODY_BYTES,
             rate: NonZeroU32::MIN,
             burst: NonZeroU32::new(3).unwrap(),
         })

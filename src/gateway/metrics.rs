@@ -1,4 +1,7 @@
-//! Defines the gateway's metrics and encodes them as OpenMetrics text.
+//! Defines the Prometheus metrics of the gateway (the HTTPS API for privacy requests) and encodes
+//! them as OpenMetrics text. They cover HTTP traffic, submissions, and the backlog in the ledger
+//! (the database of privacy requests). A step is the work for one request at one target (a system
+//! that holds personal data), and a regime is a privacy law.
 //!
 //! Label values never come from client input. A test checks that `docs/metrics.md` lists every
 //! metric.
@@ -54,6 +57,7 @@ struct KindStateLabels {
     state: &'static str,
 }
 
+/// The label `sink` holds the name of a target.
 #[derive(Clone, Debug, Hash, PartialEq, Eq, PartialOrd, Ord, EncodeLabelSet)]
 struct SinkLabels {
     sink: String,
@@ -73,6 +77,7 @@ struct ResultLabels {
 #[derive(Default)]
 struct PerTargetGauge {
     family: Family<SinkLabels, Gauge>,
+    /// The targets that currently have a series.
     exported: Mutex<BTreeSet<SinkLabels>>,
 }
 
@@ -114,7 +119,7 @@ fn to_gauge_value(n: u64) -> i64 {
 pub struct Metrics {
     registry: Registry,
     requests: Family<RequestLabels, Counter>,
-    refused: Family<ReasonLabels, Counter>,
+    error_responses: Family<ReasonLabels, Counter>,
     reviews: Family<ResultLabels, Counter>,
     open_requests: Family<StateLabels, Gauge>,
     non_erasure_requests: Family<KindStateLabels, Gauge>,
@@ -122,12 +127,14 @@ pub struct Metrics {
     failing_steps: PerTargetGauge,
     retired_steps: PerTargetGauge,
     findings: PerTargetGauge,
-    held: Gauge,
+    /// Requests that cannot finish because a target has data that its erasure rules do not cover.
+    held_requests: Gauge,
     overdue: Gauge,
+    /// Seconds until the earliest legal deadline of an unfinished request.
     deadline_slack: Gauge<f64, AtomicU64>,
     accept_duration: Histogram,
     batch_size: Histogram,
-    retries: Counter,
+    ledger_retries: Counter,
     in_flight: Gauge,
     connections: Gauge,
     ledger_reachable: Gauge,
@@ -150,7 +157,7 @@ impl Default for Metrics {
         let mut registry = Registry::with_prefix("rights");
         let metrics = Self {
             requests: Family::default(),
-            refused: Family::default(),
+            error_responses: Family::default(),
             reviews: Family::default(),
             open_requests: Family::default(),
             non_erasure_requests: Family::default(),
@@ -158,12 +165,12 @@ impl Default for Metrics {
             failing_steps: PerTargetGauge::default(),
             retired_steps: PerTargetGauge::default(),
             findings: PerTargetGauge::default(),
-            held: Gauge::default(),
+            held_requests: Gauge::default(),
             overdue: Gauge::default(),
             deadline_slack: Gauge::default(),
             accept_duration: Histogram::new(ACCEPT_DURATION_BUCKETS),
             batch_size: Histogram::new(BATCH_SIZE_BUCKETS),
-            retries: Counter::default(),
+            ledger_retries: Counter::default(),
             in_flight: Gauge::default(),
             connections: Gauge::default(),
             ledger_reachable: Gauge::default(),
@@ -177,7 +184,7 @@ impl Default for Metrics {
         registry.register(
             "refused",
             "Number of error responses and rejected bulk items, by problem type",
-            metrics.refused.clone(),
+            metrics.error_responses.clone(),
         );
         registry.register(
             "authentication_reviews",
@@ -219,7 +226,7 @@ impl Default for Metrics {
             "held_requests",
             "Number of privacy requests that are complete in every target but held by an unaccepted omission (data that the rules do \
              not cover)",
-            metrics.held.clone(),
+            metrics.held_requests.clone(),
         );
         registry.register(
             "overdue_requests",
@@ -247,7 +254,7 @@ impl Default for Metrics {
         registry.register(
             "ledger_retries",
             "Number of transactions that were retried because the ledger was unavailable",
-            metrics.retries.clone(),
+            metrics.ledger_retries.clone(),
         );
         registry.register(
             "requests_in_flight",
@@ -291,7 +298,9 @@ impl Metrics {
     /// Counts an error response or a rejected bulk item.
     pub fn record_problem(&self, kind: ProblemKind) {
         let reason = kind.slug();
-        self.refused.get_or_create(&ReasonLabels { reason }).inc();
+        self.error_responses
+            .get_or_create(&ReasonLabels { reason })
+            .inc();
     }
 
     /// Counts a token review by the API server.
@@ -311,7 +320,7 @@ impl Metrics {
     }
 
     pub fn record_ledger_retry(&self) {
-        self.retries.inc();
+        self.ledger_retries.inc();
     }
 
     /// Counts a request as in flight until the guard is dropped.
@@ -362,7 +371,7 @@ impl Metrics {
         let findings = counts.findings.iter();
         self.findings
             .set_all(findings.map(|f| (&f.target, needs_action(f))));
-        self.held.set(to_gauge_value(counts.held));
+        self.held_requests.set(to_gauge_value(counts.held));
         self.overdue.set(to_gauge_value(
             counts.requests.iter().map(|r| r.overdue).sum(),
         ));

@@ -1,10 +1,11 @@
-//! Serves the gateway's health probes, metrics and request counts over plain HTTP. None of them
-//! contain secrets or personal data.
+//! Serves the Kubernetes liveness and readiness probes, the metrics and the privacy request counts
+//! of the gateway (the HTTPS API for privacy requests) over plain HTTP. None of them contain
+//! secrets or personal data.
 //!
-//! The gateway is ready once it has reached the ledger, until it starts to shut down. A later
-//! ledger outage does not affect readiness: every replica would become unready, and clients would
-//! get a refused connection instead of an explanation with `Retry-After`. The handlers only read
-//! in-memory state, so a probe cannot hang.
+//! The gateway is ready once it has reached the ledger (the database of privacy requests), until it
+//! starts to shut down. A later ledger outage does not affect readiness: every replica would become
+//! unready, and clients would get a refused connection instead of an explanation with
+//! `Retry-After`. The handlers only read in-memory state, so a probe cannot hang.
 
 use std::sync::Arc;
 
@@ -25,7 +26,7 @@ use domicile_shared::telemetry;
 pub struct ProbeState {
     /// The latest request counts, or `None` until the ledger has been reached.
     pub counts: watch::Receiver<Option<Arc<RequestCounts>>>,
-    /// The shutdown phase of the API server.
+    /// The shutdown phase of the gateway's HTTPS server.
     pub phase: watch::Receiver<ServerPhase>,
     pub metrics: Arc<Metrics>,
 }

@@ -1,4 +1,5 @@
-//! Accepts and serves HTTP/1.1 connections, with TLS, connection limits and graceful shutdown.
+//! The HTTP/1.1 server of the gateway (the API for privacy requests): accepts connections and
+//! serves an axum router on them, with TLS, connection limits and graceful shutdown.
 //!
 //! The handshake, the headers and the age of a connection are all limited. Clients reuse
 //! connections, so a new replica would get no traffic unless old connections end. A response on an
@@ -150,6 +151,7 @@ struct ConnectionHandler {
 }
 
 impl ConnectionHandler {
+    /// Performs the TLS handshake if there is an `acceptor`, and then serves HTTP.
     async fn serve(
         self,
         stream: TcpStream,
@@ -177,6 +179,8 @@ impl ConnectionHandler {
         }
     }
 
+    /// Serves requests until the connection ends or stalls. If it carried a tracked download, then
+    /// checks whether the client received all of it.
     async fn serve_http(self, stream: impl ClientStream, peer: Peer) {
         // Jitter keeps connections that opened together from closing together.
         let jitter = rand::rng().random_range(0.75..1.25);

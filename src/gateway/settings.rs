@@ -1,4 +1,6 @@
-//! Holds the gateway's current workflow configuration, keyring and ledger client, and reloads them.
+//! Holds and reloads the settings of the gateway (the HTTPS API for privacy requests): the workflow
+//! (its `RightsWorkflow` resource, as resolved in `workflow.json`), the keys that encrypt personal
+//! data, and the client for the ledger (the database of privacy requests).
 //!
 //! When the operator rewrites `workflow.json`, later submissions use the new configuration, and a
 //! changed ledger address gets a new client. The keyring and the ledger client reload their own key
@@ -119,7 +121,7 @@ impl GatewaySettings {
         self.keyring.clone()
     }
 
-    /// Notifies the workers that steps are ready to be claimed.
+    /// Notifies the worker pods that the ledger has new work for them.
     pub fn notify_workers(&self) {
         self.ledger_handle.borrow().notifier.notify();
     }
@@ -141,8 +143,8 @@ impl SubmissionStore for GatewaySettings {
     }
 }
 
-/// Rejects a workflow without a target, an identifier or a regime. Without a target or an
-/// identifier, requests would close with nothing done.
+/// Rejects a workflow without a target (a system to erase or export from), an identifier name or a
+/// regime (privacy law). Without a target or an identifier, requests would close with nothing done.
 fn validate_workflow(workflow: &Workflow) -> anyhow::Result<()> {
     anyhow::ensure!(
         !workflow.targets.is_empty()

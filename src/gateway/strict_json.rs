@@ -1,4 +1,5 @@
-//! Parses untrusted JSON bodies and extracts typed fields from them.
+//! Parses the untrusted JSON bodies of the gateway's HTTP requests, and extracts typed fields from
+//! them. Each field error is collected as a `Fault`, which is reported to the client.
 //!
 //! Duplicate keys are rejected, because two parsers could pick different values and so identify
 //! different data subjects. Field errors carry a JSON pointer. Error messages never quote the

@@ -1,5 +1,10 @@
-//! Handles user actions on an existing request: withdraw, approve, retry, close, supersede, record
-//! the response, and extend the deadline.
+//! Handles the gateway's `POST /v1/requests/{id}/ACTION` endpoints, with which a user acts on an
+//! existing privacy request: withdraw, approve, retry, close, supersede (replace failing work with
+//! a new request), record the final response, and extend the deadline.
+//!
+//! The ledger (the database of privacy requests) applies each action, and rejects it if the
+//! request's state does not allow it. A step is the work for one request at one target (a system
+//! that holds personal data).
 
 use axum::Json;
 use axum::body::HttpBody as _;
@@ -24,7 +29,8 @@ use domicile_ledger::{ActionOutcome, RequestAction, RequestView};
 
 type ActionResponse = Result<Json<api_types::Request>, Problem>;
 
-/// Admits the caller for an action that takes no body, and parses the request ID.
+/// Authenticates, authorizes and rate-limits the caller of an action that takes no body. Returns
+/// the caller and the parsed request ID.
 async fn admit_action(
     gateway: &SharedGateway,
     id: &str,
@@ -373,7 +379,7 @@ fn parse_extension(body: serde_json::Value) -> Result<(Timestamp, &'static str),
     }
 }
 
-/// Returns the extended deadline that the request's regimes permit.
+/// Returns the extended deadline that the request's regimes (privacy laws) permit.
 fn compute_extension(
     view: &RequestView,
     notice_sent_at: Timestamp,

@@ -1,4 +1,6 @@
-//! Handles the read-only endpoints: get a request, list requests, and get statistics.
+//! Handles the gateway's read-only endpoints for privacy requests: get one request, list requests
+//! page by page, and get statistics (`/v1/counts`). All of them read from the ledger (the database
+//! of privacy requests).
 
 use std::time::Duration;
 
@@ -169,6 +171,7 @@ fn malformed_request(detail: &str) -> Problem {
     Problem::new(ProblemKind::MalformedRequest, detail)
 }
 
+/// Parses and validates the query string's `(name, value)` pairs.
 fn parse_list_params(pairs: Vec<(String, String)>) -> Result<ListParams, Problem> {
     let mut params = ListParams {
         filter: ListFilter::default(),

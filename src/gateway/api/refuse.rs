@@ -1,5 +1,8 @@
-//! Handles the refusal of a request. The reason is one of a fixed set, which the annual compliance
-//! metrics count.
+//! Handles the gateway's `POST /v1/requests/{id}/refuse`, with which a user declines a data
+//! subject's privacy request, for example because the requester's identity cannot be verified.
+//!
+//! The reason is one of a fixed set, because the annual compliance metrics count refusals by
+//! reason.
 
 use axum::Json;
 use axum::extract::{Path, Request as HttpRequest, State};

@@ -1,4 +1,9 @@
-//! Handles single and bulk submissions of privacy requests.
+//! Handles the gateway's `POST /v1/requests` and `POST /v1/requests/bulk`: validates and encrypts
+//! new privacy requests, and stores them in the ledger (the database of privacy requests).
+//!
+//! A caller is either a service integration or staff (a user with the RBAC verb `identify`).
+//! Submissions by staff get an audit log entry, and may fall under the two-person rule, which
+//! requires a different user to approve the request.
 
 use axum::Json;
 use axum::extract::{Request as HttpRequest, State};
@@ -26,15 +31,17 @@ use domicile_ledger::{EncryptedSubmission, SubmitResult};
 /// Maximum number of requests in a bulk submission.
 pub const MAX_BULK_REQUESTS: usize = 1000;
 
-/// A prepared submission with its metric labels.
+/// A validated and encrypted submission that is not stored yet, with its metric labels.
 struct PendingSubmission {
     prepared: PreparedSubmission,
     labels: SubmissionLabels,
-    /// The request awaits approval at the caller's choice and not under the two-person rule, so the caller may approve it.
+    /// Whether the submitter may approve the request. True if the submitter asked for approval, and
+    /// the two-person rule does not apply.
     self_approvable: bool,
 }
 
-/// Validates and encrypts a submission, and applies the two-person rule to staff.
+/// Validates and encrypts a submission, and applies the two-person rule to staff. `key` is the
+/// client's idempotency key.
 fn prepare_for_caller(
     body: Value,
     mode: SubmissionMode,
@@ -49,7 +56,8 @@ fn prepare_for_caller(
         && workflow
             .requires_two_person_approval(prepared.submission.kind, &prepared.submission.regimes);
     let self_approvable = prepared.submission.needs_approval && !two_person_rule;
-    // Set after the content hash is computed: a retry must still match if the rule or the caller's role changed in between.
+    // Set after the content hash is computed: a retry must still match if the rule or the caller's
+    // role changed in between.
     prepared.submission.needs_approval |= two_person_rule;
     prepared.encrypted.needs_approval |= two_person_rule;
     let labels = SubmissionLabels::new(&prepared.submission, prepared.deadlines.governing);

@@ -1,4 +1,10 @@
-//! Defines the aggregate request statistics that the API and `kubectl domicile requests` report.
+//! Defines the aggregate statistics on privacy requests that the gateway's `GET /v1/counts` and
+//! `kubectl domicile requests` report.
+//!
+//! A step is the work for one request at one target (a system that holds personal data). A finding
+//! is a problem with the rules that select a data subject's data in a target, such as an omission
+//! (data that no rule covers). Some JSON names are unusual: `weight` is a severity, `raised` counts
+//! urgent failing steps, and `ended` counts finished requests.
 //!
 //! Other Domicile versions also deserialize these types, so every field that is added must be
 //! optional or have a default.
@@ -148,8 +154,8 @@ impl RuleFindingSummary {
         self.weight != "advice" && (self.accepted.is_none() || self.is_pending_review())
     }
 
-    /// Returns whether an upgrade revealed this omission. Such an omission holds no requests,
-    /// although no user has accepted it.
+    /// Returns whether an upgrade of Domicile revealed this omission. Such an omission does not
+    /// keep requests from finishing, although no user has accepted it.
     #[must_use]
     pub fn is_pending_review(&self) -> bool {
         let reason = self

@@ -1,7 +1,9 @@
-//! Assigns safe, unique paths to the files of an export archive.
+//! Assigns safe, unique paths to the files of an export archive (the ZIP file of a data subject's
+//! personal data that answers an access request).
 //!
-//! Object names from a target are untrusted. The resulting paths are valid on all common file
-//! systems, are unique even on case-insensitive ones, and never escape the extraction directory.
+//! The names of tables and files come from the exported systems and are untrusted. The resulting
+//! paths are valid on all common file systems, are unique even on case-insensitive ones, and never
+//! escape the extraction directory.
 
 use std::collections::HashMap;
 

@@ -1,5 +1,5 @@
-//! Writes the files of an export archive as a streaming ZIP, and records each file's size and
-//! SHA-256 for the manifest.
+//! Writes the files of an export archive (a data subject's personal data, for an access request) as
+//! a streaming ZIP, and records each file's size and SHA-256 for the archive's `manifest.json`.
 //!
 //! No file is buffered whole, and file contents are opaque to this module.
 
@@ -95,6 +95,8 @@ impl<W: Write> ArchiveWriter<W> {
     }
 
     /// Finishes the current file and starts a new one. `path` must come from [`PathAllocator`].
+    /// `name` is the original name of a file that was exported unchanged, and `None` for a
+    /// generated file.
     pub fn start_file(&mut self, path: String, name: Option<String>) -> io::Result<()> {
         self.finish_file();
         self.zip.start_file(path.as_str(), self.options)?;

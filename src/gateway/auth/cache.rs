@@ -1,4 +1,6 @@
-//! Caches the authentication and authorization decisions of the Kubernetes API server.
+//! Caches the Kubernetes API server's decisions on whether a caller is authenticated and
+//! authorized, so that the gateway (the HTTPS API for privacy requests) need not query it for every
+//! HTTP request. A review is one such query (TokenReview and SubjectAccessReview).
 //!
 //! Entries are keyed by a SHA-256 digest, so no token is stored. The cache is bounded, and a flood
 //! of invalid tokens does not evict the tokens in use, because moka admits entries by frequency.
@@ -163,6 +165,7 @@ impl<T: Clone> CacheEntry<T> {
         self.lookup(now)
     }
 
+    /// Returns whether the cached decision comes from a review that started after `started_at`.
     fn is_superseded(&self, started_at: Instant) -> bool {
         self.decision
             .as_ref()

@@ -1,4 +1,6 @@
-//! Sends TokenReview and SubjectAccessReview requests to the Kubernetes API server.
+//! Sends TokenReview and SubjectAccessReview requests to the Kubernetes API server, to find out who
+//! owns a bearer token and whether that user may act on the privacy requests of one workflow (a
+//! `RightsWorkflow` resource). Access is checked on the subresource `rightsworkflows/requests`.
 //!
 //! Results are not cached here.
 

@@ -1,5 +1,6 @@
-//! Authenticates and authorizes bearer tokens through the Kubernetes API server, with caching and
-//! rate limiting.
+//! Authenticates and authorizes the bearer tokens that callers send to the gateway (the HTTPS API
+//! for privacy requests). Each token is checked by a review (TokenReview and SubjectAccessReview
+//! calls to the Kubernetes API server), and the decision is cached.
 //!
 //! An untrusted client cannot cause unbounded reviews: they are rate-limited per IP address, and
 //! their total concurrency is limited. Allow decisions that are in use are refreshed in the
@@ -173,6 +174,8 @@ impl Reviewer {
         }
     }
 
+    /// Authenticates the token and checks `verb`. For `create` and `update`, also determines
+    /// whether the user is staff (has the verb `identify`) and which additional verbs the user has.
     async fn review(
         &self,
         token: &str,

@@ -1,8 +1,10 @@
-//! Validates the identifiers of a submission, which may be strings, integers or lists of both.
+//! Validates the identifiers in a new privacy request: the values, such as a customer ID or an
+//! email address, by which targets (systems that hold personal data) find the data subject. They
+//! may be strings, integers or lists of both.
 //!
 //! All forms are reduced to sorted sets of strings, so that a repeated submission is recognized
-//! however it is written. The values themselves are never changed: each target's rules define which
-//! values match.
+//! however it is written. The values themselves are never changed: each target's rules (the
+//! configuration that selects a data subject's data) define which values match.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -204,7 +206,8 @@ fn check_required_identifiers(
     faults: &mut Vec<Fault>,
 ) {
     for target in &workflow.targets {
-        // The common case. Grouping alternatives copies every rule and compares them pairwise, which is too slow for each request.
+        // The common case. Grouping alternatives copies every rule and compares them pairwise,
+        // which is too slow for each request.
         let used = target.system.required();
         if used.iter().all(|name| supplied.contains_key(name)) {
             continue;
