@@ -1,5 +1,7 @@
-//! User actions on requests, such as approving, refusing and extending, and their audit log
-//! entries.
+//! Applies user actions on privacy requests, such as approving, refusing and extending, in the
+//! ledger (the database of privacy requests). The callers are the gateway (the HTTPS API) and the
+//! desk (the web console). A step is the work for one request in one system that holds personal
+//! data. SQLSTATEs that start with `DR` are defined by the ledger.
 //!
 //! This module only encodes actions and decodes their outcomes. `functions/acts.sql` decides
 //! whether an action is allowed, and writes the audit entry in the same transaction.
@@ -28,6 +30,8 @@ const TRACKED_ACTION_QUERY: Query = Query {
     sql: "SELECT to_jsonb(gateway.act_tracked($1, $2, $3))",
     ..ACTION_QUERY
 };
+/// Returns JSON in which `answer` is the outcome code. `moved` means that the request has changed,
+/// and `deed` is then the audit entry of that change.
 const CONDITIONAL_ACTION_QUERY: Query = Query {
     sql: "SELECT desk.act($1, $2, $3, $4, $5)",
     types: &[Type::UUID, Type::TEXT, Type::JSONB, Type::TEXT, Type::INT8],
@@ -50,8 +54,8 @@ pub enum RequestAction {
     /// Refuses the request. Allowed for as long as [`RequestAction::Withdraw`] is.
     Refuse(Refusal),
     /// Withdraws the request on behalf of the data subject. Too late once a step may have erased
-    /// data, is settling or is leased: an erasure cannot be undone, and the audit log must not
-    /// suggest otherwise.
+    /// data, awaits the second verification of its erasure, or is claimed by a worker: an erasure
+    /// cannot be undone, and the audit log must not suggest otherwise.
     Withdraw,
     /// Extends the legal deadline. Allowed once. Fails with `DR002` if the new deadline is not
     /// later, and with `23514` if the reason is malformed.
@@ -75,7 +79,7 @@ pub enum RequestAction {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         outcome: Option<String>,
     },
-    /// Retires the steps that fail because an identifier is missing, after the request was
+    /// Cancels the steps that fail because an identifier is missing, after the request was
     /// resubmitted with that identifier. Too late if no step fails for that reason.
     Supersede,
     /// Records a download of the export. Must be applied before any export data is sent.
@@ -196,8 +200,9 @@ impl Ledger {
         parse_outcome(response.as_str())
     }
 
-    /// Like [`Self::apply_action`], for the gateway of a workflow with a desk. Enables response
-    /// tracking first.
+    /// Like [`Self::apply_action`], for the gateway of a workflow with a desk. First enables
+    /// response tracking, under which a closed request keeps its contact address until the final
+    /// response to the data subject is recorded.
     pub async fn apply_action_tracked(
         &self,
         id: Uuid,
@@ -274,6 +279,7 @@ fn encode_action(action: &RequestAction) -> Result<Value, LedgerError> {
     serde_json::to_value(action).map_err(|_| decode_error())
 }
 
+/// Decodes the outcome code that the SQL functions return for an action.
 fn parse_outcome(code: Option<&str>) -> Result<ActionOutcome, LedgerError> {
     match code {
         Some("changed") => Ok(ActionOutcome::Applied),

@@ -1,4 +1,9 @@
-//! Reads the hash-chained audit log for auditors, and stores the operator's signatures of its head.
+//! Reads the hash-chained audit log (what users did with privacy requests) from the ledger (the
+//! database of those requests), for auditors. Also stores checkpoints: the operator's signatures of
+//! the chain's newest entry (its head).
+//!
+//! In SQL names, `record` is the audit log, and `observer` is the operator's database role. The
+//! desk is the web console.
 //!
 //! `functions/record.sql` computes the hashes, and the `domicile_rules` crate verifies them. The
 //! operator's queries never return the content of an entry.

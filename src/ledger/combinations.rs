@@ -1,4 +1,8 @@
-//! Limits the combinations of identifier values that one rule searches for.
+//! Limits how many searches one privacy request can cause in a system that holds personal data.
+//!
+//! A rule selects a data subject's data by one or more identifiers, such as a customer ID and an
+//! email address. A request can have several values for each, and the rule must search for every
+//! combination of them.
 
 use domicile_shared::target_error::{FailureReason, TargetError};
 

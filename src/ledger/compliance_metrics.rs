@@ -1,8 +1,9 @@
-//! Queries the yearly request statistics and the request register, for statutory reports and
-//! auditors.
+//! Queries the ledger (the database of privacy requests) for yearly statistics and for the register
+//! (the list of a year's requests with their outcomes), for statutory reports and auditors. A
+//! regime is a privacy law, and a target is a system that was searched.
 //!
-//! The results contain no personal data of data subjects. `functions/figures.sql` determines each
-//! request's disposition.
+//! The results contain no personal data of data subjects. `functions/figures.sql` ("figures" is the
+//! SQL name of these statistics) determines each request's disposition, that is, its outcome.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -124,11 +125,13 @@ pub struct RequestTally {
     pub days: Option<u32>,
     /// Whether the response was late, or is still outstanding after the deadline.
     pub late: bool,
+    /// The number of requests in this group.
     #[serde(rename = "n")]
     pub requests: u64,
 }
 
-/// A row of `desk.figures`, in which `late` refers to the earliest deadline among all laws of the requests.
+/// A row of `desk.figures`. Its `late` refers to the earliest deadline among all laws that apply to
+/// the requests, and not to the row's own law.
 #[derive(Deserialize)]
 struct TallyRow {
     #[serde(flatten)]
@@ -137,11 +140,13 @@ struct TallyRow {
     timing: Option<Timing>,
 }
 
-/// When requests were received and answered. Whole hours suffice, because days begin on the hour under every law.
+/// When requests were received and answered. Whole hours suffice, because days begin on the hour
+/// under every law.
 #[derive(Deserialize)]
 struct Timing {
     received: Timestamp,
     answered: Timestamp,
+    /// Whether the deadline was extended.
     extended: bool,
 }
 

@@ -1,4 +1,5 @@
-//! Discovers the ledger's primary and opens connections to it.
+//! Finds the primary among the PostgreSQL instances that host the ledger (the database of privacy
+//! requests), and opens connections to it.
 //!
 //! All hosts are tried concurrently, and the first connection to a primary wins. tokio-postgres
 //! would try them sequentially, and a dead node does not respond, so each failover would cost a
@@ -68,7 +69,8 @@ pub(super) struct LedgerConnection {
     warnings: Arc<AtomicU64>,
     /// Signaled when a `NOTIFY` arrives or the connection closes.
     pub(super) notified: Arc<tokio::sync::Notify>,
-    /// The pool generation in which the connection was opened.
+    /// The pool's generation counter when the connection was opened. After a connection failure,
+    /// the pool increments the counter and discards all older connections.
     pub(super) generation: u64,
     _drop_signal: tokio::sync::oneshot::Sender<()>,
 }
@@ -151,7 +153,8 @@ impl PrimaryConnector {
     }
 
     /// Connects to the last known primary, or else searches for the primary for up to
-    /// [`SEARCH_TIMEOUT`].
+    /// [`SEARCH_TIMEOUT`]. `permit` counts the connection against the pool's limit on server
+    /// backends; see `drive_connection`.
     pub(super) async fn connect(
         &self,
         generation: u64,
@@ -202,7 +205,8 @@ impl PrimaryConnector {
         ))
     }
 
-    /// Connects to the last known primary. Clears the cached host if that fails.
+    /// Connects to the last known primary, and returns its index in `hosts` with the connection.
+    /// Clears the cached host if that fails.
     async fn try_cached_primary(
         &self,
         tls: &MakeRustlsConnect,
@@ -226,7 +230,8 @@ impl PrimaryConnector {
     }
 
     /// Tries all hosts concurrently and retries each one independently, so that an unresponsive
-    /// host does not delay the retries on the others.
+    /// host does not delay the retries on the others. Returns the primary's index in `hosts` with
+    /// the connection.
     async fn search_primary(
         &self,
         tls: &MakeRustlsConnect,

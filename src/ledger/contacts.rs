@@ -1,4 +1,8 @@
-//! Re-encrypts the contact addresses of closed requests whose final response is pending.
+//! Re-encrypts the contact addresses that the ledger (the database of privacy requests) keeps for
+//! closed requests until staff have sent the data subject the final response.
+//!
+//! Re-encryption drops the data subject's other identifiers and moves the address to the current
+//! day's key, so that older daily keys can be destroyed.
 //!
 //! `functions/responses.sql` decides which addresses are kept and for how long. Workers run the
 //! re-encryption.
@@ -22,6 +26,7 @@ const TRACK_RESPONSES_QUERY: Query = Query {
     types: &[Type::INT8, Type::BOOL],
     timeout: Duration::from_secs(5),
 };
+/// `epoch` is the day whose key wraps `wrapped_key`, and `sealed` is the ciphertext.
 const CLAIM_CONTACTS_QUERY: Query = Query {
     sql: "SELECT request, epoch, wrapped_key, sealed, today FROM worker.claim_contacts($1)",
     types: &[Type::INT4],
@@ -39,8 +44,9 @@ const REPLACE_CONTACTS_QUERY: Query = Query {
 };
 
 impl Ledger {
-    /// Sets whether the workflow has a desk, and therefore whether requests that close from now on
-    /// keep a contact address. Ignored if the ledger has a later revision of the workflow.
+    /// Sets whether the workflow has a desk (web console), and therefore whether requests that
+    /// close from now on keep a contact address. `revision` is the version of the workflow's
+    /// configuration. The call is ignored if the ledger has a later one.
     pub async fn track_responses(&self, revision: i64, has_desk: bool) -> Result<(), LedgerError> {
         let params: [&(dyn ToSql + Sync); 2] = [&revision, &has_desk];
         self.pool.query(&TRACK_RESPONSES_QUERY, &params).await?;

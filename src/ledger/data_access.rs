@@ -1,7 +1,10 @@
-//! Gives desk users audited access to data subjects' identifiers and exports.
+//! Gives users of the desk (the web console) audited access to the personal data in the ledger (the
+//! database of privacy requests): data subjects' identifiers, and exports of their data. Each user
+//! may view only a limited number of data subjects per hour.
 //!
-//! The audit entry is committed to the quorum first. Its ID then serves as a ticket for reading the
-//! data. This module returns only ciphertext and decrypts nothing.
+//! The audit entry is committed first, and confirmed by the synchronous standbys. Its ID then
+//! serves as a ticket for reading the data. This module returns only ciphertext and decrypts
+//! nothing.
 
 use std::fmt;
 use std::time::Duration;
@@ -18,11 +21,14 @@ use super::json::{decode_error, decode_json};
 use super::pool::Query;
 use super::types::{ExportArchive, KeyedHash};
 
+/// A "look" is one access to a data subject's identifiers. Returns the ticket, -1 if the user is
+/// rate-limited, or NULL if there is no such data.
 const LOG_ACCESS_QUERY: Query = Query {
     sql: "SELECT desk.look($1, $2)",
     types: &[Type::UUID, Type::TEXT],
     timeout: Duration::from_secs(5),
 };
+/// Exchanges a ticket for the data. `sealed` holds the encrypted identifiers.
 const READ_SUBJECT_QUERY: Query = Query {
     sql: "SELECT epoch, wrapped_key, sealed, message FROM desk.person($1)",
     types: &[Type::INT8],
@@ -59,6 +65,7 @@ const ARCHIVE_QUERY: Query = Query {
     types: &[Type::INT8],
     timeout: Duration::from_secs(3),
 };
+/// A "piece" is a chunk of an export, and `sealed` is its ciphertext.
 const READ_CHUNKS_QUERY: Query = Query {
     sql: "SELECT number, sealed FROM desk.pieces($1, $2, $3, $4)",
     types: &[Type::UUID, Type::INT4, Type::INT4, Type::INT4],

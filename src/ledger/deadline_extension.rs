@@ -1,4 +1,5 @@
-//! Computes the deadline to which a request may be extended under its laws.
+//! Computes the date to which the legal response deadline of a privacy request may be extended
+//! under the request's regimes (the privacy laws that apply to it).
 //!
 //! The computation uses the deadline that was recorded at submission. It does not modify the
 //! request.
@@ -16,7 +17,7 @@ use crate::types::RequestView;
 /// The reason why a request's deadline cannot be extended.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DeadlineExtensionError {
-    /// A later release submitted the request.
+    /// The request names an unknown regime, because a later release of Domicile stored it.
     #[error(
         "this release of Domicile does not support the regime {0}: upgrade Domicile to extend the \
          deadline, or respond by the current deadline"

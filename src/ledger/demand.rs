@@ -1,5 +1,7 @@
-//! Reads the autoscaler's inputs from the ledger: backlog by deadline and region, time per step,
-//! and active workers.
+//! Reads the inputs of the operator's worker autoscaler from the ledger (the database of privacy
+//! requests): backlog by deadline and region, time per step, and active workers. A step is the work
+//! for one request at one target (a system that holds personal data), and a worker is a pod that
+//! executes steps. `observer` is the operator's database role and SQL schema.
 //!
 //! Every read has a timeout, and PostgreSQL's error messages are never propagated. An incomplete
 //! response is an error, so that it cannot be mistaken for a smaller backlog.
@@ -102,16 +104,21 @@ struct DemandResponse {
     at: f64,
     /// Identifies the database. Changes when the ledger is recreated.
     ledger: String,
+    /// The PostgreSQL timeline ID, which changes with every failover.
     timeline: u32,
+    /// The total number of steps in the backlog, counted separately so that an incomplete list of
+    /// queues can be detected.
     steps: u64,
     #[serde(rename = "lanes")]
     queues: Vec<QueueResponse>,
-    /// The workers that hold a lease.
+    /// The names of the workers that currently have a step claimed.
     busy: BTreeSet<String>,
     /// The number of connections that are available to workers.
     room: u32,
 }
 
+/// The backlog of one work queue (a "lane" in SQL): a target, and the regions whose workers may
+/// access it.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct QueueResponse {
@@ -119,6 +126,7 @@ struct QueueResponse {
     regions: BTreeSet<String>,
     /// Pairs of a deadline (Unix time) and a number of steps.
     due: Vec<(f64, u64)>,
+    /// The number of steps that workers have claimed.
     leased: u64,
     /// The number of steps submitted within the last minute.
     fresh: u64,

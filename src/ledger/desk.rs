@@ -1,5 +1,7 @@
-//! Read queries for the desk (web console): the task list, request lists, the overview and request
-//! details.
+//! Reads from the ledger (the database of privacy requests) what the desk (the web console) shows:
+//! the list of manual tasks, request lists, the overview and request details. A step is the work
+//! for one request at one target (a system that holds personal data). An omission is data in a
+//! target that its erasure rules do not cover.
 //!
 //! The results contain no personal data of data subjects. `functions/desk.sql` decides which tasks
 //! exist.
@@ -22,12 +24,12 @@ use super::standby_reads::{LedgerReader, ReadResult, select_with_lsn};
 use super::types::{Cursor, RequestView};
 use crate::model::{Channel, PrivacyRequestKind, RequestState};
 
-/// The number at which the counts of the task list stop.
+/// The cap on each count in the task list. A count that equals it is a lower bound.
 pub const TASK_COUNT_LIMIT: u32 = 1_000;
 /// The number of failures after which a step needs attention. With fewer, it may still recover on
 /// its own. Must match `functions/desk.sql`.
 pub const PERSISTENT_FAILURE_THRESHOLD: u32 = 5;
-/// The number at which each count of the [`Overview`] stops, so that its cost does not grow with the ledger.
+/// The cap on each count in the [`Overview`], so that its cost does not grow with the ledger.
 pub const OVERVIEW_LIMIT: u32 = 10_000;
 
 const OVERVIEW_QUERY: Query = Query {
@@ -129,13 +131,15 @@ pub struct RequestRow {
     pub regimes: Vec<String>,
     pub channel: Channel,
     pub state: RequestState,
-    /// Whether the request is done at every target, but held because of an unaccepted omission.
+    /// Whether the request is done at every target, but cannot close until an administrator covers
+    /// or accepts an omission.
     #[serde(default)]
     pub held: bool,
     /// The time of receipt, from which the deadlines are computed.
     pub received_at: Timestamp,
     /// The legal deadline, including any extension.
     pub deadline: Timestamp,
+    /// Whether the deadline was extended.
     pub extended: bool,
     /// The pending manual task. Set only in the task list.
     #[serde(default)]
@@ -228,7 +232,8 @@ pub struct RequestDetails {
 pub struct FinalResponse {
     /// When the final letter was recorded or the export was delivered.
     pub sent_at: Option<Timestamp>,
-    /// When the contact address expires. Unset once the final letter is recorded or the address has expired.
+    /// When the contact address expires. Unset once the final letter is recorded or the address has
+    /// expired.
     pub contact_expires_at: Option<Timestamp>,
 }
 
@@ -261,7 +266,8 @@ pub struct OpenFilter {
     pub due_before: Option<Timestamp>,
 }
 
-/// Counts of open requests and a weekly trend. A count that equals [`OVERVIEW_LIMIT`] is a lower bound.
+/// Counts of open requests and a weekly trend. A count that equals [`OVERVIEW_LIMIT`] is a lower
+/// bound.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct Overview {
     /// All open requests.
@@ -405,6 +411,7 @@ fn boxed<T: tokio_postgres::types::ToSql + Sync + Send + 'static>(
     Box::new(value)
 }
 
+/// Returns the cursor's time and ID as SQL parameters, or NULL and `default_id` for the first page.
 fn cursor_params(cursor: Option<Cursor>, default_id: Uuid) -> (Option<Timestamp>, Uuid) {
     cursor.map_or((None, default_id), |a| (Some(a.at), a.id))
 }

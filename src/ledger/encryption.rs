@@ -1,4 +1,6 @@
-//! Encrypts each request's personal data, and computes keyed hashes of identifiers.
+//! Encrypts the personal data of each privacy request before it is stored in the ledger (the
+//! database of privacy requests). Also computes keyed hashes (HMACs) of identifiers, such as email
+//! addresses, so that the ledger can compare them without seeing them.
 //!
 //! This is envelope encryption. Each request has its own key, which encrypts its identifiers, its
 //! message and its export. The request key is stored next to the ciphertext, wrapped by the key of
@@ -71,7 +73,8 @@ pub enum CryptoError {
     Encrypt,
 }
 
-/// A workflow's keys, reloaded periodically from a directory. Cheap to clone.
+/// The HMAC key and the daily epoch keys of one `RightsWorkflow`, reloaded periodically from a
+/// directory. Cheap to clone.
 #[derive(Clone)]
 pub struct Keyring {
     dir: PathBuf,
@@ -86,7 +89,9 @@ struct KeyCache {
 }
 
 struct KeySet {
+    /// The key for all keyed hashes.
     hash: hmac::Key,
+    /// The key of each day (UTC), which wraps that day's request keys.
     epochs: BTreeMap<Date, LessSafeKey>,
 }
 
@@ -385,6 +390,7 @@ impl KeySet {
         self.digest("identifier", [name, value])
     }
 
+    /// Hashes all of a data subject's identifiers together.
     fn subject_hash(&self, identifiers: &Identifiers) -> KeyedHash {
         let parts = identifiers.iter().flat_map(|(name, value)| [name, value]);
         self.digest("subject", parts)

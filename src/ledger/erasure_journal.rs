@@ -1,9 +1,11 @@
-//! Defines the entries of the erasure journal, from which a restore replays erasures.
+//! Defines the entries of the erasure journal: the list of erased data subjects that a PostgreSQL
+//! cluster keeps with its backups. A restore replays the journal, so that data that was erased
+//! after the backup does not come back.
 //!
-//! An entry is JSON, encrypted with age. Only the backup keys decrypt it. Those keys also decrypt
-//! the same data subjects' rows in the backups, and are destroyed with the backups. Identifiers are
-//! therefore stored unhashed, so that a restore can match every spelling as the original erasure
-//! did. Errors and `Debug` output never contain an identifier.
+//! An entry is JSON, encrypted with `age`. Only the backup keys decrypt it. Those keys also decrypt
+//! the same data subjects' rows in the backups, and are destroyed with the backups. Identifiers
+//! (such as email addresses) are therefore stored unhashed, so that a restore can match every
+//! spelling as the original erasure did. Errors and `Debug` output never contain an identifier.
 
 use crate::model::Identifiers;
 use anyhow::anyhow;

@@ -1,11 +1,14 @@
-//! Display labels and value formats for the keys of [`Evidence`](crate::model::Evidence), shared by the CLI and the desk.
+//! Provides display labels and value formats for [`Evidence`](crate::model::Evidence): the JSON
+//! record of what a privacy request erased or exported in one target (a system that holds personal
+//! data), and how that was verified. The CLI and the desk (the web console) share them.
 //!
 //! The keys are a stored format and part of the API, so they are translated for display only.
 
 use jiff::Timestamp;
 use serde_json::{Map, Value};
 
-/// Every key that a connector, a worker or the ledger writes, with its label, in display order.
+/// `(key, label)` pairs in display order, for every key that a connector (the driver for one type
+/// of target), a worker or the ledger (the database of privacy requests) writes.
 const LABELS: &[(&str, &str)] = &[
     ("found", "data found"),
     ("erased", "erasure"),
@@ -106,8 +109,9 @@ const LABELS: &[(&str, &str)] = &[
     ("at", "retired at"),
 ];
 
-/// Returns whether the object under `key` has evidence keys. The keys of any other object are names in the target system, such as tables,
-/// topics or key patterns, and must be shown unchanged.
+/// Returns whether the object under `key` has evidence keys, which need labels. The keys of any
+/// other object are names in the target system, such as tables, topics or key patterns, and must be
+/// shown unchanged.
 #[must_use]
 pub fn has_fields(key: &str) -> bool {
     matches!(
@@ -130,7 +134,8 @@ pub fn sorted_fields(fields: &Map<String, Value>) -> Vec<(&String, &Value)> {
     fields
 }
 
-/// Returns the label of an entry. An unknown key is split into words: `nextCheck` becomes `next check`.
+/// Returns the label of an entry. An unknown key is split into words: `nextCheck` becomes `next
+/// check`.
 #[must_use]
 pub fn label(key: &str, value: &Value) -> String {
     // Some keys have different meanings in different connectors. The type of the value

@@ -1,8 +1,10 @@
-//! Encodes and decodes exported data as a stream of frames, which the ledger stores in fixed-size
-//! chunks.
+//! Encodes and decodes an export (the personal data that is collected from one system for an access
+//! request) as a stream of frames. The ledger (the database of privacy requests) stores the stream
+//! in fixed-size chunks. A collection is a group of records, such as a table.
 //!
-//! Workers write the format and gateways read it. The reader may be from a later release than the
-//! writer. Each frame is a one-byte tag, a four-byte big-endian length and a payload:
+//! Workers write the format, and gateways (the API servers) read it to build the ZIP download. The
+//! reader may be from a later release than the writer. Each frame is a one-byte tag, a four-byte
+//! big-endian length and a payload:
 //!
 //! | Tag | Payload |
 //! |---|---|

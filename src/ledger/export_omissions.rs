@@ -1,6 +1,10 @@
-//! Derives the data that an export does not contain, and why, from the steps of an access request.
+//! Lists the data that is missing from the export for an access request (a data subject's copy of
+//! their personal data), and why. The list is derived from the evidence that each step recorded. A
+//! step is the export from one target (a system that holds personal data). Data may be unsearched,
+//! incomplete, or withheld: kept out on purpose by the target's `withhold` setting.
 //!
-//! The archive and the response letter both use this list, so that they cannot disagree. The texts are for data subjects.
+//! The archive and the response letter both use this list, so that they cannot disagree. The texts
+//! are for data subjects.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -83,7 +87,8 @@ impl fmt::Display for ExportOmission {
 }
 
 impl StepView {
-    /// Returns the `withhold` entries that matched in this step's export, each with its number of values.
+    /// Returns the `withhold` entries that matched in this step's export, each with the number of
+    /// values that it kept out.
     pub fn withheld(&self) -> impl Iterator<Item = (&str, u64)> {
         let counts = self
             .evidence_at(Evidence::WITHHELD)
@@ -109,7 +114,8 @@ impl StepView {
 }
 
 impl RequestView {
-    /// Lists the data that the export omits, sorted by target. The list is empty for other kinds of request.
+    /// Lists the data that the export omits, sorted by target. The list is empty for other kinds of
+    /// request.
     #[must_use]
     pub fn export_omissions(&self) -> Vec<ExportOmission> {
         // A target can have several steps, for example after it moved to another region.

@@ -1,4 +1,7 @@
-//! Stores exports in the ledger in chunks (for workers), and reads them back (for gateways).
+//! Stores exports (the personal data that is collected for access requests) in the ledger, the
+//! database of privacy requests. Workers claim an export step (the export from one target system
+//! for one request) and write its data in chunks. Gateways (the API servers) read the chunks back
+//! for the download. In SQL names, a `piece` is a chunk and `sealed` is its ciphertext.
 //!
 //! This module handles only ciphertext. Callers [encrypt](crate::encryption::ChunkKey::encrypt) and
 //! [decrypt](crate::encryption::ChunkKey::decrypt) the chunks.
@@ -27,11 +30,13 @@ const CLAIM_EXPORT_QUERY: Query = Query {
     types: &[Type::TEXT, Type::TEXT, Type::TEXT, Type::FLOAT8],
     timeout: Duration::from_secs(5),
 };
+/// `worker.keep` stores one chunk.
 const STORE_CHUNK_QUERY: Query = Query {
     sql: "SELECT worker.keep($1, $2, $3, $4, $5)",
     types: &[Type::UUID, Type::INT4, Type::UUID, Type::INT4, Type::BYTEA],
     timeout: Duration::from_secs(5),
 };
+/// `worker.deliver` marks the step as done. It sends nothing to the data subject.
 const COMPLETE_EXPORT_QUERY: Query = Query {
     sql: "SELECT worker.deliver($1, $2, $3, $4, $5, $6)",
     types: &[
@@ -178,6 +183,8 @@ impl Ledger {
 
     /// Returns up to [`CHUNKS_PER_READ`] chunks of one part of an export, starting at
     /// `first_index`. The result is empty if there are no more chunks or the export was deleted.
+    /// `queue` identifies the part (`ArchivePart::queue`). Each item is a chunk's index and its
+    /// ciphertext.
     pub async fn read_chunks(
         &self,
         id: Uuid,

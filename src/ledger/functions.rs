@@ -1,8 +1,9 @@
-//! Installs the ledger's SQL functions (`functions/*.sql`), which implement all state transitions.
+//! Installs the SQL functions (`functions/*.sql`) of the ledger, the database of privacy requests.
+//! They implement all state transitions of a request.
 //!
 //! Each function has a single, current definition. The functions of an earlier schema version are
-//! replaced while gateways and workers are calling them. This module changes no stored data, and
-//! [`mod@super::migrate`] decides when it runs.
+//! replaced while clients (the API gateways and the workers) are calling them. This module changes
+//! no stored data, and [`mod@super::migrate`] decides when it runs.
 
 use std::collections::BTreeSet;
 
@@ -37,6 +38,7 @@ const LIST_FUNCTIONS_SQL: &str = "\
     WHERE n.nspname IN ('ledger', 'gateway', 'worker', 'observer', 'desk', 'shared') AND NOT EXISTS ( \
         SELECT FROM pg_depend d WHERE d.refclassid = 'pg_proc'::regclass AND d.refobjid = p.oid AND d.deptype = 'n')";
 
+/// For each function, its name for `DROP FUNCTION`, and its parameters and result type.
 type Signatures = BTreeSet<(String, String)>;
 
 /// Replaces the installed functions with those of this release, and drops obsolete ones.

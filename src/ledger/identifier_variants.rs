@@ -1,5 +1,5 @@
-//! Generates the equivalent spellings of an identifier, all of which are matched against a target's
-//! data.
+//! Generates the equivalent spellings of a data subject's identifier, such as an email address, a
+//! customer code or a phone number. An erasure or export searches for all of them.
 //!
 //! Stored values differ in surrounding whitespace, Unicode normalization and phone number
 //! formatting. No variant may be one that could belong to another data subject. All functions are

@@ -1,4 +1,5 @@
-//! Converts between Rust values and the JSON and enum names that the ledger's functions use.
+//! Converts between Rust values and the JSON and enum names that the SQL functions of the ledger
+//! (the database of privacy requests) take and return.
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -26,7 +27,7 @@ pub(crate) fn decode_json<T: DeserializeOwned>(value: serde_json::Value) -> Resu
 }
 
 /// Returns the error for a result that cannot be decoded, for example a request kind that only a
-/// newer gateway knows.
+/// newer gateway knows. `DR005` is a project-defined code in the format of a SQLSTATE.
 pub(crate) fn decode_error() -> LedgerError {
     LedgerError::Rejected("DR005".to_owned())
 }

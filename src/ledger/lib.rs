@@ -1,9 +1,12 @@
-//! Client and schema of the ledger: the database of privacy requests and their steps, in the store
-//! that `ledgerRef` names.
+//! Client and schema of the ledger: the PostgreSQL database of a workflow's privacy requests. A
+//! workflow (a `RightsWorkflow` resource) lists targets, the systems from which personal data is
+//! erased or exported, and each request has one step (unit of work) per target. The ledger is in
+//! the PostgreSQL cluster that the workflow's `ledgerRef` names.
 //!
 //! All state transitions are SQL functions (`functions/*.sql`) that run in one transaction and use
-//! the database's clock. The gateway, worker, observer and desk roles can execute only the
-//! functions granted to them, and have no table privileges.
+//! the database's clock. There are four client roles: gateway (the HTTPS API), worker (executes
+//! steps), observer (the operator) and desk (the web console). They can execute only the functions
+//! granted to them, and have no table privileges.
 //!
 //! A submission, an action or a step result is reported as successful only after the synchronous
 //! standbys have confirmed the commit. The client never re-executes a statement on its own, and

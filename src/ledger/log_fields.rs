@@ -1,4 +1,6 @@
-//! Defines the tracing spans whose `request` and `target` fields identify a request in the logs.
+//! Defines the tracing spans with which the gateway (the HTTPS API) and the workers tag their logs.
+//! The field `request` holds the IDs of privacy requests, and `target` names the system from which
+//! data is being erased or exported.
 //!
 //! Users filter on these fields (see `docs/monitoring.md`). The spans have level `ERROR`, so that
 //! they are enabled at every log level. Spawned tasks must inherit the current span

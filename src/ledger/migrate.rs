@@ -1,4 +1,5 @@
-//! Migrates the ledger's schema.
+//! Creates and migrates the schema of the ledger (the PostgreSQL database of privacy requests), and
+//! lets clients check that they can use the installed schema.
 //!
 //! Migrations run forward only, in one process at a time and in one transaction: first the pending
 //! table migrations, then the current function definitions. A schema that is newer than this
@@ -20,6 +21,7 @@ use domicile_api::names::rights::{Role, owner, role};
 /// A migration from the previous schema version to `version`.
 struct Migration {
     version: i32,
+    /// A label that is stored in `ledger.schema_version`.
     name: &'static str,
     /// The oldest [`SCHEMA_VERSION`] with which a client can still use this schema.
     compatible_since: i32,
@@ -287,8 +289,9 @@ async fn execute(transaction: &Transaction<'_>, sql: &str) -> anyhow::Result<()>
         .map_err(|e| redact_error(&e))
 }
 
-/// Returns idempotent SQL that grants each role the functions of its own schema and of `shared`.
-/// The gateway also gets the observer's functions, because it serves request counts.
+/// Returns idempotent SQL that grants each client role the functions of its own schema and of
+/// `shared`. The gateway (the HTTPS API) also gets the functions of the observer (the operator's
+/// role), because it serves request counts.
 #[must_use]
 pub fn grants_sql(workflow: &str) -> String {
     let mut sql = "REVOKE ALL ON SCHEMA ledger FROM PUBLIC;".to_owned();
@@ -338,7 +341,8 @@ async fn read_version(client: &impl GenericClient) -> anyhow::Result<Option<(i32
 }
 
 /// Returns the outcome if a release with version `supported` has nothing to migrate, or `None` if
-/// it must migrate. Fails if the schema is too new.
+/// it must migrate. Fails if the schema is too new. `installed` is the schema's `(version,
+/// compatible_since)`, or `None` if there is no schema.
 fn outcome_without_migration(
     installed: Option<(i32, i32)>,
     supported: i32,

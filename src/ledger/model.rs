@@ -1,5 +1,10 @@
-//! The domain types that the gateway, the ledger and the workers share: requests, step outcomes,
-//! evidence and findings.
+//! Defines the domain types of privacy requests, which the gateway (the HTTPS API), the ledger (the
+//! database of requests) and the workers share: requests, step outcomes, evidence and findings.
+//!
+//! A step is the work for one request at one target (a system that holds personal data), and a
+//! connector is the driver for a type of target. A target's rules select a data subject's data in
+//! it. An omission is data that no rule covers: it keeps requests from closing until an
+//! administrator adds a rule or accepts the omission.
 //!
 //! This module does no I/O. To keep identifiers out of logs, [`Identifiers`] has a redacting
 //! `Debug` and no `Display`.
@@ -211,7 +216,8 @@ impl fmt::Debug for SubjectMessage {
 pub enum FinalOutcome {
     /// A read on a separate connection confirmed that the data is gone.
     Absent,
-    /// The data is logically deleted, but residue remains for a bounded time.
+    /// The data is logically deleted, but residue (copies in data files, logs or backups) remains
+    /// for a bounded time.
     Bounded {
         /// The time by which the residue is gone.
         until: Timestamp,
@@ -241,7 +247,8 @@ impl Evidence {
     /// evidence.
     pub const FOUND: &'static str = "found";
 
-    /// The key of an export's `withhold` entries that matched, each with the number of withheld values.
+    /// The key of the entries of the target's `withhold` setting (data to keep out of exports) that
+    /// matched, each with the number of withheld values.
     pub const WITHHELD: &'static str = "withheld";
     /// The key of the exported columns and fields whose names suggest a secret.
     pub const POSSIBLE_SECRETS: &'static str = "possibleSecrets";
@@ -251,7 +258,8 @@ impl Evidence {
     pub const UNREADABLE_TABLES: &'static str = "unreadableTables";
     /// The key of the tables in which an export skips rows that may belong to another data subject.
     pub const PARTLY_EXPORTED_TABLES: &'static str = "partlyExportedTables";
-    /// The key of the collections with rules that did not apply, each with the identifiers that the request lacks.
+    /// The key of the collections with rules that did not apply, each with the identifiers that the
+    /// request lacks.
     pub const NOT_SEARCHED_BY: &'static str = "notSearchedBy";
 
     /// Returns the value under [`Self::FOUND`].
@@ -272,20 +280,22 @@ pub struct Finding {
     pub about: Option<String>,
     /// The problem, its location and its remedy. May name objects, but never contains data values.
     pub detail: String,
-    /// The text that earlier releases gave this omission. `spec.acceptedOmissions` can name an omission by its whole text, so that text
-    /// must keep matching. It is never displayed.
+    /// The text that earlier releases gave this omission. `spec.acceptedOmissions` can name an
+    /// omission by its whole text, so that text must keep matching. It is never displayed.
     #[serde(
         default,
         rename = "legacyDetail",
         skip_serializing_if = "Option::is_none"
     )]
     pub legacy_detail: Option<String>,
-    /// The omission is of a kind that ledger schema 22 and earlier did not know. It holds no request of a target whose rules
-    /// are unchanged since the upgrade: see [`Acceptance::PENDING_REVIEW`].
+    /// Whether the omission is of a kind that ledger schema 22 and earlier did not detect. So that
+    /// an upgrade does not stop requests, such an omission does not keep them from closing while
+    /// the target's rules are unchanged since the upgrade: see [`Acceptance::PENDING_REVIEW`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub deferrable: bool,
-    /// An erasure by the current rules would remove the only link from the data subject to the omitted rows, so that a later rule could
-    /// not find them. The ledger starts no erasure at the target until the omission is resolved or accepted.
+    /// An erasure by the current rules would remove the only link from the data subject to the
+    /// omitted rows, so that a later rule could not find them. The ledger starts no erasure at the
+    /// target until the omission is resolved or accepted.
     #[serde(
         default,
         rename = "blocksErasure",
@@ -383,8 +393,9 @@ pub struct Acceptance {
 }
 
 impl Acceptance {
-    /// The reason that the ledger gives a deferred finding in place of an acceptance. Proofs name the finding and requests close,
-    /// but it still awaits an administrator's decision.
+    /// The reason that the ledger reports for a deferred omission (see `Finding::deferrable`),
+    /// which no user has accepted. Requests close and their evidence lists the omission, but it
+    /// still awaits an administrator's decision.
     pub const PENDING_REVIEW: &'static str = "PendingReview";
 }
 

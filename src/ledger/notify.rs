@@ -1,9 +1,10 @@
-//! Wakes workers through `LISTEN`/`NOTIFY` when there is new work.
+//! Wakes workers (the pods that execute privacy requests) through PostgreSQL's `LISTEN`/`NOTIFY`
+//! when the ledger (the database of those requests) has new work.
 //!
 //! A notification is only a hint, and workers also poll at a slow rate. `NOTIFY` is never sent in a
-//! transaction that submits or claims. PostgreSQL holds one server-wide lock for a notifying
-//! transaction until it has committed, including its wait for the quorum, so all submissions would
-//! be serialized.
+//! transaction that submits requests or claims work. PostgreSQL holds one server-wide lock for a
+//! notifying transaction until it has committed, including its wait for the synchronous standbys,
+//! so all submissions would be serialized.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,7 +1,9 @@
-//! A bounded pool of connections to the primary, through which queries run with a timeout.
+//! Provides a bounded pool of connections to the PostgreSQL primary of the ledger (the database of
+//! privacy requests), and runs queries on them with a timeout.
 //!
-//! A result counts as a success only if the commit was confirmed. After a connection fails, all
-//! connections of its generation are discarded. The pool never executes a statement twice.
+//! A statement whose wait for the synchronous standbys was interrupted counts as failed. After a
+//! connection fails, all connections of its generation (those opened since the previous failure)
+//! are discarded. The pool never executes a statement twice.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -60,6 +62,7 @@ impl ConnectionManager {
 
 pub(super) struct PooledConnection {
     connection: LedgerConnection,
+    /// The prepared statements, by SQL text.
     prepared: Mutex<HashMap<&'static str, Statement>>,
     /// Set while the outcome of the last statement is unknown. A poisoned connection is not reused.
     poisoned: bool,

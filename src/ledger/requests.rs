@@ -1,4 +1,6 @@
-//! Gateway queries that read and list requests and retire removed targets.
+//! Runs the queries with which the gateway (the HTTPS API) reads and lists privacy requests in the
+//! ledger (their database). Also retires targets: when a target (a system that holds personal data)
+//! is removed from the configuration, this cancels the steps (units of work) that wait for it.
 //!
 //! This module only encodes parameters and decodes rows. The logic is in `functions/gateway.sql`,
 //! where it runs in one transaction.
@@ -149,6 +151,8 @@ pub(super) fn target_params(targets: &[Target]) -> (Vec<&str>, Vec<String>) {
         .unzip()
 }
 
+/// Decodes a row of `gateway.list_ended` (closed requests) if `is_closed`, and otherwise of
+/// `gateway.list_open`.
 fn parse_summary(row: &Row, is_closed: bool) -> Result<RequestSummary, LedgerError> {
     let count = |column: &str| -> Result<u32, LedgerError> {
         let n: i32 = row.try_get(column)?;

@@ -1,4 +1,6 @@
-//! Creates a ledger's roles and database, and restricts who can connect.
+//! Creates the PostgreSQL roles and the database for the ledger (the database of privacy requests)
+//! of one workflow (a `RightsWorkflow` resource), and restricts who can connect. There is an owner
+//! role that cannot log in, and a login role for each type of client.
 //!
 //! The SQL runs as the superuser, and [`ensure_roles_and_database`] is idempotent. This module
 //! never gives a role a password or a table privilege.
@@ -53,14 +55,15 @@ fn push_ensure_role(body: &mut String, name: &str, client: Option<Role>) {
     } else {
         ("NOLOGIN", "NOT ")
     };
-    // The instance manager sets and revokes a worker's BYPASSRLS together with its table privileges.
+    // The instance manager sets and revokes a worker's BYPASSRLS together with its table
+    // privileges.
     let (no_bypass, lacks_bypass) = match client {
         Some(Role::Worker) => ("", "true"),
         _ => ("NOBYPASSRLS", "NOT rolbypassrls"),
     };
     let (literal, quoted) = (escape_literal(name), escape_identifier(name));
-    // The instance manager detects erasures by a worker's function calls. The setting only applies to new sessions, so it must
-    // be in place before the role's first login.
+    // The instance manager detects erasures by a worker's function calls. The setting only applies
+    // to new sessions, so it must be in place before the role's first login.
     let settings = match client {
         Some(Role::Worker) => format!("ALTER ROLE {quoted} SET track_functions = 'all';"),
         _ => String::new(),

@@ -1,5 +1,5 @@
-//! Runs read queries on the primary, falls back to standbys, and bounds the staleness of each
-//! result.
+//! Runs the web console's read queries on the ledger (the PostgreSQL database of privacy requests).
+//! Falls back from the primary to standbys, and bounds the staleness of each result.
 //!
 //! The primary is queried first, and all other instances if it does not respond promptly. A standby
 //! cannot measure its own staleness, because its clock advances even while it receives no WAL. The
@@ -94,7 +94,7 @@ impl<T> ReadResult<T> {
 /// because a connection that is abandoned mid-query cannot be reused.
 pub(super) type OwnedParams = Vec<Box<dyn ToSql + Sync + Send>>;
 
-/// A read-only client with a connection pool for each instance of the ledger's store.
+/// A read-only client with a connection pool for each PostgreSQL instance that hosts the ledger.
 #[derive(Clone)]
 pub struct LedgerReader(Arc<ReaderInner>);
 
@@ -110,7 +110,7 @@ struct ReplicationState {
     lsn_history: LsnHistory,
 }
 
-/// Samples of the primary's LSN, oldest first.
+/// Samples of the primary's LSN, each with the time at which it was taken, oldest first.
 #[derive(Default)]
 struct LsnHistory(VecDeque<(i64, Instant)>);
 

@@ -1,4 +1,6 @@
-//! Submits batches of requests to the ledger, from the gateway or the desk.
+//! Stores batches of new, already encrypted privacy requests in the ledger (the database of those
+//! requests), for the gateway (the HTTPS API) and the desk (the web console). Each request gets a
+//! step (unit of work) for every target (a system that holds personal data).
 //!
 //! This module only encodes the batch. `functions/gateway.sql` detects duplicates and conflicts.
 
@@ -52,6 +54,8 @@ macro_rules! types {
     };
 }
 
+/// `take_in` stores a batch. In each result row, `number` is the submission's position (from 1),
+/// `how` is `new`, `same` (a duplicate) or `conflict`, and `request` is the stored request's ID.
 const GATEWAY_SUBMIT_QUERY: Query = Query {
     sql: "SELECT number, how, request FROM gateway.take_in($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, \
           $15, $16, $17, $18, $19, $20)",
@@ -176,7 +180,10 @@ struct SubmissionColumns<'a> {
     epochs: Vec<Date>,
     wrapped_keys: Vec<&'a [u8]>,
     ciphertexts: Vec<&'a [u8]>,
+    /// For each submission, the comma-separated name of each identifier value.
     names: Vec<String>,
+    /// For each submission, its identifiers' keyed hashes and then their search hashes,
+    /// concatenated.
     hashes: Vec<Vec<u8>>,
     review_if_no_match: Vec<bool>,
     messages: Vec<Option<&'a [u8]>>,
@@ -233,6 +240,7 @@ impl<'a> SubmissionColumns<'a> {
     }
 }
 
+/// Decodes the rows into one result for each of the `count` submissions, in order.
 fn parse_results(count: usize, rows: &[Row]) -> Result<Vec<SubmitResult>, LedgerError> {
     let mut results = vec![None; count];
     for row in rows {

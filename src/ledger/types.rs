@@ -1,5 +1,11 @@
-//! Parameter and result types of the ledger's queries. None of them holds an identifier in
-//! plaintext.
+//! Defines the parameter and result types of the queries on the ledger (the database of privacy
+//! requests). None of them holds a data subject's identifier in plaintext.
+//!
+//! A step is the work for one request at one target (a system that holds personal data). A worker
+//! claims a step for a limited time (a lease), erases the data that the target's rules select, and
+//! verifies the erasure by reading back (a probe). For some targets it probes again after a delay
+//! (the settle period). An omission is data that no rule covers. The gateway is the HTTPS API, and
+//! the desk is the web console.
 
 use std::fmt;
 use std::sync::Arc;
@@ -127,6 +133,7 @@ pub struct StepView {
     pub settling: bool,
     /// The number of times that the step was claimed.
     pub attempts: u32,
+    /// The number of failed attempts.
     pub failures: u32,
     /// The reason code of the last failure.
     #[serde(default)]
@@ -182,6 +189,7 @@ pub struct ExportArchive {
     /// [`Keyring::chunk_key`](crate::encryption::Keyring::chunk_key).
     pub key_epoch: Date,
     pub wrapped_key: Vec<u8>,
+    /// When the export became ready for download.
     pub ready_at: Timestamp,
     /// The exported data, ordered by target name.
     pub parts: Vec<ArchivePart>,
@@ -298,8 +306,10 @@ pub struct RequestSummary {
     pub acknowledge_by: Option<Timestamp>,
     /// The legal deadline, including any extension.
     pub deadline: Timestamp,
+    /// Whether the deadline was extended.
     pub extended: bool,
     pub closed_at: Option<Timestamp>,
+    /// The total number of steps.
     pub steps: u32,
     /// The number of finished steps. Always 0 for a withdrawn or unreadable request.
     pub steps_done: u32,
@@ -440,8 +450,8 @@ pub struct KindCount {
     pub overdue: u64,
 }
 
-/// Timing statistics over a target's batches, where each batch processed `n` steps in `t` seconds.
-/// `time / weight` estimates the seconds per step.
+/// Timing statistics for the autoscaler over a target's batches, where each batch processed `n`
+/// steps in `t` seconds. `time / weight` is the least-squares estimate of the seconds per step.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct BatchStats {
     /// The sum of `t·n`.
@@ -546,7 +556,7 @@ pub struct LedgerCounts {
     /// unaccepted omission.
     #[serde(default)]
     pub held: u64,
-    /// Days whose keys are still needed.
+    /// The days whose encryption keys are still needed, and must not be destroyed.
     pub epochs: Vec<Date>,
     /// Whether the ledger has no open requests, no closed requests and no hashes of erased data
     /// subjects.

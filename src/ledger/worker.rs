@@ -1,7 +1,12 @@
-//! Worker queries that claim, renew and finish steps, publish the workflow's configuration and run
-//! maintenance. Also contains the observer's count query.
+//! Runs the workers' queries on the ledger (the database of privacy requests): claiming steps,
+//! renewing their leases, recording their results, publishing the workflow's configuration, and
+//! maintenance. Also contains the query for request counts.
 //!
-//! A step is never marked as done without evidence.
+//! A step is the work for one request at one target (a system that holds personal data), and a
+//! lease is a worker's time-limited claim on a step. A target's rules select a data subject's data
+//! in it. A finding is a problem with those rules, such as an omission (data that no rule covers).
+//!
+//! A step is never marked as done without evidence (the record of what was erased and verified).
 
 use std::borrow::Borrow;
 use std::time::Duration;
@@ -38,6 +43,7 @@ const RENEW_LEASES_QUERY: Query = Query {
     ],
     timeout: Duration::from_secs(3),
 };
+/// `worker.conclude` records the results of a batch of steps.
 const FINISH_STEPS_QUERY: Query = Query {
     sql: "SELECT worker.conclude($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12)",
     types: &[
@@ -56,11 +62,13 @@ const FINISH_STEPS_QUERY: Query = Query {
     ],
     timeout: Duration::from_secs(5),
 };
+/// `worker.tell` records or clears a failure of a whole target.
 const TARGET_HEALTH_QUERY: Query = Query {
     sql: "SELECT worker.tell($1, $2, $3, $4, $5)",
     types: &[Type::TEXT, Type::TEXT, Type::TEXT, Type::TEXT, Type::FLOAT8],
     timeout: Duration::from_secs(3),
 };
+/// `worker.pace` records how long steps take.
 const BATCH_STATS_QUERY: Query = Query {
     sql: "SELECT worker.pace($1, $2, $3, $4, $5, $6)",
     types: &[
@@ -73,6 +81,7 @@ const BATCH_STATS_QUERY: Query = Query {
     ],
     timeout: Duration::from_secs(3),
 };
+/// `worker.adopt` stores the workflow's list of targets.
 const PUBLISH_TARGETS_QUERY: Query = Query {
     sql: "SELECT worker.adopt($1, $2, $3, $4)",
     types: &[
@@ -88,6 +97,7 @@ const PUBLISH_ACCEPTANCES_QUERY: Query = Query {
     types: &[Type::INT8, Type::JSONB],
     timeout: Duration::from_secs(5),
 };
+/// `worker.survey` stores the findings for a target.
 const REPORT_FINDINGS_QUERY: Query = Query {
     sql: "SELECT worker.survey($1, $2, $3, $4)",
     types: &[Type::TEXT, Type::TEXT, Type::TEXT, Type::JSONB],
@@ -98,21 +108,25 @@ const RESUME_HELD_QUERY: Query = Query {
     types: &[Type::INT4],
     timeout: Duration::from_secs(20),
 };
+/// `worker.hurry` makes failed steps due immediately.
 const RETRY_FAILED_QUERY: Query = Query {
     sql: "SELECT worker.hurry($1, $2)",
     types: &[Type::TEXT, Type::INT4],
     timeout: Duration::from_secs(5),
 };
+/// `worker.give_up` closes requests whose encryption key is lost.
 const CLOSE_UNREADABLE_QUERY: Query = Query {
     sql: "SELECT worker.give_up($1, $2, $3)",
     types: &[Type::DATE, Type::TIMESTAMPTZ, Type::INT4],
     timeout: Duration::from_secs(20),
 };
+/// `worker.forget` deletes closed requests after their retention period.
 const PURGE_QUERY: Query = Query {
     sql: "SELECT worker.forget($1, $2)",
     types: &[Type::INT4, Type::INT4],
     timeout: Duration::from_secs(20),
 };
+/// `observer.census` counts requests and steps. `observer` is the schema of the operator's role.
 const COUNTS_QUERY: Query = Query {
     sql: "SELECT observer.census() || observer.omissions()",
     types: &[],
@@ -325,8 +339,8 @@ impl Ledger {
         Ok(rows.first().ok_or_else(decode_error)?.try_get(0)?)
     }
 
-    /// Resumes up to [`UPDATE_BATCH_SIZE`] held requests, once all omissions are covered or
-    /// accepted. Returns their number. Call it again until that is 0.
+    /// Resumes up to [`UPDATE_BATCH_SIZE`] requests that omissions kept from closing, once all
+    /// omissions are covered or accepted. Returns their number. Call it again until that is 0.
     pub async fn resume_held_requests(&self) -> Result<u64, LedgerError> {
         self.query_count(&RESUME_HELD_QUERY, &[&update_batch_size()])
             .await
@@ -384,11 +398,14 @@ pub(super) fn update_batch_size() -> i32 {
 /// A step result, encoded as arguments for `worker.conclude`.
 struct StepResultParams<'a> {
     code: &'static str,
+    /// The delay until the step is retried or verified again.
     seconds: f64,
     reason: Option<&'static str>,
     detail: Option<&'a str>,
     outcome: Option<&'static str>,
+    /// For the outcome `bounded`, the time by which remaining copies of the erased data are gone.
     until: Option<Timestamp>,
+    /// For the outcome `excepted`, the section of the law under which the data is retained.
     section: Option<&'a str>,
     evidence: Option<&'a Evidence>,
 }
@@ -515,6 +532,7 @@ pub(super) fn parse_claimed_step(row: &Row) -> Result<ClaimedStep, LedgerError> 
     })
 }
 
+/// Decodes a result that is one boolean array, with an element for each of `expected_len` inputs.
 fn parse_flags(expected_len: usize, rows: &[Row]) -> Result<Vec<bool>, LedgerError> {
     let flags: Vec<bool> = match rows.first() {
         Some(row) => row.try_get(0)?,

@@ -1,5 +1,7 @@
-//! Defines `workflow.json`, the resolved workflow that the operator writes and that gateways and
-//! workers read.
+//! Defines `workflow.json`: a workflow (a `RightsWorkflow` resource) with its references resolved.
+//! It lists the privacy laws, the targets (systems from which personal data is erased or exported)
+//! and the address of the ledger (the database of privacy requests). The operator writes the file.
+//! Gateways (which accept requests) and workers (which execute them) read it.
 //!
 //! Unknown fields are ignored, because a pod may be older than the operator. An older worker must
 //! not ignore a field of a target, though: see [`Workflow::to_json`]. The file contains no secrets.
@@ -49,7 +51,8 @@ pub struct Workflow {
     /// How to handle requests for which no target has a match.
     #[serde(default)]
     pub nobody_found: NobodyFound,
-    /// The omissions in the targets' rules that an administrator has accepted.
+    /// The omissions (data in a target that its erasure rules do not cover) that an administrator
+    /// has accepted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub accepted_omissions: Vec<AcceptedOmission>,
     /// When an administrator accepted the loss of all keys. Requests that were submitted earlier
@@ -59,10 +62,12 @@ pub struct Workflow {
     /// Like `keys_lost_at`, for the keys of individual days.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub lost_days: BTreeMap<Date, Timestamp>,
-    /// Request kinds that need two-person approval when staff submit them (`spec.desk.secondPerson`).
+    /// Request kinds that a different user must approve when staff submit them
+    /// (`spec.desk.secondPerson`).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub second_person: Vec<RequestKind>,
-    /// Whether the workflow has a desk. If so, closed requests keep a contact address until the final response is recorded.
+    /// Whether the workflow has a desk (web console). If so, closed requests keep a contact address
+    /// until the final response is recorded.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_desk: bool,
     /// The connection parameters of the ledger.
@@ -79,10 +84,12 @@ pub struct LostKeys {
     pub accepted_at: Timestamp,
 }
 
-/// The key in `workflow.json` that holds the part which format 1 readers must not see.
+/// The key in `workflow.json` for the targets that older pods, which know only format 1 of the
+/// file, must not see. See `Workflow::to_json`.
 pub const V2_KEY: &str = "v2";
 
-/// The real revision and targets of a workflow in which a target [uses format 2](Target::uses_v2_features).
+/// The real revision and targets of a workflow in which a target [uses format
+/// 2](Target::uses_v2_features).
 #[derive(Serialize, Deserialize)]
 struct V2Section {
     revision: i64,
@@ -170,7 +177,8 @@ pub struct Target {
     pub name: String,
     /// The Regions whose workers may access the target.
     pub regions: Vec<String>,
-    /// The delay before a second probe, in seconds. 0 disables the second probe.
+    /// The delay, in seconds, before a worker reads the target a second time to verify an erasure.
+    /// 0 disables the second read.
     #[serde(default)]
     pub settle_seconds: i32,
     /// The number of days for which erased data may remain in the target's own replicas, snapshots
@@ -199,8 +207,9 @@ impl Target {
         !self.withhold.is_empty() || table_rules.iter().any(is_v2)
     }
 
-    /// Returns a digest of the target's rules and of the system that they apply to. A step that was
-    /// done under another digest must be repeated.
+    /// Returns a digest of the target's rules (which select a data subject's data) and of the
+    /// system that they apply to. An erasure or export that was done under another digest must be
+    /// repeated.
     ///
     /// The digest must be stable across releases, or every upgrade would re-execute all open
     /// requests.

@@ -1,7 +1,10 @@
-//! Encrypts the chunks of an export with the request's key.
+//! Encrypts and decrypts the chunks of an export (the personal data that is collected for an access
+//! request) with that request's own key. The request key is stored wrapped by an epoch key (the key
+//! of the day of submission).
 //!
-//! Each chunk is bound to its request, queue and index, so that chunks cannot be swapped or
-//! reordered. The request key is never exposed to callers.
+//! Each chunk is bound to its request, its queue (the ID of the work queue, which identifies the
+//! exported system) and its index, so that chunks cannot be swapped or reordered. The request key
+//! is never exposed to callers.
 
 use jiff::civil::Date;
 use ring::aead::LessSafeKey;
@@ -37,7 +40,8 @@ impl Keyring {
 }
 
 impl ChunkKey {
-    /// Encrypts chunk `index` of the export step in `queue`.
+    /// Encrypts chunk `index` of the data that was exported from the system that `queue`
+    /// identifies.
     pub fn encrypt(&self, queue: i32, index: i32, chunk: &[u8]) -> Result<Vec<u8>, CryptoError> {
         encrypt(&self.key, chunk, &self.chunk_aad(queue, index))
     }

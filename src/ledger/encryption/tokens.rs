@@ -1,4 +1,5 @@
-//! Encrypts tokens that are sent to a client and later read back, such as cookies.
+//! Encrypts tokens that a server sends to a client and later reads back, such as the web console's
+//! cookies. It uses the same epoch keys (one key per day) that protect privacy requests.
 //!
 //! A token is the date of its epoch key, followed by the ciphertext. It decrypts only for the
 //! purpose for which it was encrypted.
