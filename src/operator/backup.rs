@@ -1,13 +1,13 @@
-//! The operator's part in backups: validating buckets, scheduling base backups, reporting status
-//! and enforcing retention.
+//! The operator's part in backing up stores (replicated PostgreSQL clusters) to S3 buckets:
+//! validating the buckets, scheduling base backups, reporting status and enforcing retention.
 //!
 //! - [`location`]: the `BackupLocation` controller
 //! - [`store`]: the controller for stores' backups and restores
 //! - [`condition`] and [`metrics`]: the `BackedUp` condition and the Prometheus metrics
 //! - [`credentials`]: bucket credentials
 //!
-//! The instances write the backups, and continue to do so while the operator is down. This module
-//! never decrypts a backup and never blocks the store controller.
+//! The instances (a store's PostgreSQL pods) write the backups, and continue to do so while the
+//! operator is down. This module never decrypts a backup and never blocks the store controller.
 
 pub mod condition;
 pub mod credentials;

@@ -1,4 +1,5 @@
-//! Code that the controllers share. Nothing here is specific to a single resource kind.
+//! Helpers that the operator's Kubernetes controllers share: API calls, owned objects, manifests,
+//! conditions, certificates and signing keys. Nothing here is specific to a single resource kind.
 
 pub mod certificates;
 pub mod context;

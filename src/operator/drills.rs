@@ -1,4 +1,6 @@
-//! The `FailoverDrill` controller, which injects a fault into a store and cleans up afterwards.
+//! The controller for `FailoverDrill`. A drill is a chaos test, run once or on a schedule, that
+//! injects a fault into a store (a PostgreSQL cluster) under write load, measures downtime and data
+//! loss, and cleans up afterwards. A *run* is one execution of a drill.
 //!
 //! Only one run is active in the cluster at a time. It is a single task from preparation through
 //! cleanup ([`dispatch`], [`mod@run`]), and waiting drills report what they are waiting for
@@ -48,7 +50,7 @@ type GuardedDrill = DeserializeGuard<FailoverDrill>;
 /// The controller's shared state.
 pub struct DrillController {
     pub ctx: Arc<Context>,
-    /// Caches of all stores and workflows.
+    /// Caches of all stores and workflows (processors of privacy requests).
     pub references: Arc<ReferenceCaches>,
     /// Cache of all drills.
     cache: Store<GuardedDrill>,

@@ -1,10 +1,12 @@
-//! The Kubernetes operator, run as `domicile operator`.
+//! Domicile's Kubernetes operator, run as `domicile operator`. It runs highly available PostgreSQL
+//! clusters for personal data, and keeps that data in permitted regions.
 //!
-//! - [`topology`]: Regions, residency policies and node locations
-//! - [`store`]: the `PrivacyDataStore` controller
-//! - [`workflow`]: the `RightsWorkflow` controller and worker autoscaling
+//! - [`topology`]: Regions (named locations), residency policies and node locations
+//! - [`store`]: the controller for `PrivacyDataStore`, a *store*: one PostgreSQL cluster
+//! - [`workflow`]: the controller for `RightsWorkflow`, which processes data subjects' erasure and
+//!   access requests, and the autoscaling of its workers
 //! - [`backup`]: the `BackupLocation` controller and backup scheduling
-//! - [`drills`]: failover drills and their reports
+//! - [`drills`]: failover drills (chaos tests of a store) and their reports
 //! - [`common`]: code that the controllers share
 //!
 //! This file sets up the client, the caches, leader election and the health server. The operator

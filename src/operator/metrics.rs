@@ -1,4 +1,6 @@
-//! The operator's reconciliation and residency metrics, in OpenMetrics text format.
+//! The operator's metrics on reconciliations and on data residency (whether each store, a
+//! PostgreSQL cluster, keeps its data in permitted regions), in OpenMetrics text format. Also
+//! counts each object's consecutive failed reconciliations, for the retry backoff.
 //!
 //! Only the leader reconciles stores, so other replicas export no per-store series. Label values
 //! are Kubernetes object names or fixed strings, so no data from a store can leak into metrics.
@@ -45,7 +47,8 @@ struct ReconcileLabels {
     outcome: &'static str,
 }
 
-/// The result of checking a store's data copies against its residency policy.
+/// The result of checking the locations of a store's instances and volumes against its residency
+/// policy.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ResidencySummary {
     /// The name of the policy.
@@ -54,7 +57,8 @@ pub struct ResidencySummary {
     pub basis: Basis,
     /// The number of instances that run in violation of the policy.
     pub running: usize,
-    /// The number of instances that keep running after a rule change forbade their location.
+    /// The number of instances that keep running after a change to a policy or Region forbade their
+    /// location.
     pub tolerated: usize,
     /// The number of stopped instances whose volumes are retained in a forbidden location.
     pub retained: usize,
@@ -66,6 +70,7 @@ pub struct ResidencySummary {
     pub violating_since: Option<Timestamp>,
 }
 
+/// The namespace and name of a store.
 type StoreKey = (String, String);
 
 /// Per-store state, keyed by namespace and name.
@@ -85,9 +90,12 @@ pub struct Metrics {
     is_leader: Gauge,
     reconciliations: Family<ReconcileLabels, Counter>,
     violations: Family<ViolationLabels, Gauge>,
+    /// `placement_drift`: for how long an instance has been running in violation of the policy.
     drift: Family<DriftLabels, Gauge>,
     residency_checked: Family<StoreLabels, Gauge>,
+    /// `residency_fenced`: instances that were stopped for violating the policy.
     fenced: Family<StoreLabels, Counter>,
+    /// `residency_erased`: PVCs that were deleted for violating the policy.
     erased: Family<StoreLabels, Counter>,
 }
 

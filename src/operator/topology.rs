@@ -1,8 +1,12 @@
-//! Shared caches of Regions, policies and nodes, and the controller that reconciles them.
+//! The operator's view of where data may be placed: the shared caches of nodes, `Region`s (named
+//! sets of nodes), `ResidencyPolicy`s (the Regions permitted for each kind of data), stores
+//! (PostgreSQL clusters) and workflows (processors of privacy requests), and the controller that
+//! reconciles the cluster-scoped objects among them.
 //!
-//! The controller maintains the verified region label on nodes, the status of each `Region` and
-//! `ResidencyPolicy`, and the admission policy bindings that read those statuses. A Region or
-//! policy that cannot be parsed is treated as nonexistent, and therefore permits nothing.
+//! The controller maintains the verified region label on nodes (which names the one Region that a
+//! node matches), the status of each `Region` and `ResidencyPolicy`, and the admission policy
+//! bindings that read those statuses. A Region or policy that cannot be parsed is treated as
+//! nonexistent, and therefore permits nothing.
 
 pub mod affected;
 pub mod plan;
@@ -293,9 +297,9 @@ where
     store
 }
 
-/// Returns the metadata that identifies a version of an object's spec. The status is excluded
-/// because the operator writes it, and each write would otherwise trigger reconciliation of every
-/// store.
+/// Returns the metadata that identifies a version of an object's spec: its UID, its generation, and
+/// whether it is being deleted. The status is excluded because the operator writes it, and each
+/// write would otherwise trigger reconciliation of every store.
 fn spec_version<K: Resource>(object: &K) -> (Option<String>, Option<i64>, bool) {
     let meta = object.meta();
     (
@@ -318,7 +322,7 @@ pub struct ReferenceCaches {
 }
 
 impl ReferenceCaches {
-    /// Returns the store that holds a workflow's ledger.
+    /// Returns the store that holds a workflow's ledger (its database of privacy requests).
     #[must_use]
     pub fn ledger_store(&self, workflow: &RightsWorkflow) -> Option<Arc<PrivacyDataStore>> {
         self.stores.find(|store| {

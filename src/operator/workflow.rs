@@ -1,4 +1,6 @@
-//! The `RightsWorkflow` controller.
+//! The controller for `RightsWorkflow`. A *workflow* processes data subjects' erasure and access
+//! requests: its gateways (an HTTPS API) and its optional desk (a web console) accept them, its
+//! ledger (a PostgreSQL database) records them, and its worker pods execute them.
 //!
 //! A reconciliation runs [`observe`] → [`plan`] (which starts with [`validate`]) → [`apply`] →
 //! [`report`]. Planning is pure, and the other phases call the API server. In the background,
@@ -64,7 +66,7 @@ use step::Step;
 type GuardedWorkflow = DeserializeGuard<RightsWorkflow>;
 
 /// How often a workflow is reconciled without a trigger, so that certificates are renewed and daily
-/// keys are added in time. A resync that finds nothing to change only reads.
+/// encryption keys are added in time. A resync that finds nothing to change only reads.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(60);
 /// The requeue interval while a referenced Secret is missing. Such Secrets are not watched.
 const MISSING_SECRET_INTERVAL: Duration = Duration::from_secs(10);
@@ -77,7 +79,7 @@ pub enum ReconcileError {
     /// Failed to read the observed state or to write the status.
     #[error("{}", format_error(.0))]
     Io(#[from] anyhow::Error),
-    /// Failed to apply a step.
+    /// Failed to apply a step (one write) of the plan.
     #[error(transparent)]
     Apply(#[from] ApplyError),
 }

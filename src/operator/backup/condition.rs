@@ -1,4 +1,5 @@
-//! Derives a store's `BackedUp` condition, and the conditions of a store that is being restored.
+//! Derives the `BackedUp` condition of a store (a `PrivacyDataStore`: one PostgreSQL cluster), and
+//! the Ready, Reconciling and Stalled conditions of a store that is being restored from a backup.
 //!
 //! The only input is the store itself: the backup controller writes its findings to
 //! `status.backup`, so the store controller never has to contact the bucket. Performs no I/O.
@@ -10,7 +11,10 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 
 use crate::common::progress::Progress;
 
-/// All reasons that the backup controller writes to `status.backup.reason`.
+/// All reasons that the backup controller writes to `status.backup.reason`. Among them, `LOG_*`
+/// concerns the WAL archive, `OUTSIDE` is a residency violation, `BEYOND_CEILING` a residency
+/// policy that permits more than the namespace's policy, `LIST_INCOMPLETE` an incomplete journal of
+/// erasures, and `WHEREABOUTS_UNKNOWN` a bucket whose location is unverified.
 const REASONS: [&str; 25] = [
     reasons::APPLY_FAILED,
     reasons::BACKUP_DAMAGED,

@@ -1,4 +1,5 @@
-//! Reads bucket credentials from the Secrets that a `BackupLocation` references.
+//! Reads the S3 access key and CA bundle for a backup bucket from the Secrets that a
+//! `BackupLocation` (the custom resource that describes the bucket) references.
 //!
 //! Secret values never appear in messages or `Debug` output. Callers detect changes by the Secrets'
 //! versions.

@@ -1,9 +1,11 @@
-//! The `BackupLocation` controller.
+//! The controller for `BackupLocation`, the custom resource that describes an S3 bucket for backups
+//! and names the Region (the geographic location) that the bucket must be in.
 //!
-//! Each reconcile reads the credentials, probes the bucket ([`probe`]) and writes the resulting
-//! conditions ([`assessment`]). A healthy bucket gets a full probe every few minutes, and
-//! immediately if the location, its Region or its Secrets change, or if the access key is rejected.
-//! An unresponsive bucket never blocks another location or a store.
+//! Each reconcile reads the credentials, probes the bucket ([`probe`]: queries its location and
+//! configuration, and writes a test object) and writes the resulting conditions ([`assessment`]). A
+//! healthy bucket gets a full probe every few minutes, and immediately if the location, its Region
+//! or its Secrets change, or if the access key is rejected. An unresponsive bucket never blocks
+//! another location or a store (a PostgreSQL cluster).
 
 pub mod assessment;
 pub mod probe;
@@ -43,6 +45,7 @@ const MIN_TRIGGER_INTERVAL: Duration = Duration::from_secs(2);
 /// The controller's in-memory state. It is only a cache and is safe to lose.
 pub struct LocationController {
     ctx: Arc<Context>,
+    /// The last full probe of each `BackupLocation`, by UID.
     last_probes: Mutex<HashMap<String, LastProbe>>,
 }
 
@@ -52,6 +55,7 @@ struct LastProbe {
     /// The fingerprint of the probe's inputs.
     fingerprint: String,
     probed_at: Instant,
+    /// Whether the probe left the `BackupLocation` Ready.
     ready: bool,
 }
 

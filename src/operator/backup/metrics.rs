@@ -1,4 +1,6 @@
-//! Prometheus metrics for backups and restore tests.
+//! The operator's Prometheus metrics for the backups of each store (PostgreSQL cluster) and for its
+//! restore tests (automated restores that check that a backup is usable). In the frozen names,
+//! `backup_trouble` means unhealthy backups, and `drill` means restore test.
 //!
 //! The values are computed from the stores' statuses at scrape time, so they always agree with
 //! `kubectl`. Only the leader exports them.
@@ -58,6 +60,7 @@ struct BackupSample {
     restore_test: Option<(bool, bool)>,
 }
 
+/// Computes a store's metric values. Returns `None` if its backups are disabled.
 fn sample_store(store: &PrivacyDataStore, now: Timestamp) -> Option<BackupSample> {
     let spec = store.spec.backup.as_ref()?;
     let status = store.status.as_ref().and_then(|s| s.backup.clone());

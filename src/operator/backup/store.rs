@@ -1,19 +1,23 @@
-//! The controller for stores' backups and restores.
+//! The controller for the backups and restores of stores (replicated PostgreSQL clusters). A
+//! store's instances (its PostgreSQL pods) upload the backups; this controller configures and
+//! checks them.
 //!
 //! A reconcile of a store with backups has these steps:
 //!
-//! 1. Resolve the bucket and check that the residency policy permits it ([`target`]).
-//! 2. Ensure the encryption keys ([`keys`]).
+//! 1. Resolve the bucket, and check that the residency policy permits backups in the bucket's
+//!    region ([`target`]).
+//! 2. Create the daily encryption keys ([`keys`]).
 //! 3. List and evaluate the bucket's contents ([`catalog`], [`inventory`], [`spans`]).
-//! 4. Escrow the keys ([`key_escrow`]) and pass the configuration to the instances ([`secret`]).
+//! 4. Upload encrypted copies of the keys ([`key_escrow`]) and pass the configuration to the
+//!    instances ([`secret`]).
 //! 5. Request a base backup ([`scheduling`]) and start a restore test ([`restore_test`],
-//!    [`restore_test_volume`]) if they are due.
+//!    [`restore_test_volume`]) if they are due. The API calls a restore test `drill`.
 //! 6. Write the status ([`health`], [`backup_status`]).
 //! 7. Delete expired backups and destroy their keys.
 //!
-//! [`restore`] bootstraps a store from a backup. It waits until workflows target the new store
-//! ([`target_adoption`]), and collects the erasures that are not in the bucket yet
-//! ([`source_journal`]).
+//! [`restore`] bootstraps a store from a backup. It waits until the workflows (which execute
+//! erasure requests) also erase from the new store ([`target_adoption`]), and collects the records
+//! of past erasures that are not in the bucket yet ([`source_journal`]).
 //!
 //! A slow bucket never blocks the store controller or the backups of another store.
 
@@ -90,6 +94,7 @@ pub struct BackupController {
     ctx: Arc<Context>,
     references: Arc<ReferenceCaches>,
     workflows: Arc<WorkflowControllerState>,
+    /// The cached listing of each store's directory in the bucket, by store UID.
     catalogs: Mutex<HashMap<String, BackupCatalog>>,
     /// Each store's backup keys by `namespace/name`, so that overwriting the key Secret loses no
     /// key.
@@ -325,7 +330,8 @@ async fn reconcile_restore(
     Ok(())
 }
 
-/// Reconciles a store that has backups enabled.
+/// Runs the seven steps of the module header for a store that has backups enabled.
+/// `status.backup.wanted` holds the outstanding request for a base backup.
 async fn reconcile_enabled_backups(
     controller: &BackupController,
     owned: &OwnedObjects<'_>,
@@ -338,9 +344,9 @@ async fn reconcile_enabled_backups(
         Ok(target) => target,
         Err(refusal) => {
             if refusal.stop_uploads {
-                let until = now.checked_add(WAL_HOLD_PERIOD)?;
+                let hold_wal_until = now.checked_add(WAL_HOLD_PERIOD)?;
                 let secret = names::backup_secret(owned.name());
-                secret::suspend_uploads(owned, store, &secret, Some(until)).await?;
+                secret::suspend_uploads(owned, store, &secret, Some(hold_wal_until)).await?;
                 status_update.backup.get_or_insert_default().wanted = None;
             }
             restore_test::collect_result(owned, None, status_update.backup.get_or_insert_default())
@@ -400,7 +406,7 @@ async fn reconcile_enabled_backups(
                 .filter(|_| !refreshed.progress.completed),
             last_chunk_at: refreshed.progress.last_chunk_at,
             newest: inventory.newest.as_ref().map(|backup| backup.begun_at),
-            has_gap: inventory.has_wal_gap || inventory.damaged_backup.is_some(),
+            has_gap_or_damaged_backup: inventory.has_wal_gap || inventory.damaged_backup.is_some(),
             requested: annotation == Some("now"),
         };
         let keys_propagating = now.duration_since(keys.created_at()) < KEY_PROPAGATION_DELAY;

@@ -1,4 +1,5 @@
-//! Issues and inspects a store's certificate authority (CA) and its leaf certificates.
+//! Issues and inspects the TLS certificates of a store (a PostgreSQL cluster): its own certificate
+//! authority (CA), and the leaf certificates of its instances (PostgreSQL pods) and their clients.
 //!
 //! This module decides when a leaf certificate is renewed; the store controller's `rotation` module
 //! decides when the CA is. Each store has its own CA, so its certificates are not valid at any
@@ -106,9 +107,9 @@ pub struct CaSet {
 
 /// The data keys and annotation of a store's CA Secret.
 pub mod keys {
-    /// Certificate and private key of the active CA.
+    /// The entry names for the certificate and the private key of the active CA.
     pub const ACTIVE: (&str, &str) = ("ca.crt", "ca.key");
-    /// Certificate and private key of the next CA.
+    /// The entry names for the certificate and the private key of the next CA.
     pub const NEXT: (&str, &str) = ("next.crt", "next.key");
     /// Certificates of the previous CAs.
     pub const OLD: &str = "old.crt";
@@ -209,7 +210,8 @@ pub fn parse_certificate(secret: &Secret, certificate: &str, key: &str) -> Optio
     })
 }
 
-/// Reads a certificate and its private key from the given entries of a Secret.
+/// Reads a certificate and its private key from a Secret. `keys` holds the names of the two
+/// entries, in that order.
 pub fn read_cert_key_pair(secret: &Secret, keys: (&str, &str)) -> anyhow::Result<CertKeyPair> {
     Ok(CertKeyPair {
         certificate: read_secret_text(secret, keys.0)?,

@@ -1,5 +1,6 @@
-//! State and helpers that all controllers share: the Kubernetes client, the caches of
-//! cluster-scoped objects, and the API call timeout.
+//! State and helpers that all of the operator's controllers share: the Kubernetes client, the
+//! caches of nodes, Regions (named locations) and residency policies, the API call timeout, the
+//! retry backoff and reconcile triggers.
 //!
 //! Every call that the operator makes to the API server goes through [`call_api`].
 
@@ -28,7 +29,7 @@ use domicile_shared::backoff::Backoff;
 /// Timeout for one API call. The kube client has no read timeout and retries a rejected call for
 /// minutes, so a hanging reconcile would otherwise hold its slot indefinitely.
 const API_CALL_TIMEOUT: Duration = Duration::from_secs(15);
-/// The growing delay keeps permanent failures cheap.
+/// The retry delay after a failed reconcile. It grows, which keeps permanent failures cheap.
 const RECONCILE_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(64));
 
 /// Runs a Kubernetes API call with a timeout. `action` is a verb phrase that follows "failed to" in
@@ -109,7 +110,8 @@ pub struct Context {
     pub reconcile_permits: Semaphore,
     /// The name of this process in events.
     pub identity: String,
-    /// The operator's own namespace, which holds the attestation signing key.
+    /// The operator's own namespace, which holds the key that signs attestations (statements of
+    /// where data was stored) and other audit evidence.
     pub namespace: String,
 }
 

@@ -1,5 +1,6 @@
-//! Resolves the residency policy that a store or workflow references into its effective
-//! permissions.
+//! Computes the regions in which a store (a PostgreSQL cluster) or a workflow (a processor of
+//! privacy requests) may keep data: those that both its own `ResidencyPolicy` and the policy of its
+//! namespace permit. Also defines `Problem`, the reason and message of a failed condition.
 //!
 //! The checks run in this order: the policy exists, the namespace may use it, and it is within the
 //! namespace's own policy. Violations use the same messages as admission. Resolution fails closed:
@@ -52,7 +53,8 @@ pub struct EffectivePolicy {
     pub policy_permissions: ResidencyPermissions,
     /// What both the referenced policy and the namespace's policy permit.
     pub permissions: ResidencyPermissions,
-    /// Set if the referenced policy permits more than the namespace's policy.
+    /// Set if the referenced policy permits more than the namespace's policy (condition reason
+    /// `BeyondCeiling`).
     pub exceeds_namespace_policy: Option<Problem>,
 }
 

@@ -1,5 +1,6 @@
-//! Stores signed envelopes (a store's attestations, or a drill's reports) in a ConfigMap that
-//! outlives the resource that they describe.
+//! Stores a sequence of *envelopes* (JSON documents with the operator's signature) in a ConfigMap
+//! that outlives the resource that they describe. They hold attestations of where a database's data
+//! was stored, reports of failover drills (chaos tests), or checkpoints of an audit log.
 //!
 //! Each envelope is stored under its sequence number, next to the public keys that verify it. Every
 //! write carries the `resourceVersion` that was read, so a concurrent write is never overwritten.
@@ -27,6 +28,7 @@ pub fn entry_key(number: u64) -> String {
 #[derive(Clone, Debug, Default)]
 pub struct StoredEnvelopes {
     uid: Option<String>,
+    /// The `resourceVersion` of the ConfigMap.
     version: Option<String>,
     /// Envelopes as JSON, by ConfigMap key.
     pub(crate) entries: BTreeMap<String, String>,

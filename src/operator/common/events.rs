@@ -1,4 +1,5 @@
-//! Builds the Kubernetes event for a change of an object's Ready condition.
+//! Builds the Kubernetes event that the operator publishes when the Ready condition of one of its
+//! custom resources changes.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::runtime::events::{Event, EventType};
@@ -6,7 +7,9 @@ use kube::runtime::events::{Event, EventType};
 use super::owned_objects::{EVENT_ACTION, truncate_note};
 use domicile_api::conditions::{self, reasons};
 
-/// Returns an event if the status or the reason of the Ready condition changed.
+/// Returns an event if the status or the reason of the Ready condition changed. It is a warning if
+/// the object is stalled, has data in a forbidden region (`Outside`), was stopped (`Fenced`), or
+/// has an unauthorized replication client (`Stranger`).
 #[must_use]
 pub fn readiness_event(old: &[Condition], new: &[Condition]) -> Option<Event> {
     let ready = |list: &[Condition]| list.iter().find(|c| c.type_ == conditions::READY).cloned();

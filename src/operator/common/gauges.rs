@@ -1,4 +1,5 @@
-//! Encodes gauges whose values are computed at scrape time.
+//! Encodes Prometheus gauges for the operator's collectors, which compute their values at scrape
+//! time.
 
 use std::fmt;
 

@@ -1,9 +1,11 @@
-//! Manages the keys that sign attestations and drill reports.
+//! Loads and creates the operator's Ed25519 keys. They sign attestations (statements of where a
+//! database's data was stored), reports of failover drills (chaos tests) and audit log checkpoints.
 //!
 //! The private keys are in the Secret `domicile-attestation-key` and the public keys in the
 //! ConfigMap `domicile-attestation-keys`, both in the operator's namespace. Keys are numbered, and
-//! the highest one signs. An older key is used only to endorse the current one in a chain that the
-//! older key signed last. An administrator rotates the key by adding a higher number.
+//! the highest one signs. An older key is used only to vouch for the current key, in a chain of
+//! signed documents whose last entry the older key signed. An administrator rotates the key by
+//! adding a higher number.
 //!
 //! Private keys are never logged, cached, removed or replaced.
 
@@ -28,7 +30,7 @@ pub struct Keyring {
 }
 
 impl Keyring {
-    /// Returns the key that signs new envelopes.
+    /// Returns the key that signs new documents.
     #[must_use]
     pub fn current(&self) -> &SigningKey {
         &self.current

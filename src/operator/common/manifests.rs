@@ -1,5 +1,5 @@
-//! Helpers for the manifests that the operator generates: spec hashes, drift detection and common
-//! pod settings.
+//! Helpers for the Kubernetes manifests that the operator generates: spec hashes, detection of live
+//! objects that differ from their manifest, and common pod settings.
 //!
 //! Secrets and personal data never go into an object's name, labels or annotations. Performs no
 //! I/O.

@@ -1,4 +1,6 @@
-//! Creates, updates and deletes the objects that belong to one custom resource.
+//! Lets the operator's controllers create, update and delete the Kubernetes objects that belong to
+//! one custom resource (the *owner*), manage the owner's finalizers and events, and classify
+//! Kubernetes API errors.
 //!
 //! Every call has a timeout, every deletion has a UID precondition, and an existing object is
 //! checked for ownership before it is used. An object of another owner is never adopted. The
@@ -21,8 +23,9 @@ use domicile_api::{labels, names, text};
 
 /// The `action` field of the operator's events.
 pub const EVENT_ACTION: &str = "Reconcile";
-/// The grace period for a fenced pod. The pod's own grace period allows for a switchover, and a
-/// hanging process would violate the residency policy for all of that time.
+/// The grace period for a fenced pod: one that is stopped because it runs in a region that the
+/// residency policy forbids. The pod's own grace period allows for a switchover, and a hanging
+/// process would violate the policy for all of that time.
 const FENCE_GRACE_SECONDS: u32 = 2;
 /// The reporting controller of the operator's events.
 pub const EVENT_REPORTER: &str = "domicile.dev/operator";

@@ -1,4 +1,4 @@
-//! Fetches JSON from a pod's IP address over plain HTTP.
+//! Lets the operator fetch JSON from a pod's IP address over plain HTTP.
 //!
 //! The response is not authenticated: it comes from any process that has the address. Requests
 //! carry no body or credentials.

@@ -1,10 +1,11 @@
-//! Converts Kubernetes node selectors to the requirements that residency checks evaluate against
-//! nodes.
+//! Converts Kubernetes node selectors and pod node affinities to `NodeAffinityTerms`, the form in
+//! which the operator's data residency checks match them against nodes.
 
 use k8s_openapi::api::core::v1::{NodeSelector, NodeSelectorTerm, Pod};
 
 use domicile_rules::residency::violations::{NodeAffinityTerms, Requirement};
 
+/// Converts a node selector. A node matches if it meets all requirements of any one term.
 #[must_use]
 pub fn to_affinity(selector: &NodeSelector) -> NodeAffinityTerms {
     selector

@@ -1,4 +1,6 @@
-//! The installation settings of the operator that affect planning.
+//! The operator's installation-wide settings, mostly from its command line. The controllers for
+//! stores (PostgreSQL clusters) and workflows (processors of privacy requests) read them when they
+//! plan changes and build manifests.
 
 use domicile_api::secrets::SecretRef;
 use jiff::SignedDuration;
@@ -17,7 +19,8 @@ pub struct Settings {
     /// Whether to create NetworkPolicies that allow the traffic of stores and workflows in a
     /// default-deny cluster.
     pub create_network_policies: bool,
-    /// Whether failover drills are disabled. A drill then reports the refusal in its status.
+    /// Whether failover drills (chaos tests of a store) are disabled. A drill then reports the
+    /// refusal in its status.
     pub drills_disabled: bool,
     /// The name of this Kubernetes cluster in the stores' cluster lists. Empty if it is not
     /// configured.
@@ -43,10 +46,12 @@ impl Settings {
     }
 }
 
-/// Limits on how quickly the operator stops data copies and stores to enforce residency.
+/// Limits on how quickly the operator stops pods and stores that run in a region that their
+/// residency policy forbids.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EnforcementLimits {
-    /// How long a data copy keeps running after a rule change forbids it.
+    /// How long a pod keeps running after a change to a residency policy, Region or namespace label
+    /// forbids its location.
     pub grace: SignedDuration,
     /// The percentage of stores that may be stopped within 15 minutes.
     pub max_stopped_percent: u8,

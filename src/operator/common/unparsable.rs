@@ -1,5 +1,5 @@
-//! Handles objects that fail to deserialize, because a newer version wrote them or they bypassed
-//! schema validation.
+//! Handles custom resources that the operator cannot deserialize, because a newer version wrote
+//! them or they bypassed schema validation.
 //!
 //! The operator only reports the error in their conditions, and removes its finalizer when they are
 //! deleted. It changes nothing else.

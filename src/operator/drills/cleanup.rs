@@ -1,4 +1,8 @@
-//! Removes the resources of a drill run, however the run ended.
+//! Removes what one run of a failover drill (a chaos test of a store, which is a PostgreSQL
+//! cluster) created, however the run ended: its load-generating client pod, Secrets, NetworkPolicy,
+//! scratch database and shadow workflow (a temporary copy of a privacy request workflow). Also
+//! patches the store for a run, which requests the database and some faults through the store's
+//! status and annotations.
 //!
 //! Cleanup is idempotent and any operator replica can repeat it. A resource counts as gone only
 //! once its absence is observed: neither a request to remove it nor an unknown state is enough.
@@ -21,9 +25,10 @@ use crate::store::primary;
 /// How long a pod may take to terminate before it is force-deleted. A pod on a lost node never
 /// terminates, and a drill client that receives no commands is already idle.
 const POD_TERMINATION_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long to wait for a drill database that was never reported. A primary that has just seen the
-/// run may be about to create the database, but after this time it has also seen the withdrawal.
-const SETTLE_DELAY: Duration = Duration::from_secs(3);
+/// How long to wait for a drill database that the primary never reported. A primary that has just
+/// seen the run's request may be about to create the database, but after this time it has also seen
+/// that the request was withdrawn.
+const UNREPORTED_DATABASE_WAIT: Duration = Duration::from_secs(3);
 
 /// The cleanup progress of one run.
 pub struct RunCleanup {
@@ -91,7 +96,7 @@ impl RunCleanup {
         }
         let clean_since = *self.clean_since.get_or_insert_with(Instant::now);
         let settled = self.database_reported || !wait_for_database || run.is_none();
-        if !settled && clean_since.elapsed() < SETTLE_DELAY {
+        if !settled && clean_since.elapsed() < UNREPORTED_DATABASE_WAIT {
             remaining.push(format!(
                 "confirmation that store {} has not created the drill database",
                 drill.spec.store_ref.name

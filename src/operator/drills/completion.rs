@@ -1,8 +1,11 @@
-//! Completes a drill run, regardless of why it ended.
+//! Completes one run of a failover drill (a chaos test of a store, which is a PostgreSQL cluster),
+//! regardless of why the run ended, and publishes its verdict (such as `Passed` or `Failed`). In
+//! the frozen status and report fields, `broken` is the primary that received the fault, and
+//! `proved_at` the end of the last run that passed or failed.
 //!
 //! The order is fixed: read the measurements, clean up, save the report, write the final status,
 //! and remove the finalizer. Other drills wait only until the cleanup has finished, because each
-//! drill has its own chain of reports.
+//! drill has its own hash chain of signed reports.
 
 use std::time::Duration;
 
@@ -227,7 +230,8 @@ fn final_measurements(run: &DrillRun) -> Option<DrillMeasured> {
     (client.phase == ClientPhase::Done).then(|| client.measured.clone())
 }
 
-/// Like [`final_measurements`], for the requests of the synthetic data subjects.
+/// Like [`final_measurements`], for the erasure requests that the drill submitted for synthetic
+/// data subjects.
 fn final_request_measurements(run: &DrillRun) -> Option<RequestsMeasured> {
     let client = run.client_progress.as_ref()?;
     let is_verified = client.phase == ClientPhase::Done;

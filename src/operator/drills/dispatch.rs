@@ -1,5 +1,5 @@
-//! Starts the work that is due for the drill that the queue selected: a new run, or the cleanup of
-//! an interrupted one.
+//! Starts the work that is due for the failover drill (a chaos test of a PostgreSQL cluster) that
+//! the controller's queue selected: a new run of the drill, or the cleanup of an interrupted run.
 //!
 //! Either way, the run finishes through [`completion`]. A run that another operator process started
 //! is never resumed.

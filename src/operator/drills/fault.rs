@@ -1,7 +1,10 @@
-//! Injects a drill's fault.
+//! Injects the fault of a failover drill (a chaos test) into a store (a PostgreSQL cluster): kills
+//! the primary's pod, requests a switchover, or freezes instances.
 //!
-//! The preconditions are checked once more, and the victim is recorded in the status. Then exactly
-//! that fault is injected, or none at all.
+//! The drill's preconditions are checked once more, and the *victim* (the current primary) is
+//! recorded in the drill's status. Then exactly that fault is injected, or none at all. In the
+//! frozen API names, `HandOver` is a switchover, `StandStill` a freeze, and `Broken` the phase
+//! after the injection.
 
 use std::time::Duration;
 
@@ -200,8 +203,9 @@ impl DrillRun {
         }
     }
 
-    /// Freezes the instances. They resume after `duration`, or when the run withdraws its
-    /// annotation.
+    /// Annotates the store so that the instances suspend their PostgreSQL processes. They resume
+    /// after `duration`, or when the run withdraws its annotation. Returns `true` on success, to
+    /// match `kill_pod`.
     async fn freeze_instances(
         &self,
         store: &PrivacyDataStore,
@@ -255,7 +259,8 @@ impl DrillRun {
         }
     }
 
-    /// Requests a switchover, as `kubectl domicile promote` does.
+    /// Requests a switchover, as `kubectl domicile promote` does. Returns `true` on success, to
+    /// match `kill_pod`.
     async fn request_switchover(
         &self,
         store: &PrivacyDataStore,

@@ -1,4 +1,6 @@
-//! Prometheus metrics for failover drills.
+//! The operator's Prometheus metrics for failover drills (chaos tests of a store, which is a
+//! PostgreSQL cluster): whether a drill is running or overdue, and the age and verdict (result) of
+//! its latest run.
 //!
 //! The values are computed from the drills' statuses at scrape time, so they always agree with
 //! `kubectl`. Only the leader exports them.

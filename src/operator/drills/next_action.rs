@@ -1,7 +1,8 @@
-//! Decides the next action for a drill from its spec and status.
+//! Decides from the spec and status of a failover drill (a chaos test of a PostgreSQL cluster, run
+//! once or on a schedule) whether the controller idles, starts a run, or cleans up after one.
 //!
 //! Cleanup takes precedence over suspension, and suspension over starting a run. The state of the
-//! store is not considered here. Performs no I/O.
+//! PostgreSQL cluster is not considered here. Performs no I/O.
 
 use domicile_api::failover_drill::DrillPhase;
 use domicile_api::{FailoverDrill, labels};
@@ -22,6 +23,7 @@ pub enum DrillAction {
     CleanUp,
 }
 
+/// Returns what the controller must do at `now` for a drill that has no active task.
 #[must_use]
 pub fn next_action(drill: &FailoverDrill, now: Timestamp) -> DrillAction {
     let status = drill.status.clone().unwrap_or_default();

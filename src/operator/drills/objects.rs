@@ -1,4 +1,6 @@
-//! Builds the objects of a drill run: the client pod, its NetworkPolicy, and their common metadata.
+//! Builds the manifests for one run of a failover drill (a chaos test of a store, which is a
+//! PostgreSQL cluster): the client pod that generates write load and measures downtime, its
+//! NetworkPolicy, and their common metadata.
 //!
 //! The client gets no Kubernetes API credentials and no access to application data. Performs no
 //! I/O.
@@ -52,8 +54,9 @@ pub fn metadata(drill: &FailoverDrill, run: &str) -> Value {
 
 /// Returns the Regions in which the client may run.
 ///
-/// These are the Regions in which the policy permits a gateway, which likewise stores no personal
-/// data. If there are none, the Regions of the primary, and then of the standbys, are used.
+/// These are the Regions in which the residency policy permits a gateway (the intake API for
+/// privacy requests), which likewise stores no personal data. If there are none, the Regions of the
+/// primary, and then of the standbys, are used.
 #[must_use]
 pub fn client_regions(
     permissions: &ResidencyPermissions,
@@ -86,6 +89,7 @@ pub struct ClientPod<'a> {
 }
 
 impl ClientPod<'_> {
+    /// Returns the pod's manifest.
     #[must_use]
     pub fn build(&self) -> Value {
         let store = &self.store.spec;
@@ -190,7 +194,8 @@ pub fn network_policy(drill: &FailoverDrill, run: &str) -> Value {
     })
 }
 
-/// Returns the drill client's command-line arguments for the shadow workflow, if the drill has one.
+/// Returns the client's command-line arguments for submitting synthetic erasure requests to the
+/// shadow workflow (the drill's temporary copy of a `RightsWorkflow`), if the drill has one.
 fn shadow_workflow_args(drill: &FailoverDrill, run: &str) -> Vec<String> {
     if drill.spec.workflow_ref.is_none() {
         return Vec::new();

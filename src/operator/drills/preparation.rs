@@ -1,5 +1,6 @@
-//! Prepares a drill run before the fault: requests a database from the store, issues a certificate
-//! and creates the client pod.
+//! Prepares one run of a failover drill (a chaos test) before its fault is injected: requests a
+//! scratch database from the store (the PostgreSQL cluster under test), issues a certificate, and
+//! creates and connects to the client pod that generates write load.
 //!
 //! The finalizer and the run's name are written before anything is created. Private keys are never
 //! logged or cached.
@@ -74,8 +75,8 @@ impl DrillRun {
             .await
     }
 
-    /// Records the run in the status before anything is created, so that any operator process can
-    /// clean it up.
+    /// Records the run and the forecast of the fault's effect (`expected`) in the status before
+    /// anything is created, so that any operator process can clean it up.
     async fn record_run_start(&mut self, run: &str, expected: &str) -> Result<(), RunEnd> {
         let deadline = Instant::now() + RETRY_TIMEOUT;
         loop {

@@ -1,5 +1,6 @@
-//! Selects the next drill to run, and reports in the other drills' statuses what they are waiting
-//! for.
+//! Selects the next failover drill (a chaos test of a store, which is a PostgreSQL cluster) to run,
+//! because only one may run in the Kubernetes cluster at a time. Reports in the other drills'
+//! statuses what they are waiting for.
 //!
 //! Runs that another operator process started are cleaned up first. Next comes the drill that has
 //! been due the longest, among those whose preconditions hold. This module never injects a fault.
@@ -26,8 +27,8 @@ use super::next_action::{DrillAction, next_action, start_window};
 use super::status::DrillStatusWriter;
 use crate::common::context::{call_api, format_error};
 
-/// How long the result of the list calls is cached. They are only made when no other precondition
-/// fails.
+/// How long the result of `list_conflicting_activity` is cached. Its list calls are only made when
+/// no other precondition fails.
 const ACTIVITY_CACHE_TTL: Duration = Duration::from_secs(5);
 /// The delay after a failed API call.
 const ERROR_BACKOFF: Duration = Duration::from_secs(5);
@@ -55,7 +56,7 @@ impl ActiveDrills {
 pub struct DrillQueue {
     /// Since when each drill's preconditions have held, by UID.
     ready_since: HashMap<String, Instant>,
-    /// The last result of the list calls for each drill, by UID.
+    /// The time and result of the last `list_conflicting_activity` for each drill, by UID.
     activity_cache: HashMap<String, (Instant, ConflictingActivity)>,
 }
 
@@ -64,6 +65,7 @@ pub struct DrillQueue {
 pub struct ConflictingActivity {
     /// The names of runs whose objects still exist.
     leftover_runs: Vec<String>,
+    /// Whether an automated restore of one of the store's backups is running.
     restore_test_running: bool,
 }
 
@@ -167,7 +169,8 @@ impl DrillController {
     }
 
     /// Returns the due drill if it should start or be given up now. Otherwise writes the reason for
-    /// waiting to its status.
+    /// waiting to its status. `since` is when it became due, and `slot_free` is whether no other
+    /// drill is running or selected.
     async fn evaluate_due_drill(
         &self,
         queue: &mut DrillQueue,
@@ -343,8 +346,8 @@ impl DrillController {
             .await
     }
 
-    /// Removes from stores the requests of runs that no drill references. This happens if a user
-    /// removes a drill's finalizer.
+    /// Removes from the stores' statuses and annotations what was requested by runs that no drill
+    /// references. Such requests remain if a user removes a drill's finalizer.
     pub async fn withdraw_orphans(&self) -> anyhow::Result<()> {
         let drills = self.valid_drills();
         for store in self.references.stores.state() {

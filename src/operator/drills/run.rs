@@ -1,4 +1,7 @@
-//! Executes one run of a failover drill.
+//! Executes one run of a failover drill, which is a chaos test of a store (a PostgreSQL cluster):
+//! starts a client pod that generates write load, injects the fault, waits for the failover, and
+//! has the client check that no acknowledged commit was lost. A drill that names a workflow also
+//! sends synthetic erasure requests to a temporary copy of it, the *shadow workflow*.
 //!
 //! A run can be aborted at any step, and always finishes through [`super::completion`]. It never
 //! injects a fault that the store would not survive.
@@ -58,7 +61,8 @@ pub struct DrillRun {
     pub client_address: Option<IpAddr>,
     /// Since when fault injection has been blocked although the load is steady.
     pub blocked_since: Option<Instant>,
-    /// The term in which a switchover was requested, while the request is outstanding.
+    /// The store's election term (as in Raft) when a switchover was requested, while the request is
+    /// outstanding.
     pub switchover_term: Option<i64>,
 }
 
@@ -152,7 +156,8 @@ impl DrillRun {
         }
     }
 
-    /// Writes the phase, the message and the injected fault to the drill's status.
+    /// Writes the phase, the message and the injected fault (`broken` and `broken_at`) to the
+    /// drill's status.
     pub async fn write_status(&mut self, phase: DrillPhase, message: String) -> anyhow::Result<()> {
         let (primary, injected_at) = self.injected_fault.clone().unzip();
         let update = self.status.update(|s| {

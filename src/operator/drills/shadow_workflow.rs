@@ -1,9 +1,13 @@
-//! Creates the shadow workflow that processes requests for synthetic data subjects during a drill.
+//! Creates the *shadow workflow* of a failover drill (a chaos test of a PostgreSQL cluster): a
+//! temporary copy of a `RightsWorkflow` that executes erasure requests for synthetic data subjects,
+//! to test that requests survive the fault.
 //!
-//! The shadow workflow has the same regimes, limits, gateways, workers, regions and ledger store as
-//! the original. Its only target is the table of synthetic subjects in the drill database, and it
-//! never references the original's targets or their Secrets. The drill does not start until the
-//! shadow workflow accepts requests. Other code recognizes it with `RightsWorkflow::is_shadow`.
+//! The copy has the same privacy laws, limits, gateways (intake API), workers and regions as the
+//! original, and keeps its ledger (the database of requests) in the same PostgreSQL cluster. Its
+//! only target (system to erase from) is the table of synthetic data subjects in the drill's
+//! scratch database, and it never references the original's targets or their Secrets. The drill
+//! does not start until the copy accepts requests. Other code recognizes it with
+//! `RightsWorkflow::is_shadow`.
 
 use std::collections::BTreeSet;
 
@@ -51,8 +55,8 @@ pub fn build_shadow_workflow(
     // A missing row was erased earlier, and the client counts that case, so close the request
     // without review.
     spec["nobodyFound"] = json!({ "requests": "Close", "lists": "Close" });
-    // Accepted omissions that concern the whole store, such as the server log, also apply to this
-    // target.
+    // Accepted omissions (data that no erasure rule covers) that concern the whole store, such as
+    // the server log, also apply to this target.
     let mut seen = BTreeSet::new();
     let accepted = workflow.spec.accepted_omissions.iter();
     let accepted = accepted.filter(|a| seen.insert(&a.omission)).cloned();

@@ -1,4 +1,5 @@
-//! Writes the status of a `FailoverDrill` and derives its `Ended` condition.
+//! Writes the status of a `FailoverDrill` (a chaos test of a PostgreSQL cluster) and derives its
+//! `Ended` condition, whose reason is the verdict (the result) of the last run.
 //!
 //! An unchanged status is not written, and a write never applies to a recreated drill of the same
 //! name.
@@ -84,7 +85,8 @@ impl DrillStatusWriter {
 }
 
 /// Clears the previous run from the status. Keeps `ended_at`, from which the next run is scheduled,
-/// and `proved_at`, from which the drill is judged overdue.
+/// and `proved_at` (the end of the last run that passed or failed), from which the drill is judged
+/// overdue.
 pub fn reset_for_new_run(status: &mut FailoverDrillStatus) {
     *status = FailoverDrillStatus {
         conditions: std::mem::take(&mut status.conditions),

@@ -1,9 +1,10 @@
-//! Determines which stores and workflows to reconcile after a change to Regions, policies, nodes or
-//! stores.
+//! Determines which stores (PostgreSQL clusters) and workflows (processors of privacy requests) the
+//! operator must reconcile after a change to stores or to the *topology*: the nodes, the Regions
+//! (named sets of nodes) and the residency policies.
 //!
-//! Each object has a fingerprint of the topology that affects it, so a node change triggers
-//! reconciliation only for the stores in its region. This is an optimization: every object is also
-//! resynced once a minute. Everything except [`changed_objects`] is pure.
+//! Each object has a fingerprint (a hash) of the topology that affects it, so a node change
+//! triggers reconciliation only for the stores in its region. This is an optimization: every object
+//! is also resynced once a minute. Everything except [`changed_objects`] is pure.
 
 use std::collections::hash_map::DefaultHasher;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -150,9 +151,8 @@ pub fn store_fingerprints(
         let current_nodes = instances.filter_map(|i| i.node.as_deref());
         let policy = &store.spec.residency_policy_ref.name;
         let key = object_key(store)?;
-        let fingerprint_of =
-            index.fingerprint(&key.0, policy, region_names.collect(), current_nodes);
-        Some((key, fingerprint_of))
+        let fingerprint = index.fingerprint(&key.0, policy, region_names.collect(), current_nodes);
+        Some((key, fingerprint))
     };
     stores.iter().filter_map(|s| fingerprint_of(s)).collect()
 }
@@ -161,11 +161,11 @@ pub fn store_fingerprints(
 /// workflow references.
 #[must_use]
 pub fn workflow_fingerprints(
-    topology_fingerprint: &Topology<'_>,
+    topology: &Topology<'_>,
     workflows: &[Arc<RightsWorkflow>],
     stores: &[Arc<PrivacyDataStore>],
 ) -> HashMap<ObjectKey, u64> {
-    let index = TopologyIndex::new(topology_fingerprint);
+    let index = TopologyIndex::new(topology);
     let stores: HashMap<ObjectKey, u64> = stores
         .iter()
         .filter_map(|s| Some((object_key(s.as_ref())?, hash_store_for_workflows(s))))

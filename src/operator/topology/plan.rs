@@ -1,9 +1,11 @@
-//! Plans the writes to cluster-scoped objects: node labels, the status of Regions and policies, and
-//! admission bindings.
+//! Plans the operator's writes to cluster-scoped objects: node labels, the status of each `Region`
+//! (a named set of nodes) and `ResidencyPolicy` (the Regions permitted for each kind of data), and
+//! admission policy bindings. The statuses count the stores (PostgreSQL clusters) and workflows
+//! (processors of privacy requests) that use them.
 //!
-//! Planning is pure. A node has the verified region label only while its location is certain. The
-//! label is removed as soon as one location signal disagrees, so that no new pods are scheduled
-//! there.
+//! Planning is pure. The *verified region label*, on which pods are scheduled, names a node's
+//! Region only while the node's location is certain. The label is removed as soon as one of the
+//! node's labels or its provider ID disagrees, so that no new pods are scheduled there.
 
 pub mod admission_bindings;
 pub mod copies;
@@ -100,7 +102,7 @@ pub fn plan(snapshot: &ClusterSnapshot, now: Timestamp) -> Vec<TopologyWrite> {
             region,
         })
     });
-    let (mut writes, desired): (Vec<TopologyWrite>, Vec<TopologyWrite>) =
+    let (mut writes, new_labels): (Vec<TopologyWrite>, Vec<TopologyWrite>) =
         label_writes.partition(|w| matches!(w, TopologyWrite::LabelNode { region: None, .. }));
     let copies = DataCopies::from_snapshot(snapshot);
     for region in &snapshot.regions {
@@ -136,7 +138,7 @@ pub fn plan(snapshot: &ClusterSnapshot, now: Timestamp) -> Vec<TopologyWrite> {
             &snapshot.bindings,
         ));
     }
-    writes.extend(desired);
+    writes.extend(new_labels);
     writes
 }
 
@@ -296,8 +298,8 @@ fn count_policy_users(name: &str, snapshot: &ClusterSnapshot) -> usize {
 /// shows all of them.
 const MAX_LISTED_VIOLATIONS: usize = 8;
 
-/// Returns the policy's `Respected` condition, which lists the existing data copies that violate
-/// it.
+/// Returns the policy's `Respected` condition, which lists the existing data copies (anything that
+/// holds or processes personal data, such as instances and workers) that violate it.
 fn respected_condition(policy: &ResidencyPolicy, snapshot: &ClusterSnapshot) -> ConditionDraft {
     let name = policy.name_any();
     let mut violations: Vec<String> = Vec::new();

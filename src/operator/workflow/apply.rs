@@ -1,4 +1,6 @@
-//! Applies the steps of a workflow's plan to the cluster.
+//! Executes the plan that the operator made for a workflow (a `RightsWorkflow`, which processes
+//! privacy requests). Each step of the plan is one write to the Kubernetes API, such as creating a
+//! Deployment, issuing a certificate or adding an encryption key.
 //!
 //! This module performs the plan's writes and all operations that need key material, but makes no
 //! decisions. It deletes only with a UID precondition and never adopts an object that does not
@@ -125,7 +127,8 @@ impl StepApplier<'_> {
         }
     }
 
-    /// Sets or removes this workflow's access request in a store's status.
+    /// Sets or removes this workflow's request for database privileges in `status.rights` of a
+    /// store (a PostgreSQL cluster).
     ///
     /// Each workflow uses its own field manager, so that its entry is removed as a whole without
     /// affecting the rest of the status.
@@ -164,6 +167,7 @@ impl StepApplier<'_> {
 
     // Encryption keys
 
+    /// Creates the keys Secret, with a hash key and an encryption key for each day in `epochs`.
     async fn create_keys(
         &self,
         epochs: &BTreeSet<Date>,
@@ -210,6 +214,8 @@ impl StepApplier<'_> {
         Ok(())
     }
 
+    /// Rotates the session cookie keys of the desk (the web console) to exactly the days in
+    /// `epochs`.
     async fn renew_cookie_keys(&self, epochs: &BTreeSet<Date>) -> anyhow::Result<()> {
         let name = names::desk_cookie_keys(self.owned.name());
         let secrets = self.owned.secrets();
@@ -279,6 +285,8 @@ impl StepApplier<'_> {
 
     // RBAC for authenticating and authorizing users
 
+    /// Creates the ClusterRoleBinding that lets the gateway (the requests API) or the desk
+    /// authenticate and authorize its users through the API server.
     async fn create_binding(&self, component: Frontend) -> anyhow::Result<()> {
         let (name, namespace) = (self.owned.name(), self.owned.namespace());
         let mut metadata = json!({ "name": component.binding_name(namespace, name) });

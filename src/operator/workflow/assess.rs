@@ -1,4 +1,7 @@
-//! Derives a workflow's status (conditions, worker pools and backlog) from the observed state.
+//! Derives the status of a workflow (a `RightsWorkflow`, which processes privacy requests) from the
+//! observed state: its conditions, worker pools and backlog of open requests. The inputs include
+//! the pods of its gateways (the requests API), workers and desk (the web console), and the last
+//! read of its ledger (the database of requests).
 //!
 //! This module does no I/O. Messages contain no timestamps or request counts, so that an unchanged
 //! state yields identical messages and a busy ledger does not cause a status write per request.
@@ -92,7 +95,7 @@ fn residency_unchecked() -> ConditionDraft {
 }
 
 /// Returns the status of a workflow that is not being reconciled because it is paused or being
-/// deleted.
+/// deleted. `reconciling` is the value of the Reconciling condition.
 #[must_use]
 pub fn on_hold(
     observed: &ObservedState,
@@ -251,6 +254,8 @@ fn respected_condition(findings: &PlanFindings) -> ConditionDraft {
     )
 }
 
+/// Returns the `Resident` condition: whether all pods run in regions that the residency policy
+/// permits.
 fn resident_condition(validated: &ValidatedSpec<'_>, findings: &PlanFindings) -> ConditionDraft {
     let kind = conditions::RESIDENT;
     if !findings.violations.is_empty() {
@@ -426,7 +431,8 @@ fn ledger_conditions(observed: &ObservedState) -> [ConditionDraft; 3] {
     [backlog, deadlines, reviewed_condition(observed)]
 }
 
-/// Returns the `Reviewed` condition, which is false while unmatched requests await a manual review.
+/// Returns the `Reviewed` condition, which is false while requests that matched no data in any
+/// system await a manual review.
 fn reviewed_condition(observed: &ObservedState) -> ConditionDraft {
     let kind = conditions::REVIEWED;
     match observed.ledger.summary() {

@@ -1,9 +1,11 @@
 //! Signs the head of each workflow's audit log once a minute if it has new entries, which makes
-//! tampering detectable.
+//! tampering detectable. A workflow processes privacy requests. Its audit log is a hash chain of
+//! what users did with them, kept in its ledger (the database of requests).
 //!
-//! The latest checkpoint is stored in the ConfigMap `WORKFLOW-record`, out of reach of an attacker
-//! who controls the ledger. The ConfigMap has no owner reference, because the ledger outlives its
-//! workflow. The `domicile_rules` crate decides what is signed and when.
+//! The latest checkpoint (signed head) is stored in the ConfigMap `WORKFLOW-record` ("record" is
+//! the frozen name of the audit log), out of reach of an attacker who controls the ledger. The
+//! ConfigMap has no owner reference, because the ledger outlives its workflow. The `domicile_rules`
+//! crate decides what is signed and when.
 //!
 //! Signing runs in the background and blocks no reconciliation. The operator never sees the content
 //! of an entry.
@@ -42,7 +44,7 @@ const MAX_CONCURRENT_LEDGERS: usize = 4;
 pub async fn run(controller_state: Arc<WorkflowControllerState>, references: Arc<ReferenceCaches>) {
     loop {
         let mut workflows = references.workflows.state();
-        // A shadow workflow has no user actions to audit.
+        // A shadow workflow (a chaos test's temporary copy) has no user actions to audit.
         workflows.retain(|w| !w.is_shadow() && w.metadata.deletion_timestamp.is_none());
         futures::stream::iter(workflows)
             .for_each_concurrent(MAX_CONCURRENT_LEDGERS, |workflow| {

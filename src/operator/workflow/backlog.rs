@@ -1,4 +1,6 @@
-//! Polls each workflow's ledger for its backlog of open requests.
+//! Polls the ledger (the PostgreSQL database of privacy requests) of each `RightsWorkflow` for its
+//! backlog of open requests, and provides the operator's connections to ledgers. A *store* is the
+//! PostgreSQL cluster that hosts a ledger.
 //!
 //! Polling runs in the background every few seconds, with a timeout, so that it does not block
 //! reconciliation. A reconciliation uses the latest result, and a significant change triggers one.
@@ -45,7 +47,8 @@ const MAX_CONCURRENT_READS: usize = 4;
 /// CA.
 const CERTIFICATE_CACHE_TTL: Duration = Duration::from_secs(3600);
 /// The backlog query, followed by fallbacks for the ledger schemas of earlier releases, newest
-/// first.
+/// first. `census` and `tally` count requests, and `omissions` lists the personal data that no
+/// erasure rule covers.
 const BACKLOG_QUERIES: [&str; 3] = [
     "SELECT observer.census() || observer.omissions()",
     "SELECT observer.census()",

@@ -1,8 +1,10 @@
-//! Builds the desired child objects of a workflow.
+//! Builds the desired Kubernetes child objects of a workflow (a `RightsWorkflow`, which processes
+//! privacy requests): the Deployments, Services and supporting objects of its gateways (the
+//! requests API), its workers (which execute the requests) and its desk (the web console).
 //!
 //! The functions are pure and deterministic, and take validated input. Names, labels and
-//! annotations never contain secrets or personal data. Gateways never receive target credentials,
-//! and workers never receive the gateway's certificate.
+//! annotations never contain secrets or personal data. Gateways never receive the credentials of
+//! targets (the systems to erase from), and workers never receive the gateway's certificate.
 
 pub mod deployments;
 mod desk;
@@ -76,8 +78,8 @@ pub fn metadata(workflow: &RightsWorkflow, name: &str, component: Option<&str>) 
     })
 }
 
-/// Returns the metadata of an object that outlives the workflow. The objects of a drill's shadow
-/// workflow keep their owner reference, so that nothing is left behind.
+/// Returns the metadata of an object that outlives the workflow. The objects of a shadow workflow
+/// (a chaos test's temporary copy) keep their owner reference, so that nothing is left behind.
 #[must_use]
 pub fn retained_metadata(workflow: &RightsWorkflow, name: &str) -> Value {
     let mut metadata = metadata(workflow, name, None);

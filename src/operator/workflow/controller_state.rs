@@ -1,4 +1,5 @@
-//! The shared state of the workflow controller.
+//! The in-memory state that the controller for `RightsWorkflow` (which processes privacy requests)
+//! shares with its background tasks.
 
 use std::sync::Arc;
 
@@ -10,8 +11,8 @@ use crate::common::context::Context;
 pub struct WorkflowControllerState {
     /// The context shared with the other controllers.
     pub ctx: Arc<Context>,
-    /// The last known state of each ledger.
+    /// The last known state of each workflow's ledger (its database of requests).
     pub backlogs: BacklogCache,
-    /// The latest scaling decisions, which are also exported as metrics.
+    /// The latest decisions on the number of worker pods, which are also exported as metrics.
     pub scaling: Arc<ScalingCache>,
 }

@@ -1,8 +1,12 @@
-//! Derives the `RulesComplete` condition from the findings of the workers' coverage scans.
+//! Derives the `RulesComplete` condition of a `RightsWorkflow`: whether its erasure rules cover all
+//! personal data in its targets (the systems to erase from). The input is the findings of the
+//! workers' coverage scans of the targets, as read from the ledger (the database of privacy
+//! requests).
 //!
-//! An omission makes the condition false unless the spec accepts it, and advice never does. Rules
-//! that cannot work are reported by `targets` instead. Messages contain only the object names that
-//! the workers reported. This module does no I/O.
+//! An *omission* (a table or other part of a target that no rule covers) makes the condition false
+//! unless the spec accepts it. Findings that are only advice never do. Rules that cannot work are
+//! reported by `targets` instead. Messages contain only the object names that the workers reported.
+//! This module does no I/O.
 
 use super::observe::ObservedState;
 use domicile_api::conditions::{self, ConditionDraft, reasons};

@@ -1,5 +1,5 @@
-//! Checks the credentials of a workflow's desk (the web console), and plans the rotation of its
-//! cookie keys.
+//! Checks that the Secrets exist that the desk (the web console for the privacy requests of a
+//! `RightsWorkflow`) needs, and plans the daily rotation of the keys for its session cookies.
 //!
 //! This module does no I/O. [`super::build`] builds the desk's objects.
 

@@ -1,5 +1,7 @@
-//! Generates, replaces and destroys the key material in a workflow's keys Secret and cookie keys
-//! Secret.
+//! Generates, replaces and destroys the random keys in two Secrets of a `RightsWorkflow`: the keys
+//! for the identifiers in privacy requests, and the cookie keys of its desk (web console). Each
+//! Secret holds one hash key, and one encryption key per day. `epochs` is always a set of such
+//! days.
 //!
 //! The `keys`, `lost_keys` and `desk` modules decide when to do so. A valid key is never
 //! overwritten, and no key is ever logged.
@@ -47,6 +49,7 @@ pub fn rotate(existing: Option<NamedKeys>, epochs: &BTreeSet<Date>) -> NamedKeys
     keys
 }
 
+/// Removes the keys of the days in `epochs` from the Secret.
 pub fn destroy_daily_keys(secret: &mut Secret, epochs: &BTreeSet<Date>) {
     let keys = secret.data.get_or_insert_default();
     keys.retain(|name, _| !parse_daily_key_name(name).is_some_and(|day| epochs.contains(&day)));

@@ -1,7 +1,9 @@
-//! The summary of a ledger's requests that the workflow controller uses, and the rule for when it
-//! becomes stale.
+//! Defines `LedgerSummary`, what the `RightsWorkflow` controller knows of a ledger (the database of
+//! privacy requests), and `LedgerState`, which tracks whether that summary is still current after
+//! failed reads.
 //!
-//! A summary holds counts, target names and messages about targets, and never personal data.
+//! A summary holds counts, the names of targets (the systems to erase from) and messages about
+//! them, and never personal data.
 
 use std::collections::BTreeSet;
 
@@ -26,7 +28,7 @@ pub struct LedgerSummary {
     pub overdue: i64,
     /// The earliest legal deadline, in whole seconds.
     pub nearest_deadline: Option<Timestamp>,
-    /// The days whose keys open requests were encrypted with.
+    /// The days whose daily encryption keys open requests still need.
     pub epochs: BTreeSet<Date>,
     /// Whether the ledger has no requests, open or closed, and no record of erased data subjects.
     pub empty: bool,
@@ -40,9 +42,11 @@ pub struct LedgerSummary {
     pub partially_failing: Vec<TargetFailure>,
     /// The targets that were removed from the spec while requests still wait for them.
     pub retired: BTreeSet<String>,
-    /// The findings of the workers' coverage scans, with their target names.
+    /// What the workers found when they checked the erasure rules against each target, as (target
+    /// name, finding).
     pub findings: BTreeSet<(String, Finding)>,
-    /// The regions whose workers found omissions. `None` if no request is blocked by an omission.
+    /// The regions whose workers found omissions (personal data that no erasure rule covers).
+    /// `None` if no request is blocked by an omission.
     pub omission_regions: Option<BTreeSet<String>>,
 }
 

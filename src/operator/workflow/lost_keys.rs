@@ -1,9 +1,10 @@
-//! Reports lost encryption keys, and plans their replacement once an administrator accepts the
-//! loss.
+//! Reports that a workflow (a `RightsWorkflow`) has lost keys that encrypt the privacy requests in
+//! its ledger (the database of requests), and plans new keys once an administrator accepts the loss
+//! by annotating the workflow with a confirmation code.
 //!
-//! The gateways stop first, because they still encrypt with the old keys. Requests that were
-//! submitted until then (by the ledger's clock) and encrypted with a lost key are unreadable, and
-//! the workers close them.
+//! The gateways (the requests API) stop first, because they still encrypt with the old keys.
+//! Requests that were submitted until then (by the ledger's clock) and encrypted with a lost key
+//! are unreadable, and the workers close them.
 //!
 //! This module does no I/O. It never accepts a loss automatically, never applies an earlier
 //! confirmation code to a later loss, and never changes a valid key.

@@ -1,4 +1,6 @@
-//! Exports the worker autoscaling metrics of all workflows.
+//! Exports the operator's Prometheus metrics on the autoscaling of workers: the pods that execute
+//! the privacy requests of a `RightsWorkflow`, in one pool per region. In the metrics, a *step* is
+//! the work for one request at one target (a system that holds personal data).
 //!
 //! Values come from the latest scaling decisions and are read at scrape time. Unknown values and
 //! deleted or paused workflows have no series. Label values are always names of Kubernetes objects.
@@ -30,6 +32,7 @@ type PoolGaugeFn = fn(&PoolScalingState) -> Option<u32>;
 /// Extracts a gauge value for a workflow. `None` means unknown.
 type WorkflowGaugeFn = fn(&WorkflowScalingState) -> Option<u64>;
 
+/// The name, help text and value function of each gauge per worker pool.
 const POOL_GAUGES: [(&str, &str, PoolGaugeFn); 4] = [
     (
         "workers_needed",
@@ -53,6 +56,7 @@ const POOL_GAUGES: [(&str, &str, PoolGaugeFn); 4] = [
     ),
 ];
 
+/// The name, help text and value function of each gauge per workflow.
 const WORKFLOW_GAUGES: [(&str, &str, WorkflowGaugeFn); 2] = [
     (
         "late_steps",

@@ -1,10 +1,13 @@
-//! Reads the observed state of one workflow into a plain struct.
+//! Reads everything that the operator needs to reconcile one workflow (a `RightsWorkflow`, which
+//! processes privacy requests) into a plain struct: its pods and other objects, the stores
+//! (PostgreSQL clusters) in its namespace, and the state of its ledger (the database of requests).
 //!
 //! Nodes, Regions and policies come from reflector caches, and the ledger state comes from
 //! `backlog`. The workflow's own objects are listed from the API server on every reconciliation.
 //!
 //! This module never writes. Of Secrets that Domicile does not own it retains only the key names:
-//! target credentials go directly from their Secret to the worker pods.
+//! the credentials of targets (the systems to erase from) go directly from their Secret to the
+//! worker pods.
 
 use k8s_openapi::api::core::v1::{Namespace, Pod, Secret};
 use k8s_openapi::api::rbac::v1::ClusterRoleBinding;
@@ -62,9 +65,9 @@ pub struct ObservedState {
     pub certificates: BTreeMap<String, CertificateInfo>,
     /// The UIDs of the workflow's Secrets, by name.
     pub secrets: BTreeMap<String, String>,
-    /// The ClusterRoleBinding that lets the gateway review tokens.
+    /// The ClusterRoleBinding that lets the gateway (the requests API) review tokens.
     pub gateway_binding: Option<ObservedBinding>,
-    /// The equivalent ClusterRoleBinding of the desk.
+    /// The equivalent ClusterRoleBinding of the desk (the web console).
     pub desk_binding: Option<ObservedBinding>,
     /// The desk's cookie keys, if their Secret exists.
     pub cookie_keys: Option<keys::KeyInventory>,

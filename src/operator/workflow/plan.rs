@@ -1,8 +1,10 @@
-//! Plans the steps that bring one workflow to its desired state.
+//! Plans the steps (writes to the Kubernetes API) that bring one workflow to its desired state. A
+//! workflow is a `RightsWorkflow`: it processes privacy requests with gateways (the requests API),
+//! workers, a desk (the web console) and a ledger (the database of requests).
 //!
-//! Steps are ordered: first stop pods that violate residency, then request access from the stores,
-//! create keys and certificates before the pods that mount them, and delete obsolete objects after
-//! that.
+//! Steps are ordered: first stop pods in regions that the residency policy forbids, then request
+//! database privileges from the stores (PostgreSQL clusters), create keys and certificates before
+//! the pods that mount them, and delete obsolete objects after that.
 //!
 //! [`plan`] is a pure function of the observed state and the time, without I/O or randomness. Once
 //! a plan is fully applied, planning again yields no steps. Every region in a step has passed
@@ -176,8 +178,8 @@ pub fn plan(observed: &ObservedState, settings: &Settings, now: Timestamp) -> Pl
     Plan { steps, draft }
 }
 
-/// Plans the encryption keys. Returns whether pods can start with the available keys, and whether
-/// gateways and desks must stop until lost keys are replaced.
+/// Plans the encryption keys. Returns `(keys_ready, stop_frontends)`: whether pods can start with
+/// the available keys, and whether gateways and desks must stop until lost keys are replaced.
 fn ensure_keys(
     observed: &ObservedState,
     now: Timestamp,

@@ -1,8 +1,9 @@
-//! Writes a workflow's status and records events for condition changes.
+//! Writes the status of a workflow (a `RightsWorkflow`, which processes privacy requests), and
+//! records Kubernetes events for changes of its conditions.
 //!
-//! An unchanged status is not written, and changes that only affect backlog counters are written at
-//! most twice a minute. Neither a failing workflow nor a busy ledger therefore adds load on the API
-//! server.
+//! An unchanged status is not written, and changes that only affect the counters of open requests
+//! (the backlog) are written at most twice a minute. Neither a failing workflow nor a busy ledger
+//! (database of requests) therefore adds load on the API server.
 
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;

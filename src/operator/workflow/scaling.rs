@@ -1,4 +1,6 @@
-//! Scales each workflow's workers to meet the request deadlines.
+//! Autoscales the workers of each `RightsWorkflow` (the pods that execute privacy requests, in one
+//! pool per region), so that the open requests in its ledger (the database of requests) meet their
+//! legal deadlines.
 //!
 //! - [`ledger_client`]: reads the backlog and receives notifications of new requests
 //! - [`domicile_rules::scaling`]: computes the desired worker counts, without I/O
@@ -51,8 +53,8 @@ const TICK_INTERVAL: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_secs(3);
 /// The minimum cooldown after a read. A burst sends thousands of notifications.
 const MIN_COOLDOWN: Duration = Duration::from_millis(250);
-/// The cooldown as a multiple of the last query's duration, because counting a million steps takes
-/// a while.
+/// The cooldown as a multiple of the last query's duration, because counting a million steps (each
+/// the work for one request at one system) takes a while.
 const COOLDOWN_FACTOR: u32 = 10;
 /// The maximum cooldown. An older result would be stale.
 const MAX_COOLDOWN: Duration = Duration::from_secs(15);
@@ -61,8 +63,9 @@ const RECONNECT_BACKOFF: Backoff = Backoff::new(MIN_COOLDOWN, Duration::from_sec
 /// The maximum number of a worker's connections to the ledger, including the one that listens for
 /// notifications.
 const LEDGER_CONNECTIONS: u32 = 7;
-/// A worker's connections to each target in the ledger's store: for erasing, reading and coverage
-/// scans.
+/// A worker's connections to each target (database to erase from) in the ledger's store (its
+/// PostgreSQL cluster): for erasing, for reading, and for scanning for data that no erasure rule
+/// covers.
 const CONNECTIONS_PER_TARGET: u32 = 3;
 
 /// Runs a scaling loop for each workflow until the process exits. Status updates are requested
@@ -130,7 +133,7 @@ struct WorkflowScaler {
     ledger: LedgerClient,
     autoscaler: Autoscaler,
     startup_time: StartupTimeEstimator,
-    /// The time and the target count of each region's unfinished scale-up.
+    /// The start time and the desired worker count of each unfinished scale-up, by region.
     pending_scale_ups: HashMap<String, (Instant, u32)>,
     /// The last recommended worker count of each region, for pools that are scaled externally.
     last_recommended: HashMap<String, u32>,

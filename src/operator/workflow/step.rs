@@ -1,6 +1,9 @@
-//! The steps of a workflow's plan.
+//! Defines `Step`: one write to the Kubernetes API in the operator's plan for a workflow (a
+//! `RightsWorkflow`, which processes privacy requests). Steps are plain, printable data. `plan`
+//! produces them and `apply` executes them.
 //!
-//! Steps are plain, printable data. `plan` produces them and `apply` executes them.
+//! Here a *store* is a PostgreSQL cluster, the *gateway* is the workflow's requests API, the *desk*
+//! is its web console, and `epochs` are the days that daily keys belong to.
 
 use jiff::Timestamp;
 use jiff::civil::Date;
@@ -22,7 +25,8 @@ pub enum Step {
     /// Adds the finalizer that blocks deletion while requests are open.
     AddFinalizer,
     RemoveFinalizer,
-    /// Writes the workflow's access request to a store's status.
+    /// Requests database privileges for the workflow, by writing `access` to the status of the
+    /// store with this name and UID.
     GrantAccess {
         store: String,
         uid: String,

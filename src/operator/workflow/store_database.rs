@@ -1,12 +1,13 @@
-//! Resolves the hosts through which the operator and a workflow's pods reach a store's database.
+//! Resolves the hosts through which the operator and the pods of a `RightsWorkflow` (which
+//! processes privacy requests) reach a database in a store (a replicated PostgreSQL cluster).
 
 use kube::ResourceExt;
 
 use domicile_api::{PrivacyDataStore, names};
 use domicile_shared::postgres::StoreDatabase;
 
-/// Returns the connection settings for a store's database, with every instance as a candidate host.
-/// Returns `None` while the store has no instances.
+/// Returns the connection settings for the database `name`, with every instance (PostgreSQL server)
+/// of the store as a candidate host. Returns `None` while the store has no instances.
 #[must_use]
 pub fn store_database(store: &PrivacyDataStore, name: String) -> Option<StoreDatabase> {
     let namespace = store.namespace().unwrap_or_default();

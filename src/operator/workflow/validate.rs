@@ -1,9 +1,10 @@
-//! Validates a workflow's spec against its residency policy and stores, and resolves the
-//! configuration that its pods read.
+//! Validates the spec of a workflow (a `RightsWorkflow`, which processes privacy requests) against
+//! its residency policy (the regions in which data may be processed) and the stores (PostgreSQL
+//! clusters) that it references, and resolves the configuration file that its pods read.
 //!
-//! In addition to the checks shared with stores, this verifies that the policy permits a gateway in
-//! some region and workers in each pool's region, and that every target has a worker pool that may
-//! access it.
+//! In addition to the checks shared with stores, this verifies that the policy permits a gateway
+//! (the requests API) in some region and workers in each pool's region, and that every target
+//! (system to erase from) has a worker pool that may access it.
 //!
 //! Validation does no I/O. A workflow that requests even one forbidden region gets no *new* object
 //! anywhere until the spec is fixed, but its existing compliant pods keep running.
@@ -35,7 +36,7 @@ pub struct ValidatedSpec<'a> {
     pub pools: Vec<&'a WorkerPool>,
     /// The configuration for the pods. `None` unless every target could be resolved.
     pub config: Option<workflow_file::Workflow>,
-    /// The access that the workflow needs in each store, by store name.
+    /// The database privileges that the workflow needs in each store, by store name.
     pub access: BTreeMap<String, RightsAccess>,
     /// Validation problems. The operator creates nothing new while this is not empty.
     pub problems: Vec<Problem>,
@@ -264,7 +265,8 @@ fn resolve_target(
             let store = store.ok_or_else(|| store_not_found(&reference.name, &field))?;
             check_single_cluster(store, &field)?;
             let database = match observed.workflow.is_shadow() {
-                // A shadow workflow must never use the application's database.
+                // A shadow workflow (a chaos test's temporary copy) must never use the
+                // application's database.
                 true => observed.workflow.name_any(),
                 false => store.spec.database.name.clone(),
             };
@@ -320,8 +322,8 @@ fn resolve_target(
     }))
 }
 
-/// Checks that every table that a rule joins to has a rule of its own, which identifies the data
-/// subject's rows in it. `table_key` maps a table name to the schema and name to compare.
+/// Checks that every table that an erasure rule joins to has a rule of its own, which identifies
+/// the data subject's rows in it. `table_key` maps a table name to the schema and name to compare.
 ///
 /// All other rule checks need the database and are made by the workers' coverage scans.
 fn check_joined_tables(
@@ -346,6 +348,7 @@ fn check_joined_tables(
     }
 }
 
+/// Returns the table privileges that each erasure rule of a PostgreSQL target needs.
 fn table_access(postgres: &PostgreSqlTarget) -> impl Iterator<Item = TableAccess> {
     postgres.erase.iter().map(|e| TableAccess {
         table: e.table.clone(),

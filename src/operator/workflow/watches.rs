@@ -1,8 +1,9 @@
-//! Watches the child objects of workflows, so that an edit or a deletion is corrected immediately
-//! and not at the next resync.
+//! Watches the Kubernetes child objects of each `RightsWorkflow`, so that the operator corrects an
+//! edit or a deletion immediately and not at the next resync. Also caches the Deployments of the
+//! workers (the pods that execute privacy requests) for the autoscaler.
 //!
-//! These watches fetch metadata only. They ignore status updates, which controllers such as the HPA
-//! write constantly.
+//! The watches of child objects fetch metadata only. They ignore status updates, which controllers
+//! such as the HPA write constantly.
 
 use std::collections::{HashMap, HashSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -75,6 +76,7 @@ pub fn worker_deployment_reflector(
 /// Detects changes to objects of one kind, ignoring status updates.
 #[derive(Default)]
 struct ChangeTracker {
+    /// The last `fingerprint` of each object, by UID.
     fingerprints: HashMap<Option<String>, u64>,
     /// The UIDs returned so far by the current relist. All other objects were deleted.
     listed: HashSet<Option<String>>,

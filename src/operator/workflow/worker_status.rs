@@ -1,5 +1,6 @@
-//! Derives the worker-related parts of a workflow's status: the pools, and the `Scaled` and
-//! `DeadlinesFeasible` conditions.
+//! Derives the parts of the status of a `RightsWorkflow` that describe its workers (the pods that
+//! execute privacy requests): the pool in each region, and the `Scaled` and `DeadlinesFeasible`
+//! conditions, which report whether autoscaling works and whether legal deadlines can be met.
 //!
 //! This module does no I/O. Counters that change with every read go in status fields and not in
 //! messages, so that an unchanged state yields identical messages.
@@ -57,7 +58,7 @@ pub fn pool_statuses(observed: &ObservedState, ready: impl Fn(&str) -> i32) -> V
     statuses
 }
 
-/// Returns the `ScaleOutcome` condition.
+/// Returns the `Scaled` condition: whether the worker pools follow the autoscaler's decision.
 #[must_use]
 pub fn scaled_condition(observed: &ObservedState) -> ConditionDraft {
     let kind = conditions::SCALED;

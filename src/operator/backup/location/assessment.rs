@@ -1,7 +1,9 @@
-//! Derives the conditions of a `BackupLocation` from a probe result.
+//! Derives the conditions of a `BackupLocation` (an S3 bucket for backups) from the result of the
+//! operator's test of the bucket. The bucket is *resident* if it is verified to be in the Region
+//! (the geographic location) that the spec declares, and is not replicated.
 //!
 //! An unreachable bucket keeps its last observed location. Otherwise an outage would make every
-//! instance give up its position in the WAL archive. Performs no I/O.
+//! PostgreSQL instance give up its position in the WAL archive. Performs no I/O.
 
 use domicile_api::backup_location::BucketSeen;
 use domicile_api::conditions::{self, ConditionDraft, reasons};
@@ -135,6 +137,7 @@ fn last_known_config(location: &BackupLocation) -> Option<BucketInspection> {
     })
 }
 
+/// Returns the `Resident` condition: whether the bucket is in the declared Region.
 fn resident_condition(
     location: &BackupLocation,
     region: Option<&Region>,

@@ -1,8 +1,9 @@
-//! Probes a bucket: queries its location and configuration, and tests that it is writable.
+//! Tests the S3 bucket of a `BackupLocation` for the operator: queries the bucket's location and
+//! configuration, and writes, lists and deletes a test object.
 //!
-//! Only endpoints that an administrator has listed in a Region are contacted. Otherwise any user
-//! who can create a `BackupLocation` could make the operator call any address that it can reach
-//! (SSRF).
+//! Only endpoints that an administrator has listed in a `Region` resource are contacted. Otherwise
+//! any user who can create a `BackupLocation` could make the operator call any address that it can
+//! reach (SSRF).
 
 use std::time::Duration;
 
@@ -28,8 +29,11 @@ const TEST_OBJECT_PREFIX: &str = ".domicile-check-";
 
 /// The inputs for probing the bucket of one `BackupLocation`.
 pub struct ProbeRequest {
+    /// The bucket, and the location's prefix in it.
     folder: BackupDestination,
+    /// The UID of the `BackupLocation`, which names the test object.
     uid: String,
+    /// `UID/generation` of the `BackupLocation` and of its Region, for `fingerprint`.
     generations: String,
     credentials: Result<ResolvedCredentials, Problem>,
 }
@@ -147,9 +151,10 @@ fn check_endpoint_allowed(
     )
 }
 
-/// Probes the bucket. A bucket with Object Lock gets the write test only if `changed` is set,
-/// because the test leaves an object version behind.
-pub async fn probe_bucket(request: &ProbeRequest, changed: bool) -> ProbeResult {
+/// Probes the bucket. A bucket with Object Lock gets the write test only if the location, its
+/// Region or its Secrets differ from the last probe (`inputs_changed`), because the test leaves an
+/// object version behind.
+pub async fn probe_bucket(request: &ProbeRequest, inputs_changed: bool) -> ProbeResult {
     let credentials = match &request.credentials {
         Ok(credentials) => credentials,
         Err(problem) => return ProbeResult::Skipped(problem.clone()),
@@ -159,7 +164,7 @@ pub async fn probe_bucket(request: &ProbeRequest, changed: bool) -> ProbeResult 
         let bucket_info =
             bucket_location::inspect_bucket(bucket.client(), &request.folder.folder).await?;
         // With Object Lock, every write test leaves a version that cannot be deleted.
-        let run_write_test = changed || bucket_info.observed.lock_days.is_none();
+        let run_write_test = inputs_changed || bucket_info.observed.lock_days.is_none();
         let write_error = match run_write_test {
             true => test_write_access(&bucket, &request.uid).await.err(),
             false => None,

@@ -1,4 +1,6 @@
-//! Writes `status.backup` and `status.restored` of a store.
+//! Writes the backup controller's part of the status of a store (a PostgreSQL cluster):
+//! `status.backup` (base backups, restorable time ranges and problems) and `status.restored` (the
+//! result of a restore).
 //!
 //! The fields have their own field manager, so that this controller and the store controller never
 //! overwrite each other. An unchanged status is not written.
@@ -65,7 +67,8 @@ pub fn ceil_to_second(at: Timestamp) -> MicroTime {
     MicroTime(rounded.unwrap_or(at))
 }
 
-/// Copies the base backups and the restorable ranges from the inventory into the status.
+/// Copies the base backups and the restorable time ranges (`spans`) from the inventory, which is
+/// the evaluated listing of the bucket, into the status.
 pub fn fill_from_inventory(status: &mut BackupStatus, inventory: &BackupInventory) {
     let entries = inventory
         .backups

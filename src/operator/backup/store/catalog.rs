@@ -1,9 +1,11 @@
-//! Caches the contents of a store's directory in the bucket between reconciles, and deletes expired
-//! objects.
+//! Caches, for the backup controller, the listing of the bucket directory of a store (a PostgreSQL
+//! cluster) between reconciles, and deletes expired backup objects. The directory has one
+//! subdirectory for each lineage: one unforked WAL history with its base backups.
 //!
-//! The whole directory is listed once an hour, after a base backup completes, and when the keys
-//! change. In between, only new WAL objects are listed. Listings are summarized page by page, so
-//! memory use does not grow with the WAL archive. A failed read never causes a deletion.
+//! The whole directory is listed once an hour, after a base backup completes, and when the
+//! encryption keys change. In between, only new WAL objects are listed. Listings are summarized
+//! page by page, so memory use does not grow with the WAL archive. A failed read never causes a
+//! deletion.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
@@ -44,12 +46,13 @@ pub struct BackupCatalog {
     pub inventory: Option<BackupInventory>,
     /// The error of the last attempt to delete expired objects.
     pub prune_error: Option<String>,
-    /// The bucket and directory that the cache describes.
+    /// The bucket, and the directory in it, that the cache describes.
     location: Option<(ObjectStore, String)>,
     last_full_list: Option<Instant>,
     last_wal_poll: Option<Instant>,
     pub key_escrow: KeyEscrow,
-    /// The available keys and the `forget` flag at the last full listing.
+    /// The available keys at the last full listing, and whether a user had then asked to discard
+    /// the backups that cannot be decrypted (`InventoryParams::forget`).
     listed_with: Option<(AvailableKeys, bool)>,
     /// WAL segment size in bytes, by lineage directory.
     segment_sizes: BTreeMap<String, u64>,
@@ -134,6 +137,7 @@ impl BackupCatalog {
         }
     }
 
+    /// Lists the whole directory and rebuilds `inventory` from it.
     async fn list_all(
         &mut self,
         bucket: &BackupBucket,
@@ -320,7 +324,8 @@ pub struct BaseBackupProgress {
     pub last_chunk_at: Option<Timestamp>,
 }
 
-/// Reads the progress of a requested base backup from the store's current lineage.
+/// Reads the progress of a requested base backup from the current lineage of the store with this
+/// `uid`. The backup's chunks are listed only if the request is `late`, to detect a stall.
 pub async fn base_backup_progress(
     bucket: &BackupBucket,
     uid: &str,

@@ -1,4 +1,7 @@
-//! Diagnoses problems with a store's backups.
+//! Diagnoses problems with the backups of a store (a PostgreSQL cluster), such as failing WAL
+//! archiving, a missing base backup, lost encryption keys or a failed restore test. The result
+//! appears in the store's `BackedUp` condition. In API names, `LOG_*` refers to the WAL archive,
+//! and `drill` to the restore test.
 //!
 //! If there are several problems, the one that the user must fix first is reported. Performs no
 //! I/O.
@@ -28,6 +31,7 @@ pub struct HealthInputs<'a> {
     /// The status that is about to be written.
     pub status: &'a BackupStatus,
     pub instances: &'a [InstanceStatus],
+    /// Why the bucket cannot be used, if it cannot. Takes precedence over all other problems.
     pub bucket_problem: Option<Problem>,
     /// The observed bucket configuration, including its lifecycle rules.
     pub bucket_config: &'a BucketSeen,

@@ -1,10 +1,11 @@
-//! Computes what can be restored from a store's directory in the bucket, and which objects have
-//! expired.
+//! Computes, from a listing of the backup directory of a store (a PostgreSQL cluster), what can be
+//! restored and which objects have expired. Performs no I/O.
 //!
-//! The directory has one lineage for each WAL history: the current one, and those that were ended
-//! by a restore, by a new store with the same name, or by an accepted data loss. Another cluster
-//! may also write to the directory by mistake. A lineage that another writer still uses never
-//! expires. Performs no I/O.
+//! The directory has one subdirectory for each *lineage*: one unforked WAL history, with its base
+//! backups (uploaded in chunks) and its erasure journal (the erasures that a restore re-applies).
+//! Besides the current lineage, there are those that were ended by a restore, by a new store with
+//! the same name, or by an accepted data loss. Another Kubernetes cluster may also write to the
+//! directory by mistake. A lineage that another writer still uses never expires.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,7 +26,7 @@ const PREDECESSOR_GRACE_PERIOD: SignedDuration = SignedDuration::from_hours(1);
 /// The kind of an object in a store's directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ObjectKind<'a> {
-    /// An escrowed key.
+    /// An encrypted copy of a key, kept in the bucket for disaster recovery.
     EscrowedKey,
     /// An object of a lineage: the lineage directory, and the name relative to it.
     Lineage(&'a str, &'a str),
@@ -262,7 +263,8 @@ pub struct BackupInventory {
     pub oldest_object: Option<Timestamp>,
 }
 
-/// Evaluates all lineages in a store's directory.
+/// Evaluates all lineages in a store's directory: applies the retention window, and finds the
+/// usable base backups, the restorable time ranges and the objects to delete.
 #[must_use]
 pub fn build_inventory(
     lineages: &[LineageSummary],

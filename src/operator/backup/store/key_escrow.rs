@@ -1,9 +1,12 @@
-//! Escrows keys in the bucket, encrypted for `spec.backup.recoveryRecipient`.
+//! Uploads copies of the encryption keys of a store (a PostgreSQL cluster) to its backup bucket,
+//! and deletes them when they expire. The copies (the *escrow*) are encrypted for an
+//! administrator's public key, `spec.backup.recoveryRecipient`.
 //!
-//! The escrow holds the backup keys, and the keys of the workflows whose ledger is in the store.
-//! After the loss of the Kubernetes cluster, they allow an administrator to decrypt the backups and
-//! execute the requests in them. Each key is uploaded before anything that it decrypts. A key is
-//! never deleted because its Secret was lost, since that is when the escrowed copy is needed.
+//! The escrow holds the backup keys, and the keys of the workflows (which process privacy requests)
+//! whose ledger (their database of requests) is in the store. After the loss of the Kubernetes
+//! cluster, they allow an administrator to decrypt the backups and execute the privacy requests in
+//! them. Each key is uploaded before anything that it decrypts. A key is never deleted because its
+//! Secret was lost, since that is when the escrowed copy is needed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,6 +38,7 @@ pub struct KeyEscrow {
 
 /// The current contents of a workflow's key Secret.
 pub struct WorkflowKeySet {
+    /// The workflow's name.
     name: String,
     /// Identifies the Secret, because the replacement of a lost Secret has different keys.
     set_id: String,
@@ -44,7 +48,8 @@ pub struct WorkflowKeySet {
 }
 
 impl WorkflowKeySet {
-    /// Returns `None` if the Secret has no hash key, which means that it is still incomplete.
+    /// Returns `None` if the Secret has no hash key (the key that hashes data subjects'
+    /// identifiers), which means that the Secret is still incomplete.
     fn new(workflow: &RightsWorkflow, secret: Secret) -> Option<Self> {
         let keys: BTreeMap<String, Vec<u8>> = secret
             .data
@@ -70,7 +75,8 @@ pub async fn read_workflow_keys(
     let mut key_sets = Vec::new();
     for workflow in workflows {
         let same_namespace = workflow.namespace().as_deref() == Some(owned.namespace());
-        // The keys of a shadow workflow are deleted with it and need no escrow.
+        // The keys of a shadow workflow (a chaos test's temporary copy) are deleted with it and
+        // need no escrow.
         if !same_namespace || workflow.spec.ledger_ref.name != owned.name() || workflow.is_shadow()
         {
             continue;
@@ -180,6 +186,7 @@ fn workflow_key_objects(workflows: &[WorkflowKeySet]) -> impl Iterator<Item = (S
     })
 }
 
+/// Returns the names of the escrowed objects that `KeyEscrow::expire` deletes.
 fn expired_objects(
     escrowed: &BTreeSet<String>,
     workflows: &[WorkflowKeySet],

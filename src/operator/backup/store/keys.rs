@@ -1,5 +1,6 @@
-//! Manages a store's backup encryption keys: one per day, with the private keys in the Secret
-//! `STORE-backup-keys`.
+//! Generates and destroys the keys that encrypt the backups of a store (a PostgreSQL cluster).
+//! There is one key pair per day. The private keys are in the Secret `STORE-backup-keys`, and the
+//! instances (the PostgreSQL pods) encrypt with the public keys, which are called *recipients*.
 //!
 //! The Secret has no owner reference, because it must outlive the store. Deleting it makes the
 //! backups and all copies of them unreadable. If it is overwritten, for example with an old copy,
@@ -124,8 +125,8 @@ impl BackupKeys {
         self.secret.data.clone().unwrap_or_default()
     }
 
-    /// Returns the public keys that the instances need, one per day. The private key of each is in
-    /// the Secret.
+    /// Returns the public keys that the instances need, by day (`YYYY-MM-DD`). The private key of
+    /// each is in the Secret.
     #[must_use]
     pub fn recipients(&self, now: Timestamp) -> BTreeMap<String, String> {
         let since = format_day(retention::days_before(now, PAST_RECIPIENT_DAYS));

@@ -1,7 +1,11 @@
-//! Bootstraps a store from a backup: prepares the Secret `STORE-restore` for the first pod, and
-//! reads the restore container's result.
+//! The operator's part in bootstrapping a new store (a PostgreSQL cluster) from the backups of a
+//! source store: writes the Secret `STORE-restore`, which configures the restore container of the
+//! first pod, and reads that container's result.
 //!
-//! A restore does not start while later erasure requests would miss the new store.
+//! The Secret also carries the entries of the erasure journal (the erasures that a restore
+//! re-applies) that are not in the bucket yet. If a workflow (which executes erasure requests)
+//! erases from the source store, the restore does not start until a workflow lists the new store as
+//! a target too. Otherwise later erasure requests would miss the restored data.
 
 use domicile_api::conditions::reasons;
 use domicile_api::store_backup::{Restore, RestoreRecord};

@@ -1,9 +1,9 @@
-//! Ensures that the volume of a restore test is deleted with its pod, regardless of the
-//! StorageClass.
+//! Ensures that the volume of a restore test (an automated restore of a backup into a temporary
+//! pod) is deleted with that pod, regardless of the StorageClass.
 //!
 //! With the reclaim policy `Retain`, the PersistentVolume would outlive its PVC. It holds an
-//! unencrypted copy of the whole database, which no erasure would reach. This module changes only
-//! the reclaim policy of that one volume.
+//! unencrypted copy of the whole database, which no data subject's erasure request would reach.
+//! This module changes only the reclaim policy of that one volume.
 
 use anyhow::Context as _;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};

@@ -1,4 +1,6 @@
-//! Decides when to request a base backup, and from which instance. Performs no I/O.
+//! Decides when the operator requests a base backup of a store (a PostgreSQL cluster), and which
+//! instance (PostgreSQL pod) takes it. The request is a `WantedBackup` in the store's status, and
+//! its ID is the time of the request. Performs no I/O.
 
 use domicile_api::privacy_data_store::{InstanceRole, InstanceStatus};
 use domicile_api::store_backup::WantedBackup;
@@ -36,7 +38,7 @@ pub struct SchedulingInputs<'a> {
     /// When the newest usable base backup started.
     pub newest: Option<Timestamp>,
     /// Whether the WAL after the newest usable backup has a gap, or a newer backup is damaged.
-    pub has_gap: bool,
+    pub has_gap_or_damaged_backup: bool,
     /// Whether a user has requested a base backup.
     pub requested: bool,
 }
@@ -75,7 +77,11 @@ pub fn desired_backup(inputs: &SchedulingInputs<'_>, now: Timestamp) -> Option<W
     let due = last_due(inputs.schedule, now).ok().flatten();
     let needed = match inputs.newest {
         None => true,
-        Some(newest) => inputs.has_gap || inputs.requested || due.is_some_and(|due| due > newest),
+        Some(newest) => {
+            inputs.has_gap_or_damaged_backup
+                || inputs.requested
+                || due.is_some_and(|due| due > newest)
+        }
     };
     if !needed && inputs.current.is_none() {
         return None;
@@ -167,7 +173,7 @@ mod tests {
             current: None,
             last_chunk_at: None,
             newest: Some(at("2026-11-22T02:00:05Z")),
-            has_gap: false,
+            has_gap_or_damaged_backup: false,
             requested: false,
         };
         assert_eq!(desired_backup(&up_to_date, now), None);
@@ -190,7 +196,7 @@ mod tests {
                 ..up_to_date
             },
             SchedulingInputs {
-                has_gap: true,
+                has_gap_or_damaged_backup: true,
                 ..up_to_date
             },
             SchedulingInputs {
@@ -230,7 +236,7 @@ mod tests {
             current: Some(&current),
             last_chunk_at: None,
             newest: None,
-            has_gap: false,
+            has_gap_or_damaged_backup: false,
             requested: false,
         };
         let (soon, late) = (at("2026-11-22T03:59:00Z"), at("2026-11-22T04:00:00Z"));
@@ -269,7 +275,7 @@ mod tests {
                 current: Some(current),
                 last_chunk_at: Some(at(at_time)),
                 newest: Some(at("2026-11-21T02:00:00Z")),
-                has_gap: false,
+                has_gap_or_damaged_backup: false,
                 requested: false,
             };
             desired_backup(&inputs, at(at_time)).unwrap()

@@ -1,4 +1,5 @@
-//! Writes the Secrets that give a store's pods the bucket configuration and credentials.
+//! Writes the Secrets that give the pods of a store (a PostgreSQL cluster) the configuration and
+//! credentials of the backup bucket, and removes both to suspend uploads.
 //!
 //! Each Secret is owned by its store and is garbage-collected with it.
 
@@ -57,8 +58,8 @@ pub async fn put(
 /// Stops uploads by removing the bucket configuration and credentials from the Secret.
 ///
 /// Existing backups can still be restored, so the Secret keeps what is needed to continue the
-/// erasure journal. Instances retain WAL until `hold_wal_until`, in case the bucket is permitted
-/// again.
+/// erasure journal (the erasures that a restore re-applies). Instances retain WAL until
+/// `hold_wal_until`, in case the bucket is permitted again.
 pub async fn suspend_uploads(
     owned: &OwnedObjects<'_>,
     store: &PrivacyDataStore,

@@ -1,5 +1,6 @@
-//! Reads the erasure journal entries that the source store of a restore has not uploaded to the
-//! bucket.
+//! Before a restore, reads from the store (PostgreSQL cluster) that made the backups those entries
+//! of its erasure journal that it has not uploaded to the bucket. The journal lists, encrypted, the
+//! data subjects' erasures that the restore must re-apply.
 //!
 //! A store keeps these entries in `domicile.erased` while its backups are disabled or its bucket is
 //! unreachable. The query runs as the database owner, which can read the entries but cannot decrypt
@@ -29,7 +30,8 @@ const SESSION_OPTIONS: &str =
     "-c search_path=pg_catalog -c statement_timeout=4s -c lock_timeout=1s";
 const JOURNAL_EXISTS_SQL: &str = "SELECT to_regclass('domicile.erased') IS NOT NULL";
 /// Selects entries that are not uploaded, with their cumulative size and total count, so that the
-/// caller can keep only as many as fit in a Secret.
+/// caller can keep only as many as fit in a Secret. The column `sealed` is the encrypted entry, and
+/// `object` is NULL until the entry is uploaded.
 const UNARCHIVED_ENTRIES_SQL: &str = "SELECT id::text, sealed, (sum(length(sealed)) OVER (ORDER BY id))::bigint, (count(*) OVER ())::bigint \
     FROM domicile.erased WHERE object IS NULL ORDER BY id LIMIT 1000";
 

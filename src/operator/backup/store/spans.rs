@@ -1,7 +1,10 @@
-//! Computes the time ranges that point-in-time recovery can reach, from base backups and the WAL archive. Pure.
+//! Computes the time ranges (*spans*) that point-in-time recovery can reach, from the base backups
+//! and the WAL archive in a backup bucket. Performs no I/O.
 //!
-//! A listing has upload times, not commit times. After a backlog, the segments before a hole were uploaded later than the commits inside
-//! the hole were made, and a listing cannot tell that case from any other. Upload times therefore never bound a range before a hole.
+//! A bucket listing has upload times, not commit times. If archiving was behind, the segments
+//! before a gap in the WAL were uploaded after the commits inside the gap were made, and a listing
+//! does not show whether that happened. A range before a gap therefore never ends at an upload
+//! time.
 
 use domicile_backup::base_backup::BaseBackup;
 use domicile_backup::wal_summary::WalSummary;
@@ -17,7 +20,8 @@ pub struct RestorableSpan {
     pub to: Timestamp,
 }
 
-/// Returns the ranges that the base backups of one lineage can restore, the earliest first.
+/// Returns the ranges that the base backups of one lineage (one unforked WAL history) can restore,
+/// the earliest first.
 pub(super) fn restorable_spans(wal: &WalSummary, backups: &[&BaseBackup]) -> Vec<RestorableSpan> {
     let mut backups = backups.to_vec();
     backups.sort_by_key(|backup| backup.end);

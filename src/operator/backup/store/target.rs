@@ -1,8 +1,9 @@
-//! Resolves the bucket for a store's backups, and checks that the store may use it.
+//! Resolves the bucket to which a store (a PostgreSQL cluster) uploads its backups, and checks that
+//! the store's residency policy (the regions in which its data may be kept) permits that bucket.
 //!
 //! The checks run in this order: the `BackupLocation` exists, the residency policy permits backups
 //! in its Region, and the bucket is verified to be in that Region. No bucket is passed to the
-//! instances unless all three pass.
+//! store's PostgreSQL instances unless all three pass.
 
 use std::collections::BTreeMap;
 
@@ -106,6 +107,7 @@ pub fn folder_for_store(
     probe::location_folder(location, &store_dir(None, namespace, store))
 }
 
+/// Builds a rejection under which the instances keep uploading with their current configuration.
 fn transient_rejection(reason: &'static str, message: String) -> TargetRejection {
     TargetRejection {
         problem: Problem { reason, message },
@@ -152,7 +154,8 @@ fn check_region_permitted(
         })
 }
 
-/// Checks that the location exists, that its Region is permitted, and that its bucket is resident.
+/// Checks that the location exists, that its Region is permitted, and that its bucket is verified
+/// to be in that Region (the `Resident` condition).
 fn validate_location<'a>(
     location: Option<&'a BackupLocation>,
     name: &str,

@@ -1,9 +1,11 @@
-//! Checks that workflows have adopted a new store as a target before its restore starts.
+//! Holds back the restore of a new store (a PostgreSQL cluster) until the workflows (which execute
+//! erasure requests) that list it as a target (a system to erase from) have *adopted* it: their
+//! worker pods have loaded the new target, and no request completes without it.
 //!
-//! The restore replays earlier erasures from the erasure journal. Any request that completes later
-//! must be executed on the new store by the workers, so they need to know the store first. The
-//! restore does not wait for a workflow that cannot complete any request, such as one whose ledger
-//! was lost with the source store.
+//! The restore replays earlier erasures from the erasure journal in the backups. Any request that
+//! completes later must be executed on the new store by the workers, so they need to know the store
+//! first. The restore does not wait for a workflow that cannot complete any request, such as one
+//! whose ledger (its database of requests) was lost with the store that made the backups.
 
 use std::collections::BTreeSet;
 
@@ -80,8 +82,8 @@ pub async fn find_pending_adoption(
     Ok(None)
 }
 
-/// Returns the names of the workflow's targets that refer to `store`. A shadow workflow has none,
-/// because it erases only synthetic data.
+/// Returns the names of the workflow's targets that refer to `store`. A shadow workflow (a chaos
+/// test's temporary copy) has none, because it erases only synthetic data.
 pub(super) fn targets_for_store(workflow: &RightsWorkflow, store: &str) -> BTreeSet<String> {
     if workflow.is_shadow() {
         return BTreeSet::new();

@@ -1,5 +1,6 @@
-//! Plans the ValidatingAdmissionPolicyBindings that restrict pods in labeled namespaces to
-//! permitted nodes.
+//! Plans the ValidatingAdmissionPolicyBindings that enforce data residency: in a namespace whose
+//! label names a `ResidencyPolicy` (the regions in which data may be kept), the API server then
+//! binds pods only to nodes that the policy permits.
 //!
 //! The admission policies are installed with Domicile, but the operator manages one binding per
 //! ResidencyPolicy. Planning is pure and fails closed: a namespace whose policy has no binding is
@@ -52,7 +53,8 @@ impl AdmissionSupport {
     }
 }
 
-/// Parses a Kubernetes version, ignoring vendor suffixes such as the `+` in `35+`.
+/// Parses a Kubernetes version into (major, minor), ignoring vendor suffixes such as the `+` in
+/// `35+`.
 #[must_use]
 pub fn parse_version(major: &str, minor: &str) -> Option<(u32, u32)> {
     let number = |text: &str| {
@@ -185,6 +187,8 @@ fn policy_binding(policy: &str) -> ValidatingAdmissionPolicyBinding {
     )
 }
 
+/// Builds the binding that rejects all pods in namespaces that name any ResidencyPolicy other than
+/// the `excluded` ones.
 fn catch_all_binding(excluded: &BTreeSet<&str>) -> ValidatingAdmissionPolicyBinding {
     let requirement = |operator: &str, values: Option<Vec<String>>| LabelSelectorRequirement {
         key: labels::RESIDENCY.to_owned(),

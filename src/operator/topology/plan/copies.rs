@@ -1,9 +1,11 @@
-//! Summarizes data copies for the status of Regions and policies, so that admission control can
-//! report which stores a change would affect.
+//! Summarizes where the *data copies* (here, the primaries and standbys) of all stores (PostgreSQL
+//! clusters) run. The summaries go into the status of each `Region` (a named set of nodes) and
+//! `ResidencyPolicy`, so that admission control can report which stores a change to either would
+//! affect.
 //!
 //! The summaries are bounded, because an object is transferred in full on every change. Only copies
-//! on nodes with a verified Region are counted. Stores appear by namespace and name, never with
-//! personal data.
+//! on nodes that match exactly one Region are counted. Stores appear by namespace and name, never
+//! with personal data.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,6 +30,7 @@ const MAX_COPY_GROUPS: usize = 128;
 struct StoreCopy<'a> {
     /// The store as `NAMESPACE/NAME`.
     store: String,
+    /// Whether the copy is a primary or a standby.
     data: Data,
     region: String,
     node: &'a NodeFacts,

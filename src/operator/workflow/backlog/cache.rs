@@ -1,5 +1,6 @@
-//! Keeps the latest result of each ledger's poll, and decides when the next poll and the next
-//! status write are due.
+//! Caches, for each `RightsWorkflow`, the operator's latest read of its ledger (the database of
+//! privacy requests), and decides when the next poll and the next write of the workflow's status
+//! are due.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Mutex};
@@ -15,7 +16,8 @@ use domicile_shared::postgres::ClientIdentity;
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// The poll interval after a failed read.
 const RETRY_INTERVAL: Duration = Duration::from_secs(3);
-/// The poll interval shortly after a spec change, when workers run their coverage scans.
+/// The poll interval shortly after a spec change, when workers scan their targets (the systems to
+/// erase from) for personal data that no erasure rule covers.
 const FAST_POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// How long fast polling lasts. New pods need time to start.
 const FAST_POLL_PERIOD: Duration = Duration::from_secs(60);
@@ -28,7 +30,9 @@ pub(super) struct PollState {
     state: LedgerState,
     consecutive_failures: u32,
     pub(super) last_polled_at: Option<Instant>,
+    /// The operator's client certificate for the ledger, and when it was issued.
     pub(super) identity: Option<(Instant, Arc<ClientIdentity>)>,
+    /// The backlog that is in the workflow's status, and when that was last recorded.
     last_reported: Option<(Instant, Backlog)>,
     /// The targets that were failing for some requests at the previous read.
     partially_failing: BTreeSet<String>,
@@ -49,6 +53,7 @@ impl PollState {
         }
     }
 
+    /// Returns whether the ledger must be polled again.
     pub(super) fn is_due(&self, now: Instant) -> bool {
         let since = |at: Instant| now.saturating_duration_since(at);
         let recently_changed = self
@@ -194,6 +199,7 @@ impl BacklogCache {
         });
     }
 
+    /// Drops the state of all workflows whose UID is not in `uids`.
     pub(super) fn retain(&self, uids: &BTreeSet<String>) {
         let mut entries = self
             .entries

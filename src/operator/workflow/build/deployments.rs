@@ -1,9 +1,11 @@
-//! Builds the gateway and worker Deployments of a workflow, and the parts that the desk's
-//! Deployment shares with them.
+//! Builds the Deployments of a workflow (a `RightsWorkflow`, which processes privacy requests): one
+//! for its gateways (the requests API), and one per region for its workers, which execute requests
+//! at targets (the systems that hold personal data). Also provides the parts that the Deployment of
+//! the desk (the web console) shares with them.
 //!
-//! This module does no I/O. Node affinity combines the operator's verified region label with the
-//! node labels that the Region specifies, so that a stale verified label alone cannot attract a
-//! pod.
+//! This module does no I/O. Node affinity combines the operator's verified region label (set on
+//! nodes that match exactly one `Region`) with the node labels that the Region specifies, so that a
+//! stale verified label alone cannot attract a pod.
 
 use kube::ResourceExt;
 use kube::api::DynamicObject;
@@ -34,9 +36,12 @@ const REVISION_FIELD: &str = "revision";
 const RUN_AS_USER: i64 = 65532;
 /// The time that a terminating gateway has to finish in-flight requests.
 pub(super) const GATEWAY_GRACE_SECONDS: u32 = 45;
-/// The time that a terminating worker has to finish its current batch. Otherwise its lease expires.
+/// The time that a terminating worker has to finish its current batch. Otherwise its lease on that
+/// work expires in the ledger (the database of requests).
 const WORKER_GRACE_SECONDS: u32 = 60;
 
+/// Builds the gateway Deployment. `config` is the content of the workflow's ConfigMap, whose hash
+/// rolls the pods when it changes.
 pub fn gateway_deployment(input: &BuildInput<'_>, config: &str) -> Value {
     let workflow = input.workflow;
     let name = workflow.name_any();
@@ -173,6 +178,8 @@ pub fn worker_deployment(input: &BuildInput<'_>, pool: &WorkerPool, config: &str
     )
 }
 
+/// Wraps the pod spec `pod` in a Deployment. With `replicas` set to `None`, the replica count is
+/// left to an autoscaler.
 pub(super) fn deployment(
     workflow: &RightsWorkflow,
     name: &str,
@@ -186,7 +193,7 @@ pub(super) fn deployment(
     let mut spec = json!({
         "selector": { "matchLabels": labels },
         "revisionHistoryLimit": 2,
-        // A new one is ready before an old one goes.
+        // A new pod must be ready before an old pod is deleted.
         "strategy": { "type": "RollingUpdate", "rollingUpdate": { "maxUnavailable": 0, "maxSurge": 1 } },
         "template": {
             "metadata": {
@@ -213,7 +220,8 @@ fn config_hash(config: &str) -> String {
     manifests::hash(&content)
 }
 
-/// Returns the container command, with listen addresses that match the cluster's IP family.
+/// Returns the container command, with listen addresses that match the cluster's IP family. `ports`
+/// holds each listen flag with its port.
 pub(super) fn container_command(
     input: &BuildInput<'_>,
     command: &[&str],
@@ -232,8 +240,9 @@ pub(super) fn container_command(
     args
 }
 
-/// Returns the name of the probe and metrics port. A shadow workflow uses a different name, so that
-/// the metrics of its synthetic requests are not scraped with those of real workflows.
+/// Returns the name of the probe and metrics port. A shadow workflow (the temporary copy that a
+/// failover drill creates) uses a different name, so that the metrics of its synthetic requests are
+/// not scraped with those of real workflows.
 fn probe_port_name(workflow: &RightsWorkflow) -> &'static str {
     if workflow.is_shadow() {
         "drill"
@@ -254,6 +263,8 @@ pub(super) struct ComponentSpec<'a> {
     pub(super) mount_token: bool,
 }
 
+/// Builds the spec of a component's pod, restricted to `regions`. Each of `volumes` is a volume
+/// name, a volume source and a mount path.
 pub(super) fn pod_spec(
     input: &BuildInput<'_>,
     component: &ComponentSpec<'_>,

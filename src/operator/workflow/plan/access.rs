@@ -1,5 +1,9 @@
-//! Plans a workflow's permissions: access to the tables of its stores, and the ClusterRoleBindings
-//! for authenticating and authorizing users.
+//! Plans the permissions of a `RightsWorkflow`, which processes privacy requests:
+//!
+//! - SQL privileges in the stores (PostgreSQL clusters) that it uses. It requests them with an
+//!   entry in each store's `status.rights`.
+//! - The ClusterRoleBindings that let its gateway (the requests API) and its desk (the web console)
+//!   authenticate and authorize users through the API server.
 
 use kube::ResourceExt;
 

@@ -1,5 +1,9 @@
-//! Plans the client certificates of gateways, workers and the desk, and the server certificates of
-//! the gateway and the desk.
+//! Plans the TLS certificates of a `RightsWorkflow`, which processes privacy requests: the
+//! PostgreSQL client certificates of its gateways (the requests API), workers and desk (the web
+//! console), and the HTTPS certificates of the gateway and the desk.
+//!
+//! Each is signed by the CA of a store (a PostgreSQL cluster): the store that holds the ledger (the
+//! database of requests), or for workers also each store that they erase from.
 
 use std::collections::BTreeSet;
 
@@ -14,6 +18,7 @@ use crate::workflow::observe::{ObservedState, referenced_stores};
 use crate::workflow::step::{DesiredCertificate, Step};
 use domicile_api::names::rights::{self as names, Role};
 
+/// Returns all certificates that the workflow's spec requires.
 pub(super) fn desired_certificates(observed: &ObservedState) -> Vec<DesiredCertificate> {
     let workflow = &observed.workflow;
     let name = workflow.name_any();

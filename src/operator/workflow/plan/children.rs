@@ -1,4 +1,6 @@
-//! Plans the creation, update and deletion of a workflow's child objects.
+//! Plans the creation, update and deletion of the Kubernetes child objects of a `RightsWorkflow`:
+//! the Deployments, Services and supporting objects of its gateways (the API for privacy requests),
+//! workers and desk (the web console).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,7 +31,8 @@ pub(super) struct ChildOptions<'a> {
     /// Whether gateways and desks reject new requests. They still accept the calls that complete
     /// open ones.
     pub(super) draining: bool,
-    /// The pods that keep running although their location is forbidden or unverified.
+    /// The names of the pods that keep running although the residency policy forbids their
+    /// location, or their location is unverified.
     pub(super) spared_pods: &'a BTreeSet<String>,
 }
 

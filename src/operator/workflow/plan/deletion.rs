@@ -1,6 +1,8 @@
-//! Plans the deletion of a workflow.
+//! Decides when a `RightsWorkflow` that is being deleted may be finalized, and plans the cleanup.
 //!
-//! The finalizer is not removed while requests are open, unless an administrator abandons them.
+//! The finalizer is not removed while the workflow's ledger (its database of privacy requests) has
+//! open requests, unless an administrator abandons them with an annotation. The *frontends*, which
+//! can submit new requests, are the gateways (the requests API) and the desk (the web console).
 
 use kube::ResourceExt;
 
@@ -24,8 +26,8 @@ pub(super) fn has_open_requests(observed: &ObservedState) -> bool {
 }
 
 /// Returns whether a workflow that is being deleted can be released: no request is open, or an
-/// administrator has abandoned the open ones. A shadow workflow is always released, because its
-/// requests are synthetic.
+/// administrator has abandoned the open ones. A shadow workflow (a chaos test's temporary copy) is
+/// always released, because its requests are synthetic.
 pub(super) fn can_finalize(observed: &ObservedState) -> bool {
     let workflow = &observed.workflow;
     let abandoned = workflow.annotations().get(labels::ABANDON_REQUESTS);

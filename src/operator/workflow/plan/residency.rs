@@ -1,5 +1,6 @@
-//! Fences workflow pods that violate the residency policy. Violations caused by a policy or Region
-//! change get a grace period.
+//! Plans the fencing (immediate deletion) of the pods of a `RightsWorkflow` that run on nodes that
+//! its residency policy (the regions in which personal data may be processed) forbids. A violation
+//! that a change to the policy or to a `Region` caused gets a grace period first.
 
 use jiff::Timestamp;
 use kube::ResourceExt;

@@ -1,4 +1,5 @@
-//! The autoscaler's connection to one ledger: reads the backlog and receives notifications of new
+//! The worker autoscaler's connection to the ledger (the PostgreSQL database of privacy requests)
+//! of one `RightsWorkflow`: reads the backlog of pending work, and receives notifications of new
 //! requests.
 //!
 //! This module only sets up the operator's connection. [`demand`] implements the query.

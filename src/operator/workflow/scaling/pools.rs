@@ -1,5 +1,6 @@
-//! Derives the state of a workflow's worker pools from their Deployments: the desired and ready
-//! replicas, and the field manager of the replica count.
+//! Derives, for the autoscaler, the state of the worker pools of a `RightsWorkflow` from their
+//! Deployments: the desired and ready replicas, and the field manager of the replica count. A pool
+//! is the set of pods that execute privacy requests in one region.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -28,7 +29,7 @@ pub struct ObservedPool {
 }
 
 /// Returns the workflow's pools whose Deployments exist. `busy` holds the names of the workers that
-/// have claimed steps.
+/// have claimed steps (a step is the work for one request at one system).
 #[must_use]
 pub fn observe_pools(
     workflow: &RightsWorkflow,
@@ -60,7 +61,8 @@ pub fn observe_pools(
     observed.collect()
 }
 
-/// Raises the minimum of some pools to one worker while omissions block requests.
+/// Raises the minimum of some pools to one worker while omissions (personal data that no erasure
+/// rule covers) block requests.
 ///
 /// Only a worker can detect that an omission was covered or accepted, so one must keep running even
 /// if no step is due. It runs in each of `omission_regions`, or in the first pool if none of these

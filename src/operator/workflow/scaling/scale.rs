@@ -1,4 +1,5 @@
-//! Writes the replica count of a region's worker Deployment.
+//! Applies the autoscaler's decision for one region's workers (the pods that execute privacy
+//! requests) by writing the replica count of their Deployment.
 //!
 //! A scale-down removes idle workers before busy ones. The write is conditional on the resource
 //! version, so it never overwrites a concurrent change.
@@ -48,7 +49,7 @@ pub struct ScaleRequest<'a> {
     /// The pool's state on which the decision was based.
     pub observed: &'a ObservedPool,
     pub desired: &'a DesiredWorkers,
-    /// The names of the workers that have claimed steps.
+    /// The pod names of the workers that have claimed work.
     pub busy: &'a BTreeSet<String>,
     /// Whether an administrator has asked the operator to take the replica count over from another
     /// field manager.

@@ -1,5 +1,6 @@
-//! Caches the latest scaling decision of each workflow for reconciliation and metrics, and detects
-//! the changes that must be reported.
+//! Caches the autoscaler's latest decision on the number of workers (the pods that execute privacy
+//! requests) of each `RightsWorkflow`. The reconciler and the metrics read the cache, and an update
+//! reports whether the workflow's status must be rewritten.
 //!
 //! The cache holds no personal data.
 
@@ -63,11 +64,15 @@ struct Explanation {
 
 #[derive(Default)]
 struct CacheEntry {
+    /// The workflow's namespace and name.
     workflow: (String, String),
+    /// Whether the workflow is a shadow workflow: the temporary copy that a chaos test creates.
     is_shadow: bool,
     state: WorkflowScalingState,
+    /// The reported explanations, by region.
     reasons: HashMap<String, Explanation>,
     consecutive_failures: u32,
+    /// The last forecast that predicted missed deadlines, and when it was made.
     last_late_forecast: Option<(Instant, DeadlineForecast)>,
 }
 
