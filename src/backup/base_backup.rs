@@ -1,5 +1,7 @@
-//! Defines the metadata of a completed base backup (`done.json`), and selects the backup from which
-//! a restore starts.
+//! Defines the metadata of a completed PostgreSQL base backup (`done.json` in the backup bucket),
+//! and selects the backup from which a point-in-time restore starts.
+//!
+//! A base backup is one encrypted tar archive, uploaded as numbered objects (chunks).
 
 use domicile_failover::Lsn;
 use jiff::Timestamp;
@@ -11,7 +13,7 @@ use serde::{Deserialize, Serialize};
 pub struct BaseBackup {
     /// The backup's ID: the time at which it was requested, such as `20261122T020000Z`.
     pub id: String,
-    /// When the backup started. The backup is encrypted with that day's key.
+    /// When the backup started. Backups use one encryption key per day, and this day's key applies.
     pub begun_at: Timestamp,
     /// When the backup finished, which is the earliest time that it can be recovered to.
     pub finished_at: Timestamp,
@@ -19,7 +21,7 @@ pub struct BaseBackup {
     pub start: Lsn,
     /// The LSN up to which recovery must at least replay the WAL.
     pub end: Lsn,
-    /// Number of chunks.
+    /// Number of chunks. The name is part of the stored format.
     pub pieces: u64,
     /// Total size of the chunks, in bytes.
     pub bytes: u64,

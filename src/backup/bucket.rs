@@ -1,4 +1,8 @@
-//! Reads, writes, lists and deletes objects under the key prefix of a store's backups.
+//! Reads, writes, lists and deletes S3 objects under the key prefix that holds the backups of one
+//! store (a PostgreSQL cluster). Used by the operator and the instances.
+//!
+//! Object names are relative to that prefix. Errors are `TargetError`s, the common error type for
+//! external systems.
 //!
 //! A write is reported as successful only after the object store has acknowledged it. A truncated
 //! listing is never treated as complete.
@@ -221,6 +225,8 @@ impl BackupBucket {
         Ok(dirs)
     }
 
+    /// Fetches one `ListObjectsV2` page. `token` is the continuation token, or empty for the first
+    /// page.
     async fn fetch_page(
         &self,
         query: &[(&str, &str)],
@@ -290,6 +296,7 @@ impl BackupBucket {
         Ok(undeleted)
     }
 
+    /// Lists all versions and delete markers of one object.
     async fn list_versions(&self, name: &str) -> Result<Vec<ObjectVersion>, S3Error> {
         let selector = ObjectPath {
             path: format!("{}{name}", self.prefix),

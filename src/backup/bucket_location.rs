@@ -1,5 +1,7 @@
-//! Reads a bucket's configuration, and checks its location and replication against the Region in
-//! which the bucket must be.
+//! Reads a backup bucket's S3 configuration (region, replication, versioning, Object Lock and
+//! lifecycle rules), so that the operator can enforce data residency: the bucket must be in the
+//! given Region (the custom resource that defines a named location), and must not replicate to
+//! another bucket.
 //!
 //! Missing information is never taken to mean that the bucket is in the Region or is not
 //! replicated.
@@ -107,6 +109,7 @@ async fn get_subresource(
     }
 }
 
+/// Returns the names of up to 16 buckets that enabled replication rules copy objects to.
 fn replication_destinations(rules: &XmlElement) -> Vec<String> {
     let enabled = rules
         .children_named("Rule")
@@ -130,6 +133,7 @@ fn replication_destinations(rules: &XmlElement) -> Vec<String> {
     buckets
 }
 
+/// Returns the default Object Lock retention period in days, if one is configured.
 fn lock_days(lock: &XmlElement) -> Option<i32> {
     let retention = lock.child("Rule")?.child("DefaultRetention")?;
     let days = retention.child_text("Days").parse::<i32>().ok();
@@ -152,6 +156,8 @@ fn expiration_days(rule: &XmlElement) -> Option<i32> {
     action_days(rule.child("Expiration")?)
 }
 
+/// Returns the object age in days at which a lifecycle rule moves objects to an archive storage
+/// class.
 fn archive_transition_days(rule: &XmlElement) -> Option<i32> {
     let transitions = rule.children_named("Transition");
     let transitions = transitions.filter(|transition| {
@@ -212,8 +218,8 @@ pub fn check_endpoint_trusted(
     )))
 }
 
-/// Checks a bucket's configuration against the Region in which it must be. `endpoint` is `None` for
-/// Amazon S3.
+/// Checks that the inspected bucket is in the Region named `region` and is not replicated.
+/// `region_buckets` is that Region's `spec.buckets`. `endpoint` is `None` for Amazon S3.
 pub fn check_location(
     inspection: &BucketInspection,
     endpoint: Option<&str>,

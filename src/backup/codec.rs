@@ -9,8 +9,8 @@ use domicile_shared::encryption::{DecryptionError, EncryptionError, Keyring, enc
 /// A zstd level that is fast enough to keep up with the disk and the network.
 pub const COMPRESSION_LEVEL: i32 = 1;
 
-/// A failure to encode or decode an object. The messages of decoding failures have no subject:
-/// callers put the object's name before them.
+/// A failure to encode or decode an object. The messages of decoding failures are sentence
+/// fragments ("is corrupt"): callers put the object's name before them.
 #[derive(Debug, thiserror::Error)]
 pub enum CodecError {
     #[error("failed to compress backup data: {0}")]
@@ -25,8 +25,8 @@ pub enum CodecError {
     TooLarge { max_bytes: usize },
 }
 
-/// Compresses `plaintext` and encrypts it to `recipient`. Fails if `recipient` is not a valid
-/// public key.
+/// Compresses `plaintext` and encrypts it to `recipient`, an age public key. Fails if the key is
+/// invalid.
 pub fn compress_and_encrypt(recipient: &str, plaintext: &[u8]) -> Result<Vec<u8>, CodecError> {
     let compressed =
         zstd::bulk::compress(plaintext, COMPRESSION_LEVEL).map_err(CodecError::Compress)?;

@@ -1,4 +1,9 @@
-//! Defines the format of the erasure journal in the bucket, and detects missing journal objects.
+//! Defines how the erasure journal is stored in the backup bucket, and detects missing journal
+//! objects. The journal is the encrypted list of personal-data erasures in a store (a PostgreSQL
+//! cluster). A restore replays it, so that an old backup does not bring erased people back.
+//!
+//! Workers (the pods that erase data) append rows to the table `domicile.erased`, and the primary
+//! uploads the rows as numbered objects.
 //!
 //! Each object holds unmodified rows of `domicile.erased`. A row that is in the bucket but not in
 //! the restored table was written after the recovery target, so its erasure must be replayed. No
@@ -16,16 +21,17 @@ pub use domicile_ledger::erasure_journal::ErasureJournalEntry;
 
 /// The journal table in the application database.
 pub const JOURNAL_TABLE: &str = "domicile.erased";
-/// The PostgreSQL setting that holds the public key to which workers encrypt journal rows. Empty or
-/// unset if the store has no backups.
+/// The PostgreSQL setting that holds the public key to which workers encrypt ("seal") journal rows.
+/// Empty or unset if the store has no backups.
 pub const RECIPIENT_SETTING: &str = "domicile.sealed_for";
 
-/// The object in a lineage's directory that holds the [`JournalWatermark`]. Without it, the loss of
-/// the last journal objects could not be detected. Its name sorts last in the directory, so a copy
-/// of a live directory never has a watermark that is older than its journal.
+/// The object that holds the [`JournalWatermark`], in the directory of a lineage (one unforked WAL
+/// history). Without it, the loss of the last journal objects could not be detected. Its name sorts
+/// last in the directory, so a copy of a live directory never has a watermark that is older than
+/// its journal.
 pub const WATERMARK_FILE: &str = "written.json";
-/// The file next to the restore request that holds the [`JournalBatch`] of rows that the source
-/// store has not yet uploaded.
+/// The file next to the restore parameters (`restore.json`) that holds the [`JournalBatch`] of rows
+/// that the source store has not yet uploaded.
 pub const UNARCHIVED_ROWS_FILE: &str = "unwritten.json";
 
 /// How far a lineage's erasure journal has been uploaded.
@@ -50,13 +56,14 @@ pub struct JournalBatch {
 pub struct JournalRow {
     /// The row's ID in the journal table.
     pub id: Uuid,
-    /// An encrypted [`ErasureJournalEntry`].
+    /// An encrypted [`ErasureJournalEntry`]. The name is part of the stored format.
     #[serde(with = "base64_text")]
     pub sealed: Vec<u8>,
 }
 
-/// Returns the first missing sequence number after `last_restored`, the last one that the restored
-/// table knows (0 if none).
+/// Returns the first sequence number after `last_restored` that is missing from `numbers`, the
+/// journal objects in the bucket. `last_restored` is the last number that the restored table knows
+/// (0 if none).
 ///
 /// The journal table assigns sequence numbers without gaps. `last`, if known, is the number up to
 /// which objects must exist.
@@ -71,6 +78,7 @@ pub fn first_missing_object(
     expected.find(|number| !numbers.contains(number))
 }
 
+/// Serializes bytes as a base64 string.
 mod base64_text {
     use base64::Engine as _;
     use serde::{Deserialize as _, Deserializer, Serializer, de::Error as _};

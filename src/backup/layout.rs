@@ -1,4 +1,5 @@
-//! Defines the object names in a backup bucket.
+//! Defines the object names under which the backups of a store (a PostgreSQL cluster) are kept in a
+//! bucket.
 //!
 //! ```text
 //! PREFIX/NAMESPACE/STORE/
@@ -20,8 +21,12 @@
 //! ```
 //!
 //! A lineage is one unforked WAL history. Its directory is named after the store's UID and the term
-//! in which the lineage started. Within a lineage, each term writes to its own directories, so that
-//! two primaries never write the same object.
+//! (the number of a primary election, as in Raft) in which the lineage started. Within a lineage,
+//! each term writes to its own directories, so that two primaries never write the same object.
+//!
+//! A workflow (`RightsWorkflow`) processes privacy requests, and its ledger is the database of
+//! those requests. The erasure journal lists the erasures that a restore must replay. A key is
+//! escrowed when it is kept in the bucket, encrypted to the user's recovery key.
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -74,7 +79,8 @@ pub fn key_suffix(public_key: &str) -> &str {
     public_key.get(suffix_start..).unwrap_or_default()
 }
 
-/// Returns the name of a daily key in the Secret and in the bucket.
+/// Returns the name of a day's backup encryption key, both in the Secret that holds the keys and in
+/// the bucket.
 ///
 /// The name includes the public key's suffix, which is a checksum. If the Secret is lost, a second
 /// key is generated for the same day, and neither key may overwrite the other.

@@ -1,4 +1,5 @@
-//! The storage format of backups in an S3-compatible bucket.
+//! The storage format of the backups of a store (a PostgreSQL cluster) in an S3-compatible bucket.
+//! Shared by the instances, which write and restore backups, and the operator, which prunes them.
 //!
 //! - [`layout`]: object names
 //! - [`mounted_secret`]: the bucket settings that instances and restores receive
@@ -6,7 +7,7 @@
 //! - [`codec`]: compression and encryption
 //! - [`base_backup`]: base backup metadata and selection
 //! - [`wal_index`], [`wal_summary`]: the archived WAL, per segment and in compact form
-//! - [`erasure_journal`]: the erasures that a restore must replay
+//! - [`erasure_journal`]: the erasures of personal data that a restore must replay
 //! - [`restore_request`]: the parameters of a restore
 //! - [`retention`]: which backups, WAL and keys have expired
 //! - [`bucket_location`]: a bucket's region and replication targets

@@ -1,5 +1,6 @@
-//! Defines the files of the mounted Secret that gives instances and restores their backup bucket,
-//! credentials and public keys.
+//! Defines the files of the backup Secret, which the operator writes and which PostgreSQL instance
+//! pods and restore pods mount. The files hold the bucket of a store (a PostgreSQL cluster), its
+//! credentials, and the daily public keys (age "recipients") to which backups are encrypted.
 //!
 //! The files are read at the start of each operation, so that rotated credentials take effect.
 
@@ -37,8 +38,9 @@ pub enum SecretReadError {
     ParseSuspended { cause: String },
 }
 
-/// The settings of a store that has backups but must not make new ones. Workers still record
-/// erasures in the journal, which is uploaded as soon as that is allowed again.
+/// The settings of a store that has backups but must not make new ones. Workers (the pods that
+/// erase personal data) still record erasures in the erasure journal, which a restore replays. The
+/// journal is uploaded as soon as that is allowed again.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct SuspendedBackups {
@@ -111,7 +113,7 @@ pub struct BackupDestination {
     pub bucket: ObjectStore,
     /// The store's key prefix in the bucket, with a trailing slash.
     pub folder: String,
-    /// The store's UID, which is part of the names of its lineage directories.
+    /// The store's UID, which is part of the directory name of each lineage (unforked WAL history).
     pub store_uid: String,
     /// Interval at which the partial WAL segment is uploaded (the RPO), in seconds.
     pub tail_seconds: u64,
@@ -146,7 +148,7 @@ impl std::fmt::Debug for BucketCredentials {
 pub struct BackupSecret {
     pub destination: BackupDestination,
     pub credentials: BucketCredentials,
-    /// Public keys by day.
+    /// Public keys by UTC day (`YYYY-MM-DD`).
     pub recipients: BTreeMap<String, String>,
 }
 
@@ -200,6 +202,7 @@ pub fn format_recipients(recipients: &BTreeMap<String, String>) -> String {
     lines.collect()
 }
 
+/// Parses the content of `RECIPIENTS_FILE` into public keys by day.
 fn parse_recipients(text: &str) -> BTreeMap<String, String> {
     let lines = text.lines().filter_map(|line| line.trim().split_once(' '));
     lines

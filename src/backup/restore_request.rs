@@ -1,5 +1,6 @@
-//! Defines `restore.json`, in which the operator passes the parameters of a restore to the
-//! restoring pod.
+//! Defines `restore.json`, in which the operator passes the parameters of a point-in-time restore
+//! to the restoring pod. A restore creates a new store (a PostgreSQL cluster) from the backups of a
+//! source store, and then replays the erasures of personal data made after the recovery target.
 
 use std::collections::BTreeMap;
 
@@ -19,9 +20,11 @@ pub const RESTORE_REQUEST_FILE: &str = "restore.json";
 pub struct RestoreRequest {
     /// The source store, as `NAMESPACE/NAME`.
     pub store: String,
+    /// The point to recover to.
     #[serde(rename = "moment")]
     pub recovery_target: RecoveryTarget,
-    /// The new store, as `NAMESPACE/NAME`. `None` for a restore test.
+    /// The new store, as `NAMESPACE/NAME`. `None` for a restore test, which only checks that a
+    /// backup is usable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub into: Option<String>,
     /// Name of the application database in the new store.
@@ -29,13 +32,15 @@ pub struct RestoreRequest {
     /// The role that owns the database in the new store.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owner: Option<String>,
-    /// Tables that were erased from later, but did not exist yet at the recovery target.
+    /// Tables that a replayed erasure names, but that did not exist yet at the recovery target.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub absent_tables: Vec<String>,
-    /// Former names of tables and columns, keyed by their current names.
+    /// Former names of tables and columns, keyed by their current names. Needed to replay an
+    /// erasure on the older schema.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub renamed: BTreeMap<String, String>,
-    /// Tables and columns that are not one of [`Self::absent_tables`] under another name.
+    /// Tables and columns that the user confirms are not one of [`Self::absent_tables`] under
+    /// another name.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unrelated: Vec<String>,
     /// For a restore test: queries on the application database that return true if the data is

@@ -1,5 +1,8 @@
-//! Decides which base backups, WAL and encryption keys are no longer needed for a restore within
-//! the retention window.
+//! Decides which base backups, archived WAL and daily encryption keys in a backup bucket are no
+//! longer needed for a restore within the retention window (the last `keep_days` days).
+//!
+//! Each lineage (one unforked WAL history, with its own directory in the bucket) is pruned
+//! separately. That includes its erasure journal, the list of erasures that a restore replays.
 //!
 //! The newest completed backup, and everything that it depends on, is always retained.
 
@@ -39,7 +42,7 @@ pub fn retained_backups(
     retained
 }
 
-/// Summary of the chunks of one base backup that are in the bucket.
+/// Summary of the chunks (numbered objects) of one base backup that are in the bucket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ChunkSummary {
     pub count: u64,
@@ -63,7 +66,8 @@ pub struct PrunePlan {
 }
 
 impl PrunePlan {
-    /// Computes the plan from the chunks of each base backup and the list of restorable backups.
+    /// Computes the plan. `chunks` is keyed by backup ID, and `completed` lists the restorable
+    /// backups.
     ///
     /// `oldest` is the start time of the oldest retained backup across all lineages. A restore of
     /// that backup must replay every erasure since then.
@@ -76,14 +80,10 @@ impl PrunePlan {
         now: Timestamp,
     ) -> Self {
         let retained = retained_backups(completed, keep_days, now);
-        let completed_ids: BTreeSet<&str> = completed
-            .iter()
-            .map(|completed_ids| completed_ids.id.as_str())
-            .collect();
-        let retained_ids: BTreeSet<&str> = retained
-            .iter()
-            .map(|completed_ids| completed_ids.id.as_str())
-            .collect();
+        let completed_ids: BTreeSet<&str> =
+            completed.iter().map(|backup| backup.id.as_str()).collect();
+        let retained_ids: BTreeSet<&str> =
+            retained.iter().map(|backup| backup.id.as_str()).collect();
         let is_expired = |(id, chunks): &(&String, &ChunkSummary)| {
             // Use the last chunk: a large backup takes days, so its first chunks are old while it
             // is still running.
@@ -129,7 +129,8 @@ pub fn is_pruned_by_age(name: &str) -> bool {
     layout::parse_journal_number(name).is_some() || name.ends_with(HISTORY_SUFFIX)
 }
 
-/// Returns the number of days after an erasure until no backup exposes the erased data.
+/// Returns the number of days after an erasure until no backup exposes the erased data (its
+/// "residue").
 ///
 /// The oldest retained backup can precede the retention window by the longest interval between
 /// backups. Three days are added: a key is used for one day, and two more are kept for objects that

@@ -1,7 +1,10 @@
-//! Indexes the archived WAL of a backup lineage by segment.
+//! Indexes the archived WAL of a backup lineage (one unforked WAL history in the bucket) by
+//! segment, from a listing of the bucket.
 //!
-//! The index selects the object to use for a segment that was archived more than once, and finds
-//! gaps in the WAL.
+//! A segment can be archived more than once: partially while it is still being written, and again
+//! in a later term (the tenure of one elected primary).
+//!
+//! The index selects the object to use for each segment, and finds gaps in the WAL.
 
 use std::collections::BTreeMap;
 
@@ -20,6 +23,7 @@ pub struct WalIndex {
     segment_bytes: u64,
     /// Keyed by segment number and timeline.
     segments: BTreeMap<(u64, u32), ArchivedSegment>,
+    /// Timeline history files, keyed by timeline.
     histories: BTreeMap<u32, WalObject>,
 }
 
@@ -183,8 +187,9 @@ impl WalIndex {
     }
 }
 
-/// Orders the objects of one segment: the longer object ranks higher, and the later term breaks
-/// ties.
+/// Returns a sort key (length, term) for the objects of one segment: the longer object ranks
+/// higher, and the later term breaks ties. A complete segment (`partial_len` is `None`) is the
+/// longest.
 pub(crate) fn rank(partial_len: Option<u64>, term: u64) -> (u64, u64) {
     (partial_len.unwrap_or(u64::MAX), term)
 }

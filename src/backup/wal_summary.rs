@@ -1,4 +1,9 @@
-//! Summarizes which WAL segments a backup lineage has archived.
+//! Summarizes which WAL segments of a backup lineage (one unforked WAL history) are in the bucket,
+//! in order to find the end of the archive, its gaps and its obsolete objects.
+//!
+//! A segment can be archived more than once: partially while it is still being written, and again
+//! in a later term (the tenure of one elected primary). The longest object supersedes the others,
+//! and the later term breaks ties.
 //!
 //! [`WalIndex`](crate::wal_index::WalIndex) tracks every segment, as a restore requires. This
 //! module stores only runs of consecutive segments, so a listing can be consumed page by page and
@@ -30,6 +35,7 @@ pub struct WalSummary {
 /// an encryption key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct SegmentRun {
+    /// Number of the run's last segment.
     last: u64,
     term: u64,
     first_written: Timestamp,
@@ -38,6 +44,7 @@ struct SegmentRun {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct PartialSegment {
+    /// Archived bytes of the segment.
     len: u64,
     term: u64,
     written: Timestamp,
@@ -113,6 +120,7 @@ impl WalSummary {
         (number <= run.last).then_some((*first, run))
     }
 
+    /// Adds a complete segment, extending the preceding run if it has the same term and day.
     fn add_complete_segment(&mut self, timeline: u32, number: u64, term: u64, written: Timestamp) {
         let existing = self.find_run(timeline, number);
         if let Some((first, existing)) = existing.map(|(first, existing)| (first, existing.clone()))
@@ -182,6 +190,7 @@ impl WalSummary {
         ranges
     }
 
+    /// Returns the end LSN of `range` and the time at which its last segment was written.
     fn range_end(&self, range: &SegmentRange) -> (Lsn, Timestamp) {
         let len = range.partial_len.unwrap_or(self.segment_bytes);
         (range.last * self.segment_bytes + len, range.last_written)
