@@ -53,8 +53,9 @@ pub struct ObjectStoreClient {
     /// Whether the bucket reports that versioning was never enabled. Versioning can be enabled at
     /// any time, so this is preset to `false` unless the client is used for a single batch.
     unversioned: OnceCell<bool>,
-    /// Cleared once the access key has been denied reading an object.
-    may_read: AtomicBool,
+    /// Whether the access key is assumed to have permission to read objects. Cleared after the
+    /// first denial.
+    may_read_objects: AtomicBool,
 }
 
 /// An unsigned S3 request.
@@ -117,7 +118,7 @@ impl ObjectStoreClient {
             http,
             is_aws,
             unversioned: OnceCell::new_with(Some(false)),
-            may_read: AtomicBool::new(true),
+            may_read_objects: AtomicBool::new(true),
         })
     }
 
@@ -149,7 +150,7 @@ impl ObjectStoreClient {
     /// Sends a request and parses its XML response, retrying with backoff while the object store is
     /// busy.
     pub async fn send(&self, request: S3Request<'_>) -> Result<XmlElement, S3Error> {
-        let mut retry = RetryState::default();
+        let mut retry = AttemptCounter::default();
         loop {
             let result = self.send_once(request).await;
             if !retry.should_retry(&result).await {
@@ -166,12 +167,13 @@ impl ObjectStoreClient {
         self.send_ranged(request, None).await
     }
 
+    /// Like `send_streaming`, with an optional value for the HTTP `Range` header.
     async fn send_ranged(
         &self,
         request: S3Request<'_>,
         range: Option<&str>,
     ) -> Result<StreamingResponse, S3Error> {
-        let mut retry = RetryState::default();
+        let mut retry = AttemptCounter::default();
         loop {
             let result = self.send_ranged_once(request, range).await;
             if !retry.should_retry(&result).await {
@@ -189,7 +191,7 @@ impl ObjectStoreClient {
         // The object store verifies the body against the digest. Buckets with Object Lock require
         // it.
         let digest = STANDARD.encode(Md5::digest(bytes));
-        let mut retry = RetryState::default();
+        let mut retry = AttemptCounter::default();
         loop {
             let url = self.signed_url(s3_request, Some(&digest))?;
             let request = self.http.client().put(url);
@@ -218,7 +220,7 @@ impl ObjectStoreClient {
         let unversioned = self
             .unversioned
             .get_or_try_init(|| self.was_never_versioned());
-        if !self.may_read.load(Ordering::Relaxed) || !*unversioned.await? {
+        if !self.may_read_objects.load(Ordering::Relaxed) || !*unversioned.await? {
             return Ok(None);
         }
         let request = S3Request::get_object(object, "read objects (s3:GetObject)");
@@ -233,7 +235,7 @@ impl ObjectStoreClient {
             Err(error) if error.code == "NoSuchKey" => Ok(Some(false)),
             Err(error) if error.failure.reason == FailureReason::Refused => {
                 if error.code == "AccessDenied" {
-                    self.may_read.store(false, Ordering::Relaxed);
+                    self.may_read_objects.store(false, Ordering::Relaxed);
                 }
                 Ok(None)
             }
@@ -254,7 +256,7 @@ impl ObjectStoreClient {
         if *unversioned.await? {
             return Ok(Some(false));
         }
-        if !self.may_read.load(Ordering::Relaxed) {
+        if !self.may_read_objects.load(Ordering::Relaxed) {
             return Ok(None);
         }
         let id = version.id.as_deref().map(|id| ("versionId", id));
@@ -272,7 +274,7 @@ impl ObjectStoreClient {
         };
         let response = self.http.send(request).await?;
         if response.status == StatusCode::FORBIDDEN {
-            self.may_read.store(false, Ordering::Relaxed);
+            self.may_read_objects.store(false, Ordering::Relaxed);
         }
         if !response.status.is_success() {
             return Ok(None);
@@ -355,6 +357,8 @@ impl ObjectStoreClient {
         Ok(request)
     }
 
+    /// Returns the presigned URL of a request. `digest` is the base64 MD5 of the body, if there is
+    /// one. Fails for an object key that a URL cannot address.
     pub(crate) fn signed_url(
         &self,
         request: S3Request<'_>,
@@ -433,9 +437,9 @@ fn protocol_failure(message: &str) -> TargetError {
 
 /// Counts the attempts of one request.
 #[derive(Default)]
-struct RetryState(u32);
+struct AttemptCounter(u32);
 
-impl RetryState {
+impl AttemptCounter {
     /// Returns whether to retry, and if so, first sleeps for a jittered exponential backoff.
     async fn should_retry<T>(&mut self, result: &Result<T, S3Error>) -> bool {
         self.0 += 1;

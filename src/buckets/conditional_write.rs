@@ -1,5 +1,5 @@
-//! Implements compare-and-swap on an object with several writers: read it with its ETag, then write
-//! it only if the ETag is unchanged.
+//! Implements compare-and-swap on an S3 object that has several writers: read the object with its
+//! ETag, then write it only if the ETag is unchanged (`If-Match`).
 //!
 //! Requests are never retried here, because a write with an unknown outcome may have been applied.
 

@@ -1,6 +1,8 @@
-//! Maps S3 error responses to failure reasons and messages.
+//! Maps S3 error responses to a `TargetError`, the common error type for external systems, which
+//! holds a failure category and a message with the remedy.
 //!
-//! The server's error text is never passed on, because it may contain an object key.
+//! The server's error text is never passed on, because it may contain an object key, which can be
+//! personal data.
 
 use reqwest::StatusCode;
 

@@ -1,11 +1,12 @@
-//! A client for buckets in S3-compatible object stores.
+//! A client for buckets in S3-compatible object stores. Domicile uses it for backups, and to erase
+//! or export a person's objects.
 //!
 //! - `client`: request signing and retries
 //! - `conditional_write`: compare-and-swap on an object
 //! - `object_id`: keys, prefixes and version IDs
 //! - `objects`: listing and deleting object versions and incomplete multipart uploads
 //! - `response`, `error`, `region`, `xml`: parsing the responses of different vendors
-//! - [`http`], [`tls`]: the HTTP client and the TLS error mapping, which other connectors also use
+//! - [`http`], [`tls`]: the HTTP client and the TLS error mapping, also used for other systems
 //!
 //! This crate does not know what the objects are used for. Its errors never contain object keys or
 //! text from the server.

@@ -1,5 +1,5 @@
-//! Identifies objects and their versions. Keys can contain personal data, so `Debug` never shows
-//! them.
+//! Identifies objects in an S3 bucket, and their versions. Object keys can contain personal data,
+//! so `Debug` never shows them.
 
 use std::fmt;
 
@@ -8,6 +8,7 @@ use std::fmt;
 pub struct ObjectPath {
     /// The key or prefix.
     pub path: String,
+    /// Whether `path` is a prefix rather than a complete key.
     pub is_prefix: bool,
 }
 

@@ -1,4 +1,5 @@
-//! Lists and deletes object versions and incomplete multipart uploads.
+//! Lists and deletes the object versions and incomplete multipart uploads of an S3 bucket, for
+//! erasing the objects of a data subject (the person whom data is about) and for pruning backups.
 //!
 //! Only the versions and uploads that the caller passes in are ever deleted.
 
@@ -278,8 +279,9 @@ impl ObjectStoreClient {
         Ok(())
     }
 
-    /// Lists one page of all incomplete multipart uploads in the bucket. No prefix is used: there
-    /// are few uploads, and some object stores match only complete keys.
+    /// Lists one page of all incomplete multipart uploads in the bucket, and returns it with the
+    /// cursor of the next page, if any. No prefix is used: there are few uploads, and some object
+    /// stores match only complete keys.
     pub async fn list_uploads(
         &self,
         cursor: Option<&ListCursor>,
@@ -355,7 +357,8 @@ impl ObjectStoreClient {
     }
 }
 
-/// Builds a page. Fails if the listing is truncated but has no continuation marker.
+/// Builds a page. `saw_other_keys` is whether the response had keys that `selector` does not match.
+/// Fails if the listing is truncated but has no continuation marker.
 fn build_page(
     selector: &ObjectPath,
     response: &XmlElement,

@@ -1,6 +1,8 @@
-//! Parses the region names that object stores report.
+//! Parses the cloud region names (such as `eu-west-1`) that S3-compatible object stores report for
+//! a bucket.
 //!
-//! Text that is not a plausible region name is discarded, so that it never reaches a message.
+//! Text that is not a plausible region name is discarded, so that arbitrary text from the server
+//! never reaches an error message.
 
 use crate::xml::XmlElement;
 

@@ -40,7 +40,8 @@ const GCS_TO_S3_ELEMENTS: [(&str, &str); 3] = [
     ("NextGenerationMarker", "NextVersionIdMarker"),
 ];
 
-/// Returns `response` if it matches the query and the bucket.
+/// Returns `response` if it matches the query and the bucket. `is_gcs` is whether the object store
+/// is Google Cloud Storage, whose version listings are converted.
 ///
 /// Fails with `NotImplemented` if the object store ignored the subresource, and with a protocol
 /// error for any other mismatch.

@@ -1,4 +1,5 @@
-//! Converts the TLS errors of any client library into a target's failure, with a hint on where to
+//! Converts the TLS errors of any client library into a `TargetError`, the error type for targets
+//! (external systems from which Domicile erases or exports personal data), with a hint on where to
 //! configure a private CA.
 //!
 //! The original error text is never passed on, because it may contain a URL.
@@ -14,7 +15,8 @@ pub const CA_FROM_REMEDY: &str =
 pub const URL_SECRET_REMEDY: &str =
     "add the CA certificate (PEM) as ca.crt to the Secret that holds the URL";
 
-/// Returns the failure for `error` if it was caused by TLS.
+/// Returns the failure for `error` if it was caused by TLS. `remedy` is the hint to show for an
+/// unknown CA.
 pub fn tls_failure(error: &(dyn std::error::Error + 'static), remedy: &str) -> Option<TargetError> {
     TlsHandshakeError::from_error(error, remedy).map(to_failure)
 }
