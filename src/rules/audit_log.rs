@@ -1,11 +1,14 @@
-//! Signed checkpoints that make a workflow's audit log tamper-evident.
+//! Signed checkpoints that make an audit log tamper-evident. Each workflow (a `RightsWorkflow`,
+//! which processes privacy requests) keeps a hash-chained log of user actions in its ledger (its
+//! PostgreSQL database of requests).
 //!
 //! - [`export`]: the file format that auditors receive
 //! - [`verify`]: offline verification of such a file
 //!
 //! The operator signs the number and hash of the newest entry, which covers all earlier entries
 //! through the hash chain. It never sees the text of an entry. Checkpoints use the same key and
-//! DSSE envelope as attestations.
+//! DSSE (Dead Simple Signing Envelope) format as attestations, the signed statements of where data
+//! is located.
 
 pub mod export;
 pub mod verify;
@@ -16,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
-/// The DSSE `payloadType` of a [`Checkpoint`].
+/// The DSSE `payloadType` of a [`Checkpoint`]. "Record" is the stored name of the audit log.
 pub const PAYLOAD_TYPE: &str = "application/vnd.domicile.record.v1+json";
 /// The previous hash of the first entry.
 pub const GENESIS_HASH: &str = "0000000000000000000000000000000000000000000000000000000000000000";

@@ -1,4 +1,5 @@
-//! Computes the legal deadlines for acknowledging and responding to privacy requests.
+//! Computes the legal deadlines for acknowledging and responding to privacy requests, such as a
+//! person's request to erase their data under the GDPR or the CCPA.
 //!
 //! - [`mod@rules`]: the types that describe a regime (a privacy law)
 //! - [`regimes`]: the data of each regime, with citations

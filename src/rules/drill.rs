@@ -1,5 +1,6 @@
-//! The decision logic of failover drills. The operator's drill controller calls these functions and
-//! acts on the results.
+//! The decision logic of failover drills: chaos tests that inject a fault into a store (a
+//! replicated PostgreSQL cluster) and measure downtime and data loss. A run is one execution of a
+//! drill. The operator's drill controller calls these functions and acts on the results.
 //!
 //! In the order of a run:
 //!

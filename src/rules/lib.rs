@@ -1,10 +1,11 @@
-//! Domicile's pure decision logic.
+//! Domicile's pure decision logic, for stores (replicated PostgreSQL clusters) and for privacy
+//! requests (such as GDPR erasure requests).
 //!
 //! - [`residency`]: which data is permitted in which region, and where data is located
-//! - [`placement`]: the assignment of instances to regions and zones
+//! - [`placement`]: the assignment of PostgreSQL instances to regions and zones
 //! - [`deadlines`]: the legal deadlines of privacy requests
-//! - [`scaling`]: the number of workers needed to meet those deadlines
-//! - [`drill`]: the preconditions, progress and verdict of failover drills
+//! - [`scaling`]: the number of worker pods needed to meet those deadlines
+//! - [`drill`]: the preconditions, progress and verdict of failover drills (chaos tests)
 //! - [`whatif`]: the predicted effect of instance failures
 //! - [`audit_log`]: signed checkpoints and offline verification of the audit log
 //! - [`schedule`]: cron schedules

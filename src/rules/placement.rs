@@ -1,4 +1,6 @@
-//! Assigns slots (numbered instances) to regions and zones, and chooses the first primary.
+//! Assigns the instances of a store (a replicated PostgreSQL cluster) to regions and zones, and
+//! chooses the first primary. An instance is identified by its slot: the number in its name, such
+//! as 2 in `STORE-2`. This is unrelated to replication slots.
 //!
 //! The Kubernetes scheduler picks the node within the assigned region and zone. The assignment is
 //! deterministic and never moves an instance that has a volume. It uses only requested regions, and

@@ -1,9 +1,11 @@
-//! Data residency: where nodes are located, and where a policy permits data.
+//! Data residency: where nodes are located, and where a `ResidencyPolicy` permits personal data. A
+//! Region is the custom resource that defines a named location by the nodes that belong to it.
 //!
 //! [`node_location`] resolves a node's Region, and [`permissions`] resolves the regions that a
-//! policy permits for each kind of data. These are applied to pod bindings ([`binding`]),
-//! StorageClasses ([`storage_class`]) and existing data copies ([`violations`], [`policy_report`],
-//! [`attestation`]).
+//! policy permits for each kind of data (such as primary, standby or backup). These are applied to
+//! pod-to-node bindings ([`binding`]), StorageClasses ([`storage_class`]), and existing pods and
+//! volumes ([`violations`], [`policy_report`]). [`attestation`] records the result in signed
+//! statements for auditors.
 //!
 //! A node whose location is uncertain is in no Region, and data is never permitted on such a node.
 

@@ -1,8 +1,10 @@
-//! The worker autoscaler: computes how many workers each region needs to meet the request
-//! deadlines, and which steps will be late regardless.
+//! The worker autoscaler: computes how many workers each region needs to meet the legal deadlines
+//! of privacy requests, and which steps will be late regardless.
 //!
-//! The operator polls the ledger and applies the result. All times are passed in, and deadlines use
-//! the ledger's clock.
+//! A step is the work for one request at one target (a system to erase or export data from).
+//! Workers are the pods that execute steps, in one pool per region. The operator polls the ledger
+//! (the database of requests and steps) and applies the result. All times are passed in, and
+//! deadlines use the ledger's clock.
 //!
 //! # Algorithm
 //! Queue length alone says little: 100,000 steps of 30 seconds that are due in 25 days need three

@@ -1,4 +1,5 @@
-//! Evaluates five-field cron schedules in UTC.
+//! Evaluates five-field cron schedules in UTC, for backups and failover drills (scheduled chaos
+//! tests).
 
 use croner::Cron;
 use jiff::{SignedDuration, Timestamp};

@@ -1,4 +1,9 @@
-//! Predicts what would happen to a store if some of its instances failed now.
+//! Predicts what would happen to a store (a replicated PostgreSQL cluster) if some of its instances
+//! failed now: whether it would have a primary, and whether commits would be acknowledged. Used by
+//! the kubectl plugin, and before a failover drill (a chaos test).
+//!
+//! A primary needs a majority of the voters: the instances, plus an optional witness that holds no
+//! data.
 //!
 //! The prediction uses the failover protocol's own quorum arithmetic ([`Configuration`],
 //! [`domicile_failover::SyncQuorum`]). It promises nothing that an election could deny: only
@@ -22,6 +27,7 @@ pub fn instance_name(voter: &str) -> &str {
 /// The predicted state of a store after a failure.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FailureForecast {
+    /// The primary stays, with this effect on commits.
     PrimarySurvives(CommitStatus),
     /// One of these voters is elected. The most likely one is first.
     Failover(Vec<Voter>, CommitStatus),
@@ -65,8 +71,9 @@ pub fn quorum_configuration(store: &PrivacyDataStore) -> Option<Configuration<Vo
     })
 }
 
-/// Returns the voters that are ready and not fenced. If the store is not `serving`, instances that
-/// report a running role count too. The witness is assumed to be healthy.
+/// Returns the voters that are ready and not fenced (stopped on purpose). `serving` is whether the
+/// store currently serves clients. If it does not, instances that report a running role count too.
+/// The witness is assumed to be healthy.
 #[must_use]
 pub fn healthy_voters(
     configuration: &Configuration<Voter>,

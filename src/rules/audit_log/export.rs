@@ -1,4 +1,5 @@
-//! The export format of the audit log, in JSON Lines: a header, one line per entry, and a trailer.
+//! The file format in which auditors receive the audit log (the hash-chained record of what users
+//! did with privacy requests). It is JSON Lines: a header, one line per entry, and a trailer.
 //!
 //! The format can be streamed, so neither the writer nor the reader holds the whole log in memory.
 
@@ -7,7 +8,7 @@ use serde_json::Value;
 
 use crate::residency::attestation::signing::{Envelope, NamedKey};
 
-/// The format identifier in the header.
+/// The format identifier in the header. "Record" is the stored name of the audit log.
 pub const FORMAT: &str = "domicile.dev/record.v1";
 
 /// The first line.
@@ -17,9 +18,11 @@ pub struct ExportHeader {
     /// Always [`FORMAT`].
     pub format: String,
     pub namespace: String,
+    /// The name of the `RightsWorkflow` that the audit log belongs to.
     pub workflow: String,
 }
 
+/// One entry of the audit log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ExportEntry {
@@ -40,7 +43,8 @@ pub struct ExportEntry {
     pub signature: Option<Value>,
 }
 
-/// A signed checkpoint and the public key that verifies it.
+/// A signed checkpoint (the operator's statement of the newest entry's number and hash) and the
+/// public key that verifies it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct CheckpointSignature {
@@ -53,6 +57,7 @@ pub struct CheckpointSignature {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ExportTrailer {
+    /// The number of entries in the file.
     pub entries: u64,
     /// The number of the last signed entry, or 0 if no entry is signed.
     pub signed: u64,

@@ -1,4 +1,8 @@
-//! Verifies an exported audit log offline: every text, hash link, sequence number and signature.
+//! Verifies an exported audit log (the hash-chained record of what users did with privacy requests)
+//! offline: every text, hash link, sequence number and signature.
+//!
+//! Some entries carry a checkpoint: the operator's signature over that entry's number and hash. An
+//! entry's text may be purged after the retention period, but its digest and hash remain.
 //!
 //! The file is processed line by line, and an error names the first entry that fails. The file's
 //! claims about itself are checked, never trusted.
@@ -15,8 +19,8 @@ use crate::drill::reports::{UntrustedKeyError, check_signing_key};
 use crate::residency::attestation::chain::{ChainError, TrustAnchors};
 use crate::residency::attestation::signing::SigningError;
 
-/// Allows for clock and calendar differences between the ledger, which purges texts, and the
-/// verifier.
+/// Allows for clock and calendar differences between the ledger (the database that holds the log
+/// and purges its texts) and the verifier.
 const RETENTION_TOLERANCE: SignedDuration = SignedDuration::from_hours(48);
 
 /// A checkpoint and the ID of the key that signed it.
@@ -60,11 +64,13 @@ enum SignatureError {
 
 /// Verifies an exported audit log incrementally.
 pub struct AuditLogVerifier<'a> {
+    /// The keys and hashes that the user obtained independently of the file.
     anchors: &'a TrustAnchors,
     header: ExportHeader,
     /// The number of lines read after the header.
     lines_read: usize,
     last_hash: String,
+    /// The number of entries verified so far.
     entries: u64,
     /// The timestamps of the first and the latest entry.
     time_range: Option<(Timestamp, Timestamp)>,
@@ -75,7 +81,7 @@ pub struct AuditLogVerifier<'a> {
     /// verification.
     since_entry: Option<u64>,
     /// Whether the entry with the hash `anchors.head` has been seen.
-    has_head: bool,
+    head_anchor_seen: bool,
     trailer: Option<ExportTrailer>,
 }
 
@@ -89,6 +95,7 @@ pub struct VerifiedAuditLog {
     pub purged: usize,
     /// The latest checkpoint.
     pub checkpoint: Checkpoint,
+    /// The ID of the key that signed `checkpoint`.
     pub key_id: String,
 }
 
@@ -113,7 +120,7 @@ impl<'a> AuditLogVerifier<'a> {
             purged: Vec::new(),
             last_signed: None,
             since_entry: None,
-            has_head: false,
+            head_anchor_seen: false,
             trailer: None,
         })
     }
@@ -154,7 +161,7 @@ impl<'a> AuditLogVerifier<'a> {
         if self.anchors.since.as_ref() == Some(&entry.hash) {
             self.since_entry = Some(entry.number);
         }
-        self.has_head |= self.anchors.head.as_ref() == Some(&entry.hash);
+        self.head_anchor_seen |= self.anchors.head.as_ref() == Some(&entry.hash);
         (self.entries, self.last_hash) = (entry.number, entry.hash);
         Ok(())
     }
@@ -271,7 +278,7 @@ impl<'a> AuditLogVerifier<'a> {
         }
         for (anchor, found) in [
             (&self.anchors.since, since.is_some()),
-            (&self.anchors.head, self.has_head),
+            (&self.anchors.head, self.head_anchor_seen),
         ] {
             if let Some(hash) = anchor.as_ref().filter(|_| !found) {
                 return file_error(format!(

@@ -1,4 +1,5 @@
-//! Business-day calendars and holiday rules.
+//! Business-day calendars and public holidays, for the legal deadlines of privacy requests that are
+//! counted in business days.
 //!
 //! Holidays are defined by rules ("the third Monday in January") rather than by lists of dates,
 //! which would run out. They affect only periods in business days and never postpone a deadline in

@@ -1,6 +1,7 @@
-//! Dates and calendar years in a regime's time zone, for letters and annual reports.
+//! Dates and calendar years in the time zone of a regime (a privacy law such as the GDPR), for
+//! letters to the people who submit privacy requests and for annual reports.
 //!
-//! Like the deadlines, these use the westernmost time zone of the jurisdiction.
+//! Like the legal deadlines, these use the westernmost time zone of the jurisdiction.
 
 use std::ops::Range;
 
@@ -14,8 +15,9 @@ use super::compute_deadlines::{bundled_time_zone, compute_deadlines};
 use super::regimes::{ALL_REGIMES, rules};
 use super::rules::{PrivacyRequestKind, RegimeRules};
 
-/// Returns the date of receipt in the time zone of the governing regime. Uses UTC if none of
-/// `regime_ids` is known and applicable.
+/// Returns the date on which a request was received, in the time zone of the governing regime (the
+/// one with the earliest response deadline). Uses UTC if none of `regime_ids` is known and
+/// applicable.
 #[must_use]
 pub fn receipt_date(regime_ids: &[String], kind: PrivacyRequestKind, received: Timestamp) -> Date {
     let regimes = ALL_REGIMES

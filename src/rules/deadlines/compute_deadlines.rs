@@ -1,4 +1,6 @@
-//! Computes and extends the deadlines of one request, and selects the governing regime.
+//! Computes and extends the legal deadlines of one privacy request. Several regimes (privacy laws
+//! such as the GDPR) can apply to a request, and the one with the earliest response deadline
+//! governs.
 //!
 //! A computed deadline is never late under any interpretation of a regime's law (see
 //! `docs/deadlines.md`).

@@ -1,4 +1,5 @@
-//! The data of all supported regimes: time limits, citations and caveats. This is not legal advice.
+//! The data of all supported regimes (privacy laws): the time limits for responding to privacy
+//! requests, with citations and caveats. This is not legal advice.
 //!
 //! `docs/deadlines.md` and `docs/privacy-laws.md` present the same data, and tests keep them in
 //! sync. A new law also needs a `Regime` variant in `domicile_api::rights_workflow`.
@@ -114,6 +115,7 @@ const ALL_KINDS: &[PrivacyRequestKind] = &[
     PrivacyRequestKind::OptOut,
 ];
 
+/// Returns a period whose first day is the day after the request was received.
 const fn after_receipt(amount: u16, unit: PeriodUnit) -> Period {
     Period {
         amount,
@@ -122,6 +124,7 @@ const fn after_receipt(amount: u16, unit: PeriodUnit) -> Period {
     }
 }
 
+/// Returns a period whose first day is the day on which the request was received.
 const fn from_receipt(amount: u16, unit: PeriodUnit) -> Period {
     Period {
         amount,
@@ -163,6 +166,8 @@ const fn single_zone(name: &'static str) -> TimeZones {
     }
 }
 
+/// Returns the time zones of a jurisdiction that spans several. The date of receipt is taken in
+/// `west` and the last day ends in `east`, which gives the earliest deadline.
 const fn zone_range(west: &'static str, east: &'static str) -> TimeZones {
     TimeZones {
         received_in: west,

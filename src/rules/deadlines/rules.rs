@@ -1,5 +1,6 @@
-//! The types that describe a regime: time limits, extensions, identity verification and deletion
-//! scope.
+//! The types that describe what a regime (a privacy law such as the GDPR) requires when a data
+//! subject (the person whom data is about) makes a request: time limits, extensions, identity
+//! verification and deletion scope.
 //!
 //! The data of each law is in [`super::regimes`], and the date arithmetic is in
 //! [`mod@super::compute_deadlines`].
@@ -25,8 +26,8 @@ pub enum PrivacyRequestKind {
 }
 
 impl PrivacyRequestKind {
-    /// Returns whether staff must fulfill the request, because a worker cannot know which data is
-    /// correct or what is sold.
+    /// Returns whether staff must fulfill the request by hand, because Domicile cannot know which
+    /// data is correct or what is sold.
     #[must_use]
     pub fn is_manual(self) -> bool {
         match self {
@@ -168,7 +169,7 @@ pub struct TimeZones {
 #[derive(Clone, Copy, Debug)]
 pub struct RegimeRules {
     pub regime: Regime,
-    /// The ID used in `spec.regimes`.
+    /// The ID used in `spec.regimes` of a `RightsWorkflow`.
     pub id: &'static str,
     /// The display name of the jurisdiction.
     pub jurisdiction: &'static str,

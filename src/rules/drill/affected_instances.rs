@@ -1,4 +1,8 @@
-//! Determines which instances a fault affects.
+//! Determines which PostgreSQL instances are hit by the fault of a failover drill (a chaos test of
+//! one store, that is, one PostgreSQL cluster).
+//!
+//! A fault always hits the primary. The loss of a zone or region also hits the other instances
+//! there.
 
 use domicile_api::PrivacyDataStore;
 use domicile_api::failover_drill::{DrillFault, FaultKind};
@@ -25,6 +29,7 @@ pub fn affected_instances(
 ) -> Result<Vec<String>, FaultLocationError> {
     let instances = store.status.as_ref().map_or(&[][..], |s| &s.instances);
     let location_of: fn(&InstanceStatus) -> Option<&str> = match fault.kind {
+        // `HandOver` is the API name of a switchover.
         FaultKind::PodKilled | FaultKind::HandOver | FaultKind::Frozen => {
             return Ok(vec![primary.to_owned()]);
         }

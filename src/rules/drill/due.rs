@@ -1,4 +1,6 @@
-//! Computes when a scheduled drill is next due. The cron syntax is handled by [`crate::schedule`].
+//! Computes when a failover drill (a scheduled chaos test of one PostgreSQL cluster) is next due,
+//! from its cron schedule and its excluded days (`spec.except`). The cron syntax is handled by
+//! [`crate::schedule`].
 
 use domicile_api::failover_drill::DayRange;
 use jiff::civil::Date;
@@ -62,6 +64,7 @@ pub fn next_due(
     Err(DrillScheduleError::NeverDue(schedule.to_owned()))
 }
 
+/// Returns the first and the last day of `range`.
 fn parse_day_range(range: &DayRange) -> Result<(Date, Date), DrillScheduleError> {
     let parse_day = |text: &str| {
         text.parse::<Date>()

@@ -1,11 +1,15 @@
-//! Evaluates the erasure requests that a drill submits for synthetic data subjects.
+//! Evaluates the erasure requests that a failover drill (a chaos test of one PostgreSQL cluster)
+//! submits for synthetic data subjects (made-up people), to show that no request is lost during the
+//! fault.
+//!
+//! `Progress` is the latest report of the drill client, the pod that generates the load.
 
 use domicile_api::drill_progress::{ClientPhase, Progress};
 use domicile_api::failover_drill::{DrillExpectation, FailoverDrillSpec};
 use jiff::{SignedDuration, Timestamp};
 
-/// Returns whether the run can stop waiting for requests: the drill submits none, all are closed,
-/// or the time limit has passed.
+/// Returns whether the run can stop waiting for erasure requests: the drill submits none, all are
+/// closed, or `spec.expect.requestsDoneMinutes` have passed since `since`.
 pub(super) fn is_finished(
     drill: &FailoverDrillSpec,
     progress: &Progress,
@@ -23,8 +27,8 @@ pub(super) fn is_finished(
         || now.duration_since(since) >= SignedDuration::from_mins(minutes)
 }
 
-/// Reports lost or duplicated requests and unerased subjects, once the client has finished its
-/// check.
+/// Returns a message each for lost requests, duplicated requests and data subjects that were not
+/// erased. Empty until the client has finished its final check.
 pub(super) fn integrity_failures(progress: &Progress) -> Vec<String> {
     let checked = progress.phase == ClientPhase::Done;
     let Some(requests) = progress.requests.as_ref().filter(|_| checked) else {

@@ -1,4 +1,5 @@
-//! Predicts whether a store would survive a fault, before the fault is injected.
+//! Predicts whether a store (a replicated PostgreSQL cluster) would survive the fault of a failover
+//! drill (a chaos test), before the fault is injected.
 //!
 //! The quorum arithmetic is in [`crate::whatif`], which `kubectl domicile explain` also uses. This
 //! module turns the result into messages.
@@ -163,11 +164,12 @@ fn failover_candidates(
     names.collect()
 }
 
+/// Returns whether the voter ID `voter` (`INSTANCE/VOLUME`) names one of `instances`.
 fn belongs_to_any(voter: &str, instances: &[String]) -> bool {
     instances.iter().any(|name| name == instance_name(voter))
 }
 
-/// Returns the healthy voters, including the witness.
+/// Returns the healthy voters in primary elections, including the witness (a voter without data).
 fn live_voters(store: &PrivacyDataStore, config: &Configuration<Voter>) -> BTreeSet<Voter> {
     let status = store.status.as_ref();
     healthy_voters(config, status.map_or(&[], |s| &s.instances), true)

@@ -1,7 +1,9 @@
-//! Checks the preconditions for starting a drill.
+//! Checks the preconditions for starting a run of a failover drill (a chaos test of one store, that
+//! is, one replicated PostgreSQL cluster). Each unmet precondition is a blocker: a message for the
+//! user.
 //!
-//! A fault is injected only into a fully healthy store. State that is not yet known blocks the
-//! start.
+//! A fault is injected only into a fully healthy store, and only if no privacy request that depends
+//! on the store is close to its legal deadline. State that is not yet known blocks the start.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -27,7 +29,7 @@ const DEADLINE_BLACKOUT: SignedDuration = SignedDuration::from_hours(48);
 /// The inputs, besides the store itself, that determine whether a drill may start.
 #[derive(Clone, Copy, Debug)]
 pub struct StartContext<'a> {
-    /// The RightsWorkflows of the store's namespace.
+    /// The RightsWorkflows (which process privacy requests) of the store's namespace.
     pub workflows: &'a [Arc<RightsWorkflow>],
     /// The days on which no drill starts (`spec.except`).
     pub except: &'a [DayRange],
@@ -37,8 +39,8 @@ pub struct StartContext<'a> {
     /// The names of other runs that still have objects with the label
     /// `domicile.dev/failover-drill`.
     pub leftover_runs: &'a [String],
-    /// Whether a restore test is running, that is, a pod's `domicile.dev/drill-of` label names the
-    /// store.
+    /// Whether a restore test (a trial restore of a backup) is running, that is, a pod's
+    /// `domicile.dev/drill-of` label names the store.
     pub restore_test_running: bool,
 }
 

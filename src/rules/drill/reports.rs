@@ -1,7 +1,9 @@
-//! The export format and verification of a drill's signed, hash-chained reports.
+//! The export format and offline verification of the signed, hash-chained reports of a failover
+//! drill (a chaos test of one PostgreSQL cluster). Each report records the result of one run.
 //!
-//! Each report contains the digest of the previous one. Reports are signed with the same key and in
-//! the same DSSE envelope as attestations.
+//! Each report contains the digest of the previous one. Reports use the same key and DSSE (Dead
+//! Simple Signing Envelope) format as attestations, the operator's signed statements of where data
+//! is located.
 
 use std::collections::BTreeMap;
 
@@ -92,7 +94,8 @@ pub(crate) enum UntrustedKeyError {
     Changed { previous: String, key: String },
 }
 
-/// Verifies all signatures, links, sequence numbers and keys in a file. Returns the first error
+/// Verifies all signatures, links, sequence numbers and keys in a file, and checks them against
+/// `anchors`, the keys and hashes that the user obtained independently. Returns the first error
 /// found.
 pub fn verify_reports(
     file: &ReportFile,

@@ -1,4 +1,8 @@
-//! Decides whether a running drill must be aborted, and whether its failover is complete.
+//! Decides whether a running failover drill (a chaos test of one store, that is, one replicated
+//! PostgreSQL cluster) must be aborted, and whether its failover is complete.
+//!
+//! The client is the drill's load generator: a pod that commits at a fixed rate and reports its
+//! `Progress` to the operator.
 
 use std::sync::Arc;
 
@@ -31,7 +35,7 @@ const RECOVERY_TIMEOUT: SignedDuration = SignedDuration::from_mins(10);
 /// How many seconds commits must succeed before the failover counts as complete.
 const STABLE_COMMIT_SECONDS: usize = 10;
 
-/// The target and time of an injected fault.
+/// Which primary a fault was injected into, and when.
 #[derive(Clone, Copy, Debug)]
 pub struct InjectedFault<'a> {
     /// The instance that was primary at the time.
@@ -45,7 +49,7 @@ pub struct InjectedFault<'a> {
 pub struct RunSnapshot<'a> {
     pub drill: &'a FailoverDrillSpec,
     pub store: &'a PrivacyDataStore,
-    /// The RightsWorkflows of the store's namespace.
+    /// The RightsWorkflows (which process privacy requests) of the store's namespace.
     pub workflows: &'a [Arc<RightsWorkflow>],
     /// The time of the client's first response.
     pub client_started_at: Timestamp,
@@ -96,8 +100,8 @@ fn measurement_failure(run: &RunSnapshot<'_>) -> Option<String> {
     })
 }
 
-/// Ends the run, regardless of its findings, if the store is being deleted, violates residency, or
-/// has requests that will be late.
+/// Ends the run, regardless of its findings, if the store is being deleted, has data in a region
+/// that its residency policy forbids, or serves privacy requests that will miss their deadline.
 fn check_safety_limits(run: &RunSnapshot<'_>) -> Option<RunEnd> {
     let store = run.store;
     if store.metadata.deletion_timestamp.is_some() {

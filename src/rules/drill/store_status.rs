@@ -1,4 +1,6 @@
-//! Helpers that read the status of a store and its workflows for drill decisions.
+//! Reads the facts that a failover drill (a chaos test) needs from the status of a store (a
+//! replicated PostgreSQL cluster) and of the workflows (`RightsWorkflow`s, which process privacy
+//! requests) that depend on it.
 
 use std::sync::Arc;
 
@@ -37,8 +39,8 @@ pub(super) fn unready_instances(store: &PrivacyDataStore) -> Vec<&InstanceStatus
         .collect()
 }
 
-/// Returns whether an instance is ready in the current term. A dead instance's last status remains
-/// for a while, but has an older term.
+/// Returns whether an instance is ready in the current term (the number of the latest primary
+/// election). A dead instance's last status remains for a while, but has an older term.
 fn is_serving(status: &PrivacyDataStoreStatus, instance: &InstanceStatus) -> bool {
     let term = status.configuration.as_ref().map(|c| c.term);
     instance.ready == Some(true) && instance.term >= term
@@ -50,7 +52,8 @@ pub(super) fn all_instances_ready(store: &PrivacyDataStore) -> bool {
     count >= desired_instances(store) && unready_instances(store).is_empty()
 }
 
-/// Describes a confirmed residency violation. An `Unknown` condition does not count.
+/// Describes a confirmed residency violation (data in a forbidden region). An `Unknown` condition
+/// does not count.
 pub(super) fn residency_violation(store: &PrivacyDataStore) -> Option<String> {
     let conditions = &store.status.as_ref()?.conditions;
     let resident = find_condition(conditions, RESIDENT).filter(|c| c.status == "False")?;
@@ -63,8 +66,9 @@ pub(super) fn message_suffix(instance: &InstanceStatus) -> String {
     message.map_or_else(String::new, |m| format!(": {m}"))
 }
 
-/// Returns the workflows that keep their ledger in the store or erase from it. Excludes shadow
-/// workflows, which have no real requests.
+/// Returns the workflows that keep their ledger (the database of requests) in the store or erase
+/// from it (`status.rights`). Excludes shadow workflows, which are a drill's temporary copies and
+/// have no real requests.
 pub(super) fn dependent_workflows<'a>(
     store: &'a PrivacyDataStore,
     workflows: &'a [Arc<RightsWorkflow>],

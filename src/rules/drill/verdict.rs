@@ -1,5 +1,8 @@
-//! Computes the verdict of a drill run. A run never passes without a complete and reliable
-//! measurement.
+//! Computes the verdict (`Passed`, `Failed`, `Stopped`, `Unclear` or `Skipped`) of one run of a
+//! failover drill, a chaos test of one store (a replicated PostgreSQL cluster).
+//!
+//! The measurements come from the client, the pod that commits during the drill and then checks for
+//! lost commits. A run never passes without a complete and reliable measurement.
 
 use domicile_api::PrivacyDataStore;
 use domicile_api::drill_progress::{ClientPhase, Progress};
@@ -149,6 +152,7 @@ fn rto_failure(outcome: &DrillOutcome<'_>) -> Option<String> {
     })
 }
 
+/// Reports the first instance that is still not ready at the end of the run.
 fn recovery_failure(store: &PrivacyDataStore) -> Option<String> {
     let unready = unready_instances(store);
     let first = unready.first()?;

@@ -1,4 +1,5 @@
-//! Matches tolerations against node taints, following the Kubernetes rules.
+//! Matches a pod's tolerations against node taints, following the Kubernetes rules, to determine
+//! which nodes can host the pod.
 
 use k8s_openapi::api::core::v1::Taint;
 

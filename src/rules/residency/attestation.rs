@@ -1,5 +1,6 @@
-//! Attestations: signed statements of where a store's data was observed, by which evidence and
-//! under which policy.
+//! Attestations: statements that the operator signs for auditors. Each states where the data of a
+//! store (a PostgreSQL cluster) was observed, by which evidence, and whether the store's
+//! `ResidencyPolicy` permits those regions.
 //!
 //! This module defines the document ([`AttestationStatement`]). [`evidence`] holds the inputs,
 //! [`evaluate`] derives the findings, [`signing`] signs a statement, and [`chain`] links it to the
@@ -91,12 +92,13 @@ pub struct AttestationContent {
     /// The applicable policy. If `None`, `not_applied` gives the reason.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub policy: Option<PolicyRef>,
-    /// Why no policy applies.
+    /// Why no residency policy applies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub not_applied: Option<String>,
     /// The Regions that the policy permits or that contain a finding, as defined at the time.
     pub regions: Vec<RegionRef>,
-    /// One finding for each data copy and channel.
+    /// One finding for each data copy (an instance or volume) and each channel (a path by which
+    /// data flows to a copy).
     pub findings: Vec<AttestedFinding>,
     /// What could not be observed.
     pub unobserved: Vec<Unobserved>,
@@ -167,6 +169,7 @@ pub struct AttestedFinding {
     /// its destination.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub data: Option<Data>,
+    /// Where the copy is, or where the channel leads.
     pub place: AttestedLocation,
     /// The evidence for the location.
     pub observed: Vec<Observation>,
@@ -184,7 +187,8 @@ pub struct AttestedFinding {
 pub struct AttestedLocation {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<String>,
-    /// Set only if all of the Region's location signals match.
+    /// The Region (a named location). Set only if the node matches all of the Region's location
+    /// signals (labels and provider ID).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub region: Option<String>,
     /// The value of the node's zone label.
@@ -220,9 +224,9 @@ pub enum AttestedKind {
     Snapshot,
     /// Base backups and archived WAL.
     Backup,
-    /// A privacy request worker.
+    /// A worker: a pod that executes privacy requests.
     Worker,
-    /// A privacy request gateway.
+    /// A gateway: a pod that accepts privacy requests over HTTPS.
     Gateway,
     /// A destination of logs and metrics.
     Sink,

@@ -1,8 +1,9 @@
-//! Decides which nodes the pods of a residency-labeled namespace may be bound to.
+//! Decides which nodes a pod may be bound to (scheduled onto) in a namespace that is labeled with a
+//! `ResidencyPolicy`, the resource that lists the regions in which personal data is permitted.
 //!
-//! This module computes the data that a policy's status publishes for admission. It also mirrors
-//! the decision of the `domicile-binding` admission policy, and a test checks that the messages are
-//! identical.
+//! The API server enforces this with the `domicile-binding` admission policy. This module computes
+//! the data that the ResidencyPolicy's status publishes for it. It also mirrors the admission
+//! policy's decision, and a test checks that the messages are identical.
 //!
 //! At binding time, the API server shows admission the Binding but not the pod. Any pod of the
 //! namespace is therefore admitted wherever the policy permits any kind of pod. Per-instance
@@ -17,7 +18,7 @@ use domicile_api::{Region, ResidencyPolicy, labels};
 /// The kinds of data that a pod may hold or process. `Backup`, `Snapshot` and `Export` describe
 /// data at rest, and do not permit pods.
 pub const POD_KINDS: [Data; 4] = [Data::Primary, Data::Standby, Data::Worker, Data::Gateway];
-/// The kinds of data that a store's pod may hold.
+/// The kinds of data that a pod of a store (a PostgreSQL cluster) may hold.
 pub const STORE_KINDS: [Data; 2] = [Data::Primary, Data::Standby];
 /// The maximum number of nodes in a policy's status. An object in etcd is limited in size, and is
 /// sent in full on every change.
@@ -162,6 +163,8 @@ pub fn check_binding(
     })
 }
 
+/// Returns the values of the node label `topology.kubernetes.io/region` that are permitted for any
+/// of `kinds`.
 fn node_regions(status: &ResidencyPolicyStatus, kinds: &[Data]) -> BTreeSet<String> {
     status
         .permits
@@ -171,7 +174,8 @@ fn node_regions(status: &ResidencyPolicyStatus, kinds: &[Data]) -> BTreeSet<Stri
         .collect()
 }
 
-/// Formats the policy's basis and citation, as they appear in every denial message.
+/// Formats the policy's basis (the kind of obligation behind it) and citation, as they appear in
+/// every denial message.
 #[must_use]
 pub fn format_basis(policy: &ResidencyPolicy) -> String {
     let citation = policy.spec.citation.as_deref().unwrap_or_default();

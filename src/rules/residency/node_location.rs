@@ -1,8 +1,9 @@
-//! Resolves the Region of a node.
+//! Resolves which Region a Kubernetes node is in, for data residency checks. A Region is the custom
+//! resource that defines a named location by the labels and provider ID prefix of its nodes (its
+//! location signals).
 //!
-//! A node is in a Region only if all of that Region's location signals (labels and provider ID)
-//! match, and no other Region matches too. A conflict between Regions is never resolved by order or
-//! by name.
+//! A node is in a Region only if all of that Region's location signals match, and no other Region
+//! matches too. A conflict between Regions is never resolved by order or by name.
 
 use std::collections::BTreeMap;
 

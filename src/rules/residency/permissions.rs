@@ -1,4 +1,6 @@
-//! Resolves the regions that a residency policy permits for each kind of data.
+//! Resolves the regions that a `ResidencyPolicy` permits for each kind of data (such as primary,
+//! standby or backup). A policy names Regions (custom resources that define a location) directly,
+//! or by a jurisdiction that Regions declare.
 //!
 //! Only listed regions are permitted, and an undefined region or jurisdiction never widens the
 //! permissions. The operator, the chart's admission policy and the CLI use the same denial message,
@@ -12,9 +14,11 @@ use domicile_api::{Region, ResidencyPolicy, labels};
 /// A policy with its jurisdictions resolved against the existing Regions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ResidencyPermissions {
+    /// The policy's name.
     policy: String,
     basis: Basis,
     citation: String,
+    /// The names of the permitted Regions, for each kind of data.
     regions: BTreeMap<Data, BTreeSet<String>>,
     /// The regions and jurisdictions that the policy names but no Region defines.
     undefined: BTreeSet<String>,
@@ -232,7 +236,8 @@ impl ResidencyPermissions {
     }
 }
 
-/// Returns the denial message for a store whose policy permits more than its namespace's policy.
+/// Returns the denial message for a store (a PostgreSQL cluster) whose policy permits more than its
+/// namespace's policy.
 #[must_use]
 pub fn exceeds_limit_message(policy: &str, limit_policy: &str, namespace: &str) -> String {
     format!(

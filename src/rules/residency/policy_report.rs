@@ -1,5 +1,7 @@
-//! Lists the existing stores and workflows that violate a policy, for example after the policy was
-//! narrowed, a Region was edited or a node was relabeled.
+//! Lists the existing stores (PostgreSQL clusters) and workflows (`RightsWorkflow`s, which process
+//! privacy requests) that are in a region that their `ResidencyPolicy` does not permit. This
+//! happens, for example, after the policy was narrowed, a Region was edited or a node was
+//! relabeled.
 //!
 //! This module only produces messages. Enforcement is up to each store's reconciliation.
 

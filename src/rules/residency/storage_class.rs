@@ -1,4 +1,5 @@
-//! Checks that a StorageClass cannot provision volumes in a forbidden region.
+//! Checks that a StorageClass cannot provision volumes in a region that the data residency policy
+//! forbids.
 //!
 //! If a volume is provisioned before its pod is scheduled, the driver chooses the location. A class
 //! must therefore use `WaitForFirstConsumer`, or be restricted to nodes in permitted regions. The

@@ -1,9 +1,11 @@
-//! Detects residency violations of running pods and existing volumes.
+//! Detects residency violations: running pods and existing volumes in a region that their
+//! `ResidencyPolicy` does not permit. A node's location is the Region (a custom resource) that it
+//! matches.
 //!
-//! These are the checks of admission, applied to data that is already placed. Only a location that
-//! is certainly in a forbidden region is a violation. A node that is missing, in no Region or in
-//! several is [`Compliance::Unknown`]. So is a volume that no node can reach or whose affinity is
-//! unsupported. Nothing is stopped for an unknown location.
+//! These are the checks that the API server makes at admission, applied to data that is already
+//! placed. Only a location that is certainly in a forbidden region is a violation. A node that is
+//! missing, in no Region or in several is [`Compliance::Unknown`]. So is a volume that no node can
+//! reach or whose affinity is unsupported. The operator stops no pod for an unknown location.
 
 use super::{NodeFacts, RegionMatch, ResidencyPermissions, locate_node};
 use domicile_api::residency_policy::Data;
@@ -83,9 +85,9 @@ pub fn matching_nodes<'a>(
 }
 
 /// Returns whether a node still matches the affinity with which a pod was scheduled onto it. If it
-/// does, a violation was caused by a change of the rules rather than of the node.
+/// does, a violation was caused by a change of the policy or a Region rather than of the node.
 ///
-/// The verified region label is ignored, because the operator derives it from the rules. If the
+/// The verified region label is ignored, because the operator derives it from the Regions. If the
 /// affinity requires only that label, the Region is defined by provider ID, which never changes.
 #[must_use]
 pub fn still_matches_affinity(node: &NodeFacts, pod_affinity: &NodeAffinityTerms) -> bool {
@@ -98,6 +100,7 @@ pub fn still_matches_affinity(node: &NodeFacts, pod_affinity: &NodeAffinityTerms
 /// Whether a pod or volume is in a permitted location.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Compliance {
+    /// The policy permits the location.
     Within,
     /// A violation. The message names the location and the denying policy.
     Outside(String),

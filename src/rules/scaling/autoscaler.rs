@@ -1,7 +1,9 @@
-//! Decides the desired number of workers per region from backlog samples.
+//! Decides the desired number of workers (the pods that execute privacy requests) in each region's
+//! pool. The input is a sample of the backlog in the ledger (the database of requests): the open
+//! steps, where a step is the work for one request at one target system.
 //!
-//! The autoscaler keeps state between decisions: the recent needs, and the time of the ledger's
-//! last failover.
+//! The autoscaler keeps state between decisions: how many workers were needed recently, and the
+//! time of the ledger's last failover.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -92,12 +94,15 @@ pub struct ScalingDecision {
     pub error: Option<BacklogError>,
 }
 
+/// The number of workers that each region needed at one sample.
 #[derive(Clone, Debug)]
 struct NeedRecord {
     at: f64,
     by_region: BTreeMap<String, u32>,
 }
 
+/// One interval of a pool's gradual growth after a failover: when it started, and the pool's size
+/// then.
 #[derive(Clone, Copy, Debug)]
 struct RampStep {
     since: f64,
@@ -177,6 +182,7 @@ impl Autoscaler {
         }
     }
 
+    /// Sizes each pool for an accepted sample, and forecasts the steps that will be late.
     fn scale_pools(
         &mut self,
         now: f64,
@@ -254,7 +260,8 @@ impl Autoscaler {
         }
     }
 
-    /// Returns the number of workers that each region needs, and the largest driver of each need.
+    /// Returns two maps by region: the number of workers needed, and the factor that requires the
+    /// most of them.
     fn needs_by_region(
         &self,
         now: f64,
@@ -331,6 +338,9 @@ impl Autoscaler {
         forecast
     }
 
+    /// Returns the size to which a pool may grow toward `target_size`, and the reason. `headroom`
+    /// is the number of additional workers that the ledger's server has connections for (`None` if
+    /// unknown), and is reduced by the workers added.
     fn scale_up(
         &mut self,
         now: f64,
@@ -477,6 +487,7 @@ fn is_within_tolerance(pool: &PoolState, target_size: u32) -> bool {
     allowed && !is_limit && target_size.abs_diff(pool.workers) <= pool.workers / TOLERANCE_DIVISOR
 }
 
+/// Returns whether the backlog or the pool's `min` or `max` determines its size.
 fn sizing_reason(pool: &PoolState, needed: u32, driver: ScalingDriver) -> ScalingReason {
     if (pool.min..=pool.max).contains(&needed) {
         ScalingReason::Backlog(driver)

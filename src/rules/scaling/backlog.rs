@@ -1,4 +1,8 @@
-//! A sample of the ledger's backlog, and the plausibility checks for it.
+//! The worker autoscaler's input, and the plausibility checks for it: a sample of the open steps in
+//! the ledger (the database of privacy requests).
+//!
+//! A step is the work for one request at one target (a system to erase or export data from).
+//! Workers are the pods that execute steps.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -39,7 +43,7 @@ pub struct TargetQueue {
     /// The step counts by deadline, earliest first. Deadlines that are close together are merged
     /// into the earliest of them.
     pub due: Vec<DueSteps>,
-    /// The number of these steps that are in progress.
+    /// The number of these steps that are in progress (a worker holds their lease).
     pub leased: u64,
     /// The number of steps submitted within the last minute.
     pub recent_arrivals: u64,

@@ -1,5 +1,8 @@
-//! Running estimates across samples: starting workers, arrival load, and the duration of a target's
-//! first steps.
+//! The worker autoscaler's running estimates: when requested workers will be ready, how many
+//! workers new requests keep busy, and how long a target's first steps take.
+//!
+//! Workers are the pods that execute privacy requests. A step is the work for one request at one
+//! target (a system to erase or export data from).
 //!
 //! The estimates are kept in memory. After a restart, they are less accurate for a few minutes.
 
@@ -19,9 +22,11 @@ struct StartingWorkers {
     requested_at: f64,
 }
 
-/// The running estimates of one workflow.
+/// The running estimates of one `RightsWorkflow`. Times are in seconds on the operator's monotonic
+/// clock.
 #[derive(Clone, Debug, Default)]
 pub struct Estimates {
+    /// The starting workers, by region.
     starting: BTreeMap<String, StartingWorkers>,
     /// For each target, the moving average of the number of workers that new arrivals keep busy.
     load: BTreeMap<String, f64>,

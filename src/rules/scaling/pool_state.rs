@@ -1,4 +1,5 @@
-//! The state of a worker pool, which is an input of every part of the autoscaler.
+//! The state of a worker pool (the pods that execute privacy requests in one region), which is an
+//! input of every part of the autoscaler.
 
 /// The current state and the size limits of a region's worker pool.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -10,6 +11,6 @@ pub struct PoolState {
     pub workers: u32,
     /// The number of ready workers.
     pub ready: u32,
-    /// The number of workers with steps in progress.
+    /// The number of workers that are currently executing requests.
     pub busy: u32,
 }

@@ -1,4 +1,8 @@
-//! The reasons for a pool's size. The operator formats them as messages.
+//! The reasons that the autoscaler gives for the size of a worker pool (the pods that execute
+//! privacy requests in one region). The operator formats them as messages.
+//!
+//! A step is the work for one request at one target (a system to erase or export data from). The
+//! backlog is the set of open steps in the ledger (the database of requests).
 
 use crate::scaling::LedgerTime;
 use crate::scaling::backlog::BacklogError;
@@ -39,7 +43,8 @@ pub enum ScalingReason {
     Stabilizing,
     /// This many workers are busy, or will be for a while.
     Busy,
-    /// No step is due, but requests are waiting for a change that only a worker can detect.
+    /// No step is due, but requests are blocked by unaccepted omissions (data at a target that no
+    /// erasure rule covers), which a worker must keep checking.
     WatchingBlockers,
     /// The ledger failed over recently, so the pool grows gradually.
     AfterFailover(ScalingDriver),

@@ -1,4 +1,6 @@
-//! Rejects backlog samples that contradict the last accepted sample.
+//! Protects the worker autoscaler from implausible input. It rejects a backlog sample (one poll of
+//! the open work in the ledger, the database of privacy requests) that contradicts the last
+//! accepted sample, for example because it is stale or comes from a former primary.
 //!
 //! If mutually consistent samples keep contradicting it for minutes, the ledger itself has changed,
 //! and they are accepted.

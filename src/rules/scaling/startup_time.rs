@@ -1,4 +1,5 @@
-//! Estimates the time from requesting a worker until it is ready, from recent starts.
+//! Estimates, from recent starts, the time from requesting a worker (a pod that executes privacy
+//! requests) until it is ready. The autoscaler uses it to plan ahead.
 
 use std::collections::VecDeque;
 
@@ -7,7 +8,8 @@ use std::collections::VecDeque;
 const DEFAULT_STARTUP_SECS: f64 = 15.0;
 /// The number of recent starts that are kept.
 const MAX_SAMPLES: usize = 32;
-/// Samples are clamped to this range, so that a clock jump does not count as a start.
+/// Samples are clamped to this range (minimum, maximum), so that a clock jump does not count as a
+/// start.
 const SAMPLE_BOUNDS_SECS: (f64, f64) = (0.5, 1_800.0);
 
 /// The startup times of the most recent workers.

@@ -1,10 +1,13 @@
-//! Distributes the workers that each target needs over the regions that may serve it.
+//! The part of the autoscaler that distributes workers (the pods that execute privacy requests)
+//! over regions. Each target (a system to erase or export data from) needs a number of workers, and
+//! may be served only from certain regions.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::scaling::pool_state::PoolState;
 
-/// Returns the number of workers per region, given each target's permitted regions and need.
+/// Returns the number of workers per region. `needs` holds, for each target, the regions that may
+/// serve it and the number of workers that it needs.
 ///
 /// A worker serves all targets of its region concurrently, so a region needs as many workers as its
 /// largest target. Work that several regions may do is shared evenly, using existing workers first,

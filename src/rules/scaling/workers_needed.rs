@@ -1,5 +1,8 @@
-//! Computes how many workers one target's queue needs, and which of its steps will be late even at
-//! the maximum pool size.
+//! The autoscaler's core arithmetic: how many workers (the pods that execute privacy requests) one
+//! target's queue needs, and which of its steps will be late even at the maximum pool size.
+//!
+//! A target is a system to erase or export data from, and a step is the work for one request at one
+//! target. Each step has the legal deadline of its request.
 
 use crate::scaling::LedgerTime;
 use crate::scaling::backlog::{DueSteps, StepDuration, TargetQueue};
@@ -17,7 +20,8 @@ const TARGET_TIME_FRACTION: f64 = 0.5;
 const URGENT_TIME_FRACTION: f64 = 0.75;
 /// The number of standard deviations added to the expected work.
 const SAFETY_STD_DEVS: f64 = 3.0;
-/// Allows for a round trip between the ledger and the operator, and for the time to decide.
+/// Allows for a round trip between the ledger (the database of requests) and the operator, and for
+/// the time to decide.
 const CONTROL_LOOP_MARGIN_SECS: f64 = 15.0;
 /// The shortest time that can be planned with.
 const MIN_REACTION_SECS: f64 = 5.0;

@@ -1,4 +1,7 @@
 //! Time limits and citations of the privacy laws in the Americas, excluding the United States.
+//!
+//! Each static describes one law (a "regime"), from which the deadlines of privacy requests are
+//! computed.
 
 use super::super::calendar::WEEKDAYS;
 use super::super::rules::{

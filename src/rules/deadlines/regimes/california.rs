@@ -1,4 +1,6 @@
-//! Time limits and citations of the CCPA and the California Delete Act.
+//! Time limits and citations of the California Consumer Privacy Act (CCPA) and the California
+//! Delete Act. Each static describes one law (a "regime"), from which the deadlines of privacy
+//! requests are computed.
 //!
 //! California is the only US state that counts business days, and the Delete Act is the only law
 //! that makes deletion an ongoing duty.

@@ -1,4 +1,7 @@
 //! Time limits and citations of the privacy laws in Europe, including Türkiye.
+//!
+//! Each static describes one law (a "regime"), from which the deadlines of privacy requests are
+//! computed.
 
 use super::super::rules::{
     DeletionRule, DeletionScope, ExtensionLimit, PeriodUnit, RegimeRules, TimeLimit, Verification,

@@ -1,7 +1,8 @@
-//! Time limits and citations of the privacy laws of US states other than California.
+//! Time limits and citations of the privacy laws of US states other than California. Each static
+//! describes one law (a "regime"), from which the deadlines of privacy requests are computed.
 //!
 //! Most follow Virginia's model: 45 days to respond, one extension of 45 days, and deletion of all
-//! data held about the data subject.
+//! data held about the data subject (the person who makes the request).
 
 use super::super::rules::{
     DeletionRule, DeletionScope, KindOverride, PrivacyRequestKind, RegimeRules, TimeZones,
@@ -15,7 +16,7 @@ use domicile_api::rights_workflow::Regime;
 struct StateLaw {
     regime: Regime,
     id: &'static str,
-    place: &'static str,
+    jurisdiction: &'static str,
     title: &'static str,
     /// The source of the response deadline and its extension.
     response_citation: &'static str,
@@ -29,7 +30,7 @@ const fn virginia_model(state: StateLaw) -> RegimeRules {
     RegimeRules {
         regime: state.regime,
         id: state.id,
-        jurisdiction: state.place,
+        jurisdiction: state.jurisdiction,
         title: state.title,
         grants: ALL_KINDS,
         response: days(45, state.response_citation),
@@ -112,7 +113,7 @@ pub static US_CO: RegimeRules = RegimeRules {
 pub static US_CT: RegimeRules = virginia_model(StateLaw {
     regime: Regime::UsCt,
     id: "us-ct",
-    place: "Connecticut",
+    jurisdiction: "Connecticut",
     title: "Connecticut Data Privacy Act",
     response_citation: "Conn. Gen. Stat. 42-518(c)(1)",
     verification: verification_except_opt_outs("Conn. Gen. Stat. 42-518(c)(4)"),
@@ -123,7 +124,7 @@ pub static US_CT: RegimeRules = virginia_model(StateLaw {
 pub static US_DE: RegimeRules = virginia_model(StateLaw {
     regime: Regime::UsDe,
     id: "us-de",
-    place: "Delaware",
+    jurisdiction: "Delaware",
     title: "Delaware Personal Data Privacy Act",
     response_citation: "6 Del. C. 12D-104(c)(1)",
     verification: verification_except_opt_outs("6 Del. C. 12D-104(c)(4)"),
@@ -136,7 +137,7 @@ pub static US_FL: RegimeRules = RegimeRules {
     ..virginia_model(StateLaw {
         regime: Regime::UsFl,
         id: "us-fl",
-        place: "Florida",
+        jurisdiction: "Florida",
         title: "Florida Digital Bill of Rights",
         response_citation: "Fla. Stat. 501.706(2)",
         verification: verification_allowed("Fla. Stat. 501.706(3)"),
@@ -160,7 +161,7 @@ pub static US_IA: RegimeRules = RegimeRules {
     ..virginia_model(StateLaw {
         regime: Regime::UsIa,
         id: "us-ia",
-        place: "Iowa",
+        jurisdiction: "Iowa",
         title: "Iowa Consumer Data Protection Act",
         response_citation: "Iowa Code 715D.3(2)(a)",
         verification: verification_allowed("Iowa Code 715D.3(2)(d)"),
@@ -172,7 +173,7 @@ pub static US_IA: RegimeRules = RegimeRules {
 pub static US_IN: RegimeRules = virginia_model(StateLaw {
     regime: Regime::UsIn,
     id: "us-in",
-    place: "Indiana",
+    jurisdiction: "Indiana",
     title: "Indiana Consumer Data Protection Act",
     response_citation: "Ind. Code 24-15-3-1(c)(1)",
     verification: verification_allowed("Ind. Code 24-15-3-1(c)(4)"),
@@ -183,7 +184,7 @@ pub static US_IN: RegimeRules = virginia_model(StateLaw {
 pub static US_KY: RegimeRules = virginia_model(StateLaw {
     regime: Regime::UsKy,
     id: "us-ky",
-    place: "Kentucky",
+    jurisdiction: "Kentucky",
     title: "Kentucky Consumer Data Protection Act",
     response_citation: "KRS 367.3615(3)(a)",
     verification: verification_allowed("KRS 367.3615(3)(d)"),
@@ -194,7 +195,7 @@ pub static US_KY: RegimeRules = virginia_model(StateLaw {
 pub static US_MD: RegimeRules = virginia_model(StateLaw {
     regime: Regime::UsMd,
     id: "us-md",
-    place: "Maryland",
+    jurisdiction: "Maryland",
     title: "Maryland Online Data Privacy Act",
     response_citation: "Md. Code, Com. Law 14-4705(e)(2)",
     verification: verification_except_opt_outs("Md. Code, Com. Law 14-4705(e)(6)"),
@@ -205,7 +206,7 @@ pub static US_MD: RegimeRules = virginia_model(StateLaw {
 pub static US_MN: RegimeRules = virginia_model(StateLaw {
     regime: Regime::UsMn,
     id: "us-mn",
-    place: "Minnesota",
+    jurisdiction: "Minnesota",
     title: "Minnesota Consumer Data Privacy Act",
     response_citation: "Minn. Stat. 325M.14 subd. 4(d), (e)",
     verification: verification_except_opt_outs("Minn. Stat. 325M.14 subd. 4(h)"),
@@ -216,7 +217,7 @@ pub static US_MN: RegimeRules = virginia_model(StateLaw {
 pub static US_MT: RegimeRules = virginia_model(StateLaw {
     regime: Regime::UsMt,
     id: "us-mt",
-    place: "Montana",
+    jurisdiction: "Montana",
     title: "Montana Consumer Data Privacy Act",
     response_citation: "Mont. Code 30-14-2808(4)(a)",
     verification: verification_except_opt_outs("Mont. Code 30-14-2808(4)(d)"),
@@ -227,7 +228,7 @@ pub static US_MT: RegimeRules = virginia_model(StateLaw {
 pub static US_NE: RegimeRules = virginia_model(StateLaw {
     regime: Regime::UsNe,
     id: "us-ne",
-    place: "Nebraska",
+    jurisdiction: "Nebraska",
     title: "Nebraska Data Privacy Act",
     response_citation: "Neb. Rev. Stat. 87-1108(2)",
     verification: verification_allowed("Neb. Rev. Stat. 87-1108(5)"),
@@ -238,7 +239,7 @@ pub static US_NE: RegimeRules = virginia_model(StateLaw {
 pub static US_NH: RegimeRules = virginia_model(StateLaw {
     regime: Regime::UsNh,
     id: "us-nh",
-    place: "New Hampshire",
+    jurisdiction: "New Hampshire",
     title: "New Hampshire Data Privacy Act",
     response_citation: "RSA 507-H:4, III(a)",
     verification: verification_except_opt_outs("RSA 507-H:4, III(d)"),
@@ -249,7 +250,7 @@ pub static US_NH: RegimeRules = virginia_model(StateLaw {
 pub static US_NJ: RegimeRules = virginia_model(StateLaw {
     regime: Regime::UsNj,
     id: "us-nj",
-    place: "New Jersey",
+    jurisdiction: "New Jersey",
     title: "New Jersey Data Privacy Act",
     response_citation: "N.J.S.A. 56:8-166.7(a)",
     verification: verification_except_opt_outs("N.J.S.A. 56:8-166.7(e)"),
@@ -276,7 +277,7 @@ pub static US_NV_HEALTH: RegimeRules = RegimeRules {
     ..virginia_model(StateLaw {
         regime: Regime::UsNvHealth,
         id: "us-nv-health",
-        place: "Nevada (health data)",
+        jurisdiction: "Nevada (health data)",
         title: "Nevada's law on consumer health data",
         response_citation: "NRS 603A.510(1)",
         verification: verification_allowed("NRS 603A.510(2)"),
@@ -288,7 +289,7 @@ pub static US_NV_HEALTH: RegimeRules = RegimeRules {
 pub static US_OR: RegimeRules = virginia_model(StateLaw {
     regime: Regime::UsOr,
     id: "us-or",
-    place: "Oregon",
+    jurisdiction: "Oregon",
     title: "Oregon Consumer Privacy Act",
     response_citation: "ORS 646A.576(5)(a)",
     verification: verification_except_opt_outs("ORS 646A.576(5)(d), (e)"),
@@ -299,7 +300,7 @@ pub static US_OR: RegimeRules = virginia_model(StateLaw {
 pub static US_RI: RegimeRules = virginia_model(StateLaw {
     regime: Regime::UsRi,
     id: "us-ri",
-    place: "Rhode Island",
+    jurisdiction: "Rhode Island",
     title: "Rhode Island Data Transparency and Privacy Protection Act",
     response_citation: "R.I. Gen. Laws 6-48.1-6(b)(1)",
     verification: verification_except_opt_outs("R.I. Gen. Laws 6-48.1-6(b)(4)"),
@@ -310,7 +311,7 @@ pub static US_RI: RegimeRules = virginia_model(StateLaw {
 pub static US_TN: RegimeRules = virginia_model(StateLaw {
     regime: Regime::UsTn,
     id: "us-tn",
-    place: "Tennessee",
+    jurisdiction: "Tennessee",
     title: "Tennessee Information Protection Act",
     response_citation: "Tenn. Code 47-18-3304(b)(1)",
     verification: verification_allowed("Tenn. Code 47-18-3304(a)(2)"),
@@ -321,7 +322,7 @@ pub static US_TN: RegimeRules = virginia_model(StateLaw {
 pub static US_TX: RegimeRules = virginia_model(StateLaw {
     regime: Regime::UsTx,
     id: "us-tx",
-    place: "Texas",
+    jurisdiction: "Texas",
     title: "Texas Data Privacy and Security Act",
     response_citation: "Tex. Bus. & Com. Code 541.052(b)",
     verification: verification_allowed("Tex. Bus. & Com. Code 541.052(e)"),
@@ -341,7 +342,7 @@ pub static US_UT: RegimeRules = RegimeRules {
     ..virginia_model(StateLaw {
         regime: Regime::UsUt,
         id: "us-ut",
-        place: "Utah",
+        jurisdiction: "Utah",
         title: "Utah Consumer Privacy Act",
         response_citation: "Utah Code 13-61-203(2)",
         verification: verification_allowed("Utah Code 13-61-203(2)(d)"),
@@ -363,7 +364,7 @@ pub static US_WA_HEALTH: RegimeRules = RegimeRules {
     ..virginia_model(StateLaw {
         regime: Regime::UsWaHealth,
         id: "us-wa-health",
-        place: "Washington (health data)",
+        jurisdiction: "Washington (health data)",
         title: "Washington My Health My Data Act",
         response_citation: "RCW 19.373.040(1)(g)",
         verification: verification_allowed("RCW 19.373.040(1)"),

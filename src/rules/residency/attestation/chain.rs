@@ -1,4 +1,9 @@
-//! Builds, prunes, exports and verifies a store's hash chain of attestations.
+//! Builds, prunes, exports and verifies the hash chain of attestations of one store (a PostgreSQL
+//! cluster). An attestation is a statement, signed by the operator, of where the store's data was
+//! observed.
+//!
+//! A full entry holds the observed content. If nothing has changed, an entry only refers to the
+//! last full entry.
 //!
 //! Each entry contains the hash of the previous one. To rotate the signing key, an entry signed
 //! with the old key announces the new key, which signs the next entry.
@@ -125,6 +130,7 @@ pub struct StatementMetadata {
 }
 
 /// Builds the statement of the next entry. For `note`, see [`super::AttestationStatement::note`].
+/// `introduces` announces the next signing key during a key rotation.
 #[must_use]
 pub fn next_statement(
     last: Option<&ChainTail>,
@@ -217,6 +223,7 @@ pub struct TrustAnchors {
     pub since: Option<String>,
 }
 
+/// An entry whose signature and chain link have been verified.
 #[derive(Clone, Debug)]
 pub struct VerifiedAttestation {
     pub hash: String,

@@ -1,5 +1,9 @@
-//! Derives an attestation's findings and verdict from the evidence. The result does not depend on
-//! the order of the evidence.
+//! Derives the content of an attestation: the operator's signed statement of whether the data of a
+//! store (a PostgreSQL cluster) is in the regions that its residency policy permits.
+//!
+//! Each data copy (an instance or volume) and each channel to a copy (a replication client,
+//! replication slot or Service endpoint) gets a finding: `Within`, `Unknown` or `Outside`. The
+//! overall verdict is the worst finding. The result does not depend on the order of the evidence.
 //!
 //! Uncertainty never yields `Within`. A missing node, a volume that no node can reach, and an
 //! unresponsive instance are `Unknown`. A node in no single Region and an unknown replication
@@ -133,6 +137,7 @@ fn out_of_scope_entries() -> Vec<Unobserved> {
     .into()
 }
 
+/// Builds the findings for one store's evidence.
 struct Evaluator<'a>(&'a StoreEvidence<'a>);
 
 impl Evaluator<'_> {
@@ -157,6 +162,8 @@ impl Evaluator<'_> {
         standby
     }
 
+    /// Returns whether `data` is permitted in `region`, and the reason unless the verdict is
+    /// `Within`.
     fn region_verdict(&self, data: Data, region: &str) -> (ResidencyVerdict, Option<String>) {
         match &self.0.policy {
             Ok((_, permissions)) => ResidencyVerdict::from_check(permissions.check(data, region)),
@@ -230,8 +237,8 @@ impl Evaluator<'_> {
         }
     }
 
-    /// Returns the node's values for the location signals of its Region. For a node in no Region,
-    /// returns the commonly used signals.
+    /// Returns the node's values for the location signals (labels and provider ID) that define its
+    /// Region. For a node in no Region, returns the commonly used signals.
     fn location_signals(&self, node: &NodeFacts) -> Vec<Observation> {
         let region = self.node_region(node).region().map(str::to_owned);
         let spec = region.and_then(|name| {
@@ -358,8 +365,8 @@ impl Evaluator<'_> {
         }
     }
 
-    /// Adds a finding for each replication client and slot, and records the reports that are
-    /// missing.
+    /// Adds a finding for each replication client and replication slot, and records the instances
+    /// that did not report them. `copies` holds the finding of each instance, by name.
     fn add_replication_findings(
         &self,
         copies: &BTreeMap<String, AttestedFinding>,
@@ -397,6 +404,7 @@ impl Evaluator<'_> {
         }
     }
 
+    /// Builds the finding for the replication client `name`, which streams from instance `from`.
     fn standby_finding(
         &self,
         from: &str,
@@ -425,6 +433,8 @@ impl Evaluator<'_> {
         )
     }
 
+    /// Builds the finding for a replication slot on `instance`. `active` is whether a client is
+    /// streaming from it.
     fn slot_finding(
         &self,
         instance: &str,
@@ -492,8 +502,8 @@ impl Evaluator<'_> {
         }
     }
 
-    /// Returns the name of the instance that a slot belongs to, whether or not the instance is
-    /// running.
+    /// Returns the name of the instance that a replication slot belongs to, whether or not the
+    /// instance is running.
     fn slot_owner(&self, slot: &str) -> Option<String> {
         let prefix = names::replication_slot(self.0.store);
         let number = slot.strip_prefix(&prefix)?.strip_prefix('_')?;
@@ -561,7 +571,9 @@ impl Evaluator<'_> {
     }
 }
 
-/// Builds the finding for a channel, which inherits the verdict of its destination copy.
+/// Builds the finding for a channel, which inherits the verdict of its destination copy. A
+/// destination without a finding in `copies` is `Unknown` if `is_own_instance` (it is one of the
+/// store's instances), and `Outside` otherwise.
 fn channel_finding(
     kind: AttestedKind,
     name: String,
@@ -601,7 +613,7 @@ fn channel_finding(
 }
 
 /// Returns a stable pseudonym for a name that Domicile did not assign, because such a name may be
-/// personal data.
+/// personal data. The prefix `stranger-` means "not one of the store's instances".
 fn pseudonym(name: &str) -> String {
     format!("stranger-{}", &signing::json_digest(&name)[..12])
 }

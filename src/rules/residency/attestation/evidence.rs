@@ -1,4 +1,5 @@
-//! The inputs of an attestation, as observed during one reconciliation.
+//! The inputs of an attestation (the operator's signed statement of where a store's data is
+//! located), as observed during one reconciliation of the store, a PostgreSQL cluster.
 //!
 //! Error texts in these types must not vary between reconciliations, or each attestation would
 //! differ from the previous one.
@@ -32,8 +33,9 @@ impl From<&str> for EvidenceError {
 pub struct StoreEvidence<'a> {
     /// The store's name, from which its instance names are derived.
     pub store: &'a str,
+    /// Whether the store is being deleted.
     pub deleting: bool,
-    /// The policy and what it permits, or why none applies.
+    /// The residency policy and the regions that it permits, or why no policy applies.
     pub policy: Result<(&'a ResidencyPolicy, &'a ResidencyPermissions), EvidenceError>,
     pub regions: Vec<&'a Region>,
     pub nodes: &'a [NodeFacts],

@@ -1,5 +1,7 @@
-//! Signs and verifies statements with Ed25519, in [DSSE
-//! 1.0](https://github.com/secure-systems-lab/dsse/blob/master/protocol.md) envelopes.
+//! Signs and verifies the operator's statements for auditors: attestations (of where data is
+//! located), reports of failover drills, and audit log checkpoints. They are signed with Ed25519,
+//! in Dead Simple Signing Envelopes ([DSSE
+//! 1.0](https://github.com/secure-systems-lab/dsse/blob/master/protocol.md)).
 //!
 //! DSSE signs the exact payload bytes, so verification does not depend on JSON formatting. It also
 //! signs the payload type, so a drill report signed with the same key cannot pass as an
