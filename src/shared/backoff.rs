@@ -14,7 +14,7 @@ pub struct Backoff {
     min: Duration,
     max: Duration,
     jitter: bool,
-    failures: u32,
+    consecutive_failures: u32,
 }
 
 impl Backoff {
@@ -24,7 +24,7 @@ impl Backoff {
             min,
             max,
             jitter: false,
-            failures: 0,
+            consecutive_failures: 0,
         }
     }
 
@@ -59,8 +59,8 @@ impl Backoff {
 
     /// Records a failure and returns the delay before the next attempt.
     pub fn next_delay(&mut self) -> Duration {
-        self.failures = self.failures.saturating_add(1);
-        self.delay_after(self.failures)
+        self.consecutive_failures = self.consecutive_failures.saturating_add(1);
+        self.delay_after(self.consecutive_failures)
     }
 
     /// Records a failure and sleeps until the next attempt.
@@ -70,7 +70,7 @@ impl Backoff {
 
     /// Records a success: the next delay is the minimum again.
     pub const fn reset(&mut self) {
-        self.failures = 0;
+        self.consecutive_failures = 0;
     }
 }
 

@@ -1,4 +1,6 @@
-//! The monotonic clock for lease expiry. Wall-clock time is unsuitable, because it can be set back.
+//! The monotonic clock (`CLOCK_BOOTTIME`) for the expiry of leases, such as the period for which a
+//! PostgreSQL primary may serve after its peers have confirmed it. Wall-clock time is unsuitable,
+//! because it can be set back.
 
 use nix::time::{ClockId, clock_gettime};
 

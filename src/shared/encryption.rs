@@ -1,5 +1,6 @@
-//! Public-key encryption in the age format (<https://age-encryption.org/v1>), which the `age` tool
-//! can decrypt from version 1.3 on.
+//! Public-key encryption in the age format (<https://age-encryption.org/v1>), for example of
+//! backups. The `age` tool can decrypt the output from version 1.3 on. In age's terms, a public key
+//! is a recipient and a private key is an identity.
 //!
 //! The keys are post-quantum, because a file that is copied today could otherwise be decrypted long
 //! after it should have become unreadable. Private keys never appear in errors or logs.
@@ -25,7 +26,8 @@ pub enum EncryptionError {
     Encrypt(String),
 }
 
-/// A failure to decrypt. The message has no subject: callers put the file's name before it.
+/// A failure to decrypt. The message is a sentence fragment ("is not ..."): callers put the file's
+/// name before it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecryptionError {
     #[error("is not a valid age-encrypted file: {0}")]

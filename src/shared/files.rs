@@ -22,6 +22,7 @@ pub fn replace(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
     std::fs::rename(&tmp, path)
 }
 
+/// Writes `bytes` to `PATH.tmp` with the Unix permissions `mode`, and returns that path.
 fn write_temp_file(path: &Path, bytes: &[u8], mode: u32) -> io::Result<std::path::PathBuf> {
     let mut name = path
         .file_name()

@@ -1,5 +1,6 @@
-//! Small HTTP servers with connection limits: plain HTTP for probes and metrics, and mutual TLS for
-//! commands from a single peer.
+//! Small HTTP servers with connection limits: plain HTTP for Kubernetes health probes and metrics,
+//! and mutual TLS for commands from a single known client (the operator, when it controls the load
+//! generator of a failover test).
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -2,7 +2,7 @@
 //!
 //! - [`backoff`]: exponential retry delays
 //! - [`ca_ids`]: key identifiers of certificate authorities
-//! - `clock`: the monotonic clock for leases (Linux only)
+//! - `clock`: the monotonic clock for lease expiry (Linux only)
 //! - [`encryption`]: public-key encryption with age
 //! - [`files`]: atomic file replacement
 //! - [`html`]: HTML escaping
@@ -15,7 +15,8 @@
 //! - [`tls`]: certificates and credentials from mounted Secrets
 //! - [`tls_error`]: explanations of TLS handshake failures
 //!
-//! This crate contains no logic specific to stores or privacy requests.
+//! This crate contains no logic specific to stores (the managed PostgreSQL clusters) or privacy
+//! requests.
 
 pub mod backoff;
 pub mod ca_ids;

@@ -1,4 +1,6 @@
-//! Connects to the primary of a PostgreSQL cluster, for the ledger and for targets.
+//! Connects to whichever host is the primary of a PostgreSQL cluster. Used for stores (the clusters
+//! that Domicile manages), including the ledger (the database of privacy requests), and for
+//! external databases from which personal data is erased or exported.
 //!
 //! All hosts are tried concurrently, because a frozen server still accepts TCP connections and
 //! would delay sequential attempts. TCP connections use TLS unless the URL sets `sslmode=disable`,
@@ -122,8 +124,11 @@ pub struct Session {
     pub client: Client,
     /// The host that the session is connected to.
     pub host: String,
+    /// Set when a commit returned without the acknowledgment of its synchronous standbys.
     unreplicated: Arc<AtomicBool>,
+    /// Signaled when a `NOTIFY` arrives or the connection closes.
     notified: Arc<tokio::sync::Notify>,
+    /// The task that drives the connection's I/O.
     driver: tokio::task::JoinHandle<()>,
 }
 
@@ -348,6 +353,8 @@ impl PgConnector {
     }
 }
 
+/// Spawns the task that drives `connection` and watches it for notifications and for canceled waits
+/// on synchronous standbys.
 fn spawn_session<S>(
     client: Client,
     mut connection: Connection<Socket, S>,
@@ -423,6 +430,7 @@ pub fn sqlstate(error: &tokio_postgres::Error) -> Option<&SqlState> {
     error.as_db_error().map(DbError::code)
 }
 
+/// Maps a failed connection attempt to a `ConnectError`, without quoting the server's message.
 fn classify_connect_error(
     error: &tokio_postgres::Error,
     host: &NamedHost,

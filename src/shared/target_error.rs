@@ -1,7 +1,10 @@
-//! The error that a connector returns when an operation on a target fails.
+//! The error for a failed operation on a target: a system (such as a database, cache or bucket)
+//! from which Domicile erases or exports personal data. The drivers for targets (connectors) and
+//! the S3 client return it.
 //!
-//! Errors never contain an identifier or a value from the target. Database error messages quote
-//! keys and values, so only error codes and object names are passed on.
+//! Errors never contain a person's identifier (such as an email address) or a value from the
+//! target. Database error messages quote keys and values, so only error codes and object names are
+//! passed on.
 
 use std::fmt;
 
@@ -12,9 +15,9 @@ pub enum FailureReason {
     Unreachable,
     /// The target rejected the credentials, or none are configured.
     Credentials,
-    /// An object that the workflow names, such as a table or column, does not exist.
+    /// An object that the configuration names, such as a table or column, does not exist.
     Missing,
-    /// The request lacks an identifier that the target needs, or has an unusable one.
+    /// The privacy request lacks an identifier that the target needs, or has an unusable one.
     Identifier,
     /// The target did not respond in time. The operation may have been applied.
     Timeout,
@@ -23,14 +26,15 @@ pub enum FailureReason {
     Refused,
     /// Another session holds a lock.
     Locked,
-    /// The probe found data that should have been erased.
+    /// The read-back after an erasure (the probe) found data that should have been erased.
     StillThere,
     /// The target sent an invalid response, such as a standby that claims to be the primary.
     Protocol,
 }
 
 impl FailureReason {
-    /// Returns the reason code that is used in metrics and stored in the ledger.
+    /// Returns the reason code that is used in metrics and stored in the ledger (the database of
+    /// privacy requests).
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -47,7 +51,7 @@ impl FailureReason {
     }
 
     /// Returns whether the failure affects the whole target rather than one request. Such failures
-    /// count toward the circuit breaker.
+    /// count toward the circuit breaker that pauses work on the target.
     #[must_use]
     pub fn is_target_wide(self) -> bool {
         match self {

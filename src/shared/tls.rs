@@ -1,5 +1,5 @@
-//! Reads certificates and credentials from mounted Secrets, and installs the certificates with the
-//! permissions that PostgreSQL requires.
+//! Reads TLS certificates and database passwords from mounted Secrets. For a PostgreSQL instance,
+//! also installs copies of the certificates with the file permissions that PostgreSQL requires.
 //!
 //! The copies live in the in-memory run directory: the server's in `tls/`, and the replication
 //! client's in `upstream/`. They are separate so that the client key can be removed without
@@ -19,7 +19,7 @@ pub struct Certificate {
     key: Vec<u8>,
 }
 
-/// The application's credentials.
+/// The database login of the user's application.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Credentials {
     /// The role name.
@@ -151,7 +151,8 @@ impl Credentials {
     }
 }
 
-/// The passwords of declared roles, keyed by role name. The `Debug` output omits them.
+/// The passwords of the PostgreSQL roles that are declared in the cluster's spec, keyed by role
+/// name. The `Debug` output omits them.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct RolePasswords(pub BTreeMap<String, String>);
 

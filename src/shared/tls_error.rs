@@ -1,4 +1,5 @@
-//! Turns the TLS errors of any client library into actionable messages.
+//! Turns the TLS handshake errors of any rustls-based client library into messages that name the
+//! problem and its remedy.
 //!
 //! The original error text is never passed on, because it may contain a URL.
 

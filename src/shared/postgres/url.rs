@@ -1,4 +1,5 @@
-//! Parses `postgresql://` URLs, and rejects the libpq features that the connector does not support.
+//! Parses `postgresql://` URLs for `PgConnector`, the client that connects to a cluster's primary,
+//! and rejects the libpq features that it does not support.
 
 use std::str::FromStr as _;
 
@@ -62,7 +63,7 @@ pub(super) fn normalize_url(url: &str, has_ca: bool) -> Result<String, UrlError>
             ("sslmode", "allow" | "prefer" | "require" | "verify-ca" | "verify-full") => {}
             ("sslmode", _) => return Err(UrlError::SslMode),
             ("sslrootcert", "system") => {}
-            // The URLs in a store's connection Secrets have this parameter.
+            // The URLs in the connection Secrets that the operator writes have this parameter.
             ("sslrootcert", _) if has_ca => {}
             ("sslrootcert" | "sslcert" | "sslkey", _) => {
                 return Err(UrlError::FileParameter(name.to_owned()));
@@ -79,6 +80,8 @@ pub(super) fn normalize_url(url: &str, has_ca: bool) -> Result<String, UrlError>
     })
 }
 
+/// Pairs each host name in the URL with its `hostaddr` and port. Fails for a missing host or a Unix
+/// socket.
 pub(super) fn named_hosts(config: &Config) -> Result<Vec<NamedHost>, UrlError> {
     let (hosts, addresses, ports) = (
         config.get_hosts(),
