@@ -1,4 +1,5 @@
-//! Sets the annotations through which commands request an action from the operator.
+//! Sets the annotations through which `kubectl domicile` commands, such as `promote` and `fence`,
+//! request an action on a custom resource. Concurrent updates of the resource are not overwritten.
 
 use std::fmt::Debug;
 

@@ -1,9 +1,13 @@
-//! `kubectl domicile attest STORE` shows or exports a store's signed residency attestations, and
-//! `kubectl domicile verify FILE` verifies an export offline.
+//! `kubectl domicile attest STORE` shows or exports the residency attestations of a store (a
+//! replicated PostgreSQL cluster), and `kubectl domicile verify FILE` verifies an export offline.
+//! An attestation is a statement, signed by the operator, of where the store's data was observed
+//! and whether the residency policy permits those locations. A store's attestations are the entries
+//! of a hash chain.
 //!
 //! `attest` reads only one ConfigMap, so it works while the operator is down and after the store is
-//! deleted. `verify` reads only local files, and also accepts drill reports and audit logs. Neither
-//! command presents an entry as valid unless it has passed verification.
+//! deleted. `verify` reads only local files, and also accepts the reports of failover drills (chaos
+//! tests) and the audit logs of privacy requests. Neither command presents an entry as valid unless
+//! it has passed verification.
 
 mod json;
 
@@ -206,7 +210,8 @@ pub fn verify_with_format(args: &VerifyArgs, format: OutputFormat) -> anyhow::Re
     ))
 }
 
-/// Parses an attestation export and verifies its chain.
+/// Parses an attestation export and verifies its chain. `anchors` holds the keys and hashes that
+/// the user supplied with `--key`, `--head` and `--since`.
 fn verify_export(text: &str, anchors: &TrustAnchors) -> anyhow::Result<Vec<VerifiedAttestation>> {
     let export: AttestationExport = serde_json::from_str(text).map_err(|e| {
         ChainError::File(format!(
@@ -311,7 +316,9 @@ fn render_verification(
     out
 }
 
-/// Returns the reason why a signing key is accepted, as a JSON value and as display text.
+/// Returns the reason why a signing key is accepted, as (JSON value, display text). `trusted` is
+/// whether the user passed the key with `--key`, and `is_first` whether it signed the first entry
+/// of the file.
 pub(super) fn key_origin(trusted: bool, is_first: bool) -> (&'static str, &'static str) {
     match (trusted, is_first) {
         (true, _) => ("flag", "trusted through --key"),

@@ -1,4 +1,6 @@
-//! Verifies an exported audit log for `kubectl domicile verify`.
+//! Verifies an exported audit log for `kubectl domicile verify`. The audit log is the hash-chained
+//! record of what users did with privacy requests. A signed checkpoint in the export covers the
+//! entries up to a given number.
 //!
 //! The file is read line by line, because an audit log grows for years.
 
@@ -25,6 +27,7 @@ pub(super) fn is_audit_log(file: &Path) -> std::io::Result<bool> {
 }
 
 /// Verifies an audit log and renders the result. Fails at the first check that does not pass.
+/// `anchors` holds the keys and hashes that the user supplied with `--key`, `--head` and `--since`.
 pub(super) fn verify(
     file: &Path,
     anchors: &TrustAnchors,

@@ -1,4 +1,5 @@
-//! Interprets a store's `Available` condition.
+//! Tells CLI commands whether a store (a replicated PostgreSQL cluster) has a running primary, from
+//! the `Available` condition in its status.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 

@@ -1,7 +1,10 @@
-//! `kubectl domicile backups [STORE]`: shows recovery windows, base backups and the result of the
-//! last restore test.
+//! `kubectl domicile backups [STORE]`: shows the point-in-time recovery windows and base backups of
+//! a store (a replicated PostgreSQL cluster), and the result of its last restore test (an automated
+//! trial restore). Without `STORE`, it lists the backup state of all stores.
 //!
-//! All data comes from the store's status, so the user needs no access to the backup bucket.
+//! All data comes from the store's status, so the user needs no access to the backup bucket. In the
+//! status, `last_drill` is the last restore test, `wanted` the base backup in progress, and `spans`
+//! the recovery windows.
 
 mod json;
 
@@ -127,7 +130,8 @@ pub fn render(store: &PrivacyDataStore, now: Timestamp) -> String {
     out
 }
 
-/// Returns whether the store has or takes backups whose keys exist only in its Secret.
+/// Returns whether the store has or takes backups whose encryption keys exist only in its Secret,
+/// with no second copy for `spec.backup.recoveryRecipient`.
 fn has_unescrowed_keys(store: &PrivacyDataStore) -> bool {
     let backup_status = store
         .status
@@ -228,7 +232,8 @@ fn render_restore_test(restore_test: &RestoreTestResult, now: Timestamp) -> Stri
     out
 }
 
-/// Summarizes a restore: its source, its last commit and the erasures that were replayed.
+/// Summarizes a restore: its source, its last commit and the erasures that were replayed. A restore
+/// repeats the erasures of personal data that were made after the recovery target.
 fn describe_restore(record: &RestoreRecord) -> String {
     let commit = record.last_commit.as_ref();
     let commit = commit.map_or_else(String::new, |at| format!(" as of {}", format_time(at)));
@@ -241,6 +246,7 @@ fn describe_restore(record: &RestoreRecord) -> String {
     )
 }
 
+/// Renders one row per store. `all_namespaces` adds a namespace column.
 fn render_table(stores: &[PrivacyDataStore], all_namespaces: bool, now: Timestamp) -> String {
     if stores.is_empty() {
         return "no stores found\n".to_owned();

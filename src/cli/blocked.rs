@@ -1,4 +1,5 @@
-//! `kubectl domicile blocked STORE`: shows PostgreSQL lock waits and the sessions that cause them.
+//! `kubectl domicile blocked STORE`: shows the lock waits on one instance of a store (a replicated
+//! PostgreSQL cluster), the sessions that cause them, and the SQL that terminates those sessions.
 //!
 //! The query reads no statement text, advisory lock keys or client addresses. The output never
 //! suggests terminating a session whose commit is waiting for a standby, because that commit could
@@ -123,7 +124,8 @@ struct BlockingSession {
     waiting_for_standby: bool,
 }
 
-/// Queries the lock waits of a store and renders them.
+/// Queries the lock waits on the instance that `target` selects, by default the primary, and
+/// renders them.
 pub async fn run(
     client: Client,
     namespace: &str,

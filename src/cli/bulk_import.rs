@@ -1,10 +1,11 @@
-//! `kubectl domicile file TABLE --workflow WORKFLOW`: submits a privacy request for each row of a
-//! spreadsheet.
+//! `kubectl domicile file TABLE --workflow WORKFLOW`: submits ("files") a privacy request, such as
+//! an erasure or access request, for each row of the spreadsheet `TABLE`. The requests go to the
+//! gateway (HTTPS API) of the named `RightsWorkflow`.
 //!
 //! The command parses the spreadsheet with `domicile-table`, prints a preview, asks for
 //! confirmation, submits the requests, and writes a copy of the spreadsheet with the result of each
-//! row. It submits nothing while an ambiguity is unresolved, and prints no row values in an
-//! unattended run.
+//! row. It submits nothing while an ambiguity (such as a date that can be read day-first or
+//! month-first) is unresolved, and prints no row values in an unattended run.
 
 mod json;
 mod preview;
@@ -134,6 +135,7 @@ pub struct ImportArgs {
 const SPREADSHEET_HEADING: &str = "Spreadsheet options";
 
 impl ImportArgs {
+    /// Converts the flags into the settings of the spreadsheet parser.
     fn settings(&self) -> ImportSettings {
         let default_kind = self
             .kind
@@ -161,8 +163,9 @@ impl ImportArgs {
     }
 }
 
-/// Returns the workflow's identifiers, laws and target requirements, which the spreadsheet parser
-/// validates rows against.
+/// Returns what the spreadsheet parser validates rows against: the workflow's identifiers (such as
+/// an email address), its privacy laws (`regimes`), and the requirements of its targets (the
+/// systems that hold personal data).
 #[must_use]
 pub fn import_context(workflow: &RightsWorkflow, now: Timestamp) -> WorkflowContext {
     let targets = &workflow.spec.targets;

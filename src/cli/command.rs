@@ -1,6 +1,9 @@
-//! Lists the subcommands for users, and dispatches them.
+//! Lists the subcommands of `kubectl domicile`, and dispatches each to its module.
 //!
 //! The doc comments of the variants are the help texts, and their order is the order in `--help`.
+//!
+//! In the help texts, a store is a replicated PostgreSQL cluster (`PrivacyDataStore`), and a
+//! workflow is the service that processes privacy requests (`RightsWorkflow`).
 
 use std::process::ExitCode;
 

@@ -1,10 +1,10 @@
-//! `kubectl domicile desk WORKFLOW`: serves a workflow's desk (web console) on localhost, without
-//! an identity provider.
+//! `kubectl domicile desk WORKFLOW`: serves the desk (the web console for privacy requests) of a
+//! `RightsWorkflow` on localhost, without an identity provider.
 //!
-//! A reverse proxy on 127.0.0.1 forwards requests to the desk and adds a ServiceAccount token.
-//! Access requires the random secret in the printed link, which the browser then stores in a
-//! cookie. The proxy rejects other `Host` headers to prevent DNS rebinding. The token is never
-//! printed or sent to the browser.
+//! A reverse proxy on 127.0.0.1 forwards HTTP requests to a desk pod through `kubectl port-forward`
+//! and adds a ServiceAccount token. Access requires the random secret in the printed link, which
+//! the browser then stores in a cookie. The proxy rejects other `Host` headers to prevent DNS
+//! rebinding. The token is never printed or sent to the browser.
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -112,6 +112,7 @@ struct DeskProxy {
     cluster: ClusterArgs,
     /// Breaks when its pod terminates, and is then reopened.
     connection: Mutex<Option<Arc<ServiceConnection>>>,
+    /// The ServiceAccount token, and the time at which it was created.
     token: Mutex<Option<(String, Instant)>>,
 }
 
@@ -119,6 +120,7 @@ struct DeskProxy {
 #[derive(Clone)]
 struct AccessGuard {
     port: u16,
+    /// The random value in the printed link, and afterwards in the session cookie.
     secret: Arc<str>,
 }
 
@@ -237,6 +239,8 @@ impl DeskProxy {
         }
     }
 
+    /// Sends the browser's request to the desk with the ServiceAccount token, and returns the
+    /// desk's response.
     async fn forward(&self, request: Request) -> anyhow::Result<Response> {
         let (parts, body) = request.into_parts();
         let body = to_bytes(body, MAX_BODY_BYTES)

@@ -1,4 +1,6 @@
-//! `kubectl domicile drill STORE`: runs a failover drill and shows its progress until it ends.
+//! `kubectl domicile drill STORE`: runs a failover drill and shows its progress until it ends. A
+//! drill is a chaos test: it injects a fault into a store (a replicated PostgreSQL cluster) under
+//! write load, and measures downtime and data loss.
 //!
 //! The command asks for confirmation (or requires `--yes`), creates a `FailoverDrill` and watches
 //! it. The operator runs the drill and cleans up, even if this process exits.

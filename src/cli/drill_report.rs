@@ -1,4 +1,6 @@
-//! `kubectl domicile drill-report DRILL`: shows or exports the signed reports of a failover drill.
+//! `kubectl domicile drill-report DRILL`: shows or exports the reports of a failover drill (a chaos
+//! test of one PostgreSQL cluster). The operator signs one report per run of the drill, and links
+//! the reports in a hash chain.
 //!
 //! The command reads only one ConfigMap, so it works while the operator is down and after the drill
 //! is deleted. It never presents a report as valid unless the report has passed verification.
@@ -115,8 +117,9 @@ fn parse_output_format(out: &Path) -> anyhow::Result<ReportFormat> {
     }
 }
 
-/// Renders or exports the report with this `number`, or by default the latest. JSON output defaults
-/// to all reports.
+/// Verifies the signed reports in `envelopes`, then renders or exports the one with this `number`,
+/// or by default the latest. JSON output defaults to all reports. `out` is the value of `--out`,
+/// with the format that it selects.
 fn render_or_export(
     config_map_name: &str,
     envelopes: &[Envelope],

@@ -1,5 +1,5 @@
-//! Turns errors from the Kubernetes client and the kubeconfig into one-line messages that give the
-//! cause and the remedy.
+//! Turns errors from the Kubernetes client and the kubeconfig into the one-line messages that the
+//! CLI prints, which give the cause and the remedy.
 //!
 //! The only state is the API server URL, which is recorded so that connection errors can name it.
 

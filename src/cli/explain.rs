@@ -1,5 +1,7 @@
-//! `kubectl domicile explain STORE`: shows a store's conditions and quorum, and what would happen
-//! if an instance, zone or region failed.
+//! `kubectl domicile explain STORE`: shows the conditions and quorum of a store (a replicated
+//! PostgreSQL cluster), and what would happen if an instance, zone or region failed. The quorum
+//! consists of the voters, which elect the primary, and the standbys that commits wait for. A
+//! witness is a voter without data, and a term is an election number, as in Raft.
 //!
 //! The command reads only the `PrivacyDataStore`, so it also works while the instances are
 //! unreachable. The failure forecasts come from the `domicile_rules` crate.
@@ -252,6 +254,8 @@ fn quorum_lines(
     lines
 }
 
+/// Returns the names of the instances that do not vote, because they are still joining or are being
+/// removed.
 fn non_voters<'a>(
     status: &'a PrivacyDataStoreStatus,
     config: &Configuration<Voter>,
@@ -340,7 +344,8 @@ fn failure_scenarios<'a>(
     forecasts.collect()
 }
 
-/// Returns the names of the candidates, starting with those in the primary's region.
+/// Returns the names of the instances that could be elected, starting with those in the primary's
+/// region.
 fn rank_candidates<'a>(
     status: &PrivacyDataStoreStatus,
     candidates: &'a [Voter],
@@ -377,6 +382,7 @@ fn render_scenarios(
     format_table(&rows)
 }
 
+/// Returns the cells RESULT, COMMITS and DATA LOSS of one failure scenario.
 fn scenario_cells(
     store: &PrivacyDataStore,
     status: &PrivacyDataStoreStatus,

@@ -1,5 +1,6 @@
-//! `kubectl domicile explain policy NAME`: shows the regions that a ResidencyPolicy permits, the
-//! eligibility of each node, and current violations.
+//! `kubectl domicile explain policy NAME`: shows the regions in which a `ResidencyPolicy` permits
+//! each kind of data (such as primary, standby or backup), which kinds each node may hold, and
+//! current violations (data in a location that the policy does not permit).
 //!
 //! The result is computed from the live objects and shown next to the conditions that the operator
 //! has published. Resources that the user may not list are reported as not checked.
@@ -154,7 +155,8 @@ fn reported_conditions(policy: &ResidencyPolicy) -> Vec<&Condition> {
     .collect()
 }
 
-/// Returns the namespaces whose residency label names this policy.
+/// Returns the namespaces whose residency label names this policy. In those namespaces, the policy
+/// limits what other policies may permit.
 fn limited_namespaces<'a>(
     topology: &'a TopologySnapshot,
     policy: &ResidencyPolicy,
@@ -168,6 +170,7 @@ fn limited_namespaces<'a>(
     limited.map(|(namespace, _)| namespace.as_str()).collect()
 }
 
+/// Counts the nodes in `regions`. Returns `None` if the user may not list nodes.
 fn node_count(topology: &TopologySnapshot, regions: &[&str]) -> Option<usize> {
     let is_inside = |node: &&NodeFacts| {
         locate_node(node, &topology.regions)

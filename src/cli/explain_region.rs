@@ -1,8 +1,9 @@
-//! `kubectl domicile explain region NAME`: shows which nodes belong to a Region, and which stores
-//! have instances on them.
+//! `kubectl domicile explain region NAME`: shows which nodes belong to a `Region` (a named location
+//! for data residency), and which stores (replicated PostgreSQL clusters) have instances on them.
 //!
 //! This module also renders the `--if FILE` dry run for both `explain region` and `explain policy`.
-//! It modifies nothing in the cluster.
+//! The dry run shows the effect of applying the Regions and residency policies in the file, and
+//! modifies nothing in the cluster.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -91,14 +92,18 @@ pub fn to_json(topology: &TopologySnapshot, region: &Region) -> Value {
     json!({ "name": region.name_any(), "jurisdictions": region.spec.jurisdictions, "conditions": ready, "nodes": nodes })
 }
 
-/// A node that matches at least one of a Region's location signals.
+/// A node that matches at least one of a Region's location signals, such as a node label or the
+/// provider ID prefix that the Region requires.
 struct MatchingNode<'a> {
     name: &'a str,
+    /// Why the node is nevertheless not in the Region, or `None` if it is.
     exclusion_reason: Option<String>,
+    /// The stores with an instance on the node, as `namespace/name`.
     stores: Vec<String>,
 }
 
-/// Returns `None` if the user may not list nodes.
+/// Returns the nodes that match the Region fully or partly, or `None` if the user may not list
+/// nodes.
 fn matching_nodes<'a>(
     topology: &'a TopologySnapshot,
     region: &Region,

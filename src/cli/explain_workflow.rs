@@ -1,5 +1,7 @@
-//! `kubectl domicile explain workflow NAME`: shows the workers of each region, whether the
-//! statutory deadlines will be met, and recommended actions.
+//! `kubectl domicile explain workflow NAME`: shows whether a `RightsWorkflow` has enough workers
+//! (the pods that execute privacy requests) to meet the statutory deadlines, and recommends
+//! actions. A pool is the workers of one region, and the ledger is the database of privacy
+//! requests.
 //!
 //! The command reads the workflow and its worker Deployments. If the user may not list Deployments,
 //! only the replica counts are missing.
@@ -178,7 +180,7 @@ fn describe_backlog(status: &RightsWorkflowStatus, now: Timestamp) -> String {
     )
 }
 
-/// Returns the reason, status and message of a condition.
+/// Returns the (reason, status, message) of the condition of type `kind`.
 fn find_condition<'a>(
     status: &'a RightsWorkflowStatus,
     kind: &str,
@@ -187,6 +189,7 @@ fn find_condition<'a>(
     Some((&condition.reason, &condition.status, &condition.message))
 }
 
+/// Returns the table of worker counts: a header, and one row per region.
 fn pool_rows(
     workflow: &RightsWorkflow,
     status: &RightsWorkflowStatus,
@@ -255,7 +258,7 @@ fn recommended_actions(
     );
     let kubectl = format!("kubectl -n {namespace}");
     let has_reason = |kind: &str, reason: &str| {
-        find_condition(status, kind).is_some_and(|(deployed, ..)| deployed == reason)
+        find_condition(status, kind).is_some_and(|(actual, ..)| actual == reason)
     };
     let mut actions = Vec::new();
     if status.conditions.is_empty() {

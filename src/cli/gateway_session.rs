@@ -1,8 +1,9 @@
-//! Connects the CLI to a workflow's gateway or desk, authenticated as a ServiceAccount.
+//! Connects the CLI to the gateway (the HTTPS API for privacy requests) or the desk (the web
+//! console) of a `RightsWorkflow`, authenticated as a ServiceAccount.
 //!
-//! Both are reachable only inside the cluster, so the connection runs through
-//! `kubectl port-forward`. The token is bound to their audience and expires after ten minutes. It
-//! is never printed or written to disk.
+//! Both are reachable only inside the cluster, so the connection runs through `kubectl
+//! port-forward`. The token is bound to their audience and expires after ten minutes. It is never
+//! printed or written to disk.
 
 use std::process::Stdio;
 use std::time::Duration;

@@ -4,9 +4,9 @@
 //! This crate must not depend on the server crates that run only on Linux.
 //!
 //! Commands read their inputs first and render them with pure functions, so that the output can be
-//! tested without a cluster. Inspecting a store requires only read access to the store and its
-//! pods, and requesting an action requires permission to update the store. Errors name the missing
-//! permission.
+//! tested without a cluster. Inspecting a store (a replicated PostgreSQL cluster) requires only
+//! read access to the store and its pods, and requesting an action requires permission to update
+//! the store. Errors name the missing permission.
 
 pub mod attest;
 pub mod backups;

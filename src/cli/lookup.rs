@@ -1,4 +1,6 @@
-//! Fetches the store or workflow that a command names, with a hint if it does not exist.
+//! Fetches the store (`PrivacyDataStore`, a replicated PostgreSQL cluster) or workflow
+//! (`RightsWorkflow`, which processes privacy requests) that a CLI command names, with a hint if it
+//! does not exist.
 
 use kube::{Api, Client, ResourceExt};
 

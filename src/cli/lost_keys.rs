@@ -1,9 +1,10 @@
-//! `kubectl domicile accept-lost-keys WORKFLOW`: lets a workflow continue after its encryption keys
-//! are permanently lost.
+//! `kubectl domicile accept-lost-keys WORKFLOW`: lets a workflow (a `RightsWorkflow`, which
+//! processes privacy requests) continue after the keys that encrypt its stored requests are
+//! permanently lost.
 //!
-//! The command only sets an annotation and waits. The operator generates new keys, and workers
-//! close the requests that can no longer be decrypted. The command requires `--yes`, and the
-//! annotation applies only to the key loss that the command has shown.
+//! The command only sets an annotation and waits. The operator generates new keys, and the
+//! workflow's worker pods close the requests that can no longer be decrypted. The command requires
+//! `--yes`, and the annotation applies only to the key loss that the command has shown.
 
 use std::time::Duration;
 
@@ -99,8 +100,8 @@ pub async fn run(
     ))
 }
 
-/// Returns the annotation value that accepts the current key loss, and a description of the
-/// consequences.
+/// Returns (confirmation code, description): the annotation value that accepts the current key
+/// loss, and a description of the consequences. Fails if the workflow reports no key loss.
 fn describe_key_loss(workflow: &RightsWorkflow) -> anyhow::Result<(String, String)> {
     let status = workflow.status.clone().unwrap_or_default();
     let condition = keys_present_condition(&status.conditions);

@@ -1,4 +1,5 @@
-//! The `kubectl-domicile` binary: the subcommands for users, without the server processes.
+//! The `kubectl-domicile` binary, a kubectl plugin. It has the subcommands for users, without the
+//! server processes that the `domicile` binary adds.
 
 use std::process::ExitCode;
 

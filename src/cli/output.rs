@@ -1,4 +1,5 @@
-//! Output formats (`-o`) shared by the reporting commands.
+//! Defines the `-o text|json` flag that the CLI's reporting commands share, and writes their output
+//! to standard output.
 
 use std::io::{ErrorKind, Write as _};
 

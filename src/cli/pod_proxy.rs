@@ -1,4 +1,4 @@
-//! Queries a pod's HTTP port through the API server's pod proxy.
+//! Lets CLI commands query the HTTP port of a Domicile pod through the API server's pod proxy.
 
 use std::time::Duration;
 
@@ -25,7 +25,8 @@ pub(super) fn proxy_request(
     .body(Vec::new())
 }
 
-/// Fetches `/status` from an instance or a drill's client pod.
+/// Fetches `/status` from the pod of a PostgreSQL instance, or from the pod that generates the load
+/// of a failover drill (a chaos test).
 pub(super) async fn fetch_pod_status<S: DeserializeOwned>(
     client: &Client,
     namespace: &str,
@@ -41,7 +42,8 @@ pub(super) async fn fetch_pod_status<S: DeserializeOwned>(
         })
 }
 
-/// Fetches `/counts` from a gateway.
+/// Fetches `/counts`, the statistics on privacy requests, from a pod of a gateway (the API for
+/// those requests).
 pub(super) async fn fetch_pod_counts(
     client: &Client,
     namespace: &str,
@@ -50,7 +52,8 @@ pub(super) async fn fetch_pod_counts(
     Ok(fetch_json(client, namespace, pod, "/counts").await??)
 }
 
-/// Fails if the request cannot be built or times out. The inner result is the API server's.
+/// Fetches and deserializes `path`. The outer error means that the request could not be built or
+/// timed out. The inner result is the API server's.
 async fn fetch_json<T: DeserializeOwned>(
     client: &Client,
     namespace: &str,

@@ -1,4 +1,5 @@
-//! The runtime, signal handling and exit status that both binaries share.
+//! Sets up the Tokio runtime, signal handling and exit status for the `domicile` and
+//! `kubectl-domicile` binaries.
 
 use std::process::ExitCode;
 use std::time::Duration;

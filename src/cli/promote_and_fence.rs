@@ -1,9 +1,10 @@
-//! `kubectl domicile promote`, `fence` and `unfence`: request a switchover, a forced promotion or
-//! fencing.
+//! `kubectl domicile promote`, `fence` and `unfence`: change the primary of a store (a replicated
+//! PostgreSQL cluster) by a switchover or a forced promotion, or fence one of its instances (stop
+//! PostgreSQL on it and prevent its promotion).
 //!
 //! Each command sets an annotation on the store and waits for the result. The instances perform the
 //! action and reject it if it is unsafe. A forced promotion requires `--yes` and reports the WAL
-//! that would be lost.
+//! that would be lost. A term is an election number, as in Raft: each term has at most one primary.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -79,6 +80,7 @@ pub struct FenceCommand {
 }
 
 impl FenceCommand {
+    /// Runs `fence` if `should_fence` is true, and `unfence` otherwise.
     pub(crate) async fn execute(self, should_fence: bool) -> anyhow::Result<()> {
         let (client, namespace) = self.cluster.connect().await?;
         let text = Box::pin(fence(
@@ -203,7 +205,8 @@ fn render_switchover(
     out
 }
 
-/// Lists the LSN of each instance and the WAL that promoting `target` would discard.
+/// Lists the LSN of each instance and the WAL that promoting the instance `target` would discard.
+/// `statuses` pairs each instance name with its live status, in which `position` is the LSN.
 fn describe_data_loss(statuses: &[(String, Result<Status, FetchError>)], target: &str) -> String {
     let status_lsn = |status: &Status| status.position.as_deref().and_then(parse_lsn);
     let target_lsn = statuses
@@ -261,6 +264,8 @@ fn most_advanced_instance(
         .map(|(_, name)| name.0.clone())
 }
 
+/// Shows the WAL that a forced promotion would lose. With `--yes`, also requests the promotion and
+/// waits for a primary in a later term. Fails if the store has a serving primary.
 async fn force_promote(
     client: Client,
     namespace: &str,

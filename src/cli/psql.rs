@@ -1,4 +1,5 @@
-//! `kubectl domicile psql STORE`: opens a psql session on an instance.
+//! `kubectl domicile psql STORE`: opens a psql session on one instance of a store (a replicated
+//! PostgreSQL cluster), by default the primary.
 //!
 //! The session runs through `kubectl exec`, which provides the terminal and leaves authorization to
 //! the API server. Inside the pod, psql connects over the Unix socket with peer authentication.
@@ -100,6 +101,7 @@ pub(super) fn psql_env(database: &str) -> [String; 4] {
     ]
 }
 
+/// Returns the kubectl arguments that run psql in the instance's pod. `is_terminal` adds `--tty`.
 fn kubectl_exec_args(
     store: &PrivacyDataStore,
     namespace: &str,

@@ -1,4 +1,5 @@
-//! `kubectl domicile report STORE`: collects a support report that is safe to share.
+//! `kubectl domicile report STORE`: collects a support report on a store (a replicated PostgreSQL
+//! cluster) that is safe to share: spec, status, events, metrics, logs, settings and sizes.
 //!
 //! - `sections` collects the contents. A section that cannot be collected is listed with its error.
 //! - [`postgres`] holds the query that runs on each instance.

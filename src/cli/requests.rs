@@ -1,10 +1,12 @@
-//! `kubectl domicile requests [WORKFLOW [REQUEST]]`: shows privacy requests by state, target and
-//! deadline, or the evidence for one request.
+//! `kubectl domicile requests [WORKFLOW [REQUEST]]`: shows the privacy requests (such as erasure
+//! and access requests) of a `RightsWorkflow` by state, deadline and target (a system that holds
+//! personal data). For one request, it shows the evidence: what was done at each target, and how
+//! that was verified.
 //!
-//! Counts come from a gateway through the API server's pod proxy. If the user may not use the
-//! proxy, they come from the workflow's status, which can be 30 seconds old. Single requests,
-//! exports and the audit log are read from the gateway's API as a ServiceAccount. The output never
-//! shows a data subject's identifiers.
+//! Counts come from a gateway (the workflow's HTTPS API) through the API server's pod proxy. If the
+//! user may not use the proxy, they come from the workflow's status, which can be 30 seconds old.
+//! Single requests, exports (the data that answers an access request) and the audit log are read
+//! from the gateway's API as a ServiceAccount. The output never shows a data subject's identifiers.
 
 mod download;
 mod evidence;
@@ -173,6 +175,7 @@ pub async fn save_audit_log(
     file: &Path,
     format: OutputFormat,
 ) -> anyhow::Result<String> {
+    // `record` is the API's name for the audit log.
     let bytes = download::save_to_file(gateway, "/v1/record", file).await?;
     let path = file.display();
     Ok(format.render(
@@ -233,7 +236,7 @@ async fn fetch_counts(
     Err(last_error)
 }
 
-/// Returns the type, status and message of each unhealthy condition, most important first and
+/// Returns the (type, status, message) of each unhealthy condition, most important first and
 /// without duplicate messages.
 fn unhealthy_conditions(workflow: &RightsWorkflow) -> Vec<(&str, &str, &str)> {
     let workflow_conditions = workflow.status.as_ref().map_or(&[][..], |s| &s.conditions);

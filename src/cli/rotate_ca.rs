@@ -1,8 +1,9 @@
-//! `kubectl domicile rotate-authority` (alias `rotate-ca`): starts a rotation of a store's CA.
+//! `kubectl domicile rotate-authority` (alias `rotate-ca`): starts a rotation of the certificate
+//! authority (CA) that signs the TLS certificates of a store (a replicated PostgreSQL cluster).
 //!
 //! The command only sets an annotation. The operator then performs the rotation as fast as the
-//! instances and the client grace period allow. The command fails if a rotation is already in
-//! progress.
+//! instances and the grace period for clients to load the new CA (`--clients-have`) allow. The
+//! command fails if a rotation is already in progress.
 
 use std::time::Duration;
 

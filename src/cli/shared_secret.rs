@@ -1,5 +1,6 @@
-//! `kubectl domicile shared-secret`: prints the Secret that a multi-cluster store needs in every
-//! Kubernetes cluster.
+//! `kubectl domicile shared-secret`: prints the Secret that a store (a replicated PostgreSQL
+//! cluster) needs in every Kubernetes cluster if it spans several. The Secret holds the store's CA,
+//! a seed from which passwords are derived, and any existing passwords.
 //!
 //! The command modifies nothing. For an existing store it reuses the CA and the passwords, so that
 //! clients keep working.

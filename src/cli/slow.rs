@@ -1,5 +1,5 @@
-//! `kubectl domicile slow STORE`: shows the statements with the highest total execution time, from
-//! `pg_stat_statements`.
+//! `kubectl domicile slow STORE`: shows the SQL statements with the highest total execution time on
+//! one instance of a store (a replicated PostgreSQL cluster), from `pg_stat_statements`.
 //!
 //! Literals and comments are removed from every statement before it is shown.
 
@@ -19,7 +19,8 @@ use super::postgres_query::{InstanceArgs, query_json};
 use super::sql_redaction;
 use super::text_table::format_table;
 
-/// The database in which the instance manager exposes the statistics functions.
+/// The database in which the instance manager (the process that runs PostgreSQL in each pod)
+/// exposes the statistics functions.
 pub const STATS_DATABASE: &str = "postgres";
 
 /// Checks that `pg_stat_statements` is loaded and that its functions are installed.
@@ -87,6 +88,8 @@ pub struct StatementStats {
     slowest: Vec<Statement>,
 }
 
+/// One row of `pg_stat_statements`. `milliseconds` is the total execution time of all calls, and
+/// `text` is not redacted yet.
 #[derive(Clone, Debug, Deserialize)]
 struct Statement {
     role: String,

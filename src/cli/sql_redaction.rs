@@ -1,4 +1,5 @@
-//! Removes literals and comments from SQL text, because both can contain personal data.
+//! Removes literals and comments from the SQL text that `kubectl domicile slow` prints, because
+//! both can contain personal data.
 //!
 //! `pg_stat_statements` replaces most constants with parameters such as `$1`, but it keeps comments
 //! and sometimes constants. This module follows PostgreSQL's lexical rules and does not parse the
@@ -76,7 +77,7 @@ fn is_escape_string(before: &str) -> bool {
 }
 
 /// Returns the text after the closing quote, or an empty string if there is none. A doubled quote
-/// does not close the token.
+/// does not close the token. `escapes` is whether a backslash escapes the next character.
 fn skip_quoted(text: &str, quote: char, escapes: bool) -> &str {
     let mut chars = text.char_indices().peekable();
     while let Some((_, c)) = chars.next() {

@@ -1,4 +1,6 @@
-//! `kubectl domicile status STORE`: shows the placement, role and replication lag of each instance.
+//! `kubectl domicile status STORE`: shows the placement, role and replication lag of each instance
+//! of a store (a replicated PostgreSQL cluster). A term in the output is an election number, as in
+//! Raft: each term has at most one primary.
 //!
 //! Lag is read from the primary through the API server's pod proxy. If the user may not use the
 //! proxy, everything else is still shown.

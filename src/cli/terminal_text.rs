@@ -1,4 +1,5 @@
-//! Builds terminal output from untrusted text.
+//! Builds the CLI's terminal output from untrusted text, such as spreadsheet cells and error
+//! messages, by replacing the characters that could manipulate the terminal.
 
 /// A buffer of sanitized lines. Control characters and Unicode bidirectional marks are replaced, so
 /// that untrusted text cannot add lines, move the cursor or reorder characters.

@@ -1,5 +1,8 @@
-//! Loads the objects that `explain policy` and `explain region` need, and finds residency
-//! violations among them.
+//! Loads the Kubernetes objects that `kubectl domicile explain policy` and `explain region` need,
+//! and finds residency violations among them: stores (PostgreSQL clusters), workflows (privacy
+//! request services) and pods in a location that a `ResidencyPolicy` does not permit. A namespace
+//! is "limited" by the policy that its residency label names: other policies cannot permit more
+//! there.
 //!
 //! Permissions and node locations are computed from the live objects with the residency rules, not
 //! taken from the operator's status. Resources that the user may not list are `None` and are
@@ -24,7 +27,7 @@ pub struct ScheduledPod {
     pub namespace: String,
     pub name: String,
     pub node: String,
-    /// Whether the pod has the store label.
+    /// Whether the pod belongs to a store, according to its labels.
     pub is_store_pod: bool,
 }
 
@@ -186,6 +189,8 @@ impl TopologySnapshot {
         violations
     }
 
+    /// Returns a message for each pod that runs in a namespace limited by `policy`, on a node that
+    /// the policy does not permit.
     fn pod_violations(
         &self,
         policy: &ResidencyPolicy,
@@ -238,8 +243,8 @@ impl TopologySnapshot {
         policies.flat_map(|p| topology.violations(p)).collect()
     }
 
-    /// Explains why a node is in no Region by listing the mismatched signals of each partially
-    /// matching Region.
+    /// Explains why a node is in no Region by listing the mismatched signals (such as node labels
+    /// and the provider ID) of each partially matching Region.
     #[must_use]
     pub fn explain_no_region(&self, node: &NodeFacts) -> String {
         let mut near_misses: Vec<String> = Vec::new();

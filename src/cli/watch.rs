@@ -1,4 +1,5 @@
-//! Waits for an object to reach a state.
+//! Lets a CLI command wait until a Kubernetes object meets a condition, for longer than the
+//! client's read timeout allows a single watch to stay idle.
 
 use std::fmt::Debug;
 use std::time::Duration;
@@ -8,10 +9,12 @@ use kube::{Api, Resource};
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
-/// How long the client waits for data from the API server. It also ends a watch on an object that does not change.
+/// How long the client waits for data from the API server. It also ends a watch on an object that
+/// does not change.
 pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Like [`wait::await_condition`], but restarts a watch that [`READ_TIMEOUT`] has ended. The caller limits the total time.
+/// Like [`wait::await_condition`], but restarts a watch that [`READ_TIMEOUT`] has ended. The caller
+/// limits the total time.
 pub(super) async fn await_condition<K>(
     api: Api<K>,
     name: &str,

@@ -1,4 +1,6 @@
-//! The JSON output of `kubectl domicile attest`, and of `verify` for attestations.
+//! Builds the JSON output of `kubectl domicile attest`, and of `verify` for attestations. An
+//! attestation is a signed statement of where the data of a store (a replicated PostgreSQL cluster)
+//! was observed, and one entry of that store's hash chain.
 
 use std::path::Path;
 
@@ -20,8 +22,8 @@ pub(super) fn list(verified: &[VerifiedAttestation]) -> Value {
     json!({ "items": items })
 }
 
-/// Returns the latest attestation. `findings` and `unobserved` have the form in which they were
-/// signed.
+/// Returns the latest attestation. `findings` (the observed data locations) and `unobserved` (the
+/// data that was not observed) have the form in which they were signed.
 pub(super) fn latest(verified: &[VerifiedAttestation]) -> Value {
     let (Some(first), Some(last)) = (verified.first(), verified.last()) else {
         return Value::Null;

@@ -1,4 +1,8 @@
-//! The JSON output of `kubectl domicile backups`.
+//! Builds the JSON output of `kubectl domicile backups`: the recovery windows, base backups and
+//! last restore test of a store (a replicated PostgreSQL cluster), or a summary of several stores.
+//!
+//! In the store's status, `last_drill` is the last restore test (an automated trial restore),
+//! `wanted` the base backup in progress, and `spans` the recovery windows.
 
 use kube::ResourceExt as _;
 use serde_json::{Value, json};
@@ -95,6 +99,8 @@ fn backup_state(store: &PrivacyDataStore) -> (Option<bool>, Option<&str>) {
     }
 }
 
+/// Describes a restore, including the erasures of personal data that it repeated because they were
+/// made after the recovery target.
 fn restore_json(record: &RestoreRecord) -> Value {
     json!({
         "store": record.store,

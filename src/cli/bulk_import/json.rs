@@ -1,4 +1,6 @@
-//! The JSON output of `kubectl domicile file`. It never includes sample values, because scripts tend to log their output.
+//! Builds the JSON output of `kubectl domicile file`, which submits a privacy request for each row
+//! of a spreadsheet. The output never includes sample values, because scripts tend to log their
+//! output.
 
 use std::path::Path;
 
@@ -9,7 +11,8 @@ use super::submission::SubmissionReport;
 use domicile_table::ParsedSpreadsheet;
 use domicile_table::columns::{Column, ColumnRole};
 
-/// Returns the preview and, after a submission, its totals and the path of the results file.
+/// Returns the preview of the spreadsheet. If requests were submitted, `submission` holds the
+/// report and the path of the results file, and the document includes the totals and that path.
 pub(super) fn document(
     file: &str,
     parsed: &ParsedSpreadsheet,

@@ -1,4 +1,7 @@
-//! Renders the preview of a spreadsheet and the summary after submission. Only the samples contain identifiers.
+//! Renders the text output of `kubectl domicile file`, which submits a privacy request for each row
+//! of a spreadsheet: a preview before the submission, and a summary after it.
+//!
+//! Only the preview's sample values contain identifiers of data subjects, such as email addresses.
 
 use std::path::Path;
 
@@ -13,7 +16,8 @@ use domicile_table::summary::ImportSummary;
 /// Maximum number of distinct errors in the preview. The results file lists all of them.
 const MAX_ERROR_GROUPS: usize = 20;
 
-/// Formats an ambiguity with the flags that resolve it.
+/// Formats an ambiguity (a question about how to read the spreadsheet, which the user must answer)
+/// with the flags that resolve it.
 pub fn format_ambiguity(ambiguity: &Ambiguity) -> String {
     let shell_quote = |value: &str| {
         let is_safe = |b: u8| b.is_ascii_alphanumeric() || b"-_=.:".contains(&b);

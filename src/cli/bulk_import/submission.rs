@@ -1,4 +1,5 @@
-//! Submits the requests of a spreadsheet to a gateway in batches, with retries.
+//! Submits the privacy requests that `kubectl domicile file` has read from a spreadsheet to a
+//! gateway (the HTTPS API for privacy requests), in batches and with retries.
 //!
 //! Each request has an idempotency key derived from its row, so an interrupted import can be run
 //! again without creating duplicates.
@@ -57,7 +58,8 @@ pub struct SubmissionReport {
     pub stopped: Option<String>,
 }
 
-/// Submits `requests` in batches through `send`, and stops at the first batch that fails.
+/// Submits `requests`, each paired with its row number, in batches through `send`. Stops at the
+/// first batch that fails.
 pub async fn submit_all(
     requests: &[(u32, &ImportedRequest)],
     options: &SubmitOptions<'_>,
@@ -165,7 +167,8 @@ async fn send_with_retry(
     }
 }
 
-/// Converts the gateway's result for one request into the row's entry in the results file.
+/// Converts the gateway's result for one request into the row's entry in the results file, where
+/// "filed" means submitted.
 fn parse_outcome(result: &Value) -> RowOutcome {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let reference = text(&result["id"]);
@@ -200,6 +203,7 @@ fn parse_outcome(result: &Value) -> RowOutcome {
 /// A gateway session that is reopened after a failure and before its token expires.
 pub struct ReconnectingSession<O> {
     open: O,
+    /// The open session, and the time at which it was opened.
     cached: Mutex<Option<(GatewaySession, Instant)>>,
 }
 

@@ -1,4 +1,5 @@
-//! Describes the impact of a drill, asks the user for confirmation, and builds the `FailoverDrill`
+//! Prepares a failover drill (a chaos test of one PostgreSQL cluster) for `kubectl domicile drill`:
+//! describes its impact, asks the user for confirmation, and builds the `FailoverDrill` resource
 //! from the flags.
 
 use anyhow::Context as _;
@@ -76,7 +77,8 @@ fn is_yes(input: &str) -> bool {
     ["y", "yes"].contains(&input.trim().to_lowercase().as_str())
 }
 
-/// Builds the `FailoverDrill` that the flags describe.
+/// Builds the `FailoverDrill` that the flags describe. In its spec, `writesAgainSeconds` is the
+/// recovery time objective (RTO), and `spike` is the burst of synthetic erasure requests.
 pub(super) fn build_drill(store: &str, args: &DrillArgs) -> anyhow::Result<FailoverDrill> {
     // Deserialize from JSON, so that all other fields get their defaults.
     let mut spec = json!({

@@ -1,7 +1,9 @@
-//! Monitors a running drill, and stops it when the user presses Ctrl-C.
+//! Follows a running failover drill (a chaos test of one PostgreSQL cluster, the store) for
+//! `kubectl domicile drill`, and stops the drill when the user presses Ctrl-C.
 //!
-//! The monitor watches the FailoverDrill and the store, and polls the drill's client pod. It runs
-//! no step of the drill itself, so the store is unaffected if this process dies.
+//! The monitor watches the FailoverDrill and the store, and polls the drill's client pod, which
+//! generates the write load. It runs no step of the drill itself, so the store is unaffected if
+//! this process dies.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Displays drill progress. A terminal is redrawn in place, and a pipe gets one line per change.
+//! Displays the progress of a failover drill (a chaos test of one PostgreSQL cluster) for `kubectl
+//! domicile drill`. A terminal is redrawn in place, and a pipe gets one line per change.
 
 use std::io::Write as _;
 
@@ -59,6 +60,8 @@ impl Screen {
         }
     }
 
+    /// Returns the text that brings the output up to date: a full redraw for a terminal, and
+    /// otherwise the persistent lines that have changed.
     fn next_frame(&mut self, status_lines: &[StatusLine]) -> String {
         let format_line = |status_line: &StatusLine| format!("{}\n", status_line.render());
         match self {

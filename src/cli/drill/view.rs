@@ -1,7 +1,12 @@
-//! Formats the live status and the final result of a drill. Performs no I/O.
+//! Formats the live status and the final result of a failover drill (a chaos test of one PostgreSQL
+//! cluster) for `kubectl domicile drill`. Performs no I/O.
 //!
 //! The output consists of [`StatusLine`]s. A terminal shows all of them, and a pipe only the
 //! persistent ones.
+//!
+//! In the drill's status, `broken` names the primary into which the fault was injected,
+//! `gap_millis` is the write downtime, and `doubled` counts duplicates. The client pod is the pod
+//! that generates the drill's write load.
 
 use std::fmt::Write as _;
 
@@ -271,6 +276,7 @@ pub(super) fn result_json(drill: &FailoverDrill) -> Value {
     json!({ "namespace": drill.namespace(), "name": drill.name_any(), "spec": drill.spec, "status": drill.status })
 }
 
+/// Returns the final lines for the commit counts and, if a fault was injected, for the downtime.
 fn measurement_lines(
     measured: &DrillMeasured,
     fault_injected: bool,

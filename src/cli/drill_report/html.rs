@@ -1,10 +1,13 @@
-//! Renders a drill report as a self-contained HTML page with no scripts or external resources.
+//! Renders the report of a failover drill (a chaos test of one PostgreSQL cluster) as a
+//! self-contained HTML page with no scripts or external resources.
 //!
-//! The page embeds its signed records. Rendering is deterministic, so that `verify` can render the
-//! records again and compare the result byte for byte. All user-supplied text is escaped.
+//! The page embeds its signed records. Rendering is deterministic, so that `kubectl domicile
+//! verify` can render the records again and compare the result byte for byte. All user-supplied
+//! text is escaped.
 //!
-//! Markup, style sheet and number formats are shared by all layouts, so changing them makes
-//! existing pages fail verification.
+//! A layout is a numbered version of the page's wording, named in the page's generator tag. Markup,
+//! style sheet and number formats are shared by all layouts, so changing them makes existing pages
+//! fail verification.
 
 use std::fmt::Write as _;
 
@@ -25,7 +28,9 @@ const HTML_PREAMBLE: &str = r#"<!doctype html>
 <meta http-equiv="Content-Security-Policy" content="default-src 'none'; style-src 'unsafe-inline'">
 <meta name="viewport" content="width=device-width">
 "#;
+/// The markup before and after the value of the generator tag.
 const GENERATOR_DELIMITERS: (&str, &str) = ("<meta name=\"generator\" content=\"", "\">\n");
+/// The markup before and after the embedded signed records.
 const RECORD_DELIMITERS: (&str, &str) = ("<pre id=\"record\">", "</pre>");
 const STYLE: &str = include_str!("page.css");
 

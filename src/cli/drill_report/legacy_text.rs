@@ -1,6 +1,8 @@
-//! The wording of HTML drill reports in layout 1, whose generator tag has no layout number.
+//! The wording of layout 1, the first released version of the HTML report of a failover drill (a
+//! chaos test of one PostgreSQL cluster). The generator tag of these pages has no layout number.
 //!
-//! Frozen: it is used only to verify existing pages, byte for byte. The pages in `testdata/layout-1` pin it.
+//! Frozen: `kubectl domicile verify` uses it only to render existing pages again and compare them
+//! byte for byte. The pages in `testdata/layout-1` pin it.
 
 use super::wording::Wording;
 

@@ -1,7 +1,12 @@
-//! The contents of a drill report, shared by the text and HTML renderers.
+//! Derives the contents of the report of a failover drill (a chaos test of one PostgreSQL cluster)
+//! for the text and HTML renderers: headline, objectives, failover timeline and run details.
 //!
-//! Everything is derived from the signed record. An objective that the drill did not check is
-//! reported as not measured, never as met.
+//! Everything is derived from the record of the run that the operator signed. An objective that the
+//! drill did not check is reported as not measured, never as met.
+//!
+//! In the record, `broken` names the primary into which the fault was injected, `gap_millis` is the
+//! write downtime, `doubled` counts duplicates, `copies` lists the instances, `spike` is the burst
+//! of synthetic erasure requests, and `left` counts data subjects that were not erased.
 
 use jiff::SignedDuration;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
@@ -18,7 +23,7 @@ pub(super) struct ReportModel<'a> {
     pub(super) report: &'a VerifiedReport,
     /// The latest earlier report with the same settings.
     pub(super) baseline: Option<&'a VerifiedReport>,
-    /// The wording of the layout that is rendered.
+    /// The texts of the report layout (version) that is rendered.
     pub(super) wording: &'static Wording,
 }
 

@@ -1,4 +1,5 @@
-//! Renders drill reports as plain text.
+//! Renders the report of a failover drill (a chaos test of one PostgreSQL cluster) as plain text
+//! for `kubectl domicile drill-report`, and the table of the drill's retained reports.
 
 use jiff::SignedDuration;
 

@@ -1,5 +1,5 @@
-//! Charts the per-second throughput and latency of a drill, as sparklines for the terminal and as
-//! SVG paths for HTML.
+//! Charts the per-second commit throughput and latency in the report of a failover drill (a chaos
+//! test of one PostgreSQL cluster), as sparklines for the terminal and as SVG paths for HTML.
 
 use std::fmt::Write as _;
 
@@ -104,6 +104,8 @@ impl<'a> TimeSeries<'a> {
         self.samples.len().div_ceil(width.max(1)).max(1)
     }
 
+    /// Draws at most `width` columns. `height` maps the samples of one column to a value from 0 to
+    /// 1.
     fn sparkline(&self, width: usize, height: impl Fn(&[Second]) -> f64) -> String {
         let block = |samples: &[Second]| {
             let height = height(samples) * 8.0;

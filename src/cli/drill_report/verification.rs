@@ -1,4 +1,9 @@
-//! Verifies exported drill reports (JSON or HTML) offline.
+//! Verifies exported reports (JSON or HTML) of a failover drill (a chaos test of one PostgreSQL
+//! cluster) offline, for `kubectl domicile verify`.
+//!
+//! It checks the signatures and the hash chain of the records, and that an HTML page shows exactly
+//! what its embedded records state. `anchors` holds the keys and hashes that the user supplied with
+//! `--key`, `--head` and `--since`.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -14,8 +19,8 @@ use domicile_operator::drills::status;
 use domicile_rules::drill::reports::{self, FORMAT, ReportFile, VerifiedReport};
 use domicile_rules::residency::attestation::chain::TrustAnchors;
 
-/// Returns whether `text` looks like an HTML or JSON drill report, as opposed to an attestation
-/// export.
+/// Returns whether `text` looks like an HTML or JSON drill report, as opposed to an export of
+/// residency attestations, which `verify` also accepts.
 pub(crate) fn is_drill_report(text: &str) -> bool {
     text.trim_start().starts_with('<') || text.contains(FORMAT)
 }

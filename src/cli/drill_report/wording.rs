@@ -1,13 +1,14 @@
-//! The wording of drill reports.
+//! The sentences and labels in the report of a failover drill (a chaos test of one PostgreSQL
+//! cluster). A layout is a numbered version of this wording.
 //!
-//! `verify` renders an HTML report again and compares it byte for byte, so the wording of a
-//! released layout can never change. To reword a report, freeze a copy of [`CURRENT`] as
-//! [`super::legacy_text`] does, and give new pages the next layout number in [`super::html`].
+//! `kubectl domicile verify` renders an HTML report again and compares it byte for byte, so the
+//! wording of a released layout can never change. To reword a report, freeze a copy of [`CURRENT`]
+//! as [`super::legacy_text`] does, and give new pages the next layout number in [`super::html`].
 
 use domicile_api::failover_drill::FaultKind;
 
-/// The texts that differ between layouts. `{name}` is a placeholder for [`fill`]. Headings, labels and `signed_note` are written into
-/// the page unescaped.
+/// The texts that differ between layouts. `{name}` is a placeholder for [`fill`]. Headings, labels
+/// and `signed_note` are written into the page unescaped.
 #[derive(Debug)]
 pub(super) struct Wording {
     // Faults.

@@ -1,4 +1,5 @@
-//! The JSON output of `kubectl domicile explain STORE`.
+//! Builds the JSON output of `kubectl domicile explain STORE`: the conditions and quorum of a store
+//! (a replicated PostgreSQL cluster), and what would happen if an instance, zone or region failed.
 
 use std::collections::BTreeMap;
 
@@ -87,6 +88,8 @@ fn instance_names<'a>(voters: impl IntoIterator<Item = &'a Voter>) -> Vec<&'a st
         .collect()
 }
 
+/// Describes the voters, which elect the primary, and the synchronous standbys. A witness is a
+/// voter without data, and `acks` is the number of standbys that a commit waits for.
 fn quorum_json(status: &PrivacyDataStoreStatus, config: &Configuration<Voter>) -> Value {
     json!({
         "voters": instance_names(&config.voters),
@@ -99,6 +102,7 @@ fn quorum_json(status: &PrivacyDataStoreStatus, config: &Configuration<Voter>) -
     })
 }
 
+/// Describes what would happen if all instances in `domain` failed.
 fn scenario_json(
     status: &PrivacyDataStoreStatus,
     config: &Configuration<Voter>,

@@ -1,8 +1,8 @@
-//! The query that collects an instance's PostgreSQL settings, sizes and session activity for the
-//! support report.
+//! The query that collects the settings, sizes and session activity of one PostgreSQL instance for
+//! the support report of `kubectl domicile report`.
 //!
 //! It selects no statement text, client details, user-defined string settings or
-//! application-defined names. Tables appear by OID, which the store's owner can resolve with
+//! application-defined names. Tables appear by OID, which the database's owner can resolve with
 //! `select 16391::regclass`.
 
 /// Runs in the application database. Only two string settings are included, because only those are

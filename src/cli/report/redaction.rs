@@ -1,4 +1,5 @@
-//! Redacts objects, logs and metrics for the support report.
+//! Removes sensitive data from the support report that `kubectl domicile report` collects on a
+//! store (a replicated PostgreSQL cluster): from its spec and status, and from its logs.
 //!
 //! Anything that might be sensitive is omitted. The report marks the omission, and the store's
 //! owner can still look up the original.
@@ -116,8 +117,9 @@ pub fn redact_values(text: &str, values: &[String]) -> String {
     text
 }
 
-/// Returns the names of declared roles and databases, which can be names of people. The application
-/// database and its owner are exempt, because they are nearly always generic.
+/// Returns the names of the roles and databases that the store's spec declares, and of the
+/// databases that remain after their removal from the spec. These can be names of people. The
+/// application database and its owner are exempt, because they are nearly always generic.
 #[must_use]
 pub fn sensitive_names(store: &PrivacyDataStore) -> BTreeSet<&str> {
     let (spec, application) = (&store.spec, &store.spec.database);

@@ -1,5 +1,5 @@
-//! Collects the sections of a support report from the API server and, through it, from each
-//! instance.
+//! Collects the sections of the support report that `kubectl domicile report` writes on a store (a
+//! replicated PostgreSQL cluster), from the API server and, through it, from each instance.
 //!
 //! A failure in one section never prevents the others from being collected.
 
@@ -40,6 +40,7 @@ impl Section {
     }
 }
 
+/// Collects the sections on the store as a whole, followed by those on each instance.
 pub(super) async fn collect_all(
     client: &Client,
     namespace: &str,
@@ -67,6 +68,7 @@ pub(super) async fn collect_all(
     sections
 }
 
+/// Collects the PostgreSQL state, metrics and logs of one instance.
 async fn collect_instance(
     client: &Client,
     namespace: &str,
@@ -127,6 +129,8 @@ async fn fetch_metrics(client: &Client, namespace: &str, pod: &str) -> anyhow::R
     ))
 }
 
+/// Returns the redacted end of a pod's log. `previous` selects the log from before the container's
+/// last restart.
 async fn fetch_log(
     client: &Client,
     namespace: &str,

@@ -1,4 +1,5 @@
-//! Downloads the export of an access request, or the audit log, from a gateway.
+//! Downloads a file from a gateway (the HTTPS API for privacy requests) for `kubectl domicile
+//! requests`: the export of a data subject's data that answers an access request, or the audit log.
 //!
 //! The file is readable only by the current user and is removed if the download fails. An existing
 //! file is never overwritten.

@@ -1,7 +1,10 @@
-//! Renders the evidence of a step as indented text.
+//! Renders the evidence of a step as indented text, for `kubectl domicile requests`. A step is the
+//! work for one privacy request in one system, and its evidence is a JSON object that records what
+//! was done and how it was verified.
 //!
-//! Connectors and later releases may add keys, so every entry is shown, under a label derived from its key if it has no label of its own.
-//! Names of tables, topics and key patterns are shown unchanged.
+//! Connectors (the drivers for each type of system) and later releases may add keys, so every entry
+//! is shown, under a label derived from its key if it has no label of its own. Names of tables,
+//! topics and key patterns are shown unchanged.
 
 use domicile_ledger::evidence_labels::{
     format_inline, format_unix_time, has_fields, label, sorted_fields,
@@ -28,6 +31,7 @@ pub(super) fn render(evidence: &Map<String, Value>) -> Vec<String> {
         .collect()
 }
 
+/// Renders one entry of the evidence, with special formats for times, erasures and counts.
 fn render_field(key: &str, value: &Value) -> Vec<String> {
     let title = label(key, value);
     if let Some(time) = format_unix_time(key, value) {

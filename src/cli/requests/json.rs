@@ -1,6 +1,10 @@
-//! The JSON output of `kubectl domicile requests`.
+//! Builds the JSON output of `kubectl domicile requests`, which shows the privacy requests of a
+//! `RightsWorkflow`. A target is a system that holds personal data, a step is the work for one
+//! request at one target, and an omission is data in a target that the configured erasure rules do
+//! not cover.
 //!
-//! Fields are listed explicitly, so that a field added to the gateway's API does not appear here unreviewed.
+//! Fields are listed explicitly, so that a field added to the gateway's API (the HTTPS API for
+//! privacy requests) does not appear here unreviewed.
 
 use std::path::Path;
 
@@ -73,6 +77,9 @@ fn counts_json(counts: &RequestCounts) -> Value {
     })
 }
 
+/// Returns the step counts of one target. `settling` steps await a second verification of their
+/// erasure, `escalated` steps are failing close to their deadline, `retired` means that the target
+/// was removed from the workflow, and `heldUp` is an error that blocks all of its steps.
 fn target_json(target: &TargetCounts) -> Value {
     json!({
         "target": target.target,
@@ -90,7 +97,8 @@ fn target_json(target: &TargetCounts) -> Value {
     })
 }
 
-/// Returns one request, with its evidence as the connectors recorded it.
+/// Returns one request, with the evidence (the record of what was done and verified) of each step
+/// unchanged.
 pub(super) fn request(request: &Request) -> Value {
     let decision = request.decision.as_ref();
     let decision = decision.map(
@@ -112,6 +120,8 @@ pub(super) fn request(request: &Request) -> Value {
     })
 }
 
+/// Returns one step.
+/// `until` is the time by which the erased data is also gone from files, replicas and backups.
 fn step_json(step: &Step) -> Value {
     json!({
         "target": step.target,

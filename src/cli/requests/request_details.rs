@@ -1,6 +1,9 @@
-//! Renders one privacy request with its state and evidence for each target.
+//! Renders one privacy request as text for `kubectl domicile requests WORKFLOW REQUEST`: its state,
+//! its deadline and its steps. A step is the work at one target (a system that holds personal
+//! data), and its evidence records what was done there and how it was verified.
 //!
-//! The gateway's response contains no personal data of the data subject.
+//! The request, as the gateway (the HTTPS API) returns it, contains no personal data of the data
+//! subject.
 
 use jiff::Timestamp;
 
@@ -75,7 +78,8 @@ pub fn secret_warnings(request: &Request) -> String {
     out.into_string()
 }
 
-/// Describes data that the rules do not cover, and whether that omission is accepted.
+/// Describes an omission (data in a target that the configured erasure rules do not cover), and
+/// whether a user has accepted it.
 fn describe_omission(omission: &Omission) -> String {
     let about = &omission.about;
     match (&omission.accepted, &omission.detail) {
@@ -97,6 +101,7 @@ pub(super) fn format_acceptance(accepted: &Acceptance) -> String {
 }
 
 /// Describes the outcome of a step, or its state and last failure if it has not finished.
+/// `until` is the time by which the erased data is also gone from files, replicas and backups.
 fn describe_step(step: &Step) -> String {
     match (&step.outcome, &step.last_failure) {
         (Some(outcome), _) => {

@@ -1,5 +1,10 @@
-//! Renders the requests of one workflow by state and by target, with the cause for each failing
-//! target.
+//! Renders the text output of `kubectl domicile requests WORKFLOW`: the privacy requests of one
+//! `RightsWorkflow` by state and by target (a system that holds personal data), with the cause for
+//! each failing target.
+//!
+//! The counts come from a gateway (the workflow's HTTPS API), which reads the ledger (the database
+//! of requests). A step is the work for one request at one target. An omission is data in a target
+//! that the configured erasure rules do not cover.
 
 use jiff::Timestamp;
 use kube::ResourceExt;
@@ -58,6 +63,9 @@ pub fn render(snapshot: &RequestsSnapshot, now: Timestamp) -> String {
     out.into_string()
 }
 
+/// Writes the tables of requests by state and of steps by target. `settling` steps await a second
+/// verification of their erasure, `raised` steps are failing close to their deadline, and `parked`
+/// steps await the approval of their request.
 fn write_counts(out: &mut TerminalText, counts: &RequestCounts, now: Timestamp) {
     out.push_line(format!(
         "  open     {}, next deadline {}",
@@ -159,8 +167,9 @@ fn target_problems(
     )]
 }
 
-/// Returns the curl command that retires a target. Users paste it into a shell, so it is `None`
-/// unless the name contains only characters that are valid in a target name.
+/// Returns the curl command that retires a target, so that requests stop waiting for it. Users
+/// paste it into a shell, so it is `None` unless the name contains only characters that are valid
+/// in a target name.
 fn retire_command(target: &str, snapshot: &RequestsSnapshot) -> Option<String> {
     let is_safe = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-';
     let service = names::rights::gateway_service(&snapshot.workflow.name_any());
@@ -206,6 +215,9 @@ fn write_manual_actions(out: &mut TerminalText, counts: &RequestCounts) {
     }
 }
 
+/// Lists the problems that workers found when they checked the erasure rules against the targets.
+/// `weight` is the severity: `fails` is an error, `leaves-out` an omission, and anything else
+/// advice.
 fn write_findings(out: &mut TerminalText, counts: &RequestCounts) {
     for finding in &counts.findings {
         let severity = match (finding.weight.as_str(), &finding.accepted, &finding.about) {

@@ -1,5 +1,9 @@
-//! Renders a table with one row per workflow, including the main reason why its requests are not
+//! Renders the table that `kubectl domicile requests` prints without arguments: one row per
+//! `RightsWorkflow`, with the numbers of its privacy requests and the main reason why they are not
 //! completing.
+//!
+//! A target is a system that holds personal data, and a step is the work for one request at one
+//! target.
 
 use kube::ResourceExt;
 
@@ -77,7 +81,8 @@ pub(super) fn summary_counts(snapshot: &RequestsSnapshot) -> [Option<u64>; 4] {
     }
 }
 
-/// Returns the number of steps that cannot make progress at a target.
+/// Returns the number of steps that cannot make progress at a target. For a target that was removed
+/// from the workflow (`retired`), these are all incomplete steps.
 fn failing_steps(target: &TargetCounts) -> u64 {
     if target.retired {
         target.pending_steps()
@@ -111,6 +116,7 @@ pub(super) fn main_problem(snapshot: &RequestsSnapshot) -> Option<String> {
         .or_else(|| from_counts(pending_manual_action))
 }
 
+/// Returns the error of a failing target, preferring one that blocks all of its steps (`held_up`).
 fn target_problem(counts: &RequestCounts) -> Option<String> {
     let blocked = counts.targets.iter().find_map(|t| {
         let failure = t.held_up.as_ref()?;
@@ -124,6 +130,7 @@ fn target_problem(counts: &RequestCounts) -> Option<String> {
     })
 }
 
+/// Returns the most serious problem with a target's erasure rules that needs a user's action.
 fn rule_problem(counts: &RequestCounts) -> Option<String> {
     let serious = counts.findings.iter().filter(|f| f.needs_action());
     let worst = serious.min_by_key(|f| f.weight != "fails")?;
