@@ -1,4 +1,6 @@
-//! A growable bit set of commit numbers. A million commits take 125 kB.
+//! A growable bit set, in which the drill client (the load generator of a failover drill, a chaos
+//! test of one PostgreSQL cluster) tracks the sequence numbers of its commits. A million commits
+//! take 125 kB.
 
 const WORD_BITS: u64 = u64::BITS as u64;
 

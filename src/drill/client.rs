@@ -1,7 +1,13 @@
-//! Runs the phases of a drill client (prepare, apply load, verify) and reports their progress.
+//! Runs the phases of the drill client and reports their progress. The drill client is the pod that
+//! generates load during a failover drill (a chaos test of one PostgreSQL cluster): it prepares its
+//! tables, commits rows while the operator injects a fault, and then verifies that no acknowledged
+//! commit is lost or duplicated.
 //!
 //! The client commits nothing until the operator tells it to start. If the operator's heartbeats
 //! stop, the client stops the load but still verifies the result. It never starts a second load.
+//!
+//! In the reported progress, `Rising` is the ramp-up phase, `trouble` an error, `doubled` the
+//! number of duplicates, and `silent_millis` the time since the last acknowledged commit.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -44,6 +50,7 @@ pub struct DrillClient {
     store: String,
     commits_per_second: u32,
     finder: Arc<PrimaryFinder>,
+    /// Present if the drill also submits synthetic erasure requests.
     submitter: Option<Arc<RequestSubmitter>>,
     command: watch::Sender<DrillCommand>,
     state: Mutex<ClientState>,
@@ -60,8 +67,11 @@ struct ClientState {
 /// The result of comparing the table with the acknowledged commits.
 #[derive(Clone, Default)]
 struct Verification {
+    /// Number of acknowledged commits that are missing from the table.
     lost: i64,
+    /// Number of commits that occur in the table more than once.
     duplicated: i64,
+    /// The instance from which the table was read. `None` until the comparison is done.
     primary: Option<String>,
 }
 
@@ -136,6 +146,8 @@ impl DrillClient {
         }
     }
 
+    /// Prepares the tables, waits for the operator's first command, applies the load until it is
+    /// ended, and compares the database with what was acknowledged.
     async fn run_phases(&self) -> anyhow::Result<()> {
         let mut end = std::pin::pin!(wait_for_end_of_load(self.command.subscribe()));
         let ready = async {
@@ -202,6 +214,8 @@ impl DrillClient {
         Ok(())
     }
 
+    /// Inserts the synthetic data subjects, if any, and creates the table for the commits. Fails if
+    /// that table already has rows.
     async fn prepare_tables(&self) -> anyhow::Result<()> {
         if let Some(submitter) = &self.submitter {
             with_retries(async || {

@@ -1,9 +1,11 @@
-//! Records the outcome of a drill's commits compactly: totals, one bit per commit, and one sample
+//! Records the outcome of the commits of the drill client (the load generator of a failover drill,
+//! a chaos test of one PostgreSQL cluster) compactly: totals, one bit per commit, and one sample
 //! per second.
 //!
 //! Latency is measured from a commit's scheduled time, so that time spent queuing behind other
 //! commits counts. The gap (the longest time without an acknowledgment) is measured once the load
-//! is steady. This module reads no clock: all times are offsets from the start of the load.
+//! is steady, that is, after the commit rate has ramped up to its target. This module reads no
+//! clock: all times are offsets from the start of the load.
 
 use std::time::Duration;
 
@@ -16,8 +18,10 @@ use crate::ramp_up::RampSample;
 /// The outcomes of all commits so far.
 #[derive(Debug, Default)]
 pub struct CommitStats {
+    /// The sequence numbers of the acknowledged commits.
     acknowledged: BitSet,
     totals: DrillMeasured,
+    /// One sample per second since the start of the load.
     seconds: Vec<Second>,
     /// Time of the latest acknowledgment.
     last_ack: Option<Duration>,
@@ -88,7 +92,8 @@ impl CommitStats {
             .unwrap_or_default()
     }
 
-    /// Ends the ramp-up phase and starts measuring the gap.
+    /// Ends the ramp-up phase and starts measuring the gap. `median` is the median commit latency
+    /// at the target rate.
     pub fn mark_steady(&mut self, median: Duration) {
         self.ramp_sample = None;
         self.totals.median_micros = i64::try_from(median.as_micros()).unwrap_or(i64::MAX);

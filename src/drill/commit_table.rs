@@ -1,4 +1,6 @@
-//! Creates and reads the drill table, which has one row per commit.
+//! Creates and reads the table into which the drill client (the load generator of a failover drill,
+//! a chaos test of one PostgreSQL cluster) inserts one numbered row per commit. Reading it back
+//! after the failover reveals lost and duplicated commits.
 //!
 //! The table deliberately has no unique key: a duplicate row must be detected, not rejected.
 
@@ -12,7 +14,7 @@ use domicile_shared::postgres::{Session, redact_error};
 
 use crate::bitset::BitSet;
 
-/// Name of the table in the run's own database.
+/// Name of the table, in the temporary database of one run of the drill.
 pub const COMMIT_TABLE: &str = "commits";
 /// Timeout for a statement, and for each row of a result.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(10);

@@ -1,7 +1,9 @@
-//! Sends the operator's commands to a drill client.
+//! Sends the operator's commands (continue the load, or stop and verify) over HTTPS to the drill
+//! client (the load generator of a failover drill, a chaos test of one PostgreSQL cluster). This
+//! module runs in the operator.
 //!
-//! A command is sent only to a peer that presents the run's own certificate. Commands are not
-//! retried, because the operator repeats them at short intervals.
+//! A command is sent only to a peer that presents the certificate issued for this run of the drill.
+//! Commands are not retried, because the operator repeats them at short intervals.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;

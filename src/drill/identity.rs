@@ -1,9 +1,10 @@
-//! Builds the mutual TLS configuration with which the operator and the drill client authenticate
-//! each other.
+//! Builds the mutual TLS configuration with which the operator and the drill client (the load
+//! generator of a failover drill, a chaos test of one PostgreSQL cluster) authenticate each other.
 //!
-//! Both sides present the run's certificate and accept no other. Trusting the CA is not enough,
-//! because it also signs the certificates of the store's instances and gateways. TLS session
-//! resumption is disabled.
+//! Both sides present the certificate issued for this run of the drill, and accept no other.
+//! Trusting the CA is not enough, because it also signs the certificates of the PostgreSQL
+//! instances and of the gateways (the API servers for privacy requests). TLS session resumption is
+//! disabled.
 
 use std::sync::Arc;
 

@@ -1,13 +1,15 @@
-//! The client of a failover drill, which commits rows while a fault is injected and then checks
-//! that every acknowledged commit survived.
+//! The drill client: the process that generates load during a failover drill (a chaos test of one
+//! store, a replicated PostgreSQL cluster). It commits rows while the operator injects a fault, and
+//! then checks that every acknowledged commit survived. A run is one execution of a drill.
 //!
 //! - [`client`]: the phases of a run
 //! - [`routes`]: the status and command endpoints
 //! - [`load`]: the commit workload, built on [`arrival_queue`], [`ramp_up`] and [`primary_finder`]
-//! - [`submitter`]: the erasure request workload, sent to the gateway of a shadow workflow
+//! - [`submitter`]: the erasure request workload, sent to the gateway (API) of a shadow workflow (a
+//!   temporary copy of a `RightsWorkflow` that erases only synthetic data subjects)
 //! - [`commit_stats`], [`bitset`]: the outcomes of the commits
 //! - [`commit_table`]: the table that the commits write to
-//! - [`controller`]: the operator's side of the command protocol
+//! - [`controller`]: the operator's side of the command endpoints
 //! - [`identity`]: the run's certificate, which both sides present
 //!
 //! The client uses only the run's own database, and never writes a row twice.

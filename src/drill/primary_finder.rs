@@ -1,5 +1,6 @@
-//! Finds the primary among a store's hosts, like an application with a multi-host URI and
-//! `target_session_attrs=read-write`.
+//! Connects the drill client (the load generator of a failover drill, a chaos test of one
+//! PostgreSQL cluster) to the current primary. It finds the primary among the cluster's hosts like
+//! an application with a multi-host URI and `target_session_attrs=read-write`.
 //!
 //! All hosts are tried concurrently, so a hung host causes no delay: the drill measures how long no
 //! host served, not a driver's timeout. While there is no primary, the sessions' connection
@@ -27,6 +28,7 @@ pub struct PrimaryFinder {
     connector: PgConnector,
     /// Whether the last attempt found a primary. If so, attempts are not rate-limited.
     primary_found: watch::Sender<bool>,
+    /// Spaces out the connection attempts while no primary is known.
     attempt_interval: Mutex<Interval>,
 }
 

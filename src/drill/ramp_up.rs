@@ -1,5 +1,7 @@
-//! Ramps the commit rate up to its target, and decides after each second whether the store sustains
-//! the load.
+//! Ramps the commit rate of the drill client (the load generator of a failover drill, a chaos test
+//! of one PostgreSQL cluster) up to its target before the fault is injected. The rate doubles each
+//! second, and after each second this module decides whether the cluster (the store) sustains the
+//! load.
 //!
 //! This module reads no clock.
 
@@ -53,6 +55,7 @@ pub struct RampUp {
     rate: u32,
     /// The lowest median latency of any second.
     best_median: Duration,
+    /// Consecutive seconds that were slow or in which most commits failed.
     slow_seconds: u32,
     elapsed_seconds: u32,
     /// Consecutive seconds for which the store has sustained the target rate.

@@ -1,4 +1,5 @@
-//! Defines the HTTP routes of a drill client.
+//! Defines the HTTP routes of the drill client (the load generator of a failover drill, a chaos
+//! test of one PostgreSQL cluster).
 //!
 //! The status routes are read-only and unauthenticated. Commands are served on a separate port, to
 //! the operator only.

@@ -1,8 +1,13 @@
-//! Submits erasure requests for synthetic data subjects to the gateway of a shadow workflow, on a
-//! fixed schedule.
+//! Tests erasure requests during a failover drill (a chaos test of one PostgreSQL cluster): submits
+//! them on a fixed schedule, and afterwards verifies that none was lost or duplicated and that the
+//! data subjects are erased.
+//!
+//! The requests go to the gateway (HTTPS API) of a shadow workflow, a temporary copy of a
+//! `RightsWorkflow` that erases only synthetic data subjects. Its ledger (the tables of requests)
+//! is in the drill's database.
 //!
 //! Like a well-behaved client, the submitter retries each request with the same idempotency key
-//! until it is accepted. It submits requests only for the subjects that it created.
+//! until it is accepted. It submits requests only for the data subjects that it created.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -96,6 +101,7 @@ struct SubmissionStats {
     max_latency: Duration,
     /// Number of open requests at the last poll of the ledger.
     open: i64,
+    /// Time from the start until all requests were accepted and closed.
     completed_after: Option<Duration>,
 }
 
@@ -316,8 +322,10 @@ impl RequestSubmitter {
     }
 }
 
-/// Counts lost and duplicated requests, and subjects that were not erased. `accepted` maps request
-/// IDs to subject numbers. The IDs in `open` have a `+` prefix.
+/// Counts lost requests, duplicated requests (`doubled`), and data subjects that remain although
+/// their request is closed (`left`). `accepted` maps request IDs to subject numbers. `open` and
+/// `closed` are the request IDs in the ledger, those in `open` with a `+` prefix. `subjects` holds
+/// the numbers of the remaining data subjects.
 fn compare_with_ledger(
     accepted: &HashMap<String, u64>,
     requests: u32,
