@@ -1,5 +1,6 @@
-//! Sends commands to PgBouncer's admin console over its Unix socket, and drains the pools during a
-//! switchover.
+//! Sends commands to PgBouncer's admin console over its Unix socket for the pooler (PgBouncer plus
+//! a local proxy to the PostgreSQL primary), and drains the pools during a switchover (a planned
+//! change of the primary).
 //!
 //! Only the pooler's own commands are sent, never a client's statements.
 
@@ -97,7 +98,8 @@ impl AdminConsole {
         Ok(stats)
     }
 
-    /// Drains the pools during each switchover, and reports to the primary when they are empty.
+    /// Drains the pools during each switchover. Once they are empty, it sets the paused flag of
+    /// `identity`, which the pooler's status polls report to the primary.
     pub async fn drain_for_switchovers(
         self,
         identity: PoolerIdentity,
@@ -139,10 +141,10 @@ impl AdminConsole {
     }
 
     /// Makes PgBouncer close each connection when its transaction ends, and waits until none is
-    /// left. The primary proxy holds new logins meanwhile, so clients queue.
+    /// left. The proxy to the primary holds new logins meanwhile, so clients queue.
     ///
-    /// `RETRY_DELAY` and `RECONNECT` are unsuitable: they abort pending logins, and PgBouncer then
-    /// rejects clients until a login succeeds.
+    /// PgBouncer's commands `PAUSE` and `RECONNECT` are unsuitable: they abort pending logins, and
+    /// PgBouncer then rejects clients until a login succeeds.
     async fn drain(&self) -> anyhow::Result<()> {
         loop {
             // Repeated because a concurrent RELOAD restores the configured value.

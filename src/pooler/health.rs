@@ -1,4 +1,5 @@
-//! Serves a pooler's health probes and metrics.
+//! Serves the health probes and metrics of the pooler (PgBouncer plus a local proxy to the
+//! PostgreSQL primary).
 //!
 //! A pooler stays ready while there is no primary, because clients are meant to wait in it.
 
@@ -16,7 +17,9 @@ use crate::console::AdminConsole;
 use crate::routing::Route;
 use domicile_shared::telemetry;
 
-/// Returns the routes `/livez`, `/readyz` and `/metrics`.
+/// Returns the routes `/livez`, `/readyz` and `/metrics`. The pooler is not ready until
+/// `discovered` is true, which means that it no longer waits for DNS to list it for the other
+/// poolers.
 pub fn router(
     console: AdminConsole,
     route: watch::Receiver<Route>,

@@ -1,5 +1,5 @@
-//! The connection pooler of a store: PgBouncer, and a proxy that connects it to the current
-//! primary.
+//! The connection pooler of a store (a replicated PostgreSQL cluster): runs PgBouncer, and a proxy
+//! in the same pod that connects PgBouncer to the current primary.
 //!
 //! - [`process`], [`configuration`]: the PgBouncer process, from any image, and its files
 //! - [`status_poller`], [`routing`]: finding the primary
@@ -100,6 +100,7 @@ pub struct Args {
 pub async fn run(args: Args, stop: CancellationToken) -> anyhow::Result<()> {
     let http = TcpListener::bind(args.http).await;
     let http = http.with_context(|| format!("failed to listen on {}", args.http))?;
+    // `door` is the directory of the proxy's Unix socket.
     let proxy_dir = args.run_dir.join("door");
     let proxy_listener = bind_proxy_socket(&proxy_dir)?;
     process::raise_open_file_limit();

@@ -1,10 +1,11 @@
-//! Logs in to the primary on behalf of PgBouncer, which receives the startup response only once the
-//! login has succeeded.
+//! Performs the PostgreSQL login (TLS and SCRAM) in the pooler's proxy, which sits between
+//! PgBouncer and the primary. The proxy logs in on behalf of PgBouncer, which receives the startup
+//! response only once the login has succeeded.
 //!
 //! After a failed login, PgBouncer rejects the next client. Transient failures are therefore
 //! retried, possibly at another primary, while PgBouncer waits. Only PostgreSQL's own rejections
-//! are forwarded. The server's certificate must contain the store's name, and the password itself
-//! is never sent (SCRAM only).
+//! are forwarded. The server's certificate must contain the name of the store (the PostgreSQL
+//! cluster), and the password itself is never sent (SCRAM only).
 
 use std::io;
 use std::path::PathBuf;
@@ -60,9 +61,7 @@ pub async fn read_startup_request(
         let body_len =
             u32::from_be_bytes(*packet.first_chunk().unwrap_or(&[0; 4])).saturating_sub(4);
         packet.extend(read_body(stream, body_len).await?);
-        let code = packet
-            .get(4..)
-            .and_then(|body_len| body_len.first_chunk().copied());
+        let code = packet.get(4..).and_then(|body| body.first_chunk().copied());
         match code.map(u32::from_be_bytes) {
             // The connection uses a Unix socket within the pod, so it needs no encryption.
             Some(SSL_REQUEST_CODE | GSSENC_REQUEST_CODE) => stream.write_all(b"N").await?,
@@ -184,6 +183,8 @@ impl Authenticator {
         timeout(LOGIN_TIMEOUT, self.authenticate(stream, packet, role)).await?
     }
 
+    /// Sends the startup packet over TLS, answers the SCRAM exchange, and collects the server's
+    /// messages up to `ReadyForQuery`.
     async fn authenticate(
         &self,
         stream: TcpStream,

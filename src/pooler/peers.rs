@@ -1,4 +1,5 @@
-//! Discovers a store's poolers through DNS and configures them as PgBouncer peers.
+//! Discovers the other pooler pods (PgBouncer replicas) of the same PostgreSQL cluster through DNS,
+//! and configures them as PgBouncer peers, so that query cancel requests reach the right pod.
 //!
 //! A cancel request is a new TCP connection, so the Service can send it to any pooler. PgBouncer
 //! puts its peer ID into each cancel key, and forwards requests with another ID. IDs are derived

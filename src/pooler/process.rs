@@ -1,4 +1,5 @@
-//! Starts and stops the PgBouncer process, writes its files, and forwards its log output.
+//! Starts and stops the PgBouncer child process of the pooler (PgBouncer plus a local proxy to the
+//! PostgreSQL primary), writes its configuration and password files, and forwards its log output.
 //!
 //! PgBouncer is never restarted here. If it exits, the container exits too, and the kubelet reports
 //! that.
@@ -126,7 +127,8 @@ async fn forward_logs(stderr: impl AsyncRead + Unpin) {
     }
 }
 
-/// Reads the passwords of the application role and of the store's declared roles, keyed by role.
+/// Reads the passwords of the application role and of the roles declared in the `PrivacyDataStore`
+/// spec, keyed by role.
 pub fn read_passwords(
     app_secret_dir: &Path,
     roles: &Path,

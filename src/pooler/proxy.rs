@@ -1,4 +1,5 @@
-//! Proxies PgBouncer's server connections to the current primary.
+//! The proxy inside a pooler pod: accepts PgBouncer's server connections on a Unix socket, and
+//! forwards them to the current PostgreSQL primary.
 //!
 //! A new connection is held until a primary accepts its login. Connections to a former primary are
 //! closed as soon as another instance serves, even if the former primary is frozen. After the
@@ -39,7 +40,9 @@ const WARN_INTERVAL: Duration = Duration::from_secs(10);
 /// Flags for requests that PgBouncer has sent since the last response.
 #[derive(Debug, Default)]
 struct PendingRequests {
+    /// PgBouncer has sent a request of any kind.
     any: AtomicBool,
+    /// PgBouncer has sent the query that resets a session (`server_reset_query`).
     reset: AtomicBool,
 }
 
@@ -68,6 +71,8 @@ pub async fn serve(
     }
 }
 
+/// Handles one connection from PgBouncer: forwards a cancel request, or logs in and then copies
+/// data in both directions until either side closes or the primary changes.
 async fn proxy_connection(
     mut client: UnixStream,
     authenticator: Authenticator,

@@ -1,4 +1,5 @@
-//! Selects the primary to route connections to, from the status that each instance reports.
+//! Selects the PostgreSQL primary to which the connection pooler routes connections, from the
+//! status that each instance reports.
 //!
 //! Connections go only to an instance that reports that it accepts writes. Existing connections to
 //! an unresponsive primary are kept until another instance serves, because the primary may only be
@@ -33,7 +34,8 @@ pub struct InstanceStatuses {
 }
 
 impl InstanceStatuses {
-    /// Records the result of a poll. `status` is `None` if the poll failed.
+    /// Records the result of a poll. `status` is the instance's response with its time of receipt,
+    /// or `None` if the poll failed.
     pub fn record(
         &mut self,
         instance: &str,
@@ -48,7 +50,9 @@ impl InstanceStatuses {
         self.latest.retain(|name, _| instances.contains(name));
     }
 
-    /// Returns the new route, given the previous one.
+    /// Returns the new route, given the previous one. Among the instances that accept writes
+    /// (`serves`), the one with the highest term (election number) is the primary. `leaves` in its
+    /// status announces a switchover.
     #[must_use]
     pub fn route(&self, previous: Route, now: Instant) -> Route {
         let serving = self.latest.values().filter_map(|(address, status)| {

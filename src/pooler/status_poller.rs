@@ -1,4 +1,6 @@
-//! Polls a store's instances ten times per second to find the primary.
+//! Finds the primary for the connection pooler by polling the HTTP status of each instance of a
+//! store (a replicated PostgreSQL cluster) ten times per second. Each poll also reports whether
+//! this pooler has drained its pools for a switchover.
 //!
 //! The poller keeps one connection to each instance, and reads the list of instances from the
 //! store's Secret. It never contacts the API server or the operator, which may be unavailable while
@@ -84,6 +86,7 @@ impl PoolerIdentity {
 struct PollResult {
     instance: String,
     address: SocketAddr,
+    /// The instance's response with its time of receipt, or `None` if the poll failed.
     status: Option<(PrimaryStatus, Instant)>,
 }
 

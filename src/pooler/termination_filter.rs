@@ -1,4 +1,7 @@
-//! Withholds the error with which PostgreSQL terminates an idle session.
+//! Filters the byte stream from PostgreSQL to PgBouncer in the pooler's proxy: drops the fatal
+//! error with which PostgreSQL terminates an idle session, for example when the primary shuts down.
+//! It also drops the error of a failed session reset. In both cases, the proxy closes the
+//! connection instead.
 //!
 //! PgBouncer forwards anything that arrives with a response to that response's client. The client
 //! would then lose a connection that it could have kept, because its next statement would go to the
@@ -77,6 +80,8 @@ fn body_len(length: [u8; 4]) -> usize {
     usize::try_from(length).unwrap_or(usize::MAX)
 }
 
+/// Returns whether `message` starts with a complete, fatal `ErrorResponse` with SQLSTATE 57Pxx, as
+/// on a server shutdown.
 fn is_termination(message: &[u8]) -> bool {
     let Some(([ERROR_RESPONSE, length @ ..], rest)) = message.split_first_chunk::<HEADER_BYTES>()
     else {
