@@ -1,5 +1,9 @@
 //! The `domicile` binary: the subcommands of the kubectl plugin, and the server processes that pods
-//! run.
+//! run, such as the operator.
+//!
+//! Two processes are dispatched specially: the watchdog, which stops PostgreSQL if the process that
+//! manages it hangs, and the desk (the web console), whose server shares the name `desk` with a
+//! subcommand for users.
 
 mod server_command;
 

@@ -1,4 +1,8 @@
-//! The hidden subcommands that pods run.
+//! Defines and dispatches the hidden subcommands of the `domicile` binary, one for each process
+//! that Domicile's pods run.
+//!
+//! A store is a replicated PostgreSQL cluster, and the instance manager is the process that runs
+//! PostgreSQL in each of its pods. A target is a system that holds personal data.
 
 use std::path::PathBuf;
 
@@ -46,6 +50,7 @@ pub enum ServerCommand {
 }
 
 impl ServerCommand {
+    /// Returns the builder for the Tokio runtime that suits this process.
     pub fn runtime(&self) -> Builder {
         match self {
             // Use one thread: the instance manager leaves the cores to PostgreSQL, and the pooler
@@ -55,6 +60,7 @@ impl ServerCommand {
         }
     }
 
+    /// Sets up logging and runs the process until it ends.
     pub async fn execute(self) -> anyhow::Result<()> {
         match self {
             Self::Operator(args) => {
@@ -96,6 +102,7 @@ impl ServerCommand {
     }
 }
 
+/// Runs the server of the desk (the web console for privacy requests) until SIGTERM or SIGINT.
 pub async fn run_desk_server(args: desk::settings::Args) -> anyhow::Result<()> {
     telemetry::init();
     Box::pin(desk::server::run(args, shutdown_token()?)).await
