@@ -1,8 +1,16 @@
-//! The `PrivacyDataStore` controller.
+//! The operator's controller for `PrivacyDataStore` resources ("stores"), each of which is one
+//! replicated PostgreSQL cluster.
 //!
-//! Each reconciliation runs [`observe_store`], [`plan_store`] (which starts with [`validate`]),
-//! [`apply`], [`attest`] and [`report`]. Planning is pure, and the other stages call the API
-//! server. The controller never decides a failover, and stores keep serving without it.
+//! Each reconciliation runs these stages:
+//!
+//! - [`observe_store`] reads the store and the objects that it depends on.
+//! - [`plan_store`] checks the spec with [`validate`] and computes the steps (API writes).
+//! - [`apply`] executes the steps.
+//! - [`attest`] signs a statement of the regions in which the data was observed, for auditors.
+//! - [`report`] writes the status.
+//!
+//! Planning is pure, and the other stages call the API server. The controller never decides a
+//! failover, and stores keep serving without it.
 
 pub mod annotations;
 pub mod app_secret;
@@ -89,7 +97,8 @@ type GuardedStore = DeserializeGuard<PrivacyDataStore>;
 /// namespace labels are watched. A resync that finds no change only reads.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(60);
 pub const MAX_CONCURRENT_RECONCILES: usize = 8;
-/// The minimum interval between checks for stores that a topology change affects.
+/// The minimum interval between checks for stores that a topology change affects. The topology is
+/// the nodes, Regions and residency policies.
 const TOPOLOGY_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A failed reconciliation of a store.
@@ -171,6 +180,7 @@ pub async fn run(
         .await;
 }
 
+/// Reconciles one store: observes, plans, applies, attests and writes the status.
 async fn reconcile(
     object: Arc<GuardedStore>,
     stores: Arc<StoreControllerState>,
@@ -182,7 +192,7 @@ async fn reconcile(
     };
     let now = Timestamp::now();
     let plan = plan_store(&stores, &mut observed, now);
-    let (steps, release) = plan.split_final_steps();
+    let (steps, final_steps) = plan.split_final_steps();
     let mut applied = apply::apply(&stores, &observed.store, steps).await;
     // Release the permit, so that unresponsive instances do not delay other stores during
     // attestation.
@@ -190,15 +200,20 @@ async fn reconcile(
     // Attest the observed state even if a step failed.
     let attested = attest::attest(&stores.ctx, &stores.attestor, &observed, now).await;
     if applied.is_ok() {
-        applied = apply::apply(&stores, &observed.store, release).await;
+        applied = apply::apply(&stores, &observed.store, final_steps).await;
     }
-    let released = applied.is_ok() && !release.is_empty();
-    if !released {
+    let finalizer_removed = applied.is_ok() && !final_steps.is_empty();
+    if !finalizer_removed {
         let draft = status_after_apply(&plan, &observed, &applied, attested);
         report::update_status(&stores.ctx, &observed.store, &draft, now).await?;
     }
     applied?;
-    record_success(&stores.ctx.metrics, &observed.store, &plan.steps, released);
+    record_success(
+        &stores.ctx.metrics,
+        &observed.store,
+        &plan.steps,
+        finalizer_removed,
+    );
     let requeue_after = plan
         .requeue_after
         .map_or(RESYNC_INTERVAL, |delay| delay.min(RESYNC_INTERVAL));
@@ -234,9 +249,9 @@ async fn observe_store(
     Ok(observed)
 }
 
-/// Plans the reconciliation and records the residency metrics. If the plan would stop the store for
-/// a residency violation but the rate limit forbids that now, plans again with the store left
-/// running.
+/// Plans the reconciliation and records the residency metrics. If the plan would stop the store
+/// because it runs in a forbidden region (a residency violation), but the rate limit on such stops
+/// forbids that now, plans again with the store left running.
 fn plan_store(stores: &StoreControllerState, observed: &mut ObservedState, now: Timestamp) -> Plan {
     let settings = &stores.ctx.settings;
     let mut plan = plan::plan(observed, settings, now);
@@ -256,7 +271,8 @@ fn plan_store(stores: &StoreControllerState, observed: &mut ObservedState, now: 
     plan
 }
 
-/// Returns the status to report after the steps have been attempted.
+/// Returns the status to report after the steps have been attempted. `attested` is the `Attested`
+/// condition, if there is one.
 fn status_after_apply(
     plan: &Plan,
     observed: &ObservedState,
@@ -280,8 +296,15 @@ fn status_after_apply(
     draft
 }
 
-/// Counts a successful reconciliation, and the instances and PVCs that it fenced and erased.
-fn record_success(metrics: &Metrics, store: &PrivacyDataStore, steps: &[Step], released: bool) {
+/// Counts a successful reconciliation, and the instances that it fenced (stopped) and the PVCs that
+/// it deleted for residency violations. `finalizer_removed` means that the store's deletion is
+/// complete.
+fn record_success(
+    metrics: &Metrics,
+    store: &PrivacyDataStore,
+    steps: &[Step],
+    finalizer_removed: bool,
+) {
     let (name, namespace) = (store.name_any(), store.namespace().unwrap_or_default());
     let count_events = |expected_reason: &str| {
         let has_reason = |step: &&Step| matches!(step, Step::EmitEvent { reason, .. } if *reason == expected_reason);
@@ -289,7 +312,7 @@ fn record_success(metrics: &Metrics, store: &PrivacyDataStore, steps: &[Step], r
     };
     let (fenced, erased) = (count_events(reasons::FENCED), count_events(reasons::ERASED));
     metrics.count_fenced_and_erased(&namespace, &name, fenced, erased);
-    if released {
+    if finalizer_removed {
         metrics.remove_store(&namespace, &name);
     }
     metrics.count_success(&namespace, &name);

@@ -1,5 +1,6 @@
-//! Tracks the requests that users make by annotating a store: switchover and acceptance of data
-//! loss.
+//! Tracks, in the operator, the requests that users make by annotating a store (PostgreSQL
+//! cluster): a switchover (`domicile.dev/promote`), and acceptance of data loss, which promotes an
+//! instance without a quorum.
 //!
 //! The instances act on these requests and decide which instance becomes primary. This module only
 //! plans the removal of an annotation once its request is fulfilled or cannot be, with an event
@@ -43,9 +44,12 @@ pub fn resolve_requests(
 /// How a finished request is reported.
 enum RequestOutcome {
     Silent,
+    /// A warning event with this reason and message.
     WithEvent(&'static str, String),
 }
 
+/// Plans the event and the removal of a request's annotation. Does nothing while `outcome` is
+/// `None`.
 fn finish_request(
     annotation: &'static str,
     value: &str,
@@ -133,7 +137,9 @@ fn switchover_outcome(
     None
 }
 
-/// Returns the outcome of a request to accept data loss, or `None` while it is pending.
+/// Returns the outcome of a request to accept data loss, or `None` while it is pending. `value` is
+/// `INSTANCE@TERM`: the instance to promote, and the term (election number, as in Raft) for which
+/// the request is valid.
 fn data_loss_outcome(
     store: &PrivacyDataStore,
     leader: Leader<'_>,
@@ -198,7 +204,7 @@ fn data_loss_outcome(
     None
 }
 
-/// Returns whether the fence annotation lists the instance.
+/// Returns whether a user has fenced (stopped) the instance by listing it in `domicile.dev/fence`.
 #[must_use]
 pub fn is_fenced(store: &PrivacyDataStore, instance: &str) -> bool {
     let value = store.annotations().get(labels::FENCE);

@@ -1,5 +1,5 @@
-//! Builds and validates the application's connection Secret: credentials, hosts and connection
-//! URIs.
+//! Builds and validates the Secret with which applications connect to a store (PostgreSQL cluster):
+//! credentials, hosts and connection URIs.
 //!
 //! This module is pure. It never generates a password and never includes one in a hash.
 
@@ -77,6 +77,7 @@ pub enum PasswordError {
     },
     #[error("Secret {secret} does not exist")]
     SharedSecretMissing { secret: String },
+    /// The Secret that several Kubernetes clusters share has no seed to derive passwords from.
     #[error("Secret {secret} has no value of at least 32 characters under the key \"seed\"")]
     SeedMissing { secret: String },
 }
@@ -190,7 +191,8 @@ const JDBC_OPTIONS: &str =
     "targetServerType=primary&connectTimeout=2&tcpKeepAlive=true&hostRecheckSeconds=1";
 
 impl AppSecret {
-    /// Returns the desired content for the instances in `placed`.
+    /// Returns the desired content for the instances in `placed`. `may_be_primary` returns whether
+    /// the residency policy permits a primary in the given region.
     #[must_use]
     pub fn new(
         store: &PrivacyDataStore,

@@ -1,4 +1,5 @@
-//! Executes the steps of a plan in order.
+//! Executes, in order, the steps (Kubernetes API writes) that the operator has planned for one
+//! reconciliation of a store (PostgreSQL cluster).
 //!
 //! All writes to a store's child objects happen here; [`secrets`] has those that need keys or
 //! randomness. This module makes no planning decisions, always deletes with a UID precondition, and
@@ -181,6 +182,8 @@ impl StepExecutor<'_> {
         self.owned.secrets()
     }
 
+    /// Writes the store's first primary and its term (election number, as in Raft) to the status.
+    /// Fails unless the status still names `expected_primary`.
     async fn record_primary(
         &self,
         name: &str,
@@ -240,6 +243,7 @@ impl StepExecutor<'_> {
         self.owned.update(resource, &desired).await
     }
 
+    /// Records on a PVC that it holds the primary's data in `term`.
     async fn annotate_primary_pvc(&self, name: &str, uid: &str, term: i64) -> anyhow::Result<()> {
         let patch = json!({ "metadata": { "uid": uid, "annotations": { labels::PRIMARY_TERM: term.to_string() } } });
         let api = self.api(ObjectKind::Pvc);
@@ -251,6 +255,7 @@ impl StepExecutor<'_> {
         Ok(())
     }
 
+    /// Sets annotations on a PVC. A value of `None` removes the annotation.
     async fn annotate_pvc(
         &self,
         name: &str,
@@ -363,6 +368,8 @@ impl StepExecutor<'_> {
         Ok(())
     }
 
+    /// Removes the status fields that an instance reported, by applying an empty status as that
+    /// instance's field manager.
     async fn remove_instance_status(&self, name: &str) -> anyhow::Result<()> {
         let empty = json!({ "apiVersion": "domicile.dev/v1alpha1", "kind": "PrivacyDataStore", "status": {} });
         let params = PatchParams::apply(&names::instance_field_manager(name)).force();

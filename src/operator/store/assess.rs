@@ -1,5 +1,5 @@
-//! Computes the operator's part of a store's status: conditions, instance counts and instance
-//! locations.
+//! Computes the operator's part of the status of a store (a `PrivacyDataStore`: one replicated
+//! PostgreSQL cluster): conditions, instance counts and instance locations.
 //!
 //! - `ready`: the `Ready`, `Reconciling` and `Stalled` conditions
 //! - `available`: the `Available` and `Durable` conditions
@@ -48,14 +48,14 @@ pub use on_hold::{
     waiting_for_node, waiting_for_predecessor,
 };
 
-/// The operator's part of the store status, without timestamps.
+/// The operator's part of the store status, before timestamps are added to the conditions.
 #[derive(Clone, Debug, PartialEq)]
 pub struct StatusDraft {
     /// The conditions, in the order in which they appear in the status.
     pub conditions: Vec<ConditionDraft>,
     /// The instance count as `READY/DESIRED`.
     pub summary: Option<String>,
-    /// The term of the primary.
+    /// The primary's term (election number, as in Raft).
     pub term: Option<i64>,
     pub primary: Option<String>,
     /// The size of the largest volume.

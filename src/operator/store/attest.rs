@@ -1,7 +1,8 @@
-//! Writes a signed residency attestation when a store's observed state changes, and at least
-//! hourly.
+//! Writes residency attestations for a store (PostgreSQL cluster): signed statements, for auditors,
+//! of the regions in which the operator observed its data. One is written when the observed state
+//! changes, and at least hourly.
 //!
-//! Attestations form a chain in the ConfigMap `STORE-attestations`; `residency::attestation`
+//! Attestations form a hash chain in the ConfigMap `STORE-attestations`; `residency::attestation`
 //! defines their content.
 //!
 //! - A failure never blocks or fails reconciliation. It is reported in the `Attested` condition and
@@ -39,7 +40,7 @@ use stored_chain::{ResumePoint, append_patch, find_resume_point};
 /// The in-memory state of the attestation chains.
 #[derive(Default)]
 pub struct Attestor {
-    /// The last known tail of each chain, by store namespace and name.
+    /// The last known entry of each chain, by (namespace, store name).
     tails: Mutex<HashMap<(String, String), ChainTail>>,
 }
 
@@ -117,6 +118,8 @@ impl<'a> AttestationWriter<'a> {
         (self.namespace.clone(), self.name.clone())
     }
 
+    /// Collects the evidence and appends an attestation if one is due. Retries once after a
+    /// concurrent write.
     async fn attest(&self, now: Timestamp) -> anyhow::Result<()> {
         let reports = evidence::fetch_reports(&self.observed.workload.pods).await;
         let content = evidence::attestation_content(self.observed, reports);
@@ -214,6 +217,8 @@ impl<'a> AttestationWriter<'a> {
         Ok(())
     }
 
+    /// Adds `envelope` (a signed attestation) to the ConfigMap. With `discard_stored`, all earlier
+    /// entries are removed.
     async fn write_entry(
         &self,
         stored: Option<&StoredEnvelopes>,

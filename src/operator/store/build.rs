@@ -1,4 +1,10 @@
-//! Builds the desired Kubernetes objects of a store.
+//! Builds the desired Kubernetes objects of a store (a `PrivacyDataStore`: one replicated
+//! PostgreSQL cluster): pods, PVCs, Services, RBAC objects, NetworkPolicies and the
+//! PodDisruptionBudget.
+//!
+//! A `SlotAssignment` gives an instance's number (its slot, the N in `STORE-N`), region and zone.
+//! The witness is a tie-breaking voter in primary elections, which holds no data and keeps its
+//! state in a ConfigMap or a bucket.
 //!
 //! The builders are pure, deterministic and infallible, because their input has been validated.
 //! Names, labels and annotations never contain secrets or personal data.
@@ -251,7 +257,8 @@ fn disruption_budget(
 /// Builds an instance's PVC.
 ///
 /// The PVC has no owner reference, so it outlives the store. If the deletion policy requires it,
-/// the operator deletes the PVC by name and UID.
+/// the operator deletes the PVC by name and UID. `primary_term`, if set, annotates the PVC as the
+/// primary's in that term (election number, as in Raft).
 #[must_use]
 pub fn pvc(
     store: &PrivacyDataStore,

@@ -1,4 +1,6 @@
-//! Plans the rotation of a store's CA without locking out any instance or client.
+//! Plans the rotation of the CA that signs the TLS certificates of a store (PostgreSQL cluster),
+//! without locking out any instance or client, and computes the `Certified` condition. In
+//! annotation and event names, "authority" means this CA.
 //!
 //! A rotation has three stages:
 //!
@@ -175,7 +177,8 @@ pub fn plan_rotation(
     }
 }
 
-/// Returns the `Certified` condition.
+/// Returns the `Certified` condition, which is false if a certificate is about to expire (reason
+/// `EndsSoon`), and otherwise describes the active CA or the progress of a rotation.
 #[must_use]
 pub fn certified_condition(
     store: &PrivacyDataStore,
@@ -246,6 +249,7 @@ pub fn certified_condition(
     }
 }
 
+/// Derives the stage of the rotation from the Secrets and the instances' reports.
 fn current_stage<'a>(
     store: &PrivacyDataStore,
     pods: &[Pod],

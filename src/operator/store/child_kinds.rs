@@ -1,4 +1,5 @@
-//! The kinds of a store's child objects, other than pods, PVCs and Secrets.
+//! Lists the kinds of Kubernetes objects that the operator creates for a store (PostgreSQL
+//! cluster), other than pods, PVCs and Secrets.
 
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::{ConfigMap, Service, ServiceAccount};
@@ -20,7 +21,8 @@ pub enum ChildKind {
     Service,
     /// The endpoints of the `-rw` and `-ro` Services. The primary manages their content.
     EndpointSlice,
-    /// The quorum witness. The instances manage its content.
+    /// The state of the witness, a tie-breaking voter in primary elections. The instances manage
+    /// its content.
     ConfigMap,
     /// Allows at most one eviction at a time.
     PodDisruptionBudget,

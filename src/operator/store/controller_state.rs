@@ -1,4 +1,5 @@
-//! Holds the in-memory state that the store controller keeps between reconciliations.
+//! Holds the in-memory state that the operator's controller for stores (PostgreSQL clusters) keeps
+//! between reconciliations.
 //!
 //! All of it may be lost on a restart, because the next operator process recovers it from the
 //! cluster.
@@ -20,14 +21,14 @@ use domicile_api::PrivacyDataStore;
 pub struct StoreControllerState {
     /// The context shared with the other controllers.
     pub ctx: Arc<Context>,
-    /// The in-memory state of the attestation chains.
+    /// The last known attestation (signed statement of where the data is located) of each store.
     pub attestor: Attestor,
     /// The reflector cache of all stores.
     cache: Store<PrivacyDataStore>,
-    /// Rate-limits stopping stores for residency violations.
+    /// Rate-limits stopping stores for residency violations (running in a forbidden region).
     stop_limiter: Mutex<StopLimiter>,
-    /// The term of the last reported failover, by store UID. It only avoids retrying the event on
-    /// every reconciliation.
+    /// The term (election number, as in Raft) of the last reported failover, by store UID. It only
+    /// avoids retrying the event on every reconciliation.
     reported_failovers: Mutex<HashMap<String, i64>>,
 }
 

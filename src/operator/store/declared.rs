@@ -1,5 +1,5 @@
-//! Computes the `Declared` condition: whether the databases, roles and extensions in the spec
-//! exist.
+//! Computes the `Declared` condition of a store (PostgreSQL cluster): whether the databases, roles
+//! and extensions that its spec lists ("declares") exist. The primary creates them.
 //!
 //! The result is based on the primary's report and also feeds into the `Ready` condition. It never
 //! causes a pod replacement or delays other steps.
@@ -30,14 +30,14 @@ pub fn has_declarations(store: &PrivacyDataStore) -> bool {
 
 /// Returns the declarations that the primary has not applied yet or cannot apply.
 ///
-/// `update_pending` is whether the primary has yet to pick up the image or parameters in the spec,
-/// which may resolve its errors.
+/// `primary_update_pending` is whether the primary has yet to pick up the image or parameters in
+/// the spec, which may resolve its errors.
 #[must_use]
 pub fn find_unapplied(
     store: &PrivacyDataStore,
     roles: &RoleSecrets,
     leader: Leader<'_>,
-    update_pending: bool,
+    primary_update_pending: bool,
 ) -> Option<UnappliedDeclarations> {
     let desired = declared_fingerprint(&store.spec)?;
     let primary_status = instance_status(store, leader.name);
@@ -53,7 +53,10 @@ pub fn find_unapplied(
     let applied = primary_status.and_then(|e| e.declared.as_ref());
     let applied = applied.or_else(|| remote_primary?.declared.as_ref());
     if !errors.is_empty() && applied.is_none_or(|applied| *applied == desired) {
-        let (needs_user_action, errors) = (has_secret_errors || !update_pending, errors.join("; "));
+        let (needs_user_action, errors) = (
+            has_secret_errors || !primary_update_pending,
+            errors.join("; "),
+        );
         return Some(UnappliedDeclarations {
             needs_user_action,
             message: match needs_user_action {
@@ -68,7 +71,7 @@ pub fn find_unapplied(
     }
     // A new primary has not checked yet, but the objects that the previous primary created still
     // exist.
-    let awaiting_first_check = applied.is_none() && was_complete(store);
+    let awaiting_first_check = applied.is_none() && was_declared_condition_true(store);
     (applied != Some(&desired) && !awaiting_first_check).then(|| UnappliedDeclarations {
         needs_user_action: false,
         message: match remote_primary {
@@ -81,7 +84,7 @@ pub fn find_unapplied(
 }
 
 /// Returns whether the `Declared` condition was already true for the current generation.
-fn was_complete(store: &PrivacyDataStore) -> bool {
+fn was_declared_condition_true(store: &PrivacyDataStore) -> bool {
     let reported = store.status.iter().flat_map(|s| &s.conditions);
     let mut reported = reported.filter(|c| c.type_ == conditions::DECLARED);
     reported.any(|c| c.status == "True" && c.observed_generation == store.metadata.generation)
@@ -93,13 +96,13 @@ pub fn declared_condition(
     store: &PrivacyDataStore,
     roles: &RoleSecrets,
     leader: Leader<'_>,
-    update_pending: bool,
+    primary_update_pending: bool,
 ) -> Option<ConditionDraft> {
     if !has_declarations(store) {
         return None;
     }
     let kind = conditions::DECLARED;
-    if let Some(unapplied) = find_unapplied(store, roles, leader, update_pending) {
+    if let Some(unapplied) = find_unapplied(store, roles, leader, primary_update_pending) {
         let reason = match unapplied.needs_user_action {
             true => reasons::DECLARATION_REFUSED,
             false => reasons::UPDATING,

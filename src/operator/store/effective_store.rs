@@ -1,4 +1,5 @@
-//! Derives the store that the plan works toward from the one that the user wrote.
+//! Derives the spec that the operator reconciles toward from the `PrivacyDataStore` (a store: one
+//! PostgreSQL cluster) that the user wrote.
 //!
 //! The operator overrides the spec in two cases: it keeps the running image if the requested one is
 //! incompatible, and it adds an instance during a node drain. Neither is written to the API server.

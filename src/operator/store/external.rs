@@ -1,5 +1,5 @@
-//! Builds the Services through which clients outside the cluster reach a store's instances, and
-//! checks that they have addresses.
+//! Builds the Services through which clients outside the Kubernetes cluster reach the instances of
+//! a store (PostgreSQL cluster), and checks that the Services have addresses.
 //!
 //! Instances are exposed only if the store requests it. The operator never chooses a load balancer
 //! type, because the default is public in most clouds.
@@ -160,7 +160,7 @@ pub fn find_access_issue(
             message: format!(
                 "the connection Secret {name} for external clients has not been written yet"
             ),
-            since: None,
+            waiting_since: None,
         });
     }
     let uses_load_balancer = cluster.service.as_ref()?.kind == ExternalServiceKind::LoadBalancer;
@@ -184,7 +184,7 @@ pub fn find_access_issue(
             "waiting for a load balancer address for {}: see `kubectl describe service {first}` for the cause",
             items.join(", ")
         ),
-        since: waiting
+        waiting_since: waiting
             .iter()
             .filter_map(|(_, created_at)| *created_at)
             .min(),
@@ -195,7 +195,8 @@ pub fn find_access_issue(
 #[derive(Debug)]
 pub struct ExternalAccessIssue {
     pub message: String,
-    since: Option<Timestamp>,
+    /// When the oldest Service that still has no address was created.
+    waiting_since: Option<Timestamp>,
 }
 
 impl ExternalAccessIssue {
@@ -203,7 +204,7 @@ impl ExternalAccessIssue {
     /// [`LOAD_BALANCER_TIMEOUT`].
     #[must_use]
     pub fn needs_user_action(&self, now: Timestamp) -> bool {
-        self.since
+        self.waiting_since
             .is_some_and(|since| now.duration_since(since) > LOAD_BALANCER_TIMEOUT)
     }
 }

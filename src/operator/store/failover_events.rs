@@ -1,8 +1,8 @@
-//! Builds the Kubernetes event for a failover, with the new primary, the reason and the time of
-//! each phase.
+//! Builds the Kubernetes event for a failover or switchover of a store (PostgreSQL cluster), with
+//! the new primary, the reason and the time of each phase.
 //!
-//! Each failover is reported once: the event name contains the term, and a failover whose event may
-//! already have expired is not reported.
+//! Each failover is reported once: the event name contains the term (election number, as in Raft),
+//! and a failover whose event may already have expired is not reported.
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
@@ -30,7 +30,9 @@ pub struct FailoverEvent {
     pub warning: bool,
 }
 
-/// Returns the event to emit now, or `None` if none is due or this term was already reported.
+/// Returns the event to emit now, or `None` if none is due or this term was already reported. The
+/// store's initial bootstrap (`FOUNDING`) gets no event, and a switchover (`HAND_OVER`) counts as
+/// planned.
 #[must_use]
 pub fn pending_event(
     store: &PrivacyDataStore,

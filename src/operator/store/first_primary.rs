@@ -1,7 +1,8 @@
-//! Chooses the first primary of a store.
+//! Chooses the first primary of a new store (PostgreSQL cluster), which may adopt the PVCs of a
+//! deleted one. The instances elect all later primaries themselves.
 //!
 //! The operator never guesses which of several volumes has the latest data, and never chooses a
-//! region in which the policy does not permit a primary.
+//! region in which the residency policy does not permit a primary.
 
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt;
@@ -12,7 +13,7 @@ use domicile_api::residency_policy::Data;
 use domicile_api::{PrivacyDataStore, labels, names};
 use domicile_rules::placement::{self, SlotAssignment};
 
-/// The first primary of a store and its term.
+/// The first primary of a store and its term (election number, as in Raft).
 pub struct FirstPrimary {
     /// The instance name.
     pub name: String,

@@ -1,4 +1,5 @@
-//! Detects an image whose PostgreSQL major version does not match the store's data.
+//! Detects a `spec.postgres.image` whose PostgreSQL major version does not match the existing data
+//! of a store (PostgreSQL cluster).
 //!
 //! An instance cannot start with such an image, so the store keeps its current image and reports
 //! the problem instead of replacing more pods. The version is taken from the image tag or, failing

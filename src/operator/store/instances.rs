@@ -1,4 +1,5 @@
-//! Matches each placed instance of a store with its pod and PVC.
+//! Matches each desired instance (PostgreSQL server) of a `PrivacyDataStore` with its existing pod
+//! and PVC, for planning a reconciliation.
 
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::ResourceExt;
@@ -10,6 +11,7 @@ use domicile_rules::placement::SlotAssignment;
 #[derive(Clone, Debug)]
 pub struct Instance<'a> {
     pub name: String,
+    /// The instance's number (its slot, the N in `STORE-N`), region and zone.
     pub placement: SlotAssignment,
     pub pod: Option<&'a Pod>,
     pub pvc: Option<&'a PersistentVolumeClaim>,

@@ -1,8 +1,8 @@
-//! Plans the creation, maintenance and rolling replacement of instances. `removal` plans their
-//! removal.
+//! Plans the creation, maintenance and rolling replacement of the instances of a store (PostgreSQL
+//! cluster): their certificates, PVCs and pods. `removal` plans their removal.
 //!
-//! The primary's pod is never deleted while its PVC is terminating, and no instance is created
-//! where the policy does not permit it.
+//! The primary's pod is never deleted while its PVC is terminating, and no instance is created in a
+//! region that the store's residency policy does not permit.
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
@@ -41,9 +41,10 @@ pub struct LifecycleInput<'a> {
     pub workload: &'a Workload,
     pub topology: &'a NodeTopology,
     pub validated: &'a ValidatedSpec,
+    /// The primary and its term (election number, as in Raft).
     pub leader: Leader<'a>,
     pub settings: &'a Settings,
-    /// Whether new PVCs are for a temporary standby.
+    /// Whether new PVCs are for a temporary standby, which is added so that a node can be drained.
     pub adding_temporary_standby: bool,
 }
 

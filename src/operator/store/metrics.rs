@@ -1,7 +1,8 @@
-//! Exports instance counts and availability metrics for stores.
+//! Exports the operator's Prometheus gauges for each store (PostgreSQL cluster): desired instances
+//! (`store_instances_wanted`), ready instances, and seconds without accepting writes.
 //!
 //! The values are computed from the stores' statuses at scrape time, so that they agree with
-//! `kubectl`. Only the leader exports them.
+//! `kubectl`. Only the operator replica that is the leader exports them.
 
 use std::fmt;
 

@@ -1,6 +1,9 @@
-//! Builds the scheduling affinity of instance pods.
+//! Builds the scheduling affinity that keeps each PostgreSQL pod of a `PrivacyDataStore` in its
+//! assigned `Region` (a resource that defines a location by its nodes).
 //!
-//! A pod may run only on a node whose location signals all agree with the instance's region.
+//! A pod may run only on a node whose labels all agree with the instance's region: those that the
+//! Region requires, and the verified region label, which the operator sets on a node once it has
+//! determined the node's Region.
 
 use kube::ResourceExt;
 use serde_json::{Value, json};

@@ -1,4 +1,5 @@
-//! Reads everything that planning needs to know about one store into a plain struct.
+//! Reads everything that the operator needs to plan one reconciliation of a store (a
+//! `PrivacyDataStore`: one replicated PostgreSQL cluster) into a plain struct.
 //!
 //! Nodes, Regions and policies come from the watch caches. The store's own objects are listed from
 //! the API server each time, because a stale view of them could lead to wrong deletions.
@@ -193,6 +194,8 @@ pub(super) async fn get_shared_secret(
     .await
 }
 
+/// Returns the password for `key` from the Secret in `spec.sharedSecretRef`, which all Kubernetes
+/// clusters of the store share. Returns `None` if that field is unset.
 async fn shared_password(
     ctx: &Context,
     store: &PrivacyDataStore,
@@ -238,6 +241,8 @@ async fn referenced_role_passwords(
     Ok(passwords)
 }
 
+/// Reads a password from the Secret that the spec references in `field`. The outer error is a
+/// failed API request, and the inner error explains why the password is unusable.
 async fn read_password(
     ctx: &Context,
     store: &PrivacyDataStore,
@@ -263,8 +268,8 @@ async fn read_password(
     Ok(result)
 }
 
-/// Returns the workflows whose ledger is in a store that is being deleted. Status entries for
-/// workflows that no longer exist are ignored.
+/// Returns the `RightsWorkflow`s whose ledger (database of privacy requests) is in a store that is
+/// being deleted. Entries in `status.rights` for workflows that no longer exist are ignored.
 async fn blocking_workflows(
     ctx: &Context,
     store: &PrivacyDataStore,

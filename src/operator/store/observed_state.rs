@@ -1,4 +1,5 @@
-//! Defines the state that planning reads, grouped by subject so that each phase of the plan takes
+//! Defines the snapshot of a store (PostgreSQL cluster) and its environment from which the operator
+//! plans a reconciliation. The fields are grouped by topic, so that each phase of the plan takes
 //! only the groups that it needs.
 //!
 //! The state contains no keys or passwords, only whether they exist and when they expire.
@@ -34,7 +35,8 @@ pub struct ObservedState {
     pub residency: ResidencyInputs,
     pub storage_classes: StorageClasses,
     pub blockers: Blockers,
-    /// The term of the last failover for which this operator has emitted an event.
+    /// The term (election number, as in Raft) of the last failover for which this operator has
+    /// emitted an event.
     pub reported_failover_term: Option<i64>,
 }
 
@@ -84,13 +86,14 @@ pub struct ObservedSecrets {
     pub variant_secret_hashes: BTreeMap<ConnectionVariant, String>,
     /// The problem with a user-supplied application password, if any.
     pub unusable_password: Option<UnusablePassword>,
-    /// The Secrets of the declared roles.
+    /// The Secrets of the roles in `spec.roles`.
     pub roles: RoleSecrets,
     /// Facts about the Secret that the store's clusters share, or why it is unusable. `None` if the
     /// spec references none.
     pub shared: Option<Result<SharedSecretInfo, SharedSecretError>>,
-    /// Whether the instances have the current credentials for the witness bucket, or why those are
-    /// unavailable. `None` if the spec names no bucket.
+    /// Whether the instances have the current credentials for the bucket of the witness (a
+    /// tie-breaking voter in primary elections), or why those are unavailable. `None` if the spec
+    /// names no bucket.
     pub witness: Option<Result<bool, Problem>>,
     /// The UIDs of the store's Secrets, by name.
     pub uids: BTreeMap<String, String>,
@@ -124,7 +127,8 @@ impl NodeTopology {
     }
 }
 
-/// The policies that apply to a store, and the limits on enforcing them.
+/// The residency policies (lists of permitted regions) that apply to a store, and the limits on
+/// enforcing them.
 #[derive(Clone, Debug, Default)]
 pub struct ResidencyInputs {
     /// The store's residency policy, if it exists.
@@ -171,7 +175,7 @@ pub struct Blockers {
     pub namespace_terminating: bool,
     /// The objects of a deleted store of the same name that still await garbage collection.
     pub predecessor_objects: Vec<String>,
-    /// The workflows whose ledger blocks deletion of the store. Read only while the store is being
-    /// deleted.
+    /// The `RightsWorkflow`s whose ledger (database of privacy requests) is in the store and blocks
+    /// its deletion. Read only while the store is being deleted.
     pub workflows: Vec<String>,
 }

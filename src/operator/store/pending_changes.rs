@@ -1,5 +1,5 @@
-//! Determines which spec changes a serving instance has not applied yet, and whether its pod must
-//! be replaced for them.
+//! Determines which spec changes a serving instance of a store (PostgreSQL cluster) has not applied
+//! yet, and whether the operator must replace its pod for them.
 //!
 //! A pod is never replaced for parameters with which PostgreSQL failed to start on another
 //! instance.

@@ -1,4 +1,8 @@
-//! Computes the region and zone of each of a store's instances.
+//! Computes the region and zone of each instance of a store (PostgreSQL cluster) from its spec, its
+//! PVCs and the nodes.
+//!
+//! A slot is an instance's number, the N in `STORE-N`. The verified region label is the label that
+//! the operator sets on a node once it has determined the node's `Region`.
 //!
 //! This module is pure. An instance whose volume exists is never moved.
 
@@ -17,7 +21,7 @@ use domicile_api::{PrivacyDataStore, labels, names};
 use domicile_rules::placement::{self, ExistingInstance, NodeLocation, SlotAssignment};
 use domicile_rules::residency::{NodeFacts, locate_node};
 
-/// Returns a placement site for each node whose region is verified.
+/// Returns the region, zone and usability of each node whose region is verified.
 ///
 /// Unless a Region's labels are sufficient, pod affinity requires the verified region label. While
 /// any usable node of a region lacks that label, the whole region is treated as unusable. Otherwise
@@ -126,6 +130,7 @@ fn keep_primary(
     }
 }
 
+/// Limits the requested number of instances in each region to the number that exists there.
 fn cap_at_existing(
     requested: &[placement::RegionRequest],
     existing: &[ExistingInstance],

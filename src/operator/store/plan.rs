@@ -1,10 +1,11 @@
-//! Plans the steps of one reconciliation of a store.
+//! Plans the steps (Kubernetes API writes) and the status for one reconciliation of a store (a
+//! `PrivacyDataStore`: one replicated PostgreSQL cluster).
 //!
 //! [`plan`] is a pure function of the observed state and the current time: it performs no I/O and
 //! uses no randomness. Once all steps have been applied and the store is observed again, it returns
 //! no further steps.
 //!
-//! - `basis`: the decisions that all phases share: violations, placement and the primary
+//! - `basis`: the decisions that all phases share: residency violations, placement and the primary
 //! - `phases`: the phases that [`plan_phases`] runs in order
 //! - `children`: the phase that plans Services, RBAC objects, poolers and Secrets
 //!
@@ -51,15 +52,16 @@ pub struct Plan {
     /// The residency summary for the metrics, or `None` if the store was not checked against a
     /// policy.
     pub residency: Option<ResidencySummary>,
-    /// Set if these steps take a serving store down because of residency violations. Such a stop is
-    /// rate-limited unless a user has confirmed it.
+    /// Set if these steps take a serving store down because of residency violations (instances or
+    /// volumes in a region that the `ResidencyPolicy` forbids). Such a stop is rate-limited unless
+    /// a user has confirmed it.
     pub stop_mode: Option<StopMode>,
 }
 
 impl Plan {
-    /// Splits the steps into regular steps and the final steps of a deleted store. The final steps
-    /// must wait for the last attestation, because the store is not reconciled again once its
-    /// finalizer is removed.
+    /// Splits the steps into (regular steps, final steps of a deleted store). The final steps must
+    /// wait for the last attestation (the signed statement of where the data is located), because
+    /// the store is not reconciled again once its finalizer is removed.
     #[must_use]
     pub fn split_final_steps(&self) -> (&[Step], &[Step]) {
         if matches!(self.steps.last(), Some(Step::RemoveFinalizer)) {
@@ -130,8 +132,8 @@ pub fn plan(observed: &ObservedState, settings: &Settings, now: Timestamp) -> Pl
     }
 }
 
-/// Returns the plan for a store that is being deleted, is paused, or waits for the objects of its
-/// predecessor to disappear. Returns `None` for any other store.
+/// Returns the plan for a store that is being deleted, is paused, or waits for the objects of a
+/// deleted store of the same name to disappear. Returns `None` for any other store.
 fn plan_if_suspended(observed: &ObservedState, now: Timestamp) -> Option<Plan> {
     let ObservedState {
         workload,
@@ -231,7 +233,7 @@ fn plan_phases(
         fencing_delay,
         rotation_delay,
         tolerance_delay,
-        update.slot_delay,
+        update.time_slot_delay,
     ];
     Plan {
         steps: all_steps,

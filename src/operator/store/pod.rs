@@ -1,4 +1,4 @@
-//! Reads the scheduling state and the phase of an instance's pod.
+//! Reads the scheduling state and the phase of the pod of a PostgreSQL instance.
 
 use k8s_openapi::api::core::v1::Pod;
 

@@ -1,5 +1,5 @@
-//! Computes the `PoolsFit` condition, which compares the poolers' connection pools with
-//! `max_connections`.
+//! Computes the `PoolsFit` condition of a store (PostgreSQL cluster): whether the connections that
+//! its poolers (PgBouncer) can open stay below PostgreSQL's `max_connections`.
 //!
 //! The condition does not affect `Ready`: oversized pools do no harm until they are all busy at the
 //! same time.
@@ -15,7 +15,7 @@ use domicile_api::conditions::{ConditionDraft, POOLS_FIT, reasons};
 use domicile_api::privacy_data_store::PrivacyDataStoreSpec;
 use domicile_api::{PrivacyDataStore, parameters};
 
-/// Returns the condition, or `None` for a store without poolers.
+/// Returns the `PoolsFit` condition, or `None` for a store without poolers.
 #[must_use]
 pub fn condition(store: &PrivacyDataStore) -> Option<ConditionDraft> {
     let spec = &store.spec;

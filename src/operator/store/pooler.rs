@@ -1,8 +1,9 @@
-//! Builds the Kubernetes objects of a store's PgBouncer poolers and checks their readiness.
+//! Builds the Kubernetes objects of the PgBouncer poolers of a store (PostgreSQL cluster) and
+//! checks their readiness.
 //!
-//! Rows pass through the poolers, so they run only in regions where the residency policy permits a
-//! standby. Their labels differ from those of instances, so that a pooler is never counted as an
-//! instance.
+//! Rows pass through the poolers, so they run only in regions where the store's residency policy
+//! permits a standby. Their labels differ from those of the PostgreSQL instances, so that a pooler
+//! is never counted as an instance.
 
 use kube::ResourceExt;
 use kube::api::DynamicObject;

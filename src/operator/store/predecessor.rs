@@ -1,5 +1,6 @@
-//! Detects objects left over from a deleted store of the same name, which are garbage-collected
-//! only after that store is gone.
+//! Detects the objects that a new store (PostgreSQL cluster) finds left over from its predecessor,
+//! a deleted store of the same name. Kubernetes garbage-collects them only after the predecessor is
+//! gone.
 //!
 //! A new store must not start on PVCs that are being deleted, or next to old pods that act as its
 //! instances.

@@ -1,8 +1,9 @@
-//! Determines a store's current primary from the status that its instances report.
+//! Determines the current primary of a store (PostgreSQL cluster) from the status that its
+//! instances report.
 //!
 //! The operator chooses only the first primary of a store. After that, it records what the
-//! instances have elected. The term never decreases, and a missing report never changes the
-//! primary.
+//! instances have elected. The term (election number, as in Raft) never decreases, and a missing
+//! report never changes the primary.
 
 use domicile_api::PrivacyDataStore;
 use domicile_api::privacy_data_store::InstanceRole;

@@ -1,4 +1,4 @@
-//! Reads the state, owner and size of a PersistentVolumeClaim (PVC).
+//! Reads the state, owner and size of a PostgreSQL instance's PersistentVolumeClaim (PVC).
 
 use std::collections::BTreeMap;
 
@@ -37,6 +37,7 @@ pub fn parse_quantity(text: &str) -> Quantity {
     text.parse().unwrap_or(Quantity::ZERO)
 }
 
+/// Returns the `storage` entry of a resource list, such as the requests or the capacity of a PVC.
 pub fn storage_quantity(resources: Option<&BTreeMap<String, resource::Quantity>>) -> Option<&str> {
     resources?.get("storage").map(|t| t.0.as_str())
 }

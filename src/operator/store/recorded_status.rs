@@ -1,11 +1,12 @@
-//! Answers questions from a store's status: what an instance last reported, whether the database is
-//! initialized, and which instances are in the quorum.
+//! Looks up facts in the status of a store (PostgreSQL cluster): what an instance last reported,
+//! whether the database is initialized, and which instances are in the quorum (they vote in primary
+//! elections or are synchronous standbys).
 
 use super::primary::{Leader, instance_name};
 use domicile_api::PrivacyDataStore;
 use domicile_api::privacy_data_store::InstanceStatus;
 
-/// Returns the status entry of a local instance.
+/// Returns the status entry of an instance in this Kubernetes cluster.
 pub fn instance_status<'a>(store: &'a PrivacyDataStore, name: &str) -> Option<&'a InstanceStatus> {
     let status = store.status.as_ref()?;
     status.instances.iter().find(|e| e.name == name)
@@ -26,8 +27,8 @@ pub fn is_initialized(store: &PrivacyDataStore) -> bool {
 /// Returns whether an instance is, or may still be, a voter or synchronous standby of the current
 /// primary.
 ///
-/// A configuration from an earlier term is stale, so it counts as true. Without any configuration
-/// the result is false.
+/// `status.configuration` lists both. If it is from an earlier term (election number, as in Raft),
+/// it is stale and the result is true. Without any configuration the result is false.
 pub fn may_be_in_quorum(store: &PrivacyDataStore, leader: Leader<'_>, name: &str) -> bool {
     let status = store.status.as_ref();
     status
@@ -41,7 +42,7 @@ pub fn may_be_in_quorum(store: &PrivacyDataStore, leader: Leader<'_>, name: &str
         })
 }
 
-/// Returns whether a leaving instance has definitely left the quorum.
+/// Returns whether an instance that is being removed has definitely left the quorum.
 ///
 /// This is false during a change of primary, when the old primary has withdrawn its configuration
 /// and the new one has reported none. The instance may then hold the latest acknowledged commits,

@@ -1,4 +1,6 @@
-//! The local operator's view of the other Kubernetes clusters of a multi-cluster store.
+//! Gives the operator its view of the other Kubernetes clusters when a store (PostgreSQL cluster)
+//! spans several. Their instances are listed in `status.elsewhere`. Each Kubernetes cluster has a
+//! range of 100 instance numbers, and the bootstrap cluster is the one that runs `initdb`.
 //!
 //! Each operator manages only the instances in its own cluster, and knows remote instances only
 //! from what the local ones report. It never creates, assesses or removes anything in another
@@ -85,7 +87,8 @@ pub fn bootstrap_system_identifier(store: &PrivacyDataStore) -> Option<String> {
     candidates.find_map(|e| e.system_identifier.clone())
 }
 
-/// Returns whether any local or remote instance cannot reach the bucket witness.
+/// Returns whether any local or remote instance cannot reach the witness, a tie-breaking voter in
+/// primary elections whose state is in a bucket.
 fn is_witness_unreachable(store: &PrivacyDataStore) -> bool {
     let status = store.status.iter();
     let local = status.clone().flat_map(|s| &s.instances);
@@ -115,8 +118,9 @@ pub fn missing_witness_message(store: &PrivacyDataStore) -> Option<String> {
     })
 }
 
-/// Describes the workflows that would lose their roles at a failover to another cluster. The CRD
-/// refuses such an extension, but a store may have been extended under an older CRD.
+/// Describes the `RightsWorkflow`s (which execute privacy requests) that would lose their database
+/// roles at a failover to another cluster. The CRD refuses to add clusters to a store that a
+/// workflow uses, but they may have been added under an older CRD.
 #[must_use]
 pub fn workflow_conflict_message(store: &PrivacyDataStore) -> Option<String> {
     let grants = store.status.iter().flat_map(|status| &status.rights);

@@ -1,7 +1,9 @@
-//! Plans the removal of surplus instances and their objects, and the deletion of a store.
+//! Plans the removal of the instances that the spec of a store (PostgreSQL cluster) no longer asks
+//! for, and the cleanup when a store is deleted.
 //!
 //! An instance is removed only after all remaining and new instances are ready and it has left the
-//! quorum. The primary is never removed.
+//! quorum (it is no longer a voter in primary elections or a synchronous standby). The primary is
+//! never removed.
 
 use std::collections::BTreeSet;
 

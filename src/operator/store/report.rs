@@ -1,4 +1,5 @@
-//! Writes the store controller's part of the store status and emits events for condition changes.
+//! Writes the operator's part of the status of a store (PostgreSQL cluster), and emits Kubernetes
+//! events for condition changes.
 //!
 //! An unchanged status is not written, so a failing store does not cause a hot loop and an idle
 //! store causes no API writes. The fields that instances report about themselves are never written

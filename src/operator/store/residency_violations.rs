@@ -1,10 +1,12 @@
-//! Plans the enforcement of the residency policy on a store's instances and volumes. The submodules
-//! detect and report the violations.
+//! Plans how the operator enforces the residency policy (the regions in which its data is
+//! permitted) of a store (PostgreSQL cluster) on its instances and volumes. The submodules detect
+//! and report the violations.
 //!
 //! Enforcement proceeds in this order:
 //!
-//! 1. The instance leaves the quorum, or performs a switchover if it is the primary.
-//! 2. Its pod is fenced.
+//! 1. The instance leaves the quorum (the voters and synchronous standbys), or performs a
+//!    switchover if it is the primary.
+//! 2. Its pod is fenced: deleted with a grace period of a few seconds.
 //! 3. A replacement is created in a permitted location. It reuses the volume if that is reachable
 //!    from there.
 //! 4. The old volume is deleted, if the policy requires that.
@@ -55,7 +57,8 @@ pub(super) const FENCE_GRACE_PERIOD: SignedDuration = SignedDuration::from_secs(
 pub struct ResidencyViolations {
     /// The running instances that must be stopped, each with a description of its location.
     pub running: BTreeMap<String, String>,
-    /// The instances that keep running although a rule change forbids their location.
+    /// The instances that keep running although a change to the policy or a Region forbids their
+    /// location.
     pub tolerated: ToleratedViolations,
     /// The stopped instances whose volumes are in a forbidden location, each with a description.
     pub retained: BTreeMap<String, String>,
@@ -233,7 +236,9 @@ impl ResidencyViolations {
     }
 
     /// Plans the removal of the stop confirmation annotation, with a warning if it does not match.
-    /// A confirmation applies only to the violations that existed when it was given.
+    /// A confirmation applies only to the violations that existed when it was given. The annotation
+    /// is `domicile.dev/stop-outside`, with which a user confirms that the violating instances are
+    /// to be stopped now.
     pub fn consume_confirmation(&self, store: &PrivacyDataStore, steps: &mut Vec<Step>) {
         let Some(value) = store.annotations().get(labels::STOP_OUTSIDE) else {
             return;
@@ -259,7 +264,7 @@ impl ResidencyViolations {
     /// it and another copy is durable.
     ///
     /// A volume whose instance was not fenced gets the same grace period as a running instance,
-    /// because a rule may have been changed by mistake.
+    /// because the policy or a Region may have been changed by mistake.
     pub fn plan_erasure(
         &self,
         store: &PrivacyDataStore,

@@ -1,5 +1,5 @@
-//! Builds the init container that restores a backup into the first primary's volume before
-//! PostgreSQL starts.
+//! Builds the init container that restores a backup into the volume of the first primary of a new
+//! store (PostgreSQL cluster) before PostgreSQL starts.
 //!
 //! This is the only container of a store that mounts the private backup keys and the restore
 //! request. It is excluded from the pod hash, so it never causes a restart after the restore has
@@ -88,13 +88,14 @@ pub fn has_outdated_keys_secret(pod: &Pod, restore: &Restore) -> bool {
     })
 }
 
-/// Builds the restore container. With `drill`, it runs a restore test.
+/// Builds the restore container. With `is_restore_test`, it runs a restore test (`--drill`), which
+/// only checks that a backup is usable.
 ///
 /// The pod needs the volumes of an instance pod, plus [`volumes`].
 #[must_use]
-pub fn container(store: &PrivacyDataStore, drill: bool) -> Value {
+pub fn container(store: &PrivacyDataStore, is_restore_test: bool) -> Value {
     let mut command = vec![format!("{}/domicile", paths::BIN), "restore".to_owned()];
-    if drill {
+    if is_restore_test {
         command.push("--drill".to_owned());
     }
     json!({

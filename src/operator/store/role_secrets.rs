@@ -1,5 +1,5 @@
-//! Observes and plans the connection Secrets of declared roles, and the Secret that passes their
-//! passwords to the instances.
+//! Observes and plans the connection Secrets of the declared roles (those in `spec.roles`) of a
+//! store (PostgreSQL cluster), and the Secret that passes their passwords to the instances.
 //!
 //! Passwords are only compared here and never become part of the observed state or the plan. A role
 //! with an unusable password blocks neither the store nor other roles.
@@ -95,12 +95,12 @@ fn default_database<'a>(store: &'a PrivacyDataStore, role: &str) -> &'a str {
 }
 
 /// Plans the writes of missing or outdated role Secrets, using the application Secret as a
-/// template. `ca_bundle` is the content of `ca.crt`.
+/// template. `ca_fingerprint` is the fingerprint of the CA bundle in `ca.crt`.
 pub fn ensure_secrets(
     store: &PrivacyDataStore,
     roles: &RoleSecrets,
     application: &AppSecret,
-    ca_bundle: &str,
+    ca_fingerprint: &str,
     steps: &mut Vec<Step>,
 ) {
     let mut written = false;
@@ -113,7 +113,7 @@ pub fn ensure_secrets(
         let state = roles.by_role.get(&role.name);
         let usable = state.is_none_or(|s| s.unusable.as_ref().is_none_or(|u| u.has_fallback));
         let current_hash = state.and_then(|s| s.secret_hash.as_deref());
-        if usable && current_hash != Some(desired.hash(ca_bundle).as_str()) {
+        if usable && current_hash != Some(desired.hash(ca_fingerprint).as_str()) {
             written = true;
             steps.push(Step::WriteRoleSecret(Box::new(desired)));
         }

@@ -1,4 +1,5 @@
-//! Defines the steps of a reconciliation plan.
+//! Defines the steps of which the reconciliation plan of a store (PostgreSQL cluster) consists.
+//! Each is a write to the Kubernetes API, such as creating a pod or issuing a certificate.
 //!
 //! A step is plain, printable data. `plan` produces steps and `apply` executes them.
 
@@ -23,7 +24,7 @@ pub enum Step {
     AddFinalizer,
     /// Removes the finalizer.
     RemoveFinalizer,
-    /// Records the first primary and its term in the store status.
+    /// Records the first primary and its term (election number) in the store status.
     RecordPrimary {
         /// The name of the instance.
         name: String,
@@ -58,13 +59,16 @@ pub enum Step {
     },
     /// Creates or updates the application Secret, keeping its password.
     WriteAppSecret(Box<AppSecret>),
-    /// Creates or updates the Secret of a connection variant, with the application's password.
+    /// Creates or updates the connection Secret for pooler or external clients, with the
+    /// application's password.
     WriteVariantSecret(Box<VariantSecret>),
-    /// Creates or updates the Secret of a declared role, keeping its password.
+    /// Creates or updates the Secret of a declared role (one in `spec.roles`), keeping its
+    /// password.
     WriteRoleSecret(Box<AppSecret>),
     /// Copies the passwords of the declared roles to the Secret that the instances mount.
     SyncRolePasswords,
-    /// Writes the Secret that gives the instances access to the witness bucket.
+    /// Writes the Secret that gives the instances access to the bucket of the witness (a
+    /// tie-breaking voter in primary elections).
     WriteWitnessSecret,
     /// Creates an object that must not exist yet.
     Create(ObjectKind, Box<Value>),
@@ -90,7 +94,8 @@ pub enum Step {
         /// The violation state to record, or `None` to clear it.
         mark: Option<ViolationMark>,
     },
-    /// Removes the temporary annotation from a PVC whose instance has become a regular one.
+    /// Removes the annotation that marks a PVC as that of a temporary standby (added for a node
+    /// drain), because its instance has become a regular one.
     MakePvcPermanent { name: String, uid: String },
     /// Changes the zone label of an unbound PVC.
     SetPvcZone {

@@ -1,4 +1,6 @@
-//! Reconciles a store's PVCs with `spec.storage` and computes the `Provisioned` condition.
+//! Reconciles the PVCs of a store (PostgreSQL cluster) with `spec.storage`, and computes the
+//! `Provisioned` condition: whether every instance has a volume of the requested size and
+//! StorageClass.
 //!
 //! A volume is never shrunk, and a volume that holds data is only ever expanded. A new volume is
 //! always large enough for the existing data.
@@ -71,8 +73,8 @@ fn new_pvc_size<'a>(store: &'a PrivacyDataStore, pvcs: &'a [PersistentVolumeClai
         .unwrap_or(desired)
 }
 
-/// Sets the storage request of a new PVC manifest, and annotates the PVC if it is for a temporary
-/// standby.
+/// Sets the storage request of a new PVC manifest. With `temporary`, also annotates the PVC
+/// (`domicile.dev/spare`) as that of a standby that exists only during a node drain.
 #[must_use]
 pub fn prepare_new_pvc(
     store: &PrivacyDataStore,
@@ -213,6 +215,7 @@ const REASON_PRIORITY: [&str; 4] = [
     reasons::STARTING,
 ];
 
+/// Compares an instance's volume with the desired `size` and StorageClass.
 fn check_volume(
     store: &PrivacyDataStore,
     storage_classes: &StorageClasses,

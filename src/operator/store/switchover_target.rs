@@ -1,4 +1,5 @@
-//! Selects the standby to propose as the target of a switchover.
+//! Selects the standby to propose as the new primary in a switchover of a store (PostgreSQL
+//! cluster), from its status alone.
 //!
 //! The choice is only a proposal: the instances reject a switchover that is unsafe.
 
@@ -48,8 +49,8 @@ pub fn switchover_blocker(store: &PrivacyDataStore, name: &str) -> Option<String
     None
 }
 
-/// Counts the primary's failover slots that an instance has not synchronized. A switchover to it
-/// would lose them.
+/// Counts the primary's failover slots (logical replication slots with the `failover` option) that
+/// an instance has not synchronized. A switchover to it would lose them.
 #[must_use]
 pub fn count_missing_slots(store: &PrivacyDataStore, name: &str) -> i32 {
     let slots = |name: &str| {

@@ -1,5 +1,6 @@
-//! Adds a temporary standby during a node drain if the store cannot commit without the instance on
-//! that node.
+//! Adds a temporary standby to a store (PostgreSQL cluster) during a node drain, if the store
+//! cannot commit without the instance on that node. The annotation `domicile.dev/spare` marks its
+//! PVC.
 //!
 //! If both instances of a store must acknowledge each commit, neither can be evicted. A third
 //! instance is therefore created first, after which the PodDisruptionBudget allows the eviction.

@@ -1,5 +1,6 @@
-//! Decides how long to tolerate instances that violate residency because the policy, a Region or
-//! the namespace label changed, and not because the instance moved.
+//! Decides how long the operator lets instances of a store (PostgreSQL cluster) keep running in a
+//! region that its residency policy forbids. This applies only if the policy, a Region or the
+//! namespace's residency label changed, and not if the instance moved.
 //!
 //! A primary switches over immediately if there is an eligible successor. Other instances keep
 //! running for a grace period, in which an administrator can correct a mistake, and are then
@@ -31,11 +32,12 @@ pub struct ToleratedViolations {
 impl ToleratedViolations {
     /// Selects the instances to tolerate among `candidates`, which have not moved but now violate
     /// the policy. Instances whose grace period has expired are added to `to_evict` instead, but
-    /// only if `writable_without` is true: the store accepts writes without any violating instance.
+    /// only if `writable_without_violators` is true: the store accepts writes without any violating
+    /// instance. Both maps hold the violation message by instance name.
     pub(super) fn select(
         pvcs: &[PersistentVolumeClaim],
         grace: SignedDuration,
-        writable_without: bool,
+        writable_without_violators: bool,
         to_evict: &mut BTreeMap<String, String>,
         candidates: BTreeMap<String, String>,
         now: Timestamp,
@@ -55,7 +57,7 @@ impl ToleratedViolations {
                 Some(ViolationMark::Tolerated(since)) => since + grace,
                 None => now + grace,
             };
-            if writable_without && expires_at <= now {
+            if writable_without_violators && expires_at <= now {
                 to_evict.insert(name, message);
                 continue;
             }
@@ -64,7 +66,7 @@ impl ToleratedViolations {
         }
         Self {
             instances,
-            deadline: deadline.filter(|_| writable_without),
+            deadline: deadline.filter(|_| writable_without_violators),
         }
     }
 

@@ -1,8 +1,9 @@
-//! Validates a store's spec against its residency policy.
+//! Validates the spec of a store (PostgreSQL cluster) against its residency policy (the regions in
+//! which its data is permitted), before the operator plans a reconciliation.
 //!
-//! In addition to the checks shared with workflows, this verifies that the policy permits the
-//! requested regions and that the StorageClass cannot place volumes outside them. Rejections use
-//! the same messages as the admission policies.
+//! In addition to the policy checks shared with `RightsWorkflow`s, this verifies that the policy
+//! permits the requested regions and that the StorageClass cannot place volumes outside them.
+//! Rejections use the same messages as the admission policies.
 //!
 //! Validation does no I/O. A store that requests even one forbidden region gets no *new* instance
 //! anywhere until the spec is fixed, but its existing compliant instances keep running.
@@ -60,7 +61,8 @@ pub struct ValidatedSpec {
 }
 
 /// Returns the data kind that every placement of a store must be permitted for: `Standby`, or
-/// `Primary` if the store has only one instance.
+/// `Primary` if the store has only one instance. `total` is the number of instances in all
+/// Kubernetes clusters.
 #[must_use]
 pub fn instance_data_kind(total: i32) -> Data {
     if total > 1 {

@@ -1,4 +1,5 @@
-//! Records on an instance's PVC since when its residency violation has been tolerated or enforced.
+//! Reads and builds the PVC annotations that record since when a PostgreSQL instance's residency
+//! violation (being in a region that the `ResidencyPolicy` forbids) has been tolerated or enforced.
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;

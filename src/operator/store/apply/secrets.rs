@@ -1,4 +1,5 @@
-//! Writes a store's Secrets: the CAs, the instance certificates and the connection credentials.
+//! Executes the operator's reconciliation steps that write the Secrets of a store (PostgreSQL
+//! cluster): the CAs, the instance certificates and the connection credentials.
 //!
 //! These are the steps that need key material. Key material is never logged or kept beyond a call,
 //! and an existing password is never replaced with a generated one.
@@ -76,6 +77,7 @@ impl StepExecutor<'_> {
         self.put_ca_secret(Some(&switch_time), &content).await
     }
 
+    /// Makes the CA with the identifier `next` the one that signs. The previous CA stays trusted.
     pub(super) async fn activate_next_ca(&self, next: &str) -> anyhow::Result<()> {
         let secret = self.get_ca_secret().await?;
         let stored_next = certificates::parse_ca_set(&secret).and_then(|a| a.next);
@@ -93,6 +95,7 @@ impl StepExecutor<'_> {
         self.put_ca_secret(None, &content).await
     }
 
+    /// Ends a CA rotation by removing all CAs except the one with the identifier `active`.
     pub(super) async fn retire_old_cas(&self, active: &str) -> anyhow::Result<()> {
         let secret = self.get_ca_secret().await?;
         let stored = certificates::parse_ca_set(&secret);
@@ -141,6 +144,7 @@ impl StepExecutor<'_> {
             .await
     }
 
+    /// Writes the connection Secret of a role in `spec.roles`.
     pub(super) async fn write_role_secret(&self, desired: &AppSecret) -> anyhow::Result<()> {
         let mut roles = self.store.spec.roles.iter();
         let role = roles.find(|r| r.name == desired.username);
@@ -170,7 +174,8 @@ impl StepExecutor<'_> {
         Ok(())
     }
 
-    /// Writes the credentials for the witness bucket.
+    /// Writes the credentials for the bucket that holds the state of the witness (a tie-breaking
+    /// voter in primary elections).
     pub(super) async fn write_witness_secret(&self) -> anyhow::Result<()> {
         let desired = witness_secret::desired_content(self.ctx, self.store).await?;
         let files = desired.context("spec.witness does not name a bucket")?;
@@ -351,6 +356,7 @@ fn active_ca(secret: &Secret) -> anyhow::Result<CertKeyPair> {
     certificates::read_cert_key_pair(secret, keys::ACTIVE)
 }
 
+/// Returns the Secret entries of `pair`. `keys` names the entries of (certificate, private key).
 fn key_pair_entries(
     keys: (&'static str, &'static str),
     pair: CertKeyPair,

@@ -1,5 +1,6 @@
-//! Computes the `Available` and `Durable` conditions, which are reported even while reconciliation
-//! is on hold.
+//! Computes two status conditions of a store (PostgreSQL cluster): `Available` (it accepts writes)
+//! and `Durable` (commits are replicated to enough synchronous standbys). The operator reports both
+//! even while reconciliation is on hold.
 
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
@@ -80,8 +81,8 @@ pub(crate) fn available_condition(
     }
 }
 
-/// Returns the `Available` condition for a primary in a remote cluster, based on what the local
-/// instances last received from it.
+/// Returns the `Available` condition for a primary in another Kubernetes cluster, based on what the
+/// local instances last received from it.
 fn remote_primary_condition(store: &PrivacyDataStore, primary: &str) -> ConditionDraft {
     let primary_status = remote_clusters::remote_status(store, primary);
     let serving =

@@ -1,4 +1,6 @@
-//! Computes the operator's fields of each entry in `status.instances`.
+//! Computes the operator's fields of each entry in `status.instances` of a store (PostgreSQL
+//! cluster): where the instance runs, whether it may become primary, and whether it is being
+//! removed. The instances report the other fields themselves.
 
 use kube::ResourceExt;
 
@@ -60,13 +62,13 @@ pub(super) fn instance_statuses(input: &AssessmentInput<'_>) -> Vec<InstanceStat
     statuses
 }
 
-/// Returns whether the policy permits the instance to be primary in its location.
+/// Returns whether the residency policy permits the instance to be primary in its location.
 ///
 /// `None` keeps the previous value. It is returned if:
 /// - the instance is placed in a permitted region but is not scheduled yet;
 /// - the location of its node is unknown;
-/// - a rule change forbids a primary in all of the store's locations, because the store must keep
-///   serving until that is corrected.
+/// - a change to the policy or a Region forbids a primary in all of the store's locations, because
+///   the store must keep serving until that is corrected.
 fn may_be_primary(input: &AssessmentInput<'_>, instance: &Instance<'_>) -> Option<bool> {
     let AssessmentInput {
         store,

@@ -1,5 +1,5 @@
-//! Computes the status of a store whose reconciliation is on hold: it is being deleted, is paused,
-//! or is waiting for a node or for user action.
+//! Computes the status of a store (PostgreSQL cluster) whose reconciliation by the operator is on
+//! hold: it is being deleted, is paused, or is waiting for a node or for user action.
 //!
 //! Previously recorded facts are preserved, because nothing is known to have changed them.
 
@@ -16,8 +16,8 @@ use domicile_api::labels;
 use domicile_api::privacy_data_store::InstanceStatus;
 use domicile_rules::placement::Placement;
 
-/// Returns a draft that preserves the recorded status and starts with the three progress
-/// conditions.
+/// Returns a draft that preserves the recorded status and starts with the `Ready`, `Reconciling`
+/// and `Stalled` conditions for `progress`.
 fn preserve_status(
     input: &AvailabilityInput<'_>,
     progress: Progress,
@@ -73,8 +73,8 @@ pub fn deleting(input: &AvailabilityInput<'_>) -> StatusDraft {
     )
 }
 
-/// Replaces the progress conditions to report that deletion is blocked by the workflows whose
-/// ledger the store holds.
+/// Replaces the `Ready`, `Reconciling` and `Stalled` conditions to report that deletion is blocked:
+/// the store holds the ledger (the database of privacy requests) of the named `RightsWorkflow`s.
 pub fn set_deletion_blocked(draft: &mut StatusDraft, workflows: &[String]) {
     let message = format!(
         "deletion is blocked because the store holds the ledger of a workflow: delete RightsWorkflow {} first",
@@ -131,7 +131,8 @@ pub fn no_primary_candidate_message(
     )
 }
 
-/// Returns the status of a store for which no primary candidate can be placed yet.
+/// Returns the status of a store for which no primary candidate can be placed yet. The reason
+/// `NoLawfulNode` means that no node that the residency policy permits is available.
 #[must_use]
 pub fn waiting_for_node(input: &AvailabilityInput<'_>, message: &str) -> StatusDraft {
     let mut draft = preserve_status(

@@ -1,5 +1,5 @@
-//! Collects the issues that keep a store from matching its spec, and derives the `Ready`,
-//! `Reconciling` and `Stalled` conditions from them.
+//! Collects the issues that keep a store (PostgreSQL cluster) from matching its spec, and derives
+//! its `Ready`, `Reconciling` and `Stalled` status conditions from them.
 
 use k8s_openapi::api::core::v1::Pod;
 
@@ -35,6 +35,7 @@ pub(super) enum Severity {
     InvalidSpec,
     /// The primary's PVC is missing.
     VolumeLost,
+    /// The `Resident` condition is false, for example because data is in a forbidden region.
     ResidencyViolation,
     /// An instance cannot recover without user action.
     InstanceFailed,
@@ -132,8 +133,8 @@ pub(super) fn collect_issues(input: &AssessmentInput<'_>) -> Vec<StoreIssue> {
     issues
 }
 
-/// Returns an issue if declared databases, roles or extensions are missing. Nothing is reported
-/// while the primary is not ready.
+/// Returns an issue if databases, roles or extensions that the spec lists are missing. Nothing is
+/// reported while the primary is not ready.
 fn declared_objects_issue(input: &AssessmentInput<'_>) -> Option<StoreIssue> {
     let mut instances = input.instances.iter();
     instances.find(|i| i.name == input.leader.name && input.is_ready(i))?;

@@ -1,7 +1,9 @@
-//! Converts the observed state of a store into evidence for an attestation.
+//! Converts the observed state of a store (PostgreSQL cluster) into the content of an attestation:
+//! a signed statement, for auditors, of the regions that hold its data.
 //!
-//! This module also fetches the instance reports, which only attestations need. It never fails: a
-//! failed read is itself recorded as evidence.
+//! This module also fetches the instance reports (the replication clients and slots of each
+//! PostgreSQL instance), which only attestations need. It never fails: a failed read is itself
+//! recorded as evidence.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

@@ -1,6 +1,7 @@
-//! Fetches an instance's `/status` from its pod IP, with a time limit and a size limit.
+//! Fetches a PostgreSQL instance's `/status` from its pod IP, with a time limit and a size limit.
+//! The operator uses it as evidence in attestations (signed statements of where data is located).
 //!
-//! Like the probes, this uses plain HTTP. The response is therefore unauthenticated, and
+//! Like the kubelet's probes, this uses plain HTTP. The response is therefore unauthenticated, and
 //! attestations state that.
 
 use std::net::{IpAddr, SocketAddr};

@@ -1,4 +1,8 @@
-//! Verifies, extends and prunes the attestation chain in the ConfigMap `STORE-attestations`.
+//! Verifies, extends and prunes the hash chain of attestations (signed statements of where the data
+//! of a PostgreSQL cluster is located) in the ConfigMap `STORE-attestations`.
+//!
+//! An entry is either full, or refers to an earlier full entry with the same content. The tail of a
+//! chain describes its last entry.
 //!
 //! This module is pure. The chain is never continued from an entry that is older than, or conflicts
 //! with, the last one that this process knows.
@@ -63,6 +67,7 @@ impl StoredEnvelopes {
 /// The point from which a chain continues.
 #[derive(Debug, Default)]
 pub(super) struct ResumePoint {
+    /// The entry that the next one links to, or `None` to start a new chain.
     pub(super) tail: Option<ChainTail>,
     /// An explanation to include in the next entry.
     pub(super) note: Option<String>,
@@ -72,8 +77,8 @@ pub(super) struct ResumePoint {
     pub(super) warn: bool,
 }
 
-/// Decides where the chain continues. The stored tail is used only if it is the entry that this
-/// process wrote last, or a later one.
+/// Decides where the chain continues. `remembered` is the last entry that this process knows. The
+/// stored tail is used only if it is that entry or a later one, or if nothing is remembered.
 pub(super) fn find_resume_point(
     stored: Option<&StoredEnvelopes>,
     remembered: Option<ChainTail>,
@@ -125,7 +130,8 @@ pub(super) fn find_resume_point(
 }
 
 /// Returns the ConfigMap data patch that adds an entry, prunes the entries that no longer fit, and
-/// keeps the public keys of the remaining entries.
+/// keeps the public keys of the remaining entries. `key` and `text` are the new entry's ConfigMap
+/// key and value. With `discard_stored`, all earlier entries are pruned.
 pub(super) fn append_patch(
     stored: Option<&StoredEnvelopes>,
     discard_stored: bool,

@@ -1,5 +1,6 @@
-//! Makes the decisions that every phase of the plan depends on: which instances violate the
-//! residency policy, where the instances are placed, and which one is the primary.
+//! Makes the decisions on which every phase of the reconciliation plan of a store (PostgreSQL
+//! cluster) depends: which instances violate its residency policy (the regions in which its data is
+//! permitted), where the instances are placed, and which one is the primary.
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
@@ -62,7 +63,7 @@ pub struct PlanBasis<'a> {
     pub placement: Placement,
     /// The name of the primary instance.
     primary: String,
-    /// The primary's term.
+    /// The primary's term (election number, as in Raft).
     term: i64,
     /// The step that records the first primary, if one has just been chosen.
     pub record_primary: Option<Step>,
@@ -137,6 +138,7 @@ impl<'a> PlanBasis<'a> {
         })
     }
 
+    /// Returns the primary and its term.
     pub fn leader(&self) -> Leader<'_> {
         Leader {
             name: &self.primary,
@@ -144,7 +146,7 @@ impl<'a> PlanBasis<'a> {
         }
     }
 
-    /// Returns the instances in the order in which the status lists them.
+    /// Returns the instances by their number (the N in `STORE-N`), as the status lists them.
     pub fn instances_by_slot(&self) -> Vec<Instance<'a>> {
         let mut instances = self.instances.clone();
         instances.sort_by_key(|i| i.placement.slot);

@@ -1,5 +1,5 @@
-//! Plans the objects that a store needs in addition to its pods and PVCs: RBAC objects, Services,
-//! poolers, the CA and the connection Secrets.
+//! Plans the objects that a store (PostgreSQL cluster) needs in addition to its pods and PVCs: RBAC
+//! objects, Services, poolers (PgBouncer), the CA and the connection Secrets.
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
@@ -89,7 +89,8 @@ fn ensure_objects(input: &ChildrenInput<'_>, now: Timestamp, steps: &mut Vec<Ste
     }
 }
 
-/// Plans the CA, the witness and connection Secrets, and the poolers' certificate or their removal.
+/// Plans the CA, the connection Secrets, the Secret for the bucket of the witness (a tie-breaking
+/// voter in primary elections), and the poolers' certificate or their removal.
 fn ensure_secrets_and_poolers(input: &ChildrenInput<'_>, now: Timestamp, steps: &mut Vec<Step>) {
     let ChildrenInput {
         store,
@@ -117,11 +118,11 @@ fn ensure_secrets_and_poolers(input: &ChildrenInput<'_>, now: Timestamp, steps: 
     let secret = AppSecret::new(store, placed, |r| {
         validated.permissions.permits(Data::Primary, r)
     });
-    let bundle = cas
+    let ca_fingerprint = cas
         .map(|a| a.bundle_fingerprint.as_str())
         .unwrap_or_default();
     let unusable = secrets.unusable_password.as_ref();
-    if secrets.app_secret_hash.as_deref() != Some(secret.hash(bundle).as_str())
+    if secrets.app_secret_hash.as_deref() != Some(secret.hash(ca_fingerprint).as_str())
         && unusable.is_none_or(|u| u.has_fallback)
     {
         steps.push(Step::WriteAppSecret(Box::new(secret.clone())));
@@ -137,8 +138,8 @@ fn ensure_secrets_and_poolers(input: &ChildrenInput<'_>, now: Timestamp, steps: 
         );
     }
     pooler::delete_obsolete(store, children, secrets, steps);
-    ensure_variant_secrets(store, secrets, &secret, bundle, steps);
-    role_secrets::ensure_secrets(store, &secrets.roles, &secret, bundle, steps);
+    ensure_variant_secrets(store, secrets, &secret, ca_fingerprint, steps);
+    role_secrets::ensure_secrets(store, &secrets.roles, &secret, ca_fingerprint, steps);
 }
 
 /// Plans the Secrets for the alternative ways to connect, such as through the pooler or from
@@ -147,14 +148,15 @@ fn ensure_variant_secrets(
     store: &PrivacyDataStore,
     secrets: &ObservedSecrets,
     app: &AppSecret,
-    bundle: &str,
+    ca_fingerprint: &str,
     steps: &mut Vec<Step>,
 ) {
     for variant in ConnectionVariant::ALL {
         let name = variant.secret_name(&store.name_any());
         match VariantSecret::new(variant, store, app) {
             Some(secret)
-                if secrets.variant_secret_hashes.get(&variant) != Some(&secret.hash(bundle)) =>
+                if secrets.variant_secret_hashes.get(&variant)
+                    != Some(&secret.hash(ca_fingerprint)) =>
             {
                 steps.push(Step::WriteVariantSecret(Box::new(secret)));
             }

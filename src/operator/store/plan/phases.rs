@@ -1,5 +1,6 @@
-//! The phases of a store's plan, in the order in which they run. Each appends its steps. The
-//! phases for child objects and CA rotation have modules of their own.
+//! The phases in which the operator plans a reconciliation of a store (PostgreSQL cluster), in the
+//! order in which they run. Each appends its steps (Kubernetes API writes) to `steps`. The phases
+//! for child objects and CA rotation have modules of their own.
 
 use std::time::Duration;
 
@@ -36,8 +37,8 @@ pub(super) fn initialize(basis: &PlanBasis<'_>, steps: &mut Vec<Step>) {
     steps.extend(basis.record_primary.clone());
 }
 
-/// Fences the instances that violate the residency policy, and marks their PVCs. Returns the time
-/// until the next instance is due to be fenced.
+/// Fences (deletes the pods of) the instances that are in a region that the residency policy
+/// forbids, and annotates their PVCs. Returns the time until the next instance is due to be fenced.
 pub(super) fn fence_violations(
     basis: &PlanBasis<'_>,
     workload: &Workload,
@@ -92,8 +93,9 @@ pub(super) fn maintain_volumes(
 pub(super) struct PodUpdate {
     /// Whether this plan deletes a pod in order to replace it.
     pub(super) deletes_pod: bool,
-    /// When to check again whether this cluster's time slot for disruptions has started.
-    pub(super) slot_delay: Option<Duration>,
+    /// When to check again whether it is this Kubernetes cluster's turn to take an instance down.
+    /// Set only for a store that spans several clusters.
+    pub(super) time_slot_delay: Option<Duration>,
 }
 
 /// Replaces at most one pod that is outdated or needs a restart.
@@ -111,7 +113,7 @@ pub(super) fn update_pods(
         instances.iter().any(is_outdated) || input.topology.is_draining(&input.workload.pods);
     PodUpdate {
         deletes_pod,
-        slot_delay: remote_clusters::slot_requeue_delay(input.store, disruption_pending),
+        time_slot_delay: remote_clusters::slot_requeue_delay(input.store, disruption_pending),
     }
 }
 
@@ -137,8 +139,9 @@ pub(super) fn remove_surplus(
     }
 }
 
-/// Keeps the PVC of a temporary standby that has become a regular instance, and erases the PVCs
-/// that are retained in a forbidden location.
+/// Keeps the PVC of a temporary standby (added for a node drain) that has become a regular
+/// instance. Also deletes the PVCs that are retained in a forbidden location, if the residency
+/// policy requires that.
 pub(super) fn settle_volumes(
     basis: &PlanBasis<'_>,
     workload: &Workload,

@@ -1,4 +1,6 @@
-//! Detects a store's residency violations from the observed state.
+//! Detects the residency violations of a store (PostgreSQL cluster): instances and volumes in a
+//! region that its `ResidencyPolicy` forbids, and unauthorized replication clients (`strangers` in
+//! the status).
 //!
 //! Each instance and volume is classified as compliant, violating, temporarily tolerated, or in a
 //! location that cannot be verified. Performs no I/O.
@@ -157,7 +159,7 @@ impl ResidencyViolations {
             }
             scheduled.insert(name);
         }
-        let writable_without = primary.is_some_and(|primary| {
+        let writable_without_violators = primary.is_some_and(|primary| {
             let is_compliant =
                 |name: &str| !violations.running.contains_key(name) && !unmoved.contains_key(name);
             can_accept_writes(store, &workload.pods, validated, primary, is_compliant)
@@ -165,7 +167,7 @@ impl ResidencyViolations {
         violations.tolerated = ToleratedViolations::select(
             &workload.pvcs,
             residency.enforcement_limits.grace,
-            writable_without,
+            writable_without_violators,
             &mut violations.running,
             unmoved,
             now,

@@ -1,5 +1,6 @@
-//! Reports a store's residency violations as the `Resident` condition and as metrics, and computes
-//! the token with which a user confirms that the instances are to be stopped.
+//! Reports the residency violations (instances or volumes in a region that the `ResidencyPolicy`
+//! forbids) of a store (PostgreSQL cluster) as the `Resident` condition and as metrics. Also
+//! computes the token with which a user confirms that the violating instances are to be stopped.
 
 use std::collections::BTreeMap;
 
@@ -44,7 +45,12 @@ impl ResidencyViolations {
         }
     }
 
-    /// Returns the `Resident` condition.
+    /// Returns the `Resident` condition: whether all data is in permitted regions.
+    ///
+    /// If it is false, the reason is the first that applies: `Outside` (a violating instance must
+    /// be stopped), `RulesChanged` (one is tolerated after a change to the policy or a Region),
+    /// `Stranger` (an unauthorized replication client) or `Fenced` (only a stopped instance's
+    /// volume remains).
     #[must_use]
     pub fn resident_condition(
         &self,
