@@ -1,7 +1,7 @@
-//! Applies user actions on privacy requests, such as approving, refusing and extending, in the
-//! ledger (the database of privacy requests). The callers are the gateway (the HTTPS API) and the
-//! desk (the web console). A step is the work for one request in one system that holds personal
-//! data. SQLSTATEs that start with `DR` are defined by the ledger.
+//! Applies user actions, such as approving, refusing and extending, to the privacy requests in the
+//! ledger database. The callers are the API gateway and the desk (web console). A step is the work
+//! for one privacy request at one target, a system that holds personal data. SQLSTATEs that start
+//! with `DR` are defined by the ledger.
 //!
 //! This module only encodes actions and decodes their outcomes. `functions/acts.sql` decides
 //! whether an action is allowed, and writes the audit entry in the same transaction.
@@ -200,9 +200,9 @@ impl Ledger {
         parse_outcome(response.as_str())
     }
 
-    /// Like [`Self::apply_action`], for the gateway of a workflow with a desk. First enables
-    /// response tracking, under which a closed request keeps its contact address until the final
-    /// response to the data subject is recorded.
+    /// Enables response tracking and then applies a user action as [`Self::apply_action`] does. For
+    /// the gateway of a workflow with a desk. With response tracking, a closed request keeps its
+    /// contact address until the final response to the data subject is recorded.
     pub async fn apply_action_tracked(
         &self,
         id: Uuid,

@@ -1,9 +1,8 @@
-//! Reads the hash-chained audit log (what users did with privacy requests) from the ledger (the
-//! database of those requests), for auditors. Also stores checkpoints: the operator's signatures of
-//! the chain's newest entry (its head).
+//! Reads the hash-chained audit log of user actions on privacy requests, for auditors. Also stores
+//! checkpoints: the operator's signatures of the chain's head, its newest entry.
 //!
-//! In SQL names, `record` is the audit log, and `observer` is the operator's database role. The
-//! desk is the web console.
+//! Gateways and the desk (web console) read the entries, each with its own database role. The
+//! operator uses the role `observer`.
 //!
 //! `functions/record.sql` computes the hashes, and the `domicile_rules` crate verifies them. The
 //! operator's queries never return the content of an entry.
@@ -44,7 +43,8 @@ impl Ledger {
         self.query_audit_log(&GATEWAY_READ_QUERY, after).await
     }
 
-    /// Like [`Self::read_audit_log`], for the desk's role.
+    /// Returns the next page of entries after the sequence number `after`, using the desk's
+    /// database role. An empty page marks the end. Calls the SQL function `desk.record`.
     pub async fn read_audit_log_for_desk(
         &self,
         after: u64,

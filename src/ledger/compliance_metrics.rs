@@ -1,9 +1,9 @@
-//! Queries the ledger (the database of privacy requests) for yearly statistics and for the register
-//! (the list of a year's requests with their outcomes), for statutory reports and auditors. A
-//! regime is a privacy law, and a target is a system that was searched.
+//! Queries the ledger database for yearly statistics on privacy requests and for the request
+//! register, for statutory reports and auditors. The register lists a year's requests with their
+//! outcomes. A regime is a privacy law, and a target is a system that was searched.
 //!
-//! The results contain no personal data of data subjects. `functions/figures.sql` ("figures" is the
-//! SQL name of these statistics) determines each request's disposition, that is, its outcome.
+//! The results contain no personal data of data subjects. `functions/figures.sql` determines each
+//! request's disposition, that is, its outcome.
 
 use std::ops::Range;
 use std::time::Duration;

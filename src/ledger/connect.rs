@@ -36,7 +36,7 @@ const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
 /// backend process and a handshake while it is busy with a failover.
 const HOST_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_millis(200));
 /// How long sent data may remain unacknowledged before the peer counts as dead. Also the delay that
-/// a frozen host causes its clients.
+/// an unresponsive host causes its clients.
 const TCP_USER_TIMEOUT: Duration = Duration::from_secs(3);
 /// The idle time before the first TCP keepalive probe, and the interval between probes.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);

@@ -1,6 +1,6 @@
-//! Gives users of the desk (the web console) audited access to the personal data in the ledger (the
-//! database of privacy requests): data subjects' identifiers, and exports of their data. Each user
-//! may view only a limited number of data subjects per hour.
+//! Gives users of the desk (web console) audited access to personal data. The methods read a data
+//! subject's identifiers, search for requests by identifier, and read exports. Each user may view
+//! only a limited number of data subjects per hour.
 //!
 //! The audit entry is committed first, and confirmed by the synchronous standbys. Its ID then
 //! serves as a ticket for reading the data. This module returns only ciphertext and decrypts
@@ -21,7 +21,7 @@ use super::json::{decode_error, decode_json};
 use super::pool::Query;
 use super::types::{ExportArchive, KeyedHash};
 
-/// A "look" is one access to a data subject's identifiers. Returns the ticket, -1 if the user is
+/// Logs one access to a data subject's identifiers. Returns the ticket, -1 if the user is
 /// rate-limited, or NULL if there is no such data.
 const LOG_ACCESS_QUERY: Query = Query {
     sql: "SELECT desk.look($1, $2)",
@@ -65,7 +65,7 @@ const ARCHIVE_QUERY: Query = Query {
     types: &[Type::INT8],
     timeout: Duration::from_secs(3),
 };
-/// A "piece" is a chunk of an export, and `sealed` is its ciphertext.
+/// Reads chunks of an export. The column `sealed` is a chunk's ciphertext.
 const READ_CHUNKS_QUERY: Query = Query {
     sql: "SELECT number, sealed FROM desk.pieces($1, $2, $3, $4)",
     types: &[Type::UUID, Type::INT4, Type::INT4, Type::INT4],
@@ -190,7 +190,10 @@ impl Ledger {
         }
     }
 
-    /// Like [`Self::read_chunks`], for the desk's role.
+    /// Returns the index and ciphertext of the next few chunks of one part of an export, starting
+    /// at `first_index` and using the desk's database role. `queue` is the ID of the work queue
+    /// that identifies the exported system (`ArchivePart::queue`). The result is empty if there are
+    /// no more chunks or the export was deleted.
     pub async fn read_chunks_for_desk(
         &self,
         id: Uuid,

@@ -1,7 +1,6 @@
-//! Reads the inputs of the operator's worker autoscaler from the ledger (the database of privacy
-//! requests): backlog by deadline and region, time per step, and active workers. A step is the work
-//! for one request at one target (a system that holds personal data), and a worker is a pod that
-//! executes steps. `observer` is the operator's database role and SQL schema.
+//! Reads the worker autoscaler's inputs from the ledger database: backlog by deadline and region,
+//! time per step, and active workers. A step is the work for one privacy request at one target, a
+//! system that holds personal data. The queries run as the operator's database role, `observer`.
 //!
 //! Every read has a timeout, and PostgreSQL's error messages are never propagated. An incomplete
 //! response is an error, so that it cannot be mistaken for a smaller backlog.

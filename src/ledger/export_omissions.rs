@@ -3,8 +3,8 @@
 //! step is the export from one target (a system that holds personal data). Data may be unsearched,
 //! incomplete, or withheld: kept out on purpose by the target's `withhold` setting.
 //!
-//! The archive and the response letter both use this list, so that they cannot disagree. The texts
-//! are for data subjects.
+//! The export ZIP and the response letter both use this list, so that they cannot disagree. The
+//! texts are for data subjects.
 
 use std::collections::BTreeSet;
 use std::fmt;

@@ -1,7 +1,6 @@
-//! Stores exports (the personal data that is collected for access requests) in the ledger, the
-//! database of privacy requests. Workers claim an export step (the export from one target system
-//! for one request) and write its data in chunks. Gateways (the API servers) read the chunks back
-//! for the download. In SQL names, a `piece` is a chunk and `sealed` is its ciphertext.
+//! Stores and reads exports, the personal data that is collected for access requests. A worker
+//! claims an export step (the export from one target system for one request) and writes its data to
+//! the ledger database in chunks. The API gateway reads the chunks back to build the ZIP download.
 //!
 //! This module handles only ciphertext. Callers [encrypt](crate::encryption::ChunkKey::encrypt) and
 //! [decrypt](crate::encryption::ChunkKey::decrypt) the chunks.
@@ -89,7 +88,8 @@ impl ToSql for RedactedBytes<'_> {
 }
 
 impl Ledger {
-    /// Claims one export step at a target, like [`Ledger::claim_erasures`].
+    /// Leases one export step at `target` to `worker` for `lease_duration`. Returns `None` if no
+    /// step can be claimed. [`Ledger::claim_erasures`] is the counterpart for erasures.
     pub async fn claim_export(
         &self,
         target: &str,
@@ -183,8 +183,8 @@ impl Ledger {
 
     /// Returns up to [`CHUNKS_PER_READ`] chunks of one part of an export, starting at
     /// `first_index`. The result is empty if there are no more chunks or the export was deleted.
-    /// `queue` identifies the part (`ArchivePart::queue`). Each item is a chunk's index and its
-    /// ciphertext.
+    /// `queue` is the ID of the work queue that identifies the exported system
+    /// (`ArchivePart::queue`). Each item is a chunk's index and its ciphertext.
     pub async fn read_chunks(
         &self,
         id: Uuid,
@@ -195,6 +195,7 @@ impl Ledger {
             .await
     }
 
+    /// Runs a query for the chunks of the exported system whose work queue has the ID `queue`.
     pub(super) async fn query_chunks(
         &self,
         query: &Query,

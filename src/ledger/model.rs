@@ -1,5 +1,5 @@
-//! Defines the domain types of privacy requests, which the gateway (the HTTPS API), the ledger (the
-//! database of requests) and the workers share: requests, step outcomes, evidence and findings.
+//! Defines the domain types that the API gateway, the ledger database and the workers share:
+//! privacy requests, step outcomes, evidence and findings.
 //!
 //! A step is the work for one request at one target (a system that holds personal data), and a
 //! connector is the driver for a type of target. A target's rules select a data subject's data in

@@ -1,6 +1,6 @@
-//! Runs the queries with which the gateway (the HTTPS API) reads and lists privacy requests in the
-//! ledger (their database). Also retires targets: when a target (a system that holds personal data)
-//! is removed from the configuration, this cancels the steps (units of work) that wait for it.
+//! Reads and lists privacy requests in the ledger database, for the API gateway. Also cancels the
+//! steps that wait for a target that was removed from the configuration. A step is the work for one
+//! privacy request at one target, a system that holds personal data.
 //!
 //! This module only encodes parameters and decodes rows. The logic is in `functions/gateway.sql`,
 //! where it runs in one transaction.

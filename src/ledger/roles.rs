@@ -1,5 +1,5 @@
-//! Creates the PostgreSQL roles and the database for the ledger (the database of privacy requests)
-//! of one workflow (a `RightsWorkflow` resource), and restricts who can connect. There is an owner
+//! Creates the PostgreSQL roles and the database for the ledger of one `RightsWorkflow`, and
+//! restricts who can connect. The ledger stores the workflow's privacy requests. There is an owner
 //! role that cannot log in, and a login role for each type of client.
 //!
 //! The SQL runs as the superuser, and [`ensure_roles_and_database`] is idempotent. This module

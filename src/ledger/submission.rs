@@ -1,6 +1,6 @@
-//! Stores batches of new, already encrypted privacy requests in the ledger (the database of those
-//! requests), for the gateway (the HTTPS API) and the desk (the web console). Each request gets a
-//! step (unit of work) for every target (a system that holds personal data).
+//! Stores batches of new, already encrypted privacy requests in the ledger database, for the API
+//! gateway and the desk (web console). Each request gets one step, or unit of work, for every
+//! target system.
 //!
 //! This module only encodes the batch. `functions/gateway.sql` detects duplicates and conflicts.
 
@@ -90,8 +90,9 @@ impl Ledger {
             .await
     }
 
-    /// Like [`Self::submit`], with an audit entry in the name of `actor` for each new request.
-    /// `actor` can later approve only the requests in `self_approvable`.
+    /// Submits requests in one transaction, and writes an audit entry in the name of `actor` for
+    /// each new one. See [`Self::submit`] for results and retries. `actor` can later approve only
+    /// the requests in `self_approvable`.
     pub async fn submit_audited(
         &self,
         submissions: &[EncryptedSubmission],
@@ -108,8 +109,8 @@ impl Ledger {
         .await
     }
 
-    /// Like [`Self::submit`], for the desk's role. Writes an audit entry in the name of `actor` for
-    /// each new request.
+    /// Submits requests in one transaction with the desk's database role, and writes an audit entry
+    /// in the name of `actor` for each new one. See [`Self::submit`] for results and retries.
     pub async fn submit_from_desk(
         &self,
         submissions: &[EncryptedSubmission],

@@ -434,9 +434,9 @@ pub struct RequestCount {
     pub overdue: u64,
     /// The number of requests that are due within a day, including overdue ones.
     pub within_day: u64,
-    /// Like `within_day`, for 7 days.
+    /// The number of requests that are due within 7 days, including overdue ones.
     pub within_week: u64,
-    /// Like `within_day`, for 30 days.
+    /// The number of requests that are due within 30 days, including overdue ones.
     pub within_month: u64,
 }
 

@@ -1,7 +1,6 @@
-//! Defines `workflow.json`: a workflow (a `RightsWorkflow` resource) with its references resolved.
-//! It lists the privacy laws, the targets (systems from which personal data is erased or exported)
-//! and the address of the ledger (the database of privacy requests). The operator writes the file.
-//! Gateways (which accept requests) and workers (which execute them) read it.
+//! Defines `workflow.json`, a `RightsWorkflow` resource with its references resolved. It lists the
+//! privacy laws, the targets (systems from which personal data is erased or exported) and the
+//! address of the ledger database. The operator writes the file, and gateways and workers read it.
 //!
 //! Unknown fields are ignored, because a pod may be older than the operator. An older worker must
 //! not ignore a field of a target, though: see [`Workflow::to_json`]. The file contains no secrets.
@@ -59,7 +58,7 @@ pub struct Workflow {
     /// are unreadable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keys_lost_at: Option<Timestamp>,
-    /// Like `keys_lost_at`, for the keys of individual days.
+    /// When an administrator accepted the loss of an individual day's key, by day.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub lost_days: BTreeMap<Date, Timestamp>,
     /// Request kinds that a different user must approve when staff submit them

@@ -40,14 +40,15 @@ impl Keyring {
 }
 
 impl ChunkKey {
-    /// Encrypts chunk `index` of the data that was exported from the system that `queue`
-    /// identifies.
+    /// Encrypts chunk `index` of one part of an export. `queue` is the ID of the work queue that
+    /// identifies the exported system.
     pub fn encrypt(&self, queue: i32, index: i32, chunk: &[u8]) -> Result<Vec<u8>, CryptoError> {
         encrypt(&self.key, chunk, &self.chunk_aad(queue, index))
     }
 
-    /// Decrypts a chunk. Fails if it was modified, or was encrypted for another request or
-    /// position.
+    /// Decrypts chunk `index` of one part of an export. `queue` is the ID of the work queue that
+    /// identifies the exported system. Fails if the chunk was modified, or was encrypted for
+    /// another request or position.
     pub fn decrypt(
         &self,
         queue: i32,
@@ -57,6 +58,7 @@ impl ChunkKey {
         decrypt(&self.key, ciphertext, &self.chunk_aad(queue, index))
     }
 
+    /// Binds a chunk to its request, its exported system (the work queue ID `queue`) and its index.
     fn chunk_aad(&self, queue: i32, index: i32) -> Vec<u8> {
         associated_data(&format!("piece/{queue}/{index}"), self.request, None)
     }
