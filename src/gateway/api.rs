@@ -1,7 +1,6 @@
 //! Defines the router, middleware and OpenAPI document of the gateway (the HTTPS API for privacy
-//! requests), and the helpers that its handlers share. A gateway serves one workflow (a
-//! `RightsWorkflow` resource), and keeps all state in the ledger (the workflow's PostgreSQL
-//! database of privacy requests).
+//! requests), and the helpers that its handlers share. A gateway serves one `RightsWorkflow`, and
+//! keeps all state in the ledger, that workflow's PostgreSQL database.
 //!
 //! Every handler authenticates the caller, applies the rate limit, limits the body size and
 //! validates the body before it writes to the ledger. A 2xx response is sent only for a durable
@@ -65,7 +64,7 @@ pub struct Gateway {
     pub group_commit: GroupCommit,
     pub metrics: Arc<Metrics>,
     pub counts_cache: read::CountsCache,
-    /// Limits the number of concurrent archive downloads.
+    /// Limits the number of concurrent downloads of export ZIPs.
     pub download_permits: Arc<Semaphore>,
     /// Set while the workflow is being deleted. New submissions are then rejected.
     pub rejects_new_requests: bool,
@@ -95,8 +94,8 @@ impl Gateway {
         Ok(caller)
     }
 
-    /// Like [`Self::admit`] with the verb `create`, but also fails while the workflow is being
-    /// deleted.
+    /// Authorizes and rate-limits a submission through [`Self::admit`] with the verb `create`. Also
+    /// fails while the workflow is being deleted.
     async fn admit_submission(
         &self,
         headers: &HeaderMap,

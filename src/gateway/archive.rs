@@ -46,7 +46,7 @@ pub trait ChunkSource {
     fn read_chunk(&mut self, queue: i32, number: i32) -> io::Result<Zeroizing<Vec<u8>>>;
 }
 
-/// Describes the archive to build.
+/// Describes the export ZIP to build.
 #[derive(Clone, Debug)]
 pub struct ArchiveContents {
     pub request: Uuid,
@@ -85,7 +85,7 @@ struct Manifest<'a> {
     files: &'a [ManifestEntry],
 }
 
-/// Writes the archive to `out`. Fails if a chunk is missing or malformed, or if `out` fails. The
+/// Writes the export ZIP to `out`. Fails if a chunk is missing or malformed, or if `out` fails. The
 /// output is then not a valid ZIP file.
 pub fn write_archive<W: Write>(
     out: W,

@@ -1,5 +1,5 @@
 //! Confirms that an HTTP client has received a whole streamed response. The gateway needs this for
-//! export archives (a data subject's personal data), which are deleted once their delivery is
+//! export ZIPs (a data subject's personal data), which are deleted once their delivery is
 //! confirmed.
 //!
 //! A completed write proves little, because megabytes may still be in kernel buffers after the

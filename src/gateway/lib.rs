@@ -1,7 +1,7 @@
 //! Runs the gateway (`domicile gateway`), the HTTPS API through which clients submit and manage
 //! privacy requests, such as erasure and access requests under the GDPR. A gateway serves one
-//! workflow (a `RightsWorkflow` resource). It stores the requests in the ledger (the workflow's
-//! PostgreSQL database), from which worker pods execute them.
+//! workflow, a `RightsWorkflow` resource. It stores the requests in the ledger, the workflow's
+//! PostgreSQL database, from which worker pods execute them.
 //!
 //! - [`server`], [`tls`]: connection handling and certificates
 //! - [`auth`], [`limits`]: authentication, authorization and load limits
@@ -176,7 +176,7 @@ pub async fn run(args: Args, stop: CancellationToken) -> anyhow::Result<()> {
     Box::pin(run_with(args, client, stop, |_| {})).await
 }
 
-/// Like [`run`], but uses the given Kubernetes client. Calls `on_listening` once both ports are
+/// Runs the gateway with the given Kubernetes client. Calls `on_listening` once both ports are
 /// bound.
 pub async fn run_with(
     args: Args,

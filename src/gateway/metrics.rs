@@ -1,7 +1,6 @@
-//! Defines the Prometheus metrics of the gateway (the HTTPS API for privacy requests) and encodes
-//! them as OpenMetrics text. They cover HTTP traffic, submissions, and the backlog in the ledger
-//! (the database of privacy requests). A step is the work for one request at one target (a system
-//! that holds personal data), and a regime is a privacy law.
+//! Defines the gateway's Prometheus metrics and encodes them as OpenMetrics text. They cover HTTP
+//! traffic, submissions, and the backlog in the ledger database. A step is the work for one privacy
+//! request at one target, a system that holds personal data. A regime is a privacy law.
 //!
 //! Label values never come from client input. A test checks that `docs/metrics.md` lists every
 //! metric.
