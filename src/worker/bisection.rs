@@ -1,5 +1,5 @@
-//! Splits a worker's failed batch of erasures to determine what caused the failure: a single data
-//! subject (a poison item), or the target (the system that is erased from) as a whole.
+//! Splits a failed batch of erasures to determine what caused the failure: a single data subject (a
+//! poison item), or the target system as a whole.
 //!
 //! The whole batch is tried first. If that call fails, smaller parts are tried until the failing
 //! subject is isolated, so that one subject never blocks the others. This module only plans the

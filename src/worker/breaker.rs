@@ -1,6 +1,6 @@
-//! Implements the worker's circuit breaker for a target (a system that holds personal data). While
-//! the target as a whole is failing, the worker leaves the target's steps (one for each privacy
-//! request) unclaimed in the ledger (the database of privacy requests).
+//! Implements the worker's circuit breaker for a target. While the target as a whole is failing,
+//! the worker leaves its steps unclaimed in the ledger database. A step is the work for one privacy
+//! request at one target, a system that holds personal data.
 //!
 //! The caller supplies the time and the jitter. An unreachable target is retried at least every
 //! [`MAX_PROBE_INTERVAL`], so that latency returns to normal within five seconds after a fault

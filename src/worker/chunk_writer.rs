@@ -1,6 +1,5 @@
 //! Stores the data that a connector exports for an access request as encrypted chunks in the ledger
-//! (the database of privacy requests), from which the gateway (the requests API) builds the
-//! archive.
+//! database. The API gateway builds the export ZIP from them.
 //!
 //! The writer buffers at most one chunk and one record. It fails as soon as the ledger reports that
 //! the worker has lost its lease (its exclusive, time-limited claim) on the step, which is the
@@ -18,7 +17,7 @@ use domicile_ledger::export_format::{self, CHUNK_BYTES, FrameTag, MAX_RECORD_BYT
 use domicile_ledger::{ClaimedStep, Ledger, LedgerError, StoreChunkResult};
 
 /// Maximum number of files per target. The gateway keeps the list of files in memory when it builds
-/// the archive.
+/// the export ZIP.
 const MAX_FILES: u32 = 20_000;
 
 /// Writes the export of one data subject from one target.

@@ -1,7 +1,6 @@
-//! Decrypts the data subject's identifiers (such as an email address) in a step that the worker has
-//! claimed from the ledger (the database of privacy requests). A step is the work for one privacy
-//! request at one target (a system that holds personal data). Errors and logs never contain an
-//! identifier.
+//! Decrypts the data subject's identifiers, such as an email address, in a step that the worker has
+//! claimed. A step is the work for one privacy request at one target, a system that holds personal
+//! data. Errors and logs never contain an identifier.
 
 use tracing::warn;
 

@@ -1,7 +1,6 @@
-//! Runs the worker's erasure loop for one target (a system that holds personal data): claims a
-//! batch of steps from the ledger (the database of privacy requests), executes it, and records the
-//! results there. A step is the work for one request at this target. A claim is a lease, which the
-//! loop renews while the batch runs.
+//! Runs the erasure loop for one target: claims a batch of steps from the ledger database, executes
+//! it, and records the results there. A step is the work for one privacy request at one target, a
+//! system that holds personal data. A claim is a lease, which the loop renews while the batch runs.
 //!
 //! Each loop has its own connector, circuit breaker and batch size. Loops share only the ledger
 //! connection pool, and hold a connection for one call at a time, so a hung target does not block

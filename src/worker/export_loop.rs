@@ -1,7 +1,7 @@
-//! Runs the worker's export loop for one target (a system that holds personal data). The loop
-//! claims one step (the export for one access request) at a time from the ledger (the database of
-//! privacy requests), reads the data subject's data from the target, and stores it encrypted in the
-//! ledger. A claim is a lease, which the loop renews while the export runs.
+//! Runs the export loop for one target (a system that holds personal data). The loop claims one
+//! step at a time from the ledger database, reads the data subject's data from the target, and
+//! stores it encrypted in the ledger. A step is the export for one access request. A claim is a
+//! lease, which the loop renews while the export runs.
 //!
 //! The loop has its own connector and connections, so that neither a large export nor a target that
 //! cannot export delays erasures. It never erases, and it executes only access requests.

@@ -1,6 +1,5 @@
-//! Provides the worker with a stand-in connector (driver) for a target (a system that holds
-//! personal data) whose real connector cannot be created, for example because its erasure rules are
-//! contradictory.
+//! Provides a stand-in connector for a target system whose real connector cannot be created, for
+//! example because its erasure rules are contradictory.
 //!
 //! Every call fails with the same error, so the waiting privacy requests report the cause as they
 //! would for any other failing target.

@@ -1,7 +1,7 @@
 //! Runs the worker (`domicile worker`), which executes erasure and access requests in the targets
-//! (systems that hold personal data) of its region. It claims steps (the work for one request at
-//! one target) from the ledger (the database of privacy requests), erases or exports the data, and
-//! records the results. Its configuration is that of one workflow (a `RightsWorkflow` resource).
+//! of its region. It claims steps from the ledger database, erases or exports the data, and records
+//! the results. A step is the work for one privacy request at one target, a system that holds
+//! personal data. A worker's configuration is that of one workflow, a `RightsWorkflow` resource.
 //!
 //! - [`erasure_loop`], [`export_loop`]: the two loops of each target; [`target_diff`]: which loops
 //!   to start and stop

@@ -1,6 +1,7 @@
 //! Defines the worker's metrics and encodes them as OpenMetrics text.
 //!
-//! Metric and label names are frozen, and some differ from the terms in the code:
+//! Metric and label names must not change, because dashboards and alerts use them. Some differ from
+//! the terms in the code:
 //!
 //! - `sink`: a target (a system that the worker erases from or exports from)
 //! - `task`: one batch of steps (a step is the work for one privacy request at one target)
@@ -377,9 +378,9 @@ impl TargetMetrics<'_> {
             .set(value);
     }
 
-    /// Counts a failed call to the ledger (the database of privacy requests). `call` is a frozen
-    /// label value. Among these, `tell` reports a target's health, `hurry` reschedules failed
-    /// steps, and `deliver` completes an export.
+    /// Counts a failed call to the ledger (the database of privacy requests). `call` is a label
+    /// value, which must not change. Among the values, `tell` reports a target's health, `hurry`
+    /// reschedules failed steps, and `deliver` completes an export.
     pub fn record_ledger_error(&self, call: &'static str) {
         let labels = CallLabels {
             sink: self.target.name.clone(),

@@ -1,6 +1,5 @@
-//! Runs the worker's periodic check of the rules (the configured entries that select a data
-//! subject's data) of a target (a system that holds personal data), and reports the findings to the
-//! ledger (the database of privacy requests).
+//! Periodically checks the rules of a target system, and reports the findings to the ledger
+//! database. Rules are the configured entries that select a data subject's data.
 //!
 //! Rules that cannot be applied are therefore noticed before a request misses its deadline, and no
 //! request finishes despite an omission (data that no rule covers) that the user has not accepted.
