@@ -1,5 +1,5 @@
-//! Builds the yearly compliance report of the desk (web console): counts of privacy requests and
-//! response times, by law, request type and disposition (how a request ended).
+//! Builds the yearly compliance report: counts of privacy requests and response times, by law,
+//! request type and disposition (how a request ended).
 //!
 //! The rows are those that California's 11 CCR 7102 and Civ. Code 1798.99.85 require. The input is
 //! a list of tallies, each of which counts the requests that share these properties. This module

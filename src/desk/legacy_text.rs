@@ -1,6 +1,5 @@
-//! Selects the wording of the two yearly CSV reports of the desk (web console), and holds their
-//! original wording: `/register.csv` (one row per privacy request) and `/figures.csv` (compliance
-//! metrics).
+//! Selects the wording of the two yearly CSV reports, and holds their original wording.
+//! `/register.csv` has one row per privacy request, and `/figures.csv` has the compliance metrics.
 //!
 //! Scripts match on these headings and values, so they must not change. The query parameter
 //! `labels=standard` selects the terms that the pages use instead.

@@ -1,6 +1,6 @@
-//! Drafts the letters that the desk (web console) offers for answering a data subject's privacy
-//! request: acknowledgment (`Letter::Receipt`), extension notice (`Extension`), denial notice
-//! (`Refusal`) and final response (`Answer`).
+//! Drafts the letters that answer a data subject's privacy request. They are the acknowledgment
+//! (`Letter::Receipt`), extension notice (`Extension`), denial notice (`Refusal`) and final
+//! response (`Answer`).
 //!
 //! This module has the default texts, which users copy and send themselves, and decides which
 //! letters apply. `custom_templates` loads a team's own texts. A letter never contains a name, and

@@ -51,8 +51,7 @@ pub async fn run(args: Args, stop: CancellationToken) -> anyhow::Result<()> {
     Box::pin(run_with(args, client, stop, |_| {})).await
 }
 
-/// Like [`run`], but with the given Kubernetes client. Calls `on_listening` with the bound
-/// addresses.
+/// Runs the desk with the given Kubernetes client. Calls `on_listening` with the bound addresses.
 pub async fn run_with(
     args: Args,
     client: Client,

@@ -1,6 +1,5 @@
-//! The state that all HTTP handlers of the desk (web console) share: the configuration of its
-//! workflow (a `RightsWorkflow` resource), connections to the ledger (the PostgreSQL database of
-//! privacy requests), and concurrency limits.
+//! Holds the state that all HTTP handlers of the desk (web console) share: the configuration of its
+//! `RightsWorkflow`, connections to the ledger database, and concurrency limits.
 //!
 //! The only cached ledger data is the latest task list (the requests that wait for manual work),
 //! which is shown while no ledger instance responds. It contains no personal data.

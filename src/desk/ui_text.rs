@@ -1,7 +1,7 @@
-//! The English labels and messages of the desk (web console) for privacy requests, tasks (manual
-//! work that a request waits for) and blockers (problems that stop requests). The texts say
-//! "system" for a target, from which data is erased or exported. Static headings are in the
-//! templates.
+//! Provides the web console's English labels and messages for privacy requests, tasks and blockers.
+//! A task is manual work that a request waits for, and a blocker is a problem that stops requests.
+//! The texts say "system" for a target, from which data is erased or exported. Static headings are
+//! in the templates.
 //!
 //! The texts use a privacy professional's terms instead of internal codes where possible, and never
 //! contain personal data.

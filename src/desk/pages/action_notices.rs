@@ -1,5 +1,5 @@
-//! The error pages of the desk (web console) for an action on a privacy request, such as an
-//! approval, that was rejected or that the ledger (the database of requests) did not confirm.
+//! Renders the error pages for an action on a privacy request, such as an approval, that was
+//! rejected or that the ledger database did not confirm.
 
 use axum::http::StatusCode;
 use axum::response::Response;

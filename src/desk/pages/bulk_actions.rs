@@ -1,6 +1,5 @@
-//! Handles the bulk actions of the desk (web console): approves, closes or retries the selected
-//! privacy requests, or all requests that wait for one kind of task (manual work, such as
-//! approval).
+//! Approves, closes or retries many privacy requests at once: the selected ones, or all that wait
+//! for one kind of task. A task is manual work, such as an approval.
 //!
 //! Requests are processed in batches, and processing stops if the browser disconnects. An action
 //! never affects more requests than the page showed, nor a request whose state has changed since.

@@ -1,7 +1,7 @@
 //! Checks that the desk (web console) makes before two actions that close a privacy request and
 //! cannot be undone:
 //!
-//! - Marking an export (the archive of a data subject's data) as delivered deletes it. If it was
+//! - Marking an export (the ZIP of a data subject's data) as delivered deletes it. If it was
 //!   never downloaded, the user must confirm.
 //! - Marking a request as replaced needs a valid replacement request.
 

@@ -1,5 +1,5 @@
-//! Serves the yearly compliance metrics (counts of privacy requests and response times, per law) in
-//! the desk (web console), as a page at `/figures` and as a CSV file at `/figures.csv`.
+//! Serves the yearly compliance metrics as a page at `/figures` and as a CSV file at
+//! `/figures.csv`. They are counts of privacy requests and response times, per law.
 //!
 //! The request register (`pages/register.rs`) shares the helpers for years and CSV files.
 

@@ -1,5 +1,5 @@
-//! Encodes and decodes the values that the forms of the desk (web console) carry: the version of a
-//! privacy request, its position in the list of tasks (pending manual work), and enum names.
+//! Encodes and decodes the values that the web console's forms carry: the version of a privacy
+//! request, its position in the list of manual tasks, and enum names.
 
 use domicile_ledger::Cursor;
 use domicile_ledger::actions::RequestVersion;

@@ -1,5 +1,5 @@
-//! Serves two lists of privacy requests in the desk (web console): open requests at `/open`
-//! (earliest deadline first) and closed requests at `/ended` (most recently closed first).
+//! Serves the lists of open and closed privacy requests. `/open` shows the earliest deadline first,
+//! and `/ended` the most recently closed request.
 //!
 //! Filters are query parameters, so that the Back button and bookmarks preserve them.
 

@@ -1,6 +1,6 @@
-//! The page of the desk (web console) that lists the users who have reached the hourly limit of
-//! lookups, and lets a team lead (a user with the RBAC verb `approve`) reset a limit. A lookup
-//! views a data subject's identifiers or searches by one. The route calls lookups `looks`.
+//! Lists the users who have reached the hourly limit of lookups, and lets a team lead (a user with
+//! the RBAC verb `approve`) reset a limit. A lookup views a data subject's identifiers or searches
+//! by one. The route calls lookups `looks`.
 //!
 //! Users cannot reset their own limit.
 

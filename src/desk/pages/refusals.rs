@@ -1,5 +1,5 @@
 //! Separates refused (denied) privacy requests from other closed ones, for the status filter of the
-//! list of closed requests in the desk (web console).
+//! list of closed requests.
 //!
 //! A refusal is not a state: the ledger (the database of requests) stores a refused deletion or
 //! access request as withdrawn, and a refused correction or opt-out as closed. So the desk reads

@@ -1,5 +1,5 @@
-//! Serves the request register (a list of one year's privacy requests and their outcomes, for
-//! auditors) in the desk (web console), as a CSV file and as a page with a random sample.
+//! Serves the request register as a CSV file and as a page with a random sample. The register lists
+//! one year's privacy requests and their outcomes, for auditors.
 //!
 //! The CSV file is streamed in batches and never held in memory. A failed read aborts the download,
 //! so a truncated file cannot be mistaken for a complete one.

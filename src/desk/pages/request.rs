@@ -1,6 +1,6 @@
-//! Serves the page of one privacy request in the desk (web console): its deadline, its pending task
-//! (the manual work that it waits for), the available actions, its audit history, and the evidence
-//! of what was done at each target (a system that holds personal data).
+//! Serves the page of one privacy request. It shows the deadline, the manual task that the request
+//! waits for, the available actions, the audit history, and the evidence of what was done at each
+//! target (a system that holds personal data).
 //!
 //! The data comes from the ledger (the database of requests). The data subject's identifiers stay
 //! hidden until the user reveals them.

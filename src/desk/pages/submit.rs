@@ -1,6 +1,5 @@
-//! Serves the form in which a user of the desk (web console) submits a privacy request for a data
-//! subject who wrote, called or came in person (`/file`), and its confirmation page
-//! (`/filed/{id}`).
+//! Serves the form in which a user submits a privacy request for a data subject who wrote, called
+//! or came in person. The form is at `/file`, and its confirmation page at `/filed/{id}`.
 //!
 //! The form keeps its values until the ledger (the database of requests) accepts the request. It
 //! carries an idempotency key, so submitting it repeatedly creates one request. Validation and

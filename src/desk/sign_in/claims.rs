@@ -1,5 +1,5 @@
-//! Maps verified OpenID Connect claims to the name and groups of a user of the desk (web console),
-//! as `spec.desk.signIn` of the `RightsWorkflow` ("the spec") configures. Performs no I/O.
+//! Maps verified OpenID Connect claims to a user's name and groups. "The spec" in this file is
+//! `spec.desk.signIn` of the `RightsWorkflow`, which configures the mapping. Performs no I/O.
 
 use domicile_api::rights_desk::{DeskSignIn, EmailVerification};
 use serde::{Deserialize, Serialize};

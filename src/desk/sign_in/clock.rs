@@ -1,5 +1,5 @@
 //! The wall clock against which the sign-in sessions, cookies and OpenID Connect ID tokens of the
-//! desk (web console) expire. Unit tests get a frozen clock.
+//! desk (web console) expire. Unit tests get a clock that does not advance.
 
 use jiff::Timestamp;
 
@@ -8,7 +8,7 @@ pub(super) fn now() -> Timestamp {
     Timestamp::now()
 }
 
-/// Frozen during a unit test, so that expiry does not depend on how long the test takes.
+/// Does not advance during a unit test, so that expiry does not depend on how long the test takes.
 #[cfg(test)]
 pub(super) fn now() -> Timestamp {
     thread_local! {

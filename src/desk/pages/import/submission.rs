@@ -1,5 +1,5 @@
-//! The last stage of a spreadsheet import in the desk (web console): writes the privacy requests to
-//! the ledger (the database of requests) in batches while streaming progress to the browser.
+//! Writes the privacy requests of an imported spreadsheet to the ledger database in batches, while
+//! streaming progress to the browser. This is the last stage of an import.
 //!
 //! The response starts immediately and reports each batch, so that proxies do not time out.
 //! Submission stops if the browser disconnects. Each request's idempotency key is derived from its

@@ -1,5 +1,5 @@
-//! Parses and validates the form for a new privacy request in the desk (web console), and converts
-//! it to the JSON body that the gateway (the HTTPS API for requests) accepts. Performs no I/O.
+//! Parses and validates the form for a new privacy request, and converts it to the JSON body that
+//! the API gateway accepts. Performs no I/O.
 //!
 //! Each error names its field, so that the page can show it there. Submitted values are shown only
 //! in the form itself.
