@@ -15,7 +15,7 @@ use super::xml::{
 use super::{CellStyle, Cells, Formatting, Position};
 use crate::grid::parse_column_letters;
 
-/// Returns the directory that holds `workbook.xml`, usually `xl/`, or `None` if the archive is not
+/// Returns the directory that holds `workbook.xml`, usually `xl/`, or `None` if the ZIP file is not
 /// an .xlsx workbook.
 pub fn workbook_dir(bytes: &[u8]) -> Option<String> {
     let mut target = None;

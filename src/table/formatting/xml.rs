@@ -17,7 +17,7 @@ pub enum Node<'a> {
     Text(&'a str),
 }
 
-/// Returns the name under which the archive stores a part. Some writers use different casing or
+/// Returns the name under which the ZIP file stores a part. Some writers use different casing or
 /// backslashes.
 pub fn find_part(archive: &ZipArchive<Cursor<&[u8]>>, part: &str) -> Option<String> {
     let mut names = archive.file_names();
@@ -59,7 +59,7 @@ pub fn visit_nodes(
     }
 }
 
-/// Like [`visit_nodes`], but visits only start tags.
+/// Visits only the start tags of an XML part. See [`visit_nodes`].
 pub fn visit_elements(
     bytes: &[u8],
     part: &str,
