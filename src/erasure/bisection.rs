@@ -63,7 +63,7 @@ impl ConnectorError {
     }
 }
 
-/// One slot for each data subject, which is `None` until the subject's result is known.
+/// One entry for each data subject, which is `None` until the subject's result is known.
 pub type PendingResults<T> = Vec<Option<Result<T, TargetError>>>;
 
 /// Validates the identifiers of each subject. Returns the subjects to process, and results that

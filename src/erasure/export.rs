@@ -1,9 +1,8 @@
-//! Defines the writer to which a connector streams a data subject's data from a target (a system
-//! that holds personal data), to answer an access request (the subject's request for a copy of
-//! their data).
+//! Defines the writer to which a connector streams a data subject's data from a target system, to
+//! answer an access request.
 //!
 //! Data is written in chunks, so an export is never held in memory as a whole. The worker
-//! implements the sink and builds the archive.
+//! implements the sink and builds the export ZIP.
 
 use futures::future::BoxFuture;
 use serde_json::Value;

@@ -1,5 +1,5 @@
 //! Encodes the values that connectors read from databases, queues and other systems as JSON for an
-//! export (the archive that answers a data subject's access request).
+//! export (the ZIP file that answers a data subject's access request).
 //!
 //! No value changes silently. Bytes that are not UTF-8 are Base64-encoded and marked as such, and
 //! numbers that a JSON parser would round become strings.

@@ -1,6 +1,5 @@
-//! Checks that a privacy request has the identifiers (values such as a customer ID or an email
-//! address) that a connector needs to find the data subject in a target (a system that holds
-//! personal data).
+//! Checks that a privacy request has the identifiers, such as a customer ID or an email address,
+//! that a connector needs to find the data subject in a target system.
 //!
 //! Rejects missing and empty identifiers. [`domicile_ledger::combinations`] limits the number of
 //! value combinations that a rule searches for.

@@ -57,7 +57,7 @@ pub fn is_named_after(name: &str, table: &str) -> bool {
     match_name(name, table) != NameMatch::Unrelated
 }
 
-/// Returns whether a table's name contains another's, as the names of archives and shards do:
+/// Returns whether a table's name contains another's, as the names of archive tables and shards do:
 /// `users_archive` or `deleted_users` for `users`.
 pub fn is_variant_of(table: &str, original: &str) -> bool {
     let name = |table| table_name::split(table).1.to_lowercase();

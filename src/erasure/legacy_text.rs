@@ -1,6 +1,6 @@
 //! The texts that earlier releases gave to omissions (findings that a part of a database may hold
-//! personal data that no erasure rule covers). They are frozen and never displayed. Each function
-//! returns the text for one kind of omission.
+//! personal data that no erasure rule covers). They must not change, and are never displayed. Each
+//! function returns the text for one kind of omission.
 //!
 //! Users accept an omission by listing it in `spec.acceptedOmissions` of their `RightsWorkflow`,
 //! and can name it there by its whole text. Changing a single character here would void such an

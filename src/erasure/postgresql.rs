@@ -1,7 +1,7 @@
 //! The PostgreSQL connector, which erases a data subject's rows from one database, probes (reads
-//! back) to verify that they are gone, and exports them for access requests. It finds the rows by
-//! erasure rules (the configured entries that select a data subject's rows in a table). The
-//! database is either in a store (a PostgreSQL cluster that Domicile runs) or external.
+//! back) to verify that they are gone, and exports them for access requests. The configured erasure
+//! rules select the rows in each table. The database is either external or in a store, a PostgreSQL
+//! cluster that Domicile runs.
 //!
 //! This module manages the connections, one for erasures and one for probes, and starts their
 //! transactions. [`erase`], [`probe`] and [`export`] implement the operations. For each of them,
@@ -248,9 +248,9 @@ impl PostgreSqlConnector {
         Ok(TargetConnection::new(session, use_prepared))
     }
 
-    /// Takes the connection out of `slot`, or opens a new one, and returns it with whether it was
-    /// reused. The slot stays empty meanwhile, so that a canceled operation cannot leave a
-    /// connection with an open transaction in it.
+    /// Takes the connection out of the cache `slot`, or opens a new one, and returns it with
+    /// whether it was reused. The cache stays empty meanwhile, so that a canceled operation cannot
+    /// leave a connection with an open transaction in it.
     async fn acquire_connection(
         &self,
         slot: &mut Option<TargetConnection>,
@@ -267,8 +267,8 @@ impl PostgreSqlConnector {
         }
     }
 
-    /// Returns the connection to `slot` if it is still usable, after a rollback if the operation
-    /// failed.
+    /// Returns the connection to the cache `slot` if it is still usable, after a rollback if the
+    /// operation failed.
     ///
     /// Returns whether to retry immediately, which is the case if a reused connection was stale,
     /// for example after a server restart. All operations are idempotent. An erasure that may have

@@ -23,8 +23,8 @@ pub(super) struct ColumnRef<'a> {
     pub name: &'a String,
 }
 
-/// Like [`match_name`], but `user_id` is unrelated to a table `group_users` that refers to `users`
-/// or `auth_user`.
+/// Compares a name with a table's name. Unlike in [`match_name`], `user_id` is unrelated to a table
+/// `group_users` that refers to `users` or `auth_user`.
 fn match_table(graph: &RuleGraph<'_>, name: &str, table: u32) -> NameMatch {
     let mut parents = graph.outgoing(table).iter().map(|key| key.parent);
     let name_match = match_name(name, graph.table_name(table));
@@ -53,8 +53,8 @@ fn is_primary_key(graph: &RuleGraph<'_>, column: ColumnRef<'_>) -> bool {
     graph.primary_key(column.table) == Some(std::slice::from_ref(column.name))
 }
 
-/// Returns whether the database generates the two keys independently of each other. Archives and
-/// shards are exempt: they copy the original's column definition, but hold the original's keys.
+/// Returns whether the database generates the two keys independently of each other. Archive tables
+/// and shards are exempt: they copy the original's column definition, but hold the original's keys.
 fn have_separate_sequences(
     graph: &RuleGraph<'_>,
     key: ColumnRef<'_>,

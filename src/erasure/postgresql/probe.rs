@@ -299,8 +299,8 @@ impl PostgreSqlConnector {
         ) = (self.expected_standbys(), replay_progress)
         {
             let behind = expected.max(streaming).saturating_sub(replayed);
-            // Frozen evidence keys: `showIt` counts the standbys that have replayed the erasure,
-            // and `awayOrBehind` those that are offline or lagging.
+            // These evidence keys are stored, so they must not change: `showIt` counts the standbys
+            // that have replayed the erasure, and `awayOrBehind` those that are offline or lagging.
             evidence.insert(
                 "standbys".into(),
                 json!({"showIt": replayed, "awayOrBehind": behind}),

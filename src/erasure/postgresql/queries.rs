@@ -1,6 +1,6 @@
 //! Generates the PostgreSQL statements that erase the rows of a batch of data subjects, and that
-//! probe (read back) whether any remain, from the erasure rules (the configured entries that select
-//! a data subject's rows in a table). [`export`] generates the statements for exports.
+//! probe (read back) whether any remain. The configured erasure rules select the rows in each
+//! table. [`export`] generates the statements for exports.
 //!
 //! All tables are changed by a single statement, which sees each of them as it was before the
 //! statement. Deleting a parent row therefore does not hide its child rows, and foreign keys, even

@@ -1,7 +1,8 @@
 //! The SQL that starts and ends the PostgreSQL connector's transactions for erasures, probes (the
 //! read-backs that verify them) and exports, and that reads the server's WAL and replication state.
 //!
-//! A store (a cluster that Domicile runs) with backups has these settings, whose names are frozen:
+//! A store (a cluster that Domicile runs) with backups has these settings, whose names must not
+//! change:
 //!
 //! - `domicile.sealed_for`: the public key that encrypts the erasure journal (the list of erasures
 //!   that a restore replays)

@@ -34,7 +34,7 @@ const SCHEMAS_SQL: &str = "SELECT s.nspname::pg_catalog.text, pg_catalog.array_a
 /// whose values come from a per-tenant sequence: `serial` and identity columns, and foreign keys to
 /// such a column in the same schema.
 ///
-/// Each step is a separate subquery, so that it uses the catalog's unique index. Right after many
+/// Each lookup is a separate subquery, so that it uses the catalog's unique index. Right after many
 /// tenants were created, the statistics are stale and a join would be planned as repeated scans.
 const TENANT_SEQUENCE_COLUMNS_SQL: &str = "SELECT w.n \
      FROM ROWS FROM (pg_catalog.unnest($1), pg_catalog.unnest($2), pg_catalog.unnest($3)) WITH ORDINALITY AS w(s, t, c, n), \

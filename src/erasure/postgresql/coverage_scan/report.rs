@@ -142,7 +142,7 @@ impl ReportBuilder {
     /// depend on the message. For a table, it is the name as written in a workflow.
     ///
     /// `object`, `legacy` (see [`legacy_text`]) and `kind`, which names the summary of too many
-    /// omissions, are frozen: `spec.acceptedOmissions` can refer to each of them.
+    /// omissions, must not change, because `spec.acceptedOmissions` can refer to each of them.
     pub fn add_omission(
         &mut self,
         kind: &'static str,

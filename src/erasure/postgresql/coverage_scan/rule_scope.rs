@@ -1,8 +1,7 @@
-//! Part of the PostgreSQL coverage scan (a periodic check of a database for personal data that the
-//! configured erasure rules miss). Reports rules that match the wrong rows: polymorphic ID columns
-//! (`item_id` beside `item_type`) without a filter on the type, `only` filters (constant column
-//! values that a rule requires) that match nothing, and rows that also identify another data
-//! subject.
+//! Reports erasure rules that match the wrong rows, as part of the periodic PostgreSQL coverage
+//! scan. It finds polymorphic ID columns (`item_id` beside `item_type`) without a filter on the
+//! type, `only` filters that match nothing, and rows that also identify another data subject. An
+//! `only` filter lists constant column values that a rule requires.
 
 use super::report::ReportBuilder;
 use super::snapshot::{CatalogSnapshot, ListedColumn, UnmatchedFilter};
@@ -22,7 +21,7 @@ pub fn check(snapshot: &CatalogSnapshot, rules: &[TableErasure], report: &mut Re
         .iter()
         .filter(|m| !m.is_filtered)
     {
-        // The kind is frozen: see `ReportBuilder::add_omission`.
+        // The kind must not change: see `ReportBuilder::add_omission`.
         report.add(
             "rules that don't tell kinds of things apart",
             missing_filter_finding(table, column, discriminator),
