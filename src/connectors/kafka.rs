@@ -106,7 +106,7 @@ impl KafkaConnector {
         Ok(SecurityConfig { tls, sasl })
     }
 
-    /// Takes the cached client out of `slot` if it still works, or else connects. The caller
+    /// Takes the client out of the cache `slot` if it still works, or else connects. The caller
     /// returns it with `release_client`.
     async fn acquire_client(
         &self,

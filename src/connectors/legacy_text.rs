@@ -2,10 +2,10 @@
 //! configuration check that personal data may escape erasure. It keeps privacy requests open until
 //! an administrator fixes or accepts it.
 //!
-//! These texts are frozen. An entry of `spec.acceptedOmissions` can name an omission by its whole
-//! text, so changing one character would void existing acceptances and keep requests open after an
-//! upgrade. The texts are only matched, never displayed. A new kind of omission needs no entry
-//! here.
+//! These texts must not change. An entry of `spec.acceptedOmissions` can name an omission by its
+//! whole text, so changing one character would void existing acceptances and keep requests open
+//! after an upgrade. The texts are only matched, never displayed. A new kind of omission needs no
+//! entry here.
 
 use crate::collateral_loss::CollateralLoss;
 

@@ -10,7 +10,7 @@
 //!   subjects' data from document databases
 //! - `withholding`: a wrapper for every connector that keeps configured fields out of exports
 //! - `alternatives`: a wrapper that records the identifiers that a request lacked
-//! - `legacy_text`: the frozen wording of warnings that users accepted in earlier releases
+//! - `legacy_text`: the exact wording of warnings that users accepted in earlier releases
 //!
 //! See docs/dev/worker.md for how to add a connector. Every connector must pass the suite in
 //! tests/rights/connectors.

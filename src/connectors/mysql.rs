@@ -109,8 +109,8 @@ impl MySqlConnector {
         }
     }
 
-    /// Returns the data subjects whose identifiers are usable, and one result slot per input, in
-    /// which the others already have their error.
+    /// Returns the data subjects whose identifiers are usable, and one optional result per input,
+    /// in which the others already have their error.
     fn partition_subjects<'a, T>(
         &self,
         subjects: &'a [Subject<'a>],
@@ -118,11 +118,11 @@ impl MySqlConnector {
         validate_subjects(subjects, &self.requirements, &self.rule_identifiers)
     }
 
-    /// Takes the cached connection out of `slot`, or opens a new one. Also returns whether the
+    /// Takes the connection out of the cache `slot`, or opens a new one. Also returns whether the
     /// connection is reused.
     ///
-    /// The slot stays empty during the operation, so that a canceled operation cannot leave an open
-    /// transaction in it.
+    /// The cache stays empty during the operation, so that a canceled operation cannot leave an
+    /// open transaction in it.
     async fn acquire_connection(
         &self,
         slot: &mut Option<MySqlConnection>,

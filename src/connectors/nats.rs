@@ -92,8 +92,8 @@ impl NatsConnector {
         })
     }
 
-    /// Takes the cached connection out of `slot`, or connects, and then fetches and validates the
-    /// stream's current state.
+    /// Takes the connection out of the cache `slot`, or connects, and then fetches and validates
+    /// the stream's current state.
     async fn connect_and_validate(
         &self,
         slot: &mut Option<NatsConnection>,

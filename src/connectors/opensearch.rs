@@ -89,8 +89,8 @@ impl OpenSearchConnector {
         })
     }
 
-    /// Returns the slot's client, and replaces it first if the credentials have changed. Each slot
-    /// has its own connection pool.
+    /// Returns the client that is cached in `slot`, and replaces it first if the credentials have
+    /// changed. Each cached client has its own connection pool.
     fn client(
         &self,
         slot: &Mutex<Option<OpenSearchClient>>,

@@ -46,7 +46,7 @@ impl Template {
         Self::parse_with(text, true)
     }
 
-    /// Like [`Template::parse`], but `*` and the other glob characters are literal.
+    /// Parses a template in which `*` and the other glob characters are literal.
     pub fn parse_literal(text: &str) -> anyhow::Result<Self> {
         Self::parse_with(text, false)
     }

@@ -1,4 +1,4 @@
-//! A wrapper around every connector that filters exports (the archives that answer access
+//! A wrapper around every connector that filters exports (the ZIP files that answer access
 //! requests). It withholds the values that the target's configuration lists in `withhold`, such as
 //! `users.password_hash`, by replacing them with a marker. It also flags exported fields whose
 //! names suggest a secret.
@@ -145,7 +145,7 @@ impl Connector for WithholdingConnector {
     }
 }
 
-/// The writer between a connector and the archive, for one export.
+/// The writer between a connector and the export ZIP, for one export.
 struct ExportFilter<'a> {
     writer: &'a mut dyn ExportWriter,
     layout: &'a Layout,

@@ -1,4 +1,4 @@
-//! Converts MongoDB's BSON documents to the JSON records of an export (the archive that answers a
+//! Converts MongoDB's BSON documents to the JSON records of an export (the ZIP file that answers a
 //! data subject's access request).
 //!
 //! BSON types without a JSON equivalent get a readable form. Long strings and binary values are

@@ -1,6 +1,6 @@
-//! Streams a data subject's MySQL rows into an export (the archive that answers an access request).
-//! The rows are those that the erasure rules select, and those that a deletion would reach by `ON
-//! DELETE CASCADE`.
+//! Streams a data subject's MySQL rows into an export (the ZIP file that answers an access
+//! request). The rows are those that the erasure rules select, and those that a deletion would
+//! reach by `ON DELETE CASCADE`.
 //!
 //! Only one row, or one chunk of a long value, is in memory at a time. An export never reads from a
 //! replica and does not block erasures. Of another data subject's row, it contains only the columns

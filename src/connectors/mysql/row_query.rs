@@ -223,7 +223,8 @@ pub fn rule_queries<'r>(
     build_queries(rules, criteria, join_trees(rules, criteria, rule_index))
 }
 
-/// Like [`rule_queries`], but also finds the rule's rows that other data subjects share.
+/// Returns the queries that find a rule's rows. Unlike [`rule_queries`], they also find the rows
+/// that other data subjects share.
 #[must_use]
 pub fn rule_queries_with_shared<'r>(
     rules: &'r [ResolvedRule],

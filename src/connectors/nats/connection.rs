@@ -179,7 +179,7 @@ impl NatsConnection {
         }
     }
 
-    /// Like [`Self::request`], but returns the response payload unparsed.
+    /// Sends a request as [`Self::request`] does, and returns the response payload unparsed.
     pub async fn request_raw(
         &self,
         endpoint: &str,

@@ -1,6 +1,6 @@
-//! Expands the configured NATS subject templates (also called rules), such as
-//! `orders.{customerId}.>`, into the NATS subject filters that select the messages of one data
-//! subject (the person whom a privacy request is about).
+//! Expands the configured NATS subject templates, such as `orders.{customerId}.>`, into the subject
+//! filters that select one person's messages. The templates are also called rules, and the person
+//! is the data subject of a privacy request.
 //!
 //! Identifiers that are invalid in a NATS subject or could match another data subject's messages
 //! are rejected. No character of an identifier acts as a wildcard, and errors never contain an

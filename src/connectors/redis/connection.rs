@@ -85,8 +85,8 @@ impl RedisConnector {
         }
     }
 
-    /// Takes the connection out of `slot`, or opens a new one, and reads the server's info. The
-    /// caller puts the connection back when it is done.
+    /// Takes the connection out of the cache `slot`, or opens a new one, and reads the server's
+    /// info. The caller puts the connection back when it is done.
     pub(super) async fn take_connection(
         &self,
         slot: &mut Option<Connection>,

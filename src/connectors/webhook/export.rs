@@ -1,6 +1,6 @@
 //! Parses the response in which a webhook service returns a data subject's data for an access
-//! request, and forwards it to the export archive. Each line of JSON holds a record, a file chunk
-//! or the end marker.
+//! request, and forwards it to the export ZIP. Each line of JSON holds a record, a file chunk or
+//! the end marker.
 //!
 //! Only one line is held in memory. A response without the end marker is rejected as truncated.
 
