@@ -1,6 +1,6 @@
-//! A PostgreSQL instance's connection to the Kubernetes API server: watches the store (its
-//! `PrivacyDataStore` resource), writes the instance's status, and accesses the witness ConfigMap
-//! (the tie-breaking voter in elections of the primary).
+//! Connects a PostgreSQL instance to the Kubernetes API server. It watches the instance's
+//! `PrivacyDataStore`, writes the instance's status, and accesses the ConfigMap of the witness, the
+//! tie-breaking voter in elections of the primary.
 //!
 //! `writer` decides when to write the status and the two EndpointSlices, and `endpoint_slices`
 //! updates the slices. The content of the witness belongs to `agent::witness`. Every call has a

@@ -1,6 +1,5 @@
 //! `domicile archive`: the archiver, a process next to PostgreSQL that uploads encrypted WAL and
-//! base backups to a bucket. The instance manager (the process that supervises PostgreSQL in each
-//! pod) starts it.
+//! base backups to a bucket. The instance manager starts it.
 //!
 //! A backup lineage is a bucket directory with one unforked WAL history and its base backups. The
 //! erasure journal is the encrypted list of erasures that a restore re-applies.
@@ -151,8 +150,8 @@ struct BaseBackupJob {
 }
 
 impl Archiver {
-    /// Runs one iteration: uploads on a primary or polls the archive on a standby, and then starts
-    /// or collects the requested base backup.
+    /// Runs one iteration: uploads on a primary or polls the WAL archive on a standby, and then
+    /// starts or collects the requested base backup.
     async fn tick(
         &mut self,
         destination: &BackupSecret,

@@ -1,5 +1,5 @@
-//! The configuration of the instance manager (the process that supervises PostgreSQL in each pod):
-//! the command line of `domicile instance`, and the paths, ports and timeouts that tests override.
+//! The configuration of the instance manager: the command line of `domicile instance`, and the
+//! paths, ports and timeouts that tests override.
 //!
 //! These values are fixed for the life of the process. Settings that can change come from the
 //! store, the `PrivacyDataStore` resource that defines this PostgreSQL cluster.

@@ -1,6 +1,5 @@
 //! Creates the declared databases, roles and extensions: those listed in the spec of a store (a
-//! `PrivacyDataStore`, one replicated PostgreSQL cluster). Runs in the primary's instance manager
-//! (the process that supervises PostgreSQL in each pod).
+//! `PrivacyDataStore`). Runs in the primary's instance manager.
 //!
 //! The work runs in a background task, which the manager's loop only starts and collects. It runs
 //! when the spec changes, and periodically, because objects can be dropped with SQL. A run that

@@ -1,6 +1,6 @@
-//! Creates and drops, on the primary, the scratch databases of failover drills (chaos tests that
-//! inject a fault into a store, one replicated PostgreSQL cluster). Each run (one execution of a
-//! drill) in the store's status gets a database, owned by a role of the same name.
+//! Creates and drops, on the primary, the scratch databases of failover drills. Each run of a drill
+//! that is listed in the status of the store (the `PrivacyDataStore`) gets a database, owned by a
+//! role of the same name.
 //!
 //! A drill database that is no longer listed is dropped, even if an earlier primary created it or
 //! it came from a restored backup. The work runs in a background task, which the instance manager's

@@ -4,10 +4,10 @@
 //!
 //! - `observe` reads the store, the mounted Secrets, the volume, finished jobs and PostgreSQL's
 //!   status.
-//! - [`plan`] chooses the next step. It is a pure function.
+//! - [`plan`] chooses the next step, such as initdb, clone, start or stop. It is a pure function.
 //! - `apply` executes the step. `lifecycle` starts and stops PostgreSQL, and `rebuild` rewinds or
 //!   clones its data directory. `maintenance` and `slots` reconcile a running server, and
-//!   `logical_slots` preserves failover slots across a change of primary.
+//!   `logical_slots` preserves logical replication slots across a change of primary.
 //! - `report`, [`readiness`] and `remote_status` publish the status of this instance and of
 //!   instances in remote clusters.
 //! - `archiver` supervises the process that uploads WAL and base backups.

@@ -1,9 +1,10 @@
 //! The Prometheus metrics that the instance manager exports for its PostgreSQL instance, in
-//! OpenMetrics text format. Metric names are public and fixed; their help texts give the meaning.
+//! OpenMetrics text format. Metric names must not change, because dashboards and alerts use them.
+//! Their help texts give the meaning.
 //!
 //! `usage` defines the metrics of PostgreSQL's resource usage. Label values never come from
-//! user-defined objects. They are limited to instance and slot names, roles, failover milestones
-//! and job types.
+//! user-defined objects. They are limited to instance and replication slot names, roles, failover
+//! milestones and job types.
 
 mod usage;
 

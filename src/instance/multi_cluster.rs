@@ -1,6 +1,5 @@
-//! Gives an instance manager a merged view of a store (one replicated PostgreSQL cluster, described
-//! by a `PrivacyDataStore`) that spans several Kubernetes clusters. Below, "cluster" means a
-//! Kubernetes cluster.
+//! Gives an instance manager a merged view of a store (a `PrivacyDataStore`) that spans several
+//! Kubernetes clusters. Below, "cluster" means a Kubernetes cluster.
 //!
 //! Each cluster's API server lists only the local instances. The instances exchange the rest as
 //! [`report`]s, and [`remote_clusters`] merges them into one store object that the other modules

@@ -1,6 +1,5 @@
-//! Serves the read-only HTTP endpoints of the instance manager (the process that supervises
-//! PostgreSQL in each pod): Kubernetes probes, metrics, status, and the endpoint that connection
-//! poolers poll to find the primary.
+//! Serves the read-only HTTP endpoints of the instance manager: Kubernetes probes, metrics, status,
+//! and the endpoint that connection poolers poll to find the primary.
 //!
 //! The responses contain no secrets. Handlers never query PostgreSQL or the API server. They return
 //! what the control loop last published, so a probe cannot hang.

@@ -1,6 +1,5 @@
-//! Streaming replication: a standby's connection to its upstream (the instance that it streams WAL
-//! from), the primary's synchronous standby configuration, and the detection of unauthorized
-//! replication clients.
+//! Streaming replication: a standby's connection to its upstream, the primary's synchronous standby
+//! configuration, and the detection of unauthorized replication clients.
 
 pub mod overlapping_wal;
 pub mod relay;

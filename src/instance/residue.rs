@@ -1,6 +1,6 @@
-//! Removes residue (erased rows that remain in data files, planner statistics or WAL) from the
-//! files of a store (a replicated PostgreSQL cluster). Runs in the instance manager (the process
-//! that supervises PostgreSQL in each pod).
+//! Removes residue from PostgreSQL's files: erased rows that remain in data files, planner
+//! statistics or WAL. Runs in the instance manager of each instance of a store (a replicated
+//! PostgreSQL cluster).
 //!
 //! PostgreSQL hides a deleted row immediately, but its bytes remain in the table, its indexes, the
 //! planner statistics and the WAL. Query texts in `pg_stat_statements` can identify a data subject

@@ -1,6 +1,6 @@
-//! Provisions the databases, roles and privileges that each workflow (a `RightsWorkflow`, which
-//! processes erasure and access requests) needs in this store (a replicated PostgreSQL cluster).
-//! Runs in the primary's instance manager.
+//! Provisions the databases, roles and privileges that each workflow needs in this store (a
+//! replicated PostgreSQL cluster). A workflow is a `RightsWorkflow`, which processes erasure and
+//! access requests. This module runs in the primary's instance manager.
 //!
 //! A workflow keeps its requests in a database called the ledger, and its workers erase rows from
 //! the application's tables. `status.rights` (`RightsAccess`) lists what each workflow needs, and

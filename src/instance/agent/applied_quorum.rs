@@ -1,5 +1,5 @@
-//! Tracks the `synchronous_standby_names` (the quorum configuration) that the failover agent last
-//! applied to PostgreSQL, so that the instance manager can check and report it.
+//! Tracks the `synchronous_standby_names` that the failover agent last applied to PostgreSQL, so
+//! that the instance manager can check and report it.
 
 use std::time::Instant;
 

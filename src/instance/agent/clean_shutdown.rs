@@ -110,7 +110,7 @@ impl LocalPostgres {
         let process = process_tree.postmaster();
         let _ = process.signal(Signal::SIGINT);
         // The shutdown checkpoint would wait until each logical consumer has confirmed everything,
-        // which some never do. They resume from their slots.
+        // which some never do. They resume from their replication slots.
         for sender in &senders.logical {
             let _ = sender.signal(Signal::SIGTERM);
         }

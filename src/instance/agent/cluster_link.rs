@@ -1,6 +1,6 @@
-//! The failover agent's status exchange for a store (one replicated PostgreSQL cluster) that spans
-//! several Kubernetes clusters. Here, "cluster" means a Kubernetes cluster, and its *report* lists
-//! its instances and their status.
+//! Exchanges status reports between the Kubernetes clusters that one PostgreSQL cluster spans. Runs
+//! in the failover agent. Below, "cluster" means a Kubernetes cluster, and its *report* lists its
+//! instances and their status.
 //!
 //! The agent sends the local cluster's report when the report changes, when a remote instance
 //! becomes reachable, and periodically. It forwards incoming reports to [`crate::multi_cluster`]

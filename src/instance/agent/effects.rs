@@ -1,5 +1,5 @@
-//! Executes the effects (actions) that the election state machine returns to the failover agent:
-//! disk writes, peer messages, PostgreSQL operations and log events.
+//! Executes the effects that the election state machine returns to the failover agent: disk writes,
+//! peer messages, PostgreSQL operations and log events.
 //!
 //! Effects are applied strictly in order. In particular, nothing follows a vote until that vote is
 //! on disk.

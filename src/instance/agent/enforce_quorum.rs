@@ -1,5 +1,5 @@
-//! The failover agent's operation that sets `synchronous_standby_names` (the quorum configuration)
-//! in the local PostgreSQL, and verifies that every WAL sender has loaded it.
+//! The failover agent's operation that sets `synchronous_standby_names` in the local PostgreSQL,
+//! and verifies that every WAL sender has loaded it.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

@@ -1,5 +1,6 @@
-//! Records and logs, for the failover agent, the milestones of a PostgreSQL failover (failure
-//! detected, old primary fenced, elected, promoted), and the reason why an election is stalled.
+//! Records and logs the milestones of a failover, and the reason why an election is stalled. The
+//! milestones include failure detected, old primary fenced (unable to acknowledge commits),
+//! elected and promoted.
 //!
 //! This state is for reporting only and does not influence the election.
 

@@ -1,6 +1,6 @@
-//! Freezes the instance for a failover drill (a chaos test), as if its machine had hung: PostgreSQL
-//! is suspended, and the failover agent (the task that votes in elections) is silent. The drill
-//! requests this with the `stand-still` annotation (`StandStill`) on the `PrivacyDataStore`.
+//! Freezes the instance for a failover drill, as if its machine had hung. PostgreSQL is suspended,
+//! and the failover agent, which votes in elections, is silent. The drill requests this with the
+//! `stand-still` annotation (`StandStill`) on the `PrivacyDataStore`.
 //!
 //! PID 1 cannot be stopped from inside its container, so the agent simulates this by neither voting
 //! nor responding. Its peers observe the same as in a real outage. The manager's loop keeps

@@ -1,6 +1,5 @@
-//! The failover agent's copy of the store (the `PrivacyDataStore` resource of one replicated
-//! PostgreSQL cluster), with the addresses of its instances and the failover timing derived from
-//! it.
+//! Holds the failover agent's copy of the store (the `PrivacyDataStore` resource), with the
+//! addresses of its instances and the failover timing derived from it.
 //!
 //! An address comes from the store's status or from the instance itself, and the most recent change
 //! wins. Callers must pass only instance names that a certificate has authenticated. This module

@@ -336,8 +336,8 @@ impl LocalPostgres {
     pub async fn promote(&self) -> anyhow::Result<(u32, Lsn)> {
         let mut session_guard = self.session.lock().await;
         let session = self.ensure_session(&mut session_guard).await?;
-        // The slots already exist unless this standby is very new. A standby that requests a
-        // missing slot loses half a second.
+        // The replication slots already exist unless this standby is very new. A standby that
+        // requests a missing slot loses half a second.
         for slot in &self.slots {
             if let Err(e) = session
                 .query_exists(ENSURE_SLOT_SQL, &[slot.as_str()])

@@ -1,5 +1,6 @@
-//! The failover agent's handling of requests that a user or the operator makes on the store (the
-//! `PrivacyDataStore` resource): switchover, forced promotion with accepted data loss, and fencing.
+//! Handles the requests that a user or the operator makes on the `PrivacyDataStore`: switchover,
+//! forced promotion with accepted data loss, and fencing an instance with the fence annotation.
+//! Runs in the failover agent.
 //!
 //! A request that had no effect is retried after a delay. Requests for another term (election
 //! number) or another instance are ignored.
@@ -26,7 +27,7 @@ pub(super) struct RequestState {
     last_switchover: Option<(String, u64, Instant)>,
     /// When the agent last acted on a request to accept data loss.
     loss_accepted_at: Option<Instant>,
-    /// Whether this instance is fenced, and therefore not a candidate.
+    /// Whether this instance is fenced by the fence annotation, and therefore not a candidate.
     pub(super) fenced: bool,
     /// The target of the pending switchover request, and when this primary first saw it.
     pending_switchover: Option<(String, Instant)>,

@@ -63,8 +63,8 @@ impl Agent {
         }
     }
 
-    /// Reconnects a WAL receiver that started without its slot during an election, if its upstream
-    /// is the serving primary by now.
+    /// Reconnects a WAL receiver that started without its replication slot during an election, if
+    /// its upstream is the serving primary by now.
     pub(super) fn follow_with_slot(&mut self) {
         if !self.operations.is_running()
             && self.following.upstream.is_some()
@@ -91,9 +91,9 @@ impl Agent {
             return;
         };
         let timeout = settings::replication_timeout(self.directory.detection_seconds());
-        // Only a serving primary is certain to have a slot for every standby. A catch-up source or
-        // a primary that is not yet promoted may be too new to have one, and would reject a request
-        // for a missing slot.
+        // Only a serving primary is certain to have a replication slot for every standby. A
+        // catch-up source or a primary that is not yet promoted may be too new to have one, and
+        // would reject a request for a missing slot.
         let use_slot = self
             .node
             .primary(boottime_ms())

@@ -1,6 +1,6 @@
 //! The failover agent's state about the witness, a stored object that votes to break ties when an
 //! even number of PostgreSQL instances elect their primary. Tracks its current voter ID, whether
-//! the store (the replicated PostgreSQL cluster) needs one, and when to read it.
+//! the PostgreSQL cluster needs one, and when to read it.
 //!
 //! All I/O is done by [`super::witness`].
 

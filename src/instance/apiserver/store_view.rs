@@ -1,5 +1,5 @@
 //! The channels between a PostgreSQL instance and the API server, and accessors for the store (the
-//! `PrivacyDataStore` resource that describes the replicated PostgreSQL cluster).
+//! `PrivacyDataStore` resource).
 //!
 //! The parent module connects the channels to a real API server; tests feed them directly. The last
 //! known store is kept while the API server is unreachable, and is never replaced by one with an

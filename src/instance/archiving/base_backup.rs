@@ -1,5 +1,5 @@
-//! Takes a base backup in the archiver (the process that uploads backups): streams `pg_basebackup`
-//! through compression and encryption, and uploads the result to the bucket in chunks.
+//! Takes a base backup in the archiver process: streams `pg_basebackup` through compression and
+//! encryption, and uploads the result to the bucket in chunks.
 //!
 //! Only a few chunks are in memory at a time. A backup is marked as complete only after the bucket
 //! has all the WAL that it needs.

@@ -1,6 +1,6 @@
-//! The two JSON files through which the instance manager (the process that supervises PostgreSQL in
-//! each pod) and the archiver (the process that uploads WAL and base backups) communicate:
-//! `orders.json` holds the manager's instructions, and `state.json` the archiver's status.
+//! Defines the two JSON files through which the instance manager communicates with the archiver,
+//! the process that uploads WAL and base backups. `orders.json` holds the manager's instructions,
+//! and `state.json` the archiver's status.
 //!
 //! Both are in the in-memory run directory and are replaced atomically, so neither process ever
 //! waits for the other.

@@ -2,8 +2,8 @@
 //! uploaded to the WAL archive.
 //!
 //! WAL that a synchronous quorum has flushed is part of every later primary's history. Archiving
-//! only up to that LSN keeps the archive from forking, even if a partitioned primary continues to
-//! write.
+//! only up to that LSN keeps the WAL archive from forking, even if a partitioned primary continues
+//! to write.
 
 use super::parse_reported_lsn;
 use crate::postgres::session::Session;

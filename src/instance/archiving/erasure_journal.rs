@@ -1,6 +1,6 @@
-//! Uploads the erasure journal (the table `domicile.erased`, an encrypted list of erased data
-//! subjects) to the backup bucket, so that a restore can re-apply the erasures made after its
-//! recovery target. Runs in the primary's archiver process.
+//! Uploads the erasure journal to the backup bucket, so that a restore can re-apply the erasures
+//! made after its recovery target. The journal is the table `domicile.erased`, an encrypted list of
+//! erased data subjects. The upload runs in the primary's archiver process.
 //!
 //! Workers (the pods that execute privacy requests) insert a row with each erasure; its column
 //! `sealed` holds the ciphertext. The primary uploads the rows and records the object number in

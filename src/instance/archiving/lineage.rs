@@ -1,6 +1,6 @@
-//! Selects the backup lineage (a bucket directory with one unforked WAL history and its base
-//! backups) to which the primary archives its WAL. The object `line.json` holds a lineage's
-//! metadata.
+//! Selects the backup lineage to which the primary archives its WAL. A lineage is a bucket
+//! directory with one unforked WAL history and its base backups. The object `line.json` holds a
+//! lineage's metadata.
 //!
 //! If the archived WAL is not a prefix of the local history, a new lineage is started and the old
 //! one is left untouched. That happens, for example, after a user has accepted data loss, or when a

@@ -1,8 +1,8 @@
 //! Retains WAL on a standby, with a replication slot, until the primary has uploaded it to the
 //! backup bucket. After a promotion, the standby can then upload the rest.
 //!
-//! The standby lists the bucket itself to track the archive's progress, because no other instance
-//! may be available when the WAL is needed.
+//! The standby lists the bucket itself to track the progress of WAL archiving, because no other
+//! instance may be available when the WAL is needed.
 
 use std::time::{Duration, Instant};
 
@@ -14,7 +14,8 @@ use domicile_backup::wal_summary::WalSummary;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(15);
 
-/// Tracks the end of the WAL archive, and advances the standby's archive slot to it.
+/// Tracks the end of the WAL archive, and advances the standby's replication slot for WAL archiving
+/// to it.
 #[derive(Default)]
 pub struct ArchiveTracker {
     last_poll_at: Option<Instant>,
@@ -39,7 +40,7 @@ impl ArchiveTracker {
             return Ok(());
         }
         self.last_poll_at = Some(Instant::now());
-        // Create the slot first, because the bucket may be unreachable.
+        // Create the replication slot first, because the bucket may be unreachable.
         slot::ensure(session).await?;
         let bytes = "SELECT bytes_per_wal_segment::bigint FROM pg_control_init()";
         let bytes = u64::try_from(session.query_one(bytes).await?.try_get::<_, i64>(0)?)?;

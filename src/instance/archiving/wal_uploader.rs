@@ -60,7 +60,8 @@ impl WalUploader {
         let term = directive.term;
         let mut history = LocalWalHistory::query(session, data, directive).await?;
         history.eras.clone_from(&directive.eras);
-        // Create the slot first, so that the existing WAL is retained until it is uploaded.
+        // Create the replication slot first, so that the existing WAL is retained until it is
+        // uploaded.
         slot::ensure(session).await?;
         let (bucket, end) = lineage::find_or_create(destination, &history, term).await?;
         let segment_bytes = history.metadata.segment_bytes;
@@ -161,7 +162,8 @@ impl WalUploader {
             self.partial_uploaded_at = Some(Instant::now());
         }
         if before != (self.next_segment_lsn, self.archived_lsn) {
-            // The slot may have been invalidated by a write load that filled the volume.
+            // The replication slot may have been invalidated by a write load that filled the
+            // volume.
             slot::ensure(session).await?;
             slot::advance(session, self.archived_lsn).await?;
         }

@@ -1,7 +1,6 @@
-//! Sets up a shadow workflow in the database of a failover drill (a chaos test of one PostgreSQL
-//! cluster). A shadow workflow is a temporary copy of a `RightsWorkflow` that tests erasure
-//! requests during the fault. It needs a ledger (the tables of privacy requests), roles, and a
-//! table of synthetic data subjects (`PEOPLE`).
+//! Sets up a shadow workflow in the database of a failover drill. A shadow workflow is a temporary
+//! copy of a `RightsWorkflow` that tests erasure requests during the fault. It needs a ledger (the
+//! tables of privacy requests), roles, and a table of synthetic data subjects (`PEOPLE`).
 //!
 //! These objects are created like those of a real workflow, and are dropped with the drill. The
 //! roles are members of the drill's role, which identifies them and lets them connect to the

@@ -8,7 +8,7 @@ use crate::agent::AgentInput;
 use crate::postgres::jobs;
 
 impl Manager {
-    /// Executes a step, or starts it in the background.
+    /// Executes the step that `plan` has chosen, or starts it in the background.
     pub(super) async fn apply(&mut self, step: &NextStep) {
         match step {
             NextStep::Wait(_) | NextStep::Fail(_) => {}

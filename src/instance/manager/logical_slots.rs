@@ -1,10 +1,10 @@
 //! The instance manager's handling of logical replication slots: keeps them across a change of
 //! primary, and counts those that are lost.
 //!
-//! PostgreSQL 17 and later copy slots with the failover option (*failover slots*) to standbys. That
-//! needs `hot_standby_feedback`, so it is enabled only while such slots exist. Standbys learn of
-//! them from the primary's entry in the status of the store (the `PrivacyDataStore`), which has
-//! counts only: users choose slot names.
+//! PostgreSQL 17 and later copy logical slots with the failover option (*failover slots*) to
+//! standbys. That needs `hot_standby_feedback`, so it is enabled only while such slots exist.
+//! Standbys learn of them from the primary's entry in the status of the store (the
+//! `PrivacyDataStore`), which has counts only: users choose slot names.
 
 use std::collections::BTreeSet;
 

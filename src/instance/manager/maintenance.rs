@@ -49,11 +49,12 @@ pub(super) struct MaintenanceState {
     reload_requested_at: Option<Instant>,
     /// The primary's values of the parameters that a standby must match or exceed.
     pub(super) primary_minimums: BTreeMap<String, u64>,
-    /// When inactive slots were last advanced.
+    /// When inactive replication slots were last advanced.
     pub(super) slots_advanced_at: Option<Instant>,
     /// When each streaming standby started to stream, by name.
     pub(super) streaming_since: BTreeMap<String, Instant>,
-    /// When each slot was first found to belong to an instance that is no longer listed.
+    /// When each replication slot was first found to belong to an instance that is no longer
+    /// listed.
     pub(super) slot_orphaned_since: BTreeMap<String, Instant>,
     /// When this standby was first found not to be streaming.
     pub(super) not_streaming_since: Option<Instant>,
@@ -143,8 +144,8 @@ impl Manager {
                 self.reconcile_drills(mode, &server_status);
                 self.clean_up_residue(mode, &server_status);
             }
-            // A promotion is in progress and the agent has not reported it yet. The slots that it
-            // needs already exist.
+            // A promotion is in progress and the agent has not reported it yet. The replication
+            // slots that it needs already exist.
             RunMode::Standby if self.channels.agent.server.is_writable() => return,
             RunMode::Standby if server_status.in_recovery => {
                 self.check_all_instances_ready(mode, &server_status);

@@ -20,7 +20,7 @@ use domicile_failover::DesiredMode;
 use domicile_shared::tls::Certificate;
 
 impl Manager {
-    /// Collects all inputs of the next step.
+    /// Collects all inputs from which `plan` chooses the next step.
     pub(super) async fn observe(&mut self) -> ObservedInstance {
         let root = self.context.volume.root();
         let snapshots = &mut self.channels.clusters.snapshot;

@@ -1,6 +1,6 @@
-//! For a store (one replicated PostgreSQL cluster) that spans several Kubernetes clusters: computes
-//! what an instance manager reports to its local API server about the instances in the other
-//! Kubernetes clusters. The functions here are pure.
+//! Computes what an instance manager reports to its local API server about the instances in other
+//! Kubernetes clusters. This applies to a store (one replicated PostgreSQL cluster) that spans
+//! several of them. The functions here are pure.
 //!
 //! Each Kubernetes cluster has its own store object, Services and operator. They learn of a remote
 //! primary from the first ready local instance (the *reporter*). A failover configuration (primary,

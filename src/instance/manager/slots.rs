@@ -1,7 +1,7 @@
 //! The instance manager's reconciliation of the physical replication slots that retain WAL for the
 //! other instances of the store (the replicated PostgreSQL cluster).
 //!
-//! Slots that do not belong to an instance of this store are never dropped.
+//! Replication slots that do not belong to an instance of this store are never dropped.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -15,8 +15,8 @@ use crate::postgres::session::Session;
 use crate::postgres::{server_status, settings};
 use domicile_api::names;
 
-/// How long to keep the slot of an instance that is no longer listed, because the list can be
-/// briefly incomplete.
+/// How long to keep the replication slot of an instance that is no longer listed, because the list
+/// can be briefly incomplete.
 const ORPHANED_SLOT_GRACE_PERIOD: Duration = Duration::from_secs(60);
 /// Advances an inactive slot to the redo LSN of the last checkpoint.
 const ADVANCE_SLOT_SQL: &str = "SELECT pg_replication_slot_advance(s.slot_name, c.redo_lsn) \
@@ -24,8 +24,8 @@ const ADVANCE_SLOT_SQL: &str = "SELECT pg_replication_slot_advance(s.slot_name, 
     WHERE s.slot_name = $1::text::name AND NOT s.active AND s.restart_lsn < c.redo_lsn";
 
 impl Manager {
-    /// Ensures that the primary has one slot for each other instance, and drops the slots of
-    /// removed instances.
+    /// Ensures that the primary has one replication slot for each other instance, and drops the
+    /// slots of removed instances.
     pub(super) async fn reconcile_primary_slots(
         &mut self,
         server_status: &server_status::ServerStatus,
@@ -101,8 +101,8 @@ impl Manager {
         Ok(())
     }
 
-    /// Keeps a slot on this standby for each other instance, so that a promotion is not delayed by
-    /// creating them.
+    /// Keeps a replication slot on this standby for each other instance, so that a promotion is not
+    /// delayed by creating them.
     ///
     /// The slots retain WAL from a recent restartpoint. A former primary may have to rewind to the
     /// point of divergence, and an instance that is down during the failover needs the earlier WAL.

@@ -1,6 +1,6 @@
 //! The instance manager's Prometheus collector for PostgreSQL's resource usage (connections,
-//! transaction age, deadlocks and replication slots) and for certificate expiry. Metric names are
-//! public and fixed; their help texts give the meaning.
+//! transaction age, deadlocks and replication slots) and for certificate expiry. Metric names must
+//! not change, because dashboards and alerts use them. Their help texts give the meaning.
 //!
 //! A metric is omitted while its value is unknown, for example because the server does not respond.
 

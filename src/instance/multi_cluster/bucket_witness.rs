@@ -1,5 +1,6 @@
-//! Stores the witness (a passive voter that breaks ties in elections of the PostgreSQL primary) in
-//! an object storage bucket, for instances that span an even number of Kubernetes clusters.
+//! Stores the witness in an object storage bucket, for instances that span an even number of
+//! Kubernetes clusters. The witness is a passive voter that breaks ties in elections of the
+//! primary.
 //!
 //! The object holds only votes, and no data. A bucket is used only after a test has shown that it
 //! enforces conditional writes, because some object stores accept two conflicting writes. If no

@@ -1,7 +1,6 @@
-//! For a store (one replicated PostgreSQL cluster) that spans several Kubernetes clusters: holds
-//! the status reports that instances in the other clusters have sent, and merges them with the
-//! local `PrivacyDataStore`. Below, "cluster" means a Kubernetes cluster. A cluster's *number* is
-//! the hundreds digit of its instance numbers.
+//! Holds the status reports that instances in other Kubernetes clusters have sent, and merges them
+//! with the local `PrivacyDataStore`. Below, "cluster" means a Kubernetes cluster. A cluster's
+//! *number* is the hundreds digit of its instance numbers.
 //!
 //! This module does no I/O. A cluster that stops reporting keeps its instances, and a cluster can
 //! report only on its own instances.

@@ -1,6 +1,5 @@
-//! For a store (one replicated PostgreSQL cluster) that spans several Kubernetes clusters: the
-//! status report that each instance manager sends to the instances in the other Kubernetes
-//! clusters.
+//! Defines the status report that each instance manager sends to the instances in other Kubernetes
+//! clusters, when one PostgreSQL cluster spans several of them.
 //!
 //! A report always fits in one frame of the peer connection. It contains no addresses, because a
 //! pod's address is meaningful only within its own cluster.

@@ -1,5 +1,5 @@
-//! Framing of the messages between the instance managers of PostgreSQL instances (peers), inside
-//! TLS: a four-byte big-endian length, followed by the body.
+//! Framing of the messages between the instance managers of a PostgreSQL cluster, inside TLS: a
+//! four-byte big-endian length, followed by the body.
 //!
 //! The reader rejects a length above [`MAX_MESSAGE_BYTES`] before it allocates a buffer for the
 //! body.

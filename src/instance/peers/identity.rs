@@ -1,5 +1,5 @@
-//! Mutual TLS between the instance managers (peers) of a store (one replicated PostgreSQL cluster),
-//! with certificates from the store's CA.
+//! Mutual TLS between the instance managers of a store (one replicated PostgreSQL cluster), with
+//! certificates from the store's CA.
 //!
 //! A peer is identified by the instance name in its certificate. Session resumption is disabled,
 //! because it would admit a peer whose certificate is no longer trusted.

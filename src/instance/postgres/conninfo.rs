@@ -1,9 +1,9 @@
 //! Builds the libpq connection strings with which a standby connects to its upstream (the instance
 //! that it streams WAL from).
 //!
-//! The kernel of a frozen primary still accepts connections and acknowledges data, so TCP
-//! connections set `connect_timeout` as well as `tcp_user_timeout`. The strings contain no secrets,
-//! only the path of the key file.
+//! The kernel of a hung primary still accepts connections and acknowledges data, so TCP connections
+//! set `connect_timeout` as well as `tcp_user_timeout`. The strings contain no secrets, only the
+//! path of the key file.
 
 use std::fmt::Write as _;
 use std::net::IpAddr;

@@ -1,6 +1,5 @@
-//! Long-running jobs in which the instance manager (the process that supervises PostgreSQL in each
-//! pod) calls PostgreSQL's tools: `initdb`, cloning the primary with `pg_basebackup`, and parameter
-//! validation. See [`super::rewind`] for `pg_rewind`.
+//! Runs the instance manager's long jobs with PostgreSQL's tools: `initdb`, cloning the primary
+//! with `pg_basebackup`, and parameter validation. See [`super::rewind`] for `pg_rewind`.
 //!
 //! A new data directory is built in `data.new/` and renamed into place, so a crash leaves only
 //! removable leftovers and never a partial PGDATA. A job that makes no progress is aborted. An

@@ -1,6 +1,5 @@
-//! Forwards PostgreSQL's log output, without personal data, to the log of the instance manager (the
-//! process that supervises PostgreSQL in each pod). Also detects conditions in that output, such as
-//! a full disk.
+//! Forwards PostgreSQL's log output, without personal data, to the log of the instance manager.
+//! Also detects conditions in that output, such as a full disk.
 //!
 //! Error messages can quote values ("invalid input syntax for type date: ..."), so errors of client
 //! backends are logged with their SQLSTATE only. Messages of PostgreSQL's own processes are logged

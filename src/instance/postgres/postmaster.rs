@@ -1,5 +1,5 @@
-//! Spawns the postmaster (PostgreSQL's main process) as a child of the instance manager, sends
-//! signals to it and waits for its exit.
+//! Spawns the postmaster as a child of the instance manager, sends signals to it and waits for its
+//! exit.
 //!
 //! A lock file is removed only if its process no longer runs in the data directory, so a second
 //! postmaster is never started on the same data.

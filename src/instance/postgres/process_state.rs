@@ -1,5 +1,5 @@
-//! The state of the PostgreSQL process that two tasks of the instance manager share: the manager
-//! (the reconcile loop) and the agent (which runs elections and failovers).
+//! Holds the state of the PostgreSQL process that the instance manager's reconcile loop shares with
+//! the failover agent, the task that runs elections.
 //!
 //! It records the most recently started postmaster, whether that may accept writes, and whether the
 //! agent is stopping it. The state of one postmaster is never attributed to another. This module

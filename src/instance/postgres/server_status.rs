@@ -1,5 +1,5 @@
-//! The queries with which the instance manager (the process that supervises PostgreSQL in each pod)
-//! polls the local server for its recovery, replication and configuration state.
+//! The queries with which the instance manager polls the local server for its recovery, replication
+//! and configuration state.
 //!
 //! All queries are read-only. The callers decide what to do with the results.
 
@@ -132,8 +132,8 @@ static REPLICATION_CLIENTS_SQL: LazyLock<String> = LazyLock::new(|| {
     )
 });
 
-/// The archive slot is also active while the archiver advances it. It is reported as active only if
-/// a client streams from it, which can only be an unauthorized client.
+/// The replication slot for WAL archiving is also active while the archiver advances it. It is
+/// reported as active only if a client streams from it, which can only be an unauthorized client.
 static PHYSICAL_SLOTS_SQL: LazyLock<String> = LazyLock::new(|| {
     format!(
         "SELECT slot_name::text, \

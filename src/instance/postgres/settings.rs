@@ -285,9 +285,9 @@ pub fn parse_library_list(libraries: &str) -> impl Iterator<Item = &str> {
 fn fixed_settings(input: &ConfigurationInput<'_>) -> Vec<(&'static str, String)> {
     let path = |name: &str| input.run_dir.join(name).display().to_string();
     let timeout = format!("{}s", replication_timeout(input.detection_seconds));
-    // Slots retain the WAL that standbys need. `wal_keep_size` covers the periods without a slot,
-    // and standbys that were down during a failover. Erased data remains in the WAL for just as
-    // long.
+    // Replication slots retain the WAL that standbys need. `wal_keep_size` covers the periods
+    // without a slot, and standbys that were down during a failover. Erased data remains in the WAL
+    // for just as long.
     let max_keep_mib = if input.is_erasure_target && input.all_instances_ready {
         ERASURE_WAL_KEEP_MIB
     } else {

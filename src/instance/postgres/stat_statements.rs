@@ -1,10 +1,10 @@
 //! Manages `pg_stat_statements` so that its query texts do not retain personal data.
 //!
 //! The extension replaces constants with `$1`, but it keeps comments, and under heavy statement
-//! churn also constants. A query text can therefore identify a data subject (the person whom the
-//! data is about). For that reason the texts are kept in memory (never on the volume or in a
-//! backup), only the administrator can read them, and texts and counters are reset after an
-//! erasure. A failure here must not prevent PostgreSQL from starting or serving.
+//! churn also constants. A query text can therefore identify a data subject. For that reason the
+//! texts are kept in memory (never on the volume or in a backup), only the administrator can read
+//! them, and texts and counters are reset after an erasure. A failure here must not prevent
+//! PostgreSQL from starting or serving.
 
 use std::io;
 use std::path::Path;

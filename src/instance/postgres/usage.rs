@@ -1,15 +1,15 @@
 //! Reads PostgreSQL's resource usage for monitoring: connections, XID age, long transactions and
 //! WAL retained by replication slots.
 //!
-//! The query does not read client identities or query texts, and user-chosen slot names are not
-//! kept.
+//! The query does not read client identities or query texts, and user-chosen replication slot names
+//! are not kept.
 
 use std::collections::BTreeMap;
 
 use super::session::Session;
 
-/// The label for all slots that Domicile does not manage. A user-chosen slot name could contain
-/// personal data.
+/// The label for all replication slots that Domicile does not manage. A user-chosen slot name could
+/// contain personal data.
 pub const OTHER_SLOTS_LABEL: &str = "others";
 
 /// A snapshot of PostgreSQL's resource usage.

@@ -1,6 +1,5 @@
 //! Manages the layout of an instance's data volume (its PVC): PGDATA, staging directories, the lock
-//! file, and the state files of the instance manager (the process that supervises PostgreSQL in
-//! each pod).
+//! file, and the state files of the instance manager.
 //!
 //! A database cluster appears as `data/` only when it is complete: `initdb` and base backups write
 //! to `data.new/`, and a rename publishes the result. Only [`publish_staged`] and

@@ -1,8 +1,8 @@
 //! Decides when and by how much to expand PostgreSQL's data volume (its PVC), from its usage and
 //! growth rate.
 //!
-//! The logic performs no I/O. Excess retained WAL does not count as usage: an inactive slot or an
-//! unreachable bucket must be fixed, because it would fill a volume of any size.
+//! The logic performs no I/O. Excess retained WAL does not count as usage: an inactive replication
+//! slot or an unreachable bucket must be fixed, because it would fill a volume of any size.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};

@@ -79,8 +79,8 @@ impl WalBudget {
         self.cap_to_capacity((self.volume_mib() / 4).max(MIN_WAL_MIB))
     }
 
-    /// Returns how much WAL the slots of disconnected standbys may retain. A standby that needs
-    /// more is re-cloned, which is better than a full volume that stops the primary.
+    /// Returns how much WAL the replication slots of disconnected standbys may retain. A standby
+    /// that needs more is re-cloned, which is better than a full volume that stops the primary.
     #[must_use]
     pub fn max_slot_wal_keep_size(self) -> u64 {
         self.cap_to_capacity((self.volume_mib() / 4).max(64))

@@ -1,6 +1,6 @@
-//! Runs one poll of the primary's cleanup of residue (erased rows that remain in data files,
-//! planner statistics or WAL): detects new erasures, finds the affected tables, and cleans those
-//! that are due.
+//! Runs one poll of the primary's residue cleanup: detects new erasures, finds the affected tables,
+//! and cleans those that are due. Residue is erased rows that remain in data files, planner
+//! statistics or WAL.
 //!
 //! Short jobs run inline, one after another. Long jobs are returned to the caller. No job starts
 //! without enough headroom (free disk space and caught-up standbys), and no row content is read.

@@ -2,8 +2,9 @@
 //! standby, by following the primary's checkpoints and `pg_stat_statements` resets.
 //!
 //! A standby removes WAL segments at a restartpoint. PostgreSQL creates one only every few minutes,
-//! and removes nothing until the slots of other instances have advanced after the previous one.
-//! This module requests restartpoints soon after the primary's checkpoints, when they are cheap.
+//! and removes nothing until the replication slots of other instances have advanced after the
+//! previous one. This module requests restartpoints soon after the primary's checkpoints, when they
+//! are cheap.
 //!
 //! It does nothing while no WAL is replayed, or after the primary has failed: a restartpoint keeps
 //! the disk busy for seconds, which would delay persisting this instance's vote in the election of

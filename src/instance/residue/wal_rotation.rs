@@ -28,8 +28,8 @@ const MESSAGES_PER_POLL: u32 = 600;
 const MAX_FORCED_CHECKPOINT_BYTES: u64 = 128 << 20;
 /// Number of poll intervals to wait for that checkpoint.
 const CHECKPOINT_WAIT_POLLS: u32 = 30;
-/// Rounds of padding and checkpoint: one for the slots to advance, one to pass `wal_keep_size`, and
-/// one for a lagging standby.
+/// Rounds of padding and checkpoint: one for the replication slots to advance, one to pass
+/// `wal_keep_size`, and one for a lagging standby.
 const ROTATION_ROUNDS: u32 = 3;
 
 /// The WAL is not rotated while `wal_keep_size` exceeds this, because it would take as much
@@ -83,8 +83,8 @@ const WAL_POSITIONS_SQL: &str = "SELECT pg_wal_lsn_diff(pg_current_wal_insert_ls
       FROM pg_ls_waldir() w, (SELECT bytes_per_wal_segment::bigint AS size FROM pg_control_init()) s \
       WHERE w.name ~ '^[0-9A-F]{24}$') f GROUP BY c.redo_lsn, f.size";
 
-/// Describes the oldest slot that retains WAL at or before `$1`. Active slots and the archive slot
-/// normally advance by themselves, so they are included only if `$2` is true.
+/// Describes the oldest replication slot that retains WAL at or before `$1`. Active slots and the
+/// archive slot normally advance by themselves, so they are included only if `$2` is true.
 const RETAINING_SLOT_SQL: &str = "SELECT format(CASE WHEN slot_name = 'domicile_archive' THEN 'replication slot %s retains the WAL until it \
         is archived; check the store''s BackedUp condition' \
       WHEN active THEN 'replication slot %s retains the WAL because its consumer is connected but not advancing; \

@@ -1,5 +1,5 @@
-//! Selects the backup lineage (a bucket directory with one unforked WAL history and its base
-//! backups) and the base backup that a restore starts from.
+//! Selects the backup lineage and the base backup that a restore starts from. A lineage is a bucket
+//! directory with WAL and base backups.
 //!
 //! A store (a replicated PostgreSQL cluster) can have several lineages. A new one starts when the
 //! store is bootstrapped or restored, and when an administrator accepts data loss. Each lineage is
@@ -258,7 +258,7 @@ pub async fn list_completed_backups(bucket: &BackupBucket) -> anyhow::Result<Vec
     fetches.buffered(FETCH_CONCURRENCY).try_collect().await
 }
 
-/// Returns whether the archive has all WAL that `backup` needs to become consistent.
+/// Returns whether the WAL archive has all WAL that `backup` needs to become consistent.
 fn has_required_wal(backup: &BaseBackup, wal: &WalIndex) -> bool {
     let reached = wal.end().is_some_and(|(end, _)| end >= backup.end);
     reached
@@ -300,8 +300,8 @@ mod tests {
         Timestamp::from_second(second).unwrap()
     }
 
-    /// Builds an archive of `segments`, with the timestamp that `written` returns for each segment
-    /// number.
+    /// Builds a WAL archive of `segments`, with the timestamp that `written` returns for each
+    /// segment number.
     fn wal_archive(segments: std::ops::Range<u64>, written: impl Fn(i64) -> Timestamp) -> WalIndex {
         let objects = segments.map(|number| BucketObject {
             name: WalObject {

@@ -1,9 +1,9 @@
 //! Disables the logical replication subscriptions that a restored store (a replicated PostgreSQL
 //! cluster) inherits from the source store, whose backup it restores.
 //!
-//! A publisher keeps one slot position per subscription. If both stores ran, the restored one would
-//! advance that slot, and the source store would miss those changes. The subscriptions stay
-//! disabled until a user enables them.
+//! A publisher keeps one replication slot position per subscription. If both stores ran, the
+//! restored one would advance that slot, and the source store would miss those changes. The
+//! subscriptions stay disabled until a user enables them.
 
 use postgres_protocol::escape::escape_identifier;
 use tracing::info;

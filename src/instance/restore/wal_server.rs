@@ -35,7 +35,7 @@ const EXIT_NOT_FOUND: u8 = 1;
 /// It is unknown whether the file exists, and PostgreSQL aborts the recovery.
 const EXIT_FATAL: u8 = 255;
 
-/// The archive from which WAL files are restored.
+/// The WAL archive from which files are restored.
 #[derive(Clone)]
 pub struct WalSource {
     /// The bucket, scoped to the lineage's directory.
@@ -147,7 +147,7 @@ impl ServerTask {
         }
     }
 
-    /// Writes the WAL file `file` to `path`. Returns false if the archive does not have it.
+    /// Writes the WAL file `file` to `path`. Returns false if the WAL archive does not have it.
     async fn restore_file(&mut self, file: &str, path: &str) -> anyhow::Result<bool> {
         let Some(object) = self.source.wal.find(file).cloned() else {
             return Ok(false);

@@ -1,5 +1,5 @@
-//! Reconciles the SQL privileges of workers (the pods that erase and export personal data for a
-//! `RightsWorkflow`), and Domicile's own objects, in the application's database.
+//! Reconciles the SQL privileges of workers, and Domicile's own objects, in the application's
+//! database. Workers are the pods that erase and export personal data for a `RightsWorkflow`.
 //!
 //! `privileges` computes the desired grants. Domicile's objects are the function with which workers
 //! check the standbys' replay progress, and the erasure journal (the table `domicile.erased`, an

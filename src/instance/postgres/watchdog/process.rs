@@ -1,7 +1,6 @@
 //! The watchdog process, which kills the PostgreSQL primary when its deadline passes or the
-//! instance manager (the process that supervises PostgreSQL in each pod) exits. The manager keeps
-//! extending the deadline over standard input, so a primary whose manager hangs cannot keep serving
-//! after a failover.
+//! instance manager exits. The manager keeps extending the deadline over standard input, so a
+//! primary whose manager hangs cannot keep serving after a failover.
 //!
 //! It is single-threaded, and uses only the standard library and system calls. It kills only the
 //! postmaster that it was given and that postmaster's processes, and never before the deadline

@@ -1,7 +1,6 @@
-//! Proxies one WAL receiver's connection to its upstream (the instance that it streams from), as
-//! part of the relay (a standby's local proxy for replication from a distant instance). It saves
-//! round trips after a failover by pipelining the receiver's commands and serving WAL from local
-//! files.
+//! Proxies one WAL receiver's connection to its upstream. This is part of the relay, a standby's
+//! local proxy for replication from a distant instance. It saves round trips after a failover by
+//! pipelining the receiver's commands and serving WAL from local files.
 //!
 //! A route is the relay's socket for one upstream, to which successive receivers connect. The
 //! upstream *serves* once the standby may stream from it, which sets `RouteState::local_end`.

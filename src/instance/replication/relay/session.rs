@@ -1,6 +1,6 @@
-//! A replication session with another instance's PostgreSQL, which the relay (a standby's local
-//! proxy for replication from a distant instance) opens in advance so that a failover need not wait
-//! for the handshake.
+//! Opens a replication session with another instance's PostgreSQL in advance, so that a failover
+//! need not wait for the handshake. This is part of the relay, a standby's local proxy for
+//! replication from a distant instance.
 //!
 //! The session handles TLS, startup and liveness, and does not start streaming by itself. The
 //! server's certificate must be valid for the peer's name.

@@ -1,5 +1,6 @@
-//! Forwards the connection of PostgreSQL's slot sync worker through the relay (a standby's local
-//! proxy for replication from a distant instance) to the instance that the standby streams from.
+//! Forwards the connection of PostgreSQL's replication slot sync worker through the relay to the
+//! standby's upstream. The relay is a standby's local proxy for replication from a distant
+//! instance.
 //!
 //! The worker uses `primary_conninfo` and therefore arrives at the relay's socket. It opens an
 //! ordinary SQL session, which must not displace the WAL receiver's connection.
