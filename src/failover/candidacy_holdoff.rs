@@ -1,5 +1,5 @@
 //! Failover protocol: keeps the old primary from running for election after a switchover, so that
-//! the switchover target (the successor) can win. This pause is called the hold-off.
+//! the switchover target can win. The target is called the successor, and the pause the hold-off.
 //!
 //! On a busy machine, a standby needs seconds to detach (stop its WAL receiver) and replay its WAL.
 //! An old primary that has shut down cleanly needs neither step, and would be reelected before its

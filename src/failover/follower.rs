@@ -1,6 +1,6 @@
 //! Failover protocol: the standby's side. Handles the primary's heartbeats, chooses the upstream to
-//! stream WAL from, starts a rebuild (a rewind or re-clone of the data directory), and detects that
-//! the primary has stopped.
+//! stream WAL from, starts a rebuild by rewinding or re-cloning the data directory, and detects
+//! that the primary has stopped.
 //!
 //! A standby streams only from a serving or newly elected primary to which it has *promised* the
 //! term (voted for in that numbered election), and always restarts without an upstream (rule 8 in

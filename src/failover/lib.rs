@@ -1,5 +1,5 @@
-//! The failover protocol, with which the instances of a store (one replicated PostgreSQL cluster)
-//! elect their primary.
+//! The failover protocol, with which the instances of a replicated PostgreSQL cluster elect their
+//! primary.
 //!
 //! The protocol is a pure state machine: [`Node::step`] takes an [`Event`] and returns the
 //! [`Effect`]s that the instance manager (the process that supervises PostgreSQL in each pod) must

@@ -1,5 +1,5 @@
-//! Deliberate bugs in the failover protocol (the election of the PostgreSQL primary), which
-//! mutation tests enable one at a time to prove that the test harnesses detect them.
+//! Deliberate bugs in the failover protocol, which mutation tests enable one at a time to prove
+//! that the test harnesses detect them.
 //!
 //! A *term* is an election number, which a voter *promises* to a candidate. *Members* are the
 //! synchronous standbys, of which `acks` confirm a commit. An *era* is the WAL range of one term's

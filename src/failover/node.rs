@@ -1,6 +1,6 @@
 //! `Node`, one instance's state in the failover protocol, with which PostgreSQL instances elect
-//! their primary. This file has its fields, accessors and shared helpers; `step` is the entry
-//! point.
+//! their primary. This file has its fields, accessors and shared helpers; [`Node::step`] is the
+//! entry point.
 //!
 //! A *term* is an election number, as in Raft, and a voter votes by *promising* it to a candidate.
 //! An *era* is the WAL range that one term's primary wrote. To *detach* is to stop the WAL receiver

@@ -1,6 +1,6 @@
 //! Failover protocol: lets the PostgreSQL primary change, without an election, the set of voters,
-//! the synchronous quorum (`synchronous_standby_names`) and the instances that are eligible for
-//! promotion (rule 5 in `docs/dev/protocol.md`).
+//! the synchronous quorum and the instances that are eligible for promotion. The quorum is set in
+//! `synchronous_standby_names`. See rule 5 in `docs/dev/protocol.md`.
 //!
 //! The primary makes one change at a time, which adds or removes at most one voter:
 //!

@@ -1,5 +1,5 @@
 //! Failover protocol: term renewal, in which the serving PostgreSQL primary raises its own term
-//! (its election number, as in Raft) without a failover (rule 9 in `docs/dev/protocol.md`).
+//! without a failover (rule 9 in `docs/dev/protocol.md`). A term is an election number, as in Raft.
 //!
 //! A voter that has promised (voted in) a higher term to a failed candidate rejects the primary. To
 //! win it back, the primary has a majority promise a still higher term and accept the same
