@@ -1,5 +1,5 @@
 //! Reads, writes, lists and deletes S3 objects under the key prefix that holds the backups of one
-//! store (a PostgreSQL cluster). Used by the operator and the instances.
+//! PostgreSQL cluster. Used by the operator and the instances.
 //!
 //! Object names are relative to that prefix. Errors are `TargetError`s, the common error type for
 //! external systems.

@@ -1,7 +1,8 @@
-//! Reads a backup bucket's S3 configuration (region, replication, versioning, Object Lock and
-//! lifecycle rules), so that the operator can enforce data residency: the bucket must be in the
-//! given Region (the custom resource that defines a named location), and must not replicate to
-//! another bucket.
+//! Reads a backup bucket's S3 configuration, so that the operator can enforce data residency.
+//!
+//! The configuration covers the region, replication, versioning, Object Lock and lifecycle rules.
+//! The bucket must be in the given `Region`, the custom resource that defines a named location, and
+//! must not replicate to another bucket.
 //!
 //! Missing information is never taken to mean that the bucket is in the Region or is not
 //! replicated.

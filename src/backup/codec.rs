@@ -1,4 +1,4 @@
-//! Compresses (zstd) and then encrypts (age) backup objects that fit in memory.
+//! Compresses backup objects that fit in memory with zstd, and then encrypts them with age.
 //!
 //! The result can be decoded with the standard tools: `age --decrypt`, then `zstd --decompress`.
 

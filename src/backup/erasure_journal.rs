@@ -1,6 +1,6 @@
 //! Defines how the erasure journal is stored in the backup bucket, and detects missing journal
-//! objects. The journal is the encrypted list of personal-data erasures in a store (a PostgreSQL
-//! cluster). A restore replays it, so that an old backup does not bring erased people back.
+//! objects. The journal is the encrypted list of personal-data erasures in a PostgreSQL cluster. A
+//! restore replays it, so that an old backup does not bring erased people back.
 //!
 //! Workers (the pods that erase data) append rows to the table `domicile.erased`, and the primary
 //! uploads the rows as numbered objects.

@@ -1,5 +1,5 @@
-//! Defines the object names under which the backups of a store (a PostgreSQL cluster) are kept in a
-//! bucket.
+//! Defines the object names under which the backups of a store are kept in a bucket. A store is one
+//! replicated PostgreSQL cluster.
 //!
 //! ```text
 //! PREFIX/NAMESPACE/STORE/

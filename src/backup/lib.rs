@@ -1,5 +1,5 @@
-//! The storage format of the backups of a store (a PostgreSQL cluster) in an S3-compatible bucket.
-//! Shared by the instances, which write and restore backups, and the operator, which prunes them.
+//! The storage format of the backups of a PostgreSQL cluster in an S3-compatible bucket. Shared by
+//! the instances, which write and restore backups, and the operator, which prunes them.
 //!
 //! - [`layout`]: object names
 //! - [`mounted_secret`]: the bucket settings that instances and restores receive

@@ -1,6 +1,6 @@
 //! Defines the files of the backup Secret, which the operator writes and which PostgreSQL instance
-//! pods and restore pods mount. The files hold the bucket of a store (a PostgreSQL cluster), its
-//! credentials, and the daily public keys (age "recipients") to which backups are encrypted.
+//! pods and restore pods mount. The files hold the backup bucket's location, its credentials, and
+//! the daily public keys (age "recipients") to which backups are encrypted.
 //!
 //! The files are read at the start of each operation, so that rotated credentials take effect.
 

@@ -1,5 +1,5 @@
-//! Indexes the archived WAL of a backup lineage (one unforked WAL history in the bucket) by
-//! segment, from a listing of the bucket.
+//! Indexes the archived WAL of a backup lineage by segment, from a listing of the bucket. A lineage
+//! is one unforked WAL history.
 //!
 //! A segment can be archived more than once: partially while it is still being written, and again
 //! in a later term (the tenure of one elected primary).

@@ -1,5 +1,5 @@
-//! Summarizes which WAL segments of a backup lineage (one unforked WAL history) are in the bucket,
-//! in order to find the end of the archive, its gaps and its obsolete objects.
+//! Summarizes which WAL segments of a backup lineage are in the bucket, in order to find the end of
+//! the WAL archive, its gaps and its obsolete objects. A lineage is one unforked WAL history.
 //!
 //! A segment can be archived more than once: partially while it is still being written, and again
 //! in a later term (the tenure of one elected primary). The longest object supersedes the others,
