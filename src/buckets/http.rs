@@ -1,5 +1,5 @@
-//! An HTTP client with TLS, timeouts and response size limits, for object stores and other targets
-//! (external systems from which Domicile erases or exports personal data).
+//! An HTTP client with TLS, timeouts and response size limits, for object stores and the other
+//! external systems from which Domicile erases or exports personal data.
 //!
 //! The client never follows redirects and ignores proxy settings in the environment. Its errors
 //! never include text from the server, which may contain personal data.

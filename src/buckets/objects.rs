@@ -1,5 +1,5 @@
 //! Lists and deletes the object versions and incomplete multipart uploads of an S3 bucket, for
-//! erasing the objects of a data subject (the person whom data is about) and for pruning backups.
+//! erasing the objects of a data subject and for pruning backups.
 //!
 //! Only the versions and uploads that the caller passes in are ever deleted.
 

@@ -1,6 +1,5 @@
-//! Converts the TLS errors of any client library into a `TargetError`, the error type for targets
-//! (external systems from which Domicile erases or exports personal data), with a hint on where to
-//! configure a private CA.
+//! Converts the TLS errors of any client library into a `TargetError`, with a hint on where to
+//! configure a private CA. `TargetError` is the common error type for external systems.
 //!
 //! The original error text is never passed on, because it may contain a URL.
 
