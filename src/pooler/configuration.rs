@@ -1,8 +1,8 @@
-//! Renders PgBouncer's configuration and user list for the pooler (PgBouncer plus a local proxy to
-//! the PostgreSQL primary), taking the differences between PgBouncer versions into account.
+//! Renders PgBouncer's configuration and user list, taking the differences between PgBouncer
+//! versions into account.
 //!
-//! PgBouncer pools by transaction and connects only to that proxy, the "primary proxy". Clients
-//! must always use TLS.
+//! PgBouncer pools by transaction and connects only to the "primary proxy", the pooler's local
+//! proxy to the PostgreSQL primary. Clients must always use TLS.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Write as _};

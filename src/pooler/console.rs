@@ -1,6 +1,5 @@
-//! Sends commands to PgBouncer's admin console over its Unix socket for the pooler (PgBouncer plus
-//! a local proxy to the PostgreSQL primary), and drains the pools during a switchover (a planned
-//! change of the primary).
+//! Sends commands to PgBouncer's admin console over its Unix socket, and drains the pools during a
+//! switchover.
 //!
 //! Only the pooler's own commands are sent, never a client's statements.
 

@@ -1,5 +1,4 @@
-//! Serves the health probes and metrics of the pooler (PgBouncer plus a local proxy to the
-//! PostgreSQL primary).
+//! Serves the health probes and metrics of the connection pooler.
 //!
 //! A pooler stays ready while there is no primary, because clients are meant to wait in it.
 

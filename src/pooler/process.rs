@@ -1,5 +1,5 @@
-//! Starts and stops the PgBouncer child process of the pooler (PgBouncer plus a local proxy to the
-//! PostgreSQL primary), writes its configuration and password files, and forwards its log output.
+//! Starts and stops the PgBouncer child process of the connection pooler, writes its configuration
+//! and password files, and forwards its log output.
 //!
 //! PgBouncer is never restarted here. If it exits, the container exits too, and the kubelet reports
 //! that.

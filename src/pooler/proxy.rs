@@ -2,8 +2,8 @@
 //! forwards them to the current PostgreSQL primary.
 //!
 //! A new connection is held until a primary accepts its login. Connections to a former primary are
-//! closed as soon as another instance serves, even if the former primary is frozen. After the
-//! login, the proxy inspects only message boundaries, errors and PgBouncer's reset query.
+//! closed as soon as another instance serves, even if the former primary hangs. After the login,
+//! the proxy inspects only message boundaries, errors and PgBouncer's reset query.
 
 use std::io;
 use std::net::SocketAddr;
