@@ -1,5 +1,5 @@
-//! Queues the scheduled commits and erasure requests of the drill client (the load generator of a
-//! failover drill, a chaos test of one PostgreSQL cluster) until a connection is free to send them.
+//! Queues the scheduled commits and erasure requests of a failover drill until a connection is free
+//! to send them.
 //!
 //! Entries expire as they would in an application with a timeout. This bounds the backlog that
 //! builds up during an outage, so that it does not flood the new primary. Each entry is dequeued at

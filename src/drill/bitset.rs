@@ -1,6 +1,5 @@
-//! A growable bit set, in which the drill client (the load generator of a failover drill, a chaos
-//! test of one PostgreSQL cluster) tracks the sequence numbers of its commits. A million commits
-//! take 125 kB.
+//! A growable bit set, in which a failover drill's load generator tracks the sequence numbers of
+//! its commits. A million commits take 125 kB.
 
 const WORD_BITS: u64 = u64::BITS as u64;
 

@@ -1,7 +1,6 @@
 //! Runs the phases of the drill client and reports their progress. The drill client is the pod that
-//! generates load during a failover drill (a chaos test of one PostgreSQL cluster): it prepares its
-//! tables, commits rows while the operator injects a fault, and then verifies that no acknowledged
-//! commit is lost or duplicated.
+//! generates load during a failover drill: it prepares its tables, commits rows while the operator
+//! injects a fault, and then verifies that no acknowledged commit is lost or duplicated.
 //!
 //! The client commits nothing until the operator tells it to start. If the operator's heartbeats
 //! stop, the client stops the load but still verifies the result. It never starts a second load.

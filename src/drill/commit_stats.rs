@@ -1,6 +1,5 @@
-//! Records the outcome of the commits of the drill client (the load generator of a failover drill,
-//! a chaos test of one PostgreSQL cluster) compactly: totals, one bit per commit, and one sample
-//! per second.
+//! Records the outcome of a failover drill's commits compactly: totals, one bit per commit, and one
+//! sample per second.
 //!
 //! Latency is measured from a commit's scheduled time, so that time spent queuing behind other
 //! commits counts. The gap (the longest time without an acknowledgment) is measured once the load

@@ -1,6 +1,5 @@
-//! Creates and reads the table into which the drill client (the load generator of a failover drill,
-//! a chaos test of one PostgreSQL cluster) inserts one numbered row per commit. Reading it back
-//! after the failover reveals lost and duplicated commits.
+//! Creates and reads the table into which a failover drill's load generator inserts one numbered
+//! row per commit. Reading it back after the failover reveals lost and duplicated commits.
 //!
 //! The table deliberately has no unique key: a duplicate row must be detected, not rejected.
 

@@ -1,6 +1,6 @@
-//! Sends the operator's commands (continue the load, or stop and verify) over HTTPS to the drill
-//! client (the load generator of a failover drill, a chaos test of one PostgreSQL cluster). This
-//! module runs in the operator.
+//! Sends the operator's commands over HTTPS to the drill client, the load generator of a failover
+//! drill. A command either continues the load, or stops it and verifies the result. This module
+//! runs in the operator.
 //!
 //! A command is sent only to a peer that presents the certificate issued for this run of the drill.
 //! Commands are not retried, because the operator repeats them at short intervals.

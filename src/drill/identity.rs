@@ -1,5 +1,5 @@
-//! Builds the mutual TLS configuration with which the operator and the drill client (the load
-//! generator of a failover drill, a chaos test of one PostgreSQL cluster) authenticate each other.
+//! Builds the mutual TLS configuration with which the operator and the drill client authenticate
+//! each other. The drill client is the load generator of a failover drill.
 //!
 //! Both sides present the certificate issued for this run of the drill, and accept no other.
 //! Trusting the CA is not enough, because it also signs the certificates of the PostgreSQL

@@ -1,6 +1,6 @@
 //! The drill client: the process that generates load during a failover drill (a chaos test of one
-//! store, a replicated PostgreSQL cluster). It commits rows while the operator injects a fault, and
-//! then checks that every acknowledged commit survived. A run is one execution of a drill.
+//! PostgreSQL cluster). It commits rows while the operator injects a fault, and then checks that
+//! every acknowledged commit survived. A run is one execution of a drill.
 //!
 //! - [`client`]: the phases of a run
 //! - [`routes`]: the status and command endpoints

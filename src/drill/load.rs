@@ -1,6 +1,5 @@
-//! Generates the commit workload of the drill client (the load generator of a failover drill, a
-//! chaos test of one PostgreSQL cluster). The workload is open-loop: rows are committed on a fixed
-//! schedule, regardless of how the cluster (the store) responds.
+//! Generates the commit workload of a failover drill. The workload is open-loop: rows are committed
+//! on a fixed schedule, regardless of how the PostgreSQL cluster responds.
 //!
 //! A session that times out is dropped without further cleanup. A row is never retried, and a load
 //! that has ended never resumes.

@@ -1,6 +1,6 @@
-//! Connects the drill client (the load generator of a failover drill, a chaos test of one
-//! PostgreSQL cluster) to the current primary. It finds the primary among the cluster's hosts like
-//! an application with a multi-host URI and `target_session_attrs=read-write`.
+//! Connects a failover drill's load generator to the current primary. It finds the primary among
+//! the cluster's hosts like an application with a multi-host URI and
+//! `target_session_attrs=read-write`.
 //!
 //! All hosts are tried concurrently, so a hung host causes no delay: the drill measures how long no
 //! host served, not a driver's timeout. While there is no primary, the sessions' connection

@@ -1,7 +1,6 @@
-//! Ramps the commit rate of the drill client (the load generator of a failover drill, a chaos test
-//! of one PostgreSQL cluster) up to its target before the fault is injected. The rate doubles each
-//! second, and after each second this module decides whether the cluster (the store) sustains the
-//! load.
+//! Ramps the commit rate of a failover drill up to its target before the fault is injected. The
+//! rate doubles each second, and after each second this module decides whether the PostgreSQL
+//! cluster sustains the load.
 //!
 //! This module reads no clock.
 

@@ -1,5 +1,4 @@
-//! Defines the HTTP routes of the drill client (the load generator of a failover drill, a chaos
-//! test of one PostgreSQL cluster).
+//! Defines the HTTP routes of the drill client, the load generator of a failover drill.
 //!
 //! The status routes are read-only and unauthenticated. Commands are served on a separate port, to
 //! the operator only.

@@ -1,6 +1,5 @@
-//! Tests erasure requests during a failover drill (a chaos test of one PostgreSQL cluster): submits
-//! them on a fixed schedule, and afterwards verifies that none was lost or duplicated and that the
-//! data subjects are erased.
+//! Tests erasure requests during a failover drill: submits them on a fixed schedule, and afterwards
+//! verifies that none was lost or duplicated and that the data subjects are erased.
 //!
 //! The requests go to the gateway (HTTPS API) of a shadow workflow, a temporary copy of a
 //! `RightsWorkflow` that erases only synthetic data subjects. Its ledger (the tables of requests)
