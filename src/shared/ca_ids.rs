@@ -1,5 +1,5 @@
-//! Identifies certificate authorities (CAs) by their key identifiers (RFC 5280, 4.2.1.1 and
-//! 4.2.1.2), so that the operator can track which CAs are trusted and in use during a CA rotation.
+//! Identifies CAs by their key identifiers (RFC 5280, 4.2.1.1 and 4.2.1.2), so that the operator
+//! can track which CAs are trusted and in use during a CA rotation.
 //!
 //! This module only reads identifiers from certificates. It does not verify chains or handle
 //! private keys.

@@ -1,11 +1,11 @@
-//! Connects to whichever host is the primary of a PostgreSQL cluster. Used for stores (the clusters
-//! that Domicile manages), including the ledger (the database of privacy requests), and for
-//! external databases from which personal data is erased or exported.
+//! Connects to whichever host is the primary of a PostgreSQL cluster. Used for the clusters that
+//! Domicile manages, including their databases of privacy requests, and for external databases from
+//! which personal data is erased or exported.
 //!
-//! All hosts are tried concurrently, because a frozen server still accepts TCP connections and
-//! would delay sequential attempts. TCP connections use TLS unless the URL sets `sslmode=disable`,
-//! and the certificate must match the host name. Errors never include the server's message, which
-//! may quote values, or the URL, which contains a password.
+//! All hosts are tried concurrently, because a hung server still accepts TCP connections and would
+//! delay sequential attempts. TCP connections use TLS unless the URL sets `sslmode=disable`, and
+//! the certificate must match the host name. Errors never include the server's message, which may
+//! quote values, or the URL, which contains a password.
 
 mod url;
 
@@ -134,7 +134,7 @@ pub struct Session {
 
 impl Drop for Session {
     fn drop(&mut self) {
-        // Abort instead of closing gracefully, which would hang on a frozen server.
+        // Abort instead of closing gracefully, which would hang on an unresponsive server.
         self.driver.abort();
     }
 }
