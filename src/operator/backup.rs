@@ -6,8 +6,8 @@
 //! - [`condition`] and [`metrics`]: the `BackedUp` condition and the Prometheus metrics
 //! - [`credentials`]: bucket credentials
 //!
-//! The instances (a store's PostgreSQL pods) write the backups, and continue to do so while the
-//! operator is down. This module never decrypts a backup and never blocks the store controller.
+//! The instances write the backups, and continue to do so while the operator is down. This module
+//! never decrypts a backup and never blocks the store controller.
 
 pub mod condition;
 pub mod credentials;

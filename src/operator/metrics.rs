@@ -234,8 +234,7 @@ impl Metrics {
         self.lock_stores().residency.insert(key, summary);
     }
 
-    /// Counts the instances that were fenced and the PVCs that were deleted for residency
-    /// violations.
+    /// Counts the instance pods and PVCs that were deleted for residency violations.
     pub fn count_fenced_and_erased(&self, namespace: &str, name: &str, fenced: u64, erased: u64) {
         let labels = store_labels(namespace, name);
         for (family, count) in [(&self.fenced, fenced), (&self.erased, erased)] {

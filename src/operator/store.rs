@@ -296,9 +296,9 @@ fn status_after_apply(
     draft
 }
 
-/// Counts a successful reconciliation, and the instances that it fenced (stopped) and the PVCs that
-/// it deleted for residency violations. `finalizer_removed` means that the store's deletion is
-/// complete.
+/// Counts a successful reconciliation, and the instances that it fenced (deleted the pod of) and
+/// the PVCs that it deleted for residency violations. `finalizer_removed` means that the store's
+/// deletion is complete.
 fn record_success(
     metrics: &Metrics,
     store: &PrivacyDataStore,

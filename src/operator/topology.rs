@@ -1,7 +1,8 @@
-//! The operator's view of where data may be placed: the shared caches of nodes, `Region`s (named
-//! sets of nodes), `ResidencyPolicy`s (the Regions permitted for each kind of data), stores
-//! (PostgreSQL clusters) and workflows (processors of privacy requests), and the controller that
-//! reconciles the cluster-scoped objects among them.
+//! The operator's view of where data may be placed: the shared caches of nodes, Regions, residency
+//! policies, stores and workflows, and the controller that reconciles the cluster-scoped objects
+//! among them. A `Region` is a named set of nodes, and a `ResidencyPolicy` lists the Regions
+//! permitted for each kind of data. A store is a PostgreSQL cluster, and a workflow processes
+//! privacy requests.
 //!
 //! The controller maintains the verified region label on nodes (which names the one Region that a
 //! node matches), the status of each `Region` and `ResidencyPolicy`, and the admission policy

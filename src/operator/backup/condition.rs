@@ -1,5 +1,5 @@
-//! Derives the `BackedUp` condition of a store (a `PrivacyDataStore`: one PostgreSQL cluster), and
-//! the Ready, Reconciling and Stalled conditions of a store that is being restored from a backup.
+//! Derives a store's `BackedUp` condition and, while it is being restored from a backup, its Ready,
+//! Reconciling and Stalled conditions. A store is one replicated PostgreSQL cluster.
 //!
 //! The only input is the store itself: the backup controller writes its findings to
 //! `status.backup`, so the store controller never has to contact the bucket. Performs no I/O.

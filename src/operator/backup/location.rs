@@ -1,5 +1,5 @@
 //! The controller for `BackupLocation`, the custom resource that describes an S3 bucket for backups
-//! and names the Region (the geographic location) that the bucket must be in.
+//! and names the geographic Region that the bucket must be in.
 //!
 //! Each reconcile reads the credentials, probes the bucket ([`probe`]: queries its location and
 //! configuration, and writes a test object) and writes the resulting conditions ([`assessment`]). A

@@ -330,7 +330,7 @@ async fn reconcile_restore(
     Ok(())
 }
 
-/// Runs the seven steps of the module header for a store that has backups enabled.
+/// Runs the seven numbered steps in the module header for a store that has backups enabled.
 /// `status.backup.wanted` holds the outstanding request for a base backup.
 async fn reconcile_enabled_backups(
     controller: &BackupController,

@@ -1,5 +1,5 @@
-//! Issues and inspects the TLS certificates of a store (a PostgreSQL cluster): its own certificate
-//! authority (CA), and the leaf certificates of its instances (PostgreSQL pods) and their clients.
+//! Issues and inspects the TLS certificates of a store (PostgreSQL cluster): its own CA, and the
+//! leaf certificates of its instances and their clients.
 //!
 //! This module decides when a leaf certificate is renewed; the store controller's `rotation` module
 //! decides when the CA is. Each store has its own CA, so its certificates are not valid at any

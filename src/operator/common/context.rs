@@ -27,7 +27,8 @@ use domicile_rules::residency::NodeFacts;
 use domicile_shared::backoff::Backoff;
 
 /// Timeout for one API call. The kube client has no read timeout and retries a rejected call for
-/// minutes, so a hanging reconcile would otherwise hold its slot indefinitely.
+/// minutes, so a hanging reconcile would otherwise count against the controller's concurrency limit
+/// indefinitely.
 const API_CALL_TIMEOUT: Duration = Duration::from_secs(15);
 /// The retry delay after a failed reconcile. It grows, which keeps permanent failures cheap.
 const RECONCILE_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(64));

@@ -1,6 +1,7 @@
-//! Computes the regions in which a store (a PostgreSQL cluster) or a workflow (a processor of
-//! privacy requests) may keep data: those that both its own `ResidencyPolicy` and the policy of its
-//! namespace permit. Also defines `Problem`, the reason and message of a failed condition.
+//! Computes the regions in which a store or workflow may keep data: those that both its own
+//! `ResidencyPolicy` and the policy of its namespace permit. A store is a PostgreSQL cluster, and a
+//! workflow processes privacy requests. Also defines `Problem`, the reason and message of a failed
+//! condition.
 //!
 //! The checks run in this order: the policy exists, the namespace may use it, and it is within the
 //! namespace's own policy. Violations use the same messages as admission. Resolution fails closed:

@@ -1,5 +1,5 @@
-//! Loads and creates the operator's Ed25519 keys. They sign attestations (statements of where a
-//! database's data was stored), reports of failover drills (chaos tests) and audit log checkpoints.
+//! Loads and creates the operator's Ed25519 keys. They sign failover drill reports, audit log
+//! checkpoints and attestations, which state where a database's data was stored.
 //!
 //! The private keys are in the Secret `domicile-attestation-key` and the public keys in the
 //! ConfigMap `domicile-attestation-keys`, both in the operator's namespace. Keys are numbered, and

@@ -1,6 +1,5 @@
-//! The operator's installation-wide settings, mostly from its command line. The controllers for
-//! stores (PostgreSQL clusters) and workflows (processors of privacy requests) read them when they
-//! plan changes and build manifests.
+//! The operator's installation-wide settings, mostly from its command line. The `PrivacyDataStore`
+//! and `RightsWorkflow` controllers read them when they plan changes and build manifests.
 
 use domicile_api::secrets::SecretRef;
 use jiff::SignedDuration;

@@ -1,8 +1,8 @@
-//! Removes what one run of a failover drill (a chaos test of a store, which is a PostgreSQL
-//! cluster) created, however the run ended: its load-generating client pod, Secrets, NetworkPolicy,
-//! scratch database and shadow workflow (a temporary copy of a privacy request workflow). Also
-//! patches the store for a run, which requests the database and some faults through the store's
-//! status and annotations.
+//! Removes what one run of a failover drill created, however the run ended: its load-generating
+//! client pod, Secrets, NetworkPolicy, scratch database and shadow workflow. A drill is a chaos
+//! test of a store: one replicated PostgreSQL cluster. The shadow workflow is a temporary copy of a
+//! `RightsWorkflow`. Also patches the store for a run, which requests the database and some faults
+//! through the store's status and annotations.
 //!
 //! Cleanup is idempotent and any operator replica can repeat it. A resource counts as gone only
 //! once its absence is observed: neither a request to remove it nor an unknown state is enough.

@@ -1,7 +1,7 @@
-//! Completes one run of a failover drill (a chaos test of a store, which is a PostgreSQL cluster),
-//! regardless of why the run ended, and publishes its verdict (such as `Passed` or `Failed`). In
-//! the frozen status and report fields, `broken` is the primary that received the fault, and
-//! `proved_at` the end of the last run that passed or failed.
+//! Completes one run of a failover drill, regardless of why the run ended, and publishes its
+//! verdict, such as `Passed` or `Failed`. A drill is a chaos test of a store: one replicated
+//! PostgreSQL cluster. In the status and the report, `broken` is the primary that received the
+//! fault, and `proved_at` the end of the last run that passed or failed.
 //!
 //! The order is fixed: read the measurements, clean up, save the report, write the final status,
 //! and remove the finalizer. Other drills wait only until the cleanup has finished, because each

@@ -1,10 +1,10 @@
-//! Injects the fault of a failover drill (a chaos test) into a store (a PostgreSQL cluster): kills
-//! the primary's pod, requests a switchover, or freezes instances.
+//! Injects the fault of a failover drill: kills the primary's pod, requests a switchover, or
+//! freezes instances. A drill is a chaos test of a store: one replicated PostgreSQL cluster.
 //!
 //! The drill's preconditions are checked once more, and the *victim* (the current primary) is
-//! recorded in the drill's status. Then exactly that fault is injected, or none at all. In the
-//! frozen API names, `HandOver` is a switchover, `StandStill` a freeze, and `Broken` the phase
-//! after the injection.
+//! recorded in the drill's status. Then exactly that fault is injected, or none at all. The CRD
+//! calls a switchover `HandOver` and the phase after the injection `Broken`. `StandStill` is the
+//! annotation value that requests a freeze.
 
 use std::time::Duration;
 
@@ -42,11 +42,15 @@ enum FaultAction {
 }
 
 impl DrillRun {
-    /// Injects the fault if the preconditions still hold. Otherwise reports the blockers and
-    /// returns without injecting.
+    /// Injects the fault if the preconditions still hold. Returns `Ok` without injecting if a
+    /// precondition is unmet and less than [`RETRY_TIMEOUT`] has passed since the injection was
+    /// first blocked. In that case it reports the blockers and sleeps for [`RETRY_INTERVAL`];
+    /// `injected_fault` stays unset, so the caller tries again.
     ///
-    /// Fails if the store would not survive the fault, if the blockers persist, or if the injection
-    /// fails.
+    /// Fails without injecting if it is still blocked after that timeout, the store would not
+    /// survive the fault, there is no pod or instance to act on, the drill was canceled, or a
+    /// preceding API call fails. Also fails if the injecting call itself fails, in which case the
+    /// fault may have taken effect.
     pub(super) async fn inject_fault(&mut self) -> Result<(), RunEnd> {
         let store = self.fetch_store().await?;
         let blockers = self.find_blockers(&store).await?;

@@ -3,7 +3,7 @@
 //! has the client check that no acknowledged commit was lost. A drill that names a workflow also
 //! sends synthetic erasure requests to a temporary copy of it, the *shadow workflow*.
 //!
-//! A run can be aborted at any step, and always finishes through [`super::completion`]. It never
+//! A run can be aborted at any stage, and always finishes through [`super::completion`]. It never
 //! injects a fault that the store would not survive.
 
 use std::net::IpAddr;
@@ -29,7 +29,8 @@ use super::status::DrillStatusWriter;
 use crate::common::context::format_error;
 use crate::common::owned_objects::{NameConflictError, is_admission_denied, is_forbidden};
 
-/// How long a failing API request or a blocked step is retried.
+/// How long a failing API request or a blocked stage of a run, such as the fault injection, is
+/// retried.
 pub const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 pub const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the drill client or the shadow workflow may take to start. An image pull or a new node
@@ -74,7 +75,7 @@ impl DrillRun {
         &self.status.drill
     }
 
-    /// Executes all steps of the run. The error is the reason for an early end.
+    /// Executes all stages of the run. The error is the reason for an early end.
     pub(super) async fn execute(&mut self) -> Result<(), RunEnd> {
         let original = self.get_original_workflow().await?;
         self.prepare().await?;

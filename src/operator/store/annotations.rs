@@ -1,10 +1,11 @@
-//! Tracks, in the operator, the requests that users make by annotating a store (PostgreSQL
-//! cluster): a switchover (`domicile.dev/promote`), and acceptance of data loss, which promotes an
-//! instance without a quorum.
+//! Tracks the requests that users make by annotating a store (PostgreSQL cluster): a switchover
+//! with `domicile.dev/promote`, and acceptance of data loss, which promotes an instance without a
+//! quorum.
 //!
 //! The instances act on these requests and decide which instance becomes primary. This module only
 //! plans the removal of an annotation once its request is fulfilled or cannot be, with an event
-//! that gives the reason. `domicile.dev/fence` stays until a user removes it.
+//! that gives the reason. `domicile.dev/fence`, which stops PostgreSQL on the listed instances,
+//! stays until a user removes it.
 
 use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;

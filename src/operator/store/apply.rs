@@ -1,5 +1,5 @@
-//! Executes, in order, the steps (Kubernetes API writes) that the operator has planned for one
-//! reconciliation of a store (PostgreSQL cluster).
+//! Executes, in order, the steps that the operator has planned for one reconciliation of a store
+//! (PostgreSQL cluster). Each step is a write to the Kubernetes API.
 //!
 //! All writes to a store's child objects happen here; [`secrets`] has those that need keys or
 //! randomness. This module makes no planning decisions, always deletes with a UID precondition, and

@@ -370,7 +370,7 @@ pub fn plan_rolling_update(
     // node.
     let can_be_recreated = |i: &Instance<'_>| {
         is_creation_permitted(store, validated, i, primary)
-            && !violations.running.contains_key(&i.name)
+            && !violations.to_stop.contains_key(&i.name)
             && !violations.tolerated.contains(&i.name)
             && sites(topology)
                 .iter()

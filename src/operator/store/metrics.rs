@@ -1,5 +1,6 @@
-//! Exports the operator's Prometheus gauges for each store (PostgreSQL cluster): desired instances
-//! (`store_instances_wanted`), ready instances, and seconds without accepting writes.
+//! Exports the operator's Prometheus gauges for each store (PostgreSQL cluster): desired instances,
+//! ready instances, and seconds without accepting writes. The first is named
+//! `store_instances_wanted`.
 //!
 //! The values are computed from the stores' statuses at scrape time, so that they agree with
 //! `kubectl`. Only the operator replica that is the leader exports them.

@@ -1,5 +1,5 @@
-//! Plans the steps (Kubernetes API writes) and the status for one reconciliation of a store (a
-//! `PrivacyDataStore`: one replicated PostgreSQL cluster).
+//! Plans the steps and the status for one reconciliation of a store (PostgreSQL cluster). Each step
+//! is a write to the Kubernetes API.
 //!
 //! [`plan`] is a pure function of the observed state and the current time: it performs no I/O and
 //! uses no randomness. Once all steps have been applied and the store is observed again, it returns
@@ -208,7 +208,8 @@ fn plan_phases(
     let mut all_steps = Vec::new();
     let steps = &mut all_steps;
     phases::initialize(basis, steps);
-    // Fencing comes before the steps that create objects and can fail.
+    // Deleting the pods that violate the residency policy comes before the steps that create
+    // objects and can fail.
     let fencing_delay = phases::fence_violations(basis, workload, now, steps);
     ensure_children(&children_input, now, steps);
     phases::ensure_instances(&lifecycle, &basis.instances, secrets, now, steps);

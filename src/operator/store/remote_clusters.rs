@@ -19,8 +19,8 @@ use domicile_api::{PrivacyDataStore, names};
 
 /// The length of each cluster's time slot for replacing an instance.
 const SLOT_SECS: i64 = 60;
-/// A replacement may start only this early in a slot, so that the other clusters learn of it before
-/// their own slots. The rest of the slot also absorbs some clock skew.
+/// A replacement may start only this early in a time slot, so that the other clusters learn of it
+/// before their own slots. The rest of the slot also absorbs some clock skew.
 const START_WINDOW_SECS: i64 = 20;
 
 /// Why the operator cannot find its own cluster among those that `spec.clusters` lists.
@@ -240,6 +240,6 @@ pub fn allows_eviction(store: &PrivacyDataStore, draining: bool, now: Timestamp)
 #[must_use]
 pub fn slot_requeue_delay(store: &PrivacyDataStore, disruption_pending: bool) -> Option<Duration> {
     let waits_for_slot = disruption_pending && !store.spec.other_clusters().is_empty();
-    // Shorter than the start window, so that no slot is missed.
+    // Shorter than the start window, so that no time slot is missed.
     waits_for_slot.then(|| Duration::from_secs(10))
 }

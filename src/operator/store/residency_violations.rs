@@ -1,20 +1,24 @@
-//! Plans how the operator enforces the residency policy (the regions in which its data is
-//! permitted) of a store (PostgreSQL cluster) on its instances and volumes. The submodules detect
-//! and report the violations.
+//! Plans the eviction of instances, and the deletion of volumes, that are in a region that the
+//! residency policy forbids. It covers one store (PostgreSQL cluster). The submodules detect and
+//! report the violations.
 //!
 //! Enforcement proceeds in this order:
 //!
 //! 1. The instance leaves the quorum (the voters and synchronous standbys), or performs a
 //!    switchover if it is the primary.
-//! 2. Its pod is fenced: deleted with a grace period of a few seconds.
+//! 2. Its pod is fenced: deleted with a termination grace period of a few seconds.
 //! 3. A replacement is created in a permitted location. It reuses the volume if that is reachable
 //!    from there.
 //! 4. The old volume is deleted, if the policy requires that.
 //!
-//! `tolerated_violations` decides which instances may keep running for a while.
+//! Two other grace periods precede the pod's termination grace period. The residency grace period
+//! (`--residency-grace`, 10 minutes by default) applies if a policy, Region or namespace label
+//! changed; `tolerated_violations` decides which instances get it. [`FENCE_GRACE_PERIOD`] limits
+//! the wait for an instance to leave the quorum. Fencing here is unrelated to the
+//! `domicile.dev/fence` annotation.
 //!
 //! The primary's volume is never abandoned, because it may be the last good copy. If no location is
-//! permitted for a primary, the store goes down and reports that. A volume is erased only while
+//! permitted for a primary, the store goes down and reports that. A volume is deleted only while
 //! another copy is durable, and an unknown location never triggers enforcement.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -56,7 +60,7 @@ pub(super) const FENCE_GRACE_PERIOD: SignedDuration = SignedDuration::from_secs(
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ResidencyViolations {
     /// The running instances that must be stopped, each with a description of its location.
-    pub running: BTreeMap<String, String>,
+    pub to_stop: BTreeMap<String, String>,
     /// The instances that keep running although a change to the policy or a Region forbids their
     /// location.
     pub tolerated: ToleratedViolations,
@@ -70,7 +74,7 @@ pub struct ResidencyViolations {
     pub unverified: Vec<String>,
     /// The instances in `retained` whose volumes no permitted node can reach.
     unreachable_volumes: BTreeSet<String>,
-    /// Whether stopping the instances in `running` would take a serving store down.
+    /// Whether stopping the instances in `to_stop` would take a serving store down.
     pub causes_outage: bool,
     /// Whether the rate limit on stopping stores defers enforcement.
     stop_deferred: bool,
@@ -112,7 +116,7 @@ impl ResidencyViolations {
         };
         let can_take_over = |i: &Instance<'_>| {
             i.name != leader.name
-                && !self.running.contains_key(&i.name)
+                && !self.to_stop.contains_key(&i.name)
                 && !self.tolerated.contains(&i.name)
                 && validated
                     .permissions
@@ -120,11 +124,11 @@ impl ResidencyViolations {
                 && instance_status(store, &i.name).is_some_and(|e| e.ready == Some(true))
         };
         let retained = self.retained.keys().filter(|n| is_member(n));
-        let running = self.running.keys().filter(|_| !self.stop_deferred);
+        let to_stop = self.to_stop.keys().filter(|_| !self.stop_deferred);
         // A tolerated primary only performs a switchover. As a standby it is either permitted or
         // still tolerated.
         let primary = self.tolerated.names().filter(|n| *n == leader.name);
-        let candidates = running.chain(retained).chain(primary);
+        let candidates = to_stop.chain(retained).chain(primary);
         let mut remote_successor = remote_clusters::ready_instances(store);
         let remote_successor = remote_successor.any(|e| {
             let region = e.region.as_deref();
@@ -138,8 +142,9 @@ impl ResidencyViolations {
             .collect()
     }
 
-    /// Plans the fencing of each violating instance that has left the quorum or whose grace period
-    /// has expired. Returns the time until the next grace period expires.
+    /// Plans the fencing of each violating instance that has left the quorum or whose
+    /// [`FENCE_GRACE_PERIOD`] has expired. Returns the time until that period expires for the next
+    /// instance.
     pub fn plan_fencing(
         &self,
         store: &PrivacyDataStore,
@@ -151,7 +156,7 @@ impl ResidencyViolations {
         let mut next_expiry: Option<Duration> = None;
         for pod in workload.pods.iter().filter(|_| !self.stop_deferred) {
             let name = pod.name_any();
-            let Some(location) = self.running.get(&name) else {
+            let Some(location) = self.to_stop.get(&name) else {
                 continue;
             };
             if !needs_fencing(pod) {
@@ -215,7 +220,7 @@ impl ResidencyViolations {
                 continue;
             }
             let current = ViolationMark::from_pvc(pvc);
-            let desired = if self.running.contains_key(&name) {
+            let desired = if self.to_stop.contains_key(&name) {
                 match current {
                     Some(ViolationMark::Evicting(_)) => current,
                     _ => Some(ViolationMark::Evicting(now)),
@@ -263,9 +268,10 @@ impl ResidencyViolations {
     /// Plans the deletion of PVCs that are retained in a forbidden location, if the policy requires
     /// it and another copy is durable.
     ///
-    /// A volume whose instance was not fenced gets the same grace period as a running instance,
-    /// because the policy or a Region may have been changed by mistake.
-    pub fn plan_erasure(
+    /// A volume whose instance was not fenced is kept for the residency grace period
+    /// (`--residency-grace`), like a running instance, because the policy or a Region may have been
+    /// changed by mistake.
+    pub fn plan_volume_deletion(
         &self,
         store: &PrivacyDataStore,
         workload: &Workload,
@@ -291,7 +297,7 @@ impl ResidencyViolations {
                 && (single_instance || e.durable == Some(true))
         });
         let primary_compliant = !self.retained.contains_key(leader.name)
-            && !self.running.contains_key(leader.name)
+            && !self.to_stop.contains_key(leader.name)
             && !self.tolerated.contains(leader.name);
         if !(remote_primary_durable || (primary_pod_ready && durable)) || !primary_compliant {
             return;

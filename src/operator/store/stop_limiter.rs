@@ -1,5 +1,5 @@
-//! Rate-limits how many serving stores (PostgreSQL clusters) the operator stops because of
-//! residency violations (instances or volumes in a region that the `ResidencyPolicy` forbids).
+//! Rate-limits how many serving stores (PostgreSQL clusters) the operator stops for being in a
+//! region that their `ResidencyPolicy` forbids.
 //!
 //! A controller that relabels every node, or a mistaken policy change, must not take down all
 //! databases of a cluster at once. The limit never delays stopping an instance that its store can

@@ -2,10 +2,10 @@
 //! tampering detectable. A workflow processes privacy requests. Its audit log is a hash chain of
 //! what users did with them, kept in its ledger (the database of requests).
 //!
-//! The latest checkpoint (signed head) is stored in the ConfigMap `WORKFLOW-record` ("record" is
-//! the frozen name of the audit log), out of reach of an attacker who controls the ledger. The
-//! ConfigMap has no owner reference, because the ledger outlives its workflow. The `domicile_rules`
-//! crate decides what is signed and when.
+//! The latest checkpoint (signed head) is stored in the ConfigMap `WORKFLOW-record` (public names
+//! call the audit log "record"), out of reach of an attacker who controls the ledger. The ConfigMap
+//! has no owner reference, because the ledger outlives its workflow. The `domicile_rules` crate
+//! decides what is signed and when.
 //!
 //! Signing runs in the background and blocks no reconciliation. The operator never sees the content
 //! of an entry.

@@ -1,6 +1,6 @@
-//! Builds the desired Kubernetes child objects of a workflow (a `RightsWorkflow`, which processes
-//! privacy requests): the Deployments, Services and supporting objects of its gateways (the
-//! requests API), its workers (which execute the requests) and its desk (the web console).
+//! Builds the desired Deployments, Services and supporting objects of a workflow's gateways,
+//! workers and desk. A workflow is a `RightsWorkflow`, which processes privacy requests. The
+//! gateway is the requests API, and the desk is the web console.
 //!
 //! The functions are pure and deterministic, and take validated input. Names, labels and
 //! annotations never contain secrets or personal data. Gateways never receive the credentials of

@@ -1,6 +1,5 @@
 //! The kinds of Kubernetes objects, other than Secrets, that the operator creates for a
-//! `RightsWorkflow` and its gateways (the API for privacy requests), workers and desk (the web
-//! console).
+//! `RightsWorkflow`, which processes privacy requests.
 
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;

@@ -1,6 +1,6 @@
-//! Plans the lifecycle of the keys with which a workflow (a `RightsWorkflow`) protects data
-//! subjects' identifiers in its ledger (the PostgreSQL database of privacy requests): one hash key,
-//! and one encryption key per day (an *epoch*), which is destroyed when no open request needs it.
+//! Plans the lifecycle of the keys with which a `RightsWorkflow` protects data subjects'
+//! identifiers in its ledger (the database of privacy requests). There is one hash key, and one
+//! encryption key per day, or *epoch*, which is destroyed when no open request needs it.
 //!
 //! A request's identifiers are readable only while the key of its submission day exists. Destroying
 //! that key therefore erases them from every standby, WAL segment and backup of the ledger at once.

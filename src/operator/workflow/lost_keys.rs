@@ -1,6 +1,6 @@
-//! Reports that a workflow (a `RightsWorkflow`) has lost keys that encrypt the privacy requests in
-//! its ledger (the database of requests), and plans new keys once an administrator accepts the loss
-//! by annotating the workflow with a confirmation code.
+//! Reports that a `RightsWorkflow` has lost keys that encrypt its stored privacy requests, and
+//! plans new keys once an administrator accepts the loss. The administrator does so by annotating
+//! the workflow with a confirmation code. The ledger is the database of requests.
 //!
 //! The gateways (the requests API) stop first, because they still encrypt with the old keys.
 //! Requests that were submitted until then (by the ledger's clock) and encrypted with a lost key

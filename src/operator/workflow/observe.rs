@@ -1,6 +1,7 @@
-//! Reads everything that the operator needs to reconcile one workflow (a `RightsWorkflow`, which
-//! processes privacy requests) into a plain struct: its pods and other objects, the stores
-//! (PostgreSQL clusters) in its namespace, and the state of its ledger (the database of requests).
+//! Reads everything that the operator needs to reconcile one workflow into a plain struct: its pods
+//! and other objects, the stores in its namespace, and the state of its ledger. A workflow is a
+//! `RightsWorkflow`, which processes privacy requests. A store is a PostgreSQL cluster, and the
+//! ledger is the database of requests.
 //!
 //! Nodes, Regions and policies come from reflector caches, and the ledger state comes from
 //! `backlog`. The workflow's own objects are listed from the API server on every reconciliation.

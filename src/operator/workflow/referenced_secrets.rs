@@ -1,5 +1,5 @@
-//! Lists the user-provided Secrets that the spec of a `RightsWorkflow` references for its targets
-//! (the systems to erase from) and its desk (the web console), and describes their missing keys.
+//! Lists the user-provided Secrets that a `RightsWorkflow` references, and describes their missing
+//! keys. They belong to its targets (the systems to erase from) and to its web console, the desk.
 //!
 //! This module does no I/O, and sees only the key names of Secrets, never their values.
 

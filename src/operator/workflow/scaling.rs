@@ -1,6 +1,6 @@
-//! Autoscales the workers of each `RightsWorkflow` (the pods that execute privacy requests, in one
-//! pool per region), so that the open requests in its ledger (the database of requests) meet their
-//! legal deadlines.
+//! Autoscales the workers of each `RightsWorkflow`, so that its open privacy requests meet their
+//! legal deadlines. Workers are the pods that execute the requests, in one pool per region. The
+//! ledger is the database of requests.
 //!
 //! - [`ledger_client`]: reads the backlog and receives notifications of new requests
 //! - [`domicile_rules::scaling`]: computes the desired worker counts, without I/O

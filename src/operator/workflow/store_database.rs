@@ -1,5 +1,5 @@
-//! Resolves the hosts through which the operator and the pods of a `RightsWorkflow` (which
-//! processes privacy requests) reach a database in a store (a replicated PostgreSQL cluster).
+//! Resolves the hosts through which the operator and the pods of a `RightsWorkflow` reach a
+//! database in a store (PostgreSQL cluster).
 
 use kube::ResourceExt;
 

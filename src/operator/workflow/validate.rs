@@ -1,6 +1,6 @@
-//! Validates the spec of a workflow (a `RightsWorkflow`, which processes privacy requests) against
-//! its residency policy (the regions in which data may be processed) and the stores (PostgreSQL
-//! clusters) that it references, and resolves the configuration file that its pods read.
+//! Validates the spec of a workflow against its residency policy and the stores that it references,
+//! and resolves the configuration file that its pods read. A workflow is a `RightsWorkflow`, which
+//! processes privacy requests. A store is one replicated PostgreSQL cluster.
 //!
 //! In addition to the checks shared with stores, this verifies that the policy permits a gateway
 //! (the requests API) in some region and workers in each pool's region, and that every target

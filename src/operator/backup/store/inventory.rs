@@ -194,7 +194,7 @@ pub struct WalArchiveEnd {
     pub segment_bytes: u64,
     /// The name of the last WAL object.
     pub last_object: String,
-    /// The LSN at which the archive ends.
+    /// The LSN at which the WAL archive ends.
     pub end_lsn: Lsn,
     /// When the WAL up to `end_lsn` was uploaded.
     pub uploaded_at: Timestamp,

@@ -1,4 +1,4 @@
-//! Writes the Secrets that give the pods of a store (a PostgreSQL cluster) the configuration and
+//! Writes the Secrets that give the pods of a store (PostgreSQL cluster) the configuration and
 //! credentials of the backup bucket, and removes both to suspend uploads.
 //!
 //! Each Secret is owned by its store and is garbage-collected with it.

@@ -112,7 +112,7 @@ mod tests {
         let (first, second) = (backup(1, 1), backup(3, 10));
         let spans = |wal: WalSummary| restorable_spans(&wal, &[&second, &first]);
         assert_eq!(spans(archive(6, None)), [span(2, 20)]);
-        // The hole is next to the end of the archive, or far from it.
+        // The hole is next to the end of the WAL archive, or far from it.
         for last in [6, 100] {
             assert_eq!(spans(archive(last, Some(5))), [span(2, 10)], "{last}");
         }

@@ -1,6 +1,7 @@
-//! Holds back the restore of a new store (a PostgreSQL cluster) until the workflows (which execute
-//! erasure requests) that list it as a target (a system to erase from) have *adopted* it: their
-//! worker pods have loaded the new target, and no request completes without it.
+//! Holds back the restore of a new store (PostgreSQL cluster) until every workflow that erases from
+//! it has adopted it. A workflow is a `RightsWorkflow`, which processes privacy requests. It has
+//! *adopted* the store as a target once its worker pods have loaded that target, and no request
+//! completes without it.
 //!
 //! The restore replays earlier erasures from the erasure journal in the backups. Any request that
 //! completes later must be executed on the new store by the workers, so they need to know the store

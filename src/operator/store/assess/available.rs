@@ -1,6 +1,6 @@
-//! Computes two status conditions of a store (PostgreSQL cluster): `Available` (it accepts writes)
-//! and `Durable` (commits are replicated to enough synchronous standbys). The operator reports both
-//! even while reconciliation is on hold.
+//! Computes the `Available` and `Durable` conditions of a store (PostgreSQL cluster). It is
+//! available if it accepts writes, and durable if commits are replicated to enough synchronous
+//! standbys. The operator reports both even while reconciliation is on hold.
 
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;

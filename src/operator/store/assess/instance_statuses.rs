@@ -79,7 +79,7 @@ fn may_be_primary(input: &AssessmentInput<'_>, instance: &Instance<'_>) -> Optio
         ..
     } = *input;
     let permits = |region: &str| validated.permissions.permits(Data::Primary, region);
-    if violations.running.contains_key(&instance.name) {
+    if violations.to_stop.contains_key(&instance.name) {
         return Some(false);
     }
     let is_forbidden =

@@ -76,7 +76,7 @@ pub async fn fetch_reports(pods: &[Pod]) -> InstanceReports {
     join_all(requests).await.into_iter().collect()
 }
 
-/// Extracts the replication connections and slots from an instance status.
+/// Extracts the replication connections and replication slots from an instance status.
 fn replication_report(status: &Status) -> Result<ReplicationReport, EvidenceError> {
     let Some(slots) = &status.slots else {
         return Err("PostgreSQL on the instance did not respond".into());

@@ -1,6 +1,6 @@
-//! Makes the decisions on which every phase of the reconciliation plan of a store (PostgreSQL
-//! cluster) depends: which instances violate its residency policy (the regions in which its data is
-//! permitted), where the instances are placed, and which one is the primary.
+//! Makes the decisions on which every phase of a store's reconciliation plan depends: which
+//! instances violate its residency policy, where the instances are placed, and which one is the
+//! primary. A store is one replicated PostgreSQL cluster.
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
@@ -89,7 +89,8 @@ impl<'a> PlanBasis<'a> {
             return Err(HoldReason::Stalled(validated.problems));
         }
 
-        // The instance that holds the data is placed before slots are assigned to the others.
+        // The instance that holds the data is placed before instance numbers are assigned to the
+        // others.
         let holder = data_holder(store, pvcs, current.map(|l| l.name));
         let holder = holder.as_deref();
         let violations = ResidencyViolations::detect(

@@ -153,7 +153,7 @@ pub(super) fn settle_volumes(
         temporary_standby::make_pvcs_permanent(&workload.pods, &basis.instances, steps);
     }
     let violations = &basis.violations;
-    violations.plan_erasure(basis.store, workload, residency, basis.leader(), now, steps);
+    violations.plan_volume_deletion(basis.store, workload, residency, basis.leader(), now, steps);
 }
 
 /// Reports the outcome of the requests in the store's annotations, and of the last failover.

@@ -1,6 +1,6 @@
-//! Detects the residency violations of a store (PostgreSQL cluster): instances and volumes in a
-//! region that its `ResidencyPolicy` forbids, and unauthorized replication clients (`strangers` in
-//! the status).
+//! Detects instances and volumes in a region that their `ResidencyPolicy` forbids, and unauthorized
+//! replication clients, for one store (PostgreSQL cluster). The status calls such clients
+//! `strangers`.
 //!
 //! Each instance and volume is classified as compliant, violating, temporarily tolerated, or in a
 //! location that cannot be verified. Performs no I/O.
@@ -135,7 +135,7 @@ impl ResidencyViolations {
                     {
                         &mut unmoved
                     } else {
-                        &mut violations.running
+                        &mut violations.to_stop
                     };
                     group.insert(name.clone(), description);
                 }
@@ -147,7 +147,7 @@ impl ResidencyViolations {
                 Compliance::Within => {
                     if let Some(description) = checker.volume_violation(&name) {
                         let description = format!("the volume of {name} is on {description}");
-                        violations.running.insert(name.clone(), description);
+                        violations.to_stop.insert(name.clone(), description);
                     } else if checker.is_volume_location_unknown(&name) {
                         violations.unverified.push(format!(
                             "the location of the volume of {name} is unknown because it has no node affinity: if volumes of its \
@@ -161,21 +161,21 @@ impl ResidencyViolations {
         }
         let writable_without_violators = primary.is_some_and(|primary| {
             let is_compliant =
-                |name: &str| !violations.running.contains_key(name) && !unmoved.contains_key(name);
+                |name: &str| !violations.to_stop.contains_key(name) && !unmoved.contains_key(name);
             can_accept_writes(store, &workload.pods, validated, primary, is_compliant)
         });
         violations.tolerated = ToleratedViolations::select(
             &workload.pvcs,
             residency.enforcement_limits.grace,
             writable_without_violators,
-            &mut violations.running,
+            &mut violations.to_stop,
             unmoved,
             now,
         );
         let confirmation = store.annotations().get(labels::STOP_OUTSIDE);
         if confirmation.is_some_and(|w| w.trim() == violations.confirmation_token()) {
             violations.confirmed = true;
-            violations.running.append(&mut violations.tolerated.take());
+            violations.to_stop.append(&mut violations.tolerated.take());
         }
         violations.causes_outage =
             violations.would_cause_outage(store, &workload.pods, validated, primary);
@@ -212,7 +212,7 @@ impl ResidencyViolations {
         validated: &ValidatedSpec,
         primary: Option<&str>,
     ) -> bool {
-        let Some(primary) = primary.filter(|_| !self.running.is_empty()) else {
+        let Some(primary) = primary.filter(|_| !self.to_stop.is_empty()) else {
             return false;
         };
         // Readiness is ignored, so that a store whose stop is deferred by the rate limit is not
@@ -224,7 +224,7 @@ impl ResidencyViolations {
         let mut running_pods = pods.iter().filter(is_running);
         running_pods.any(|p| p.name_any() == primary)
             && !can_accept_writes(store, pods, validated, primary, |name| {
-                !self.running.contains_key(name)
+                !self.to_stop.contains_key(name)
             })
     }
 }

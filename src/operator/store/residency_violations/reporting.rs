@@ -1,6 +1,7 @@
-//! Reports the residency violations (instances or volumes in a region that the `ResidencyPolicy`
-//! forbids) of a store (PostgreSQL cluster) as the `Resident` condition and as metrics. Also
-//! computes the token with which a user confirms that the violating instances are to be stopped.
+//! Reports the residency violations of a store (PostgreSQL cluster) as the `Resident` condition and
+//! as metrics. A violation is an instance or volume in a region that the `ResidencyPolicy` forbids.
+//! Also computes the token with which a user confirms that the violating instances are to be
+//! stopped.
 
 use std::collections::BTreeMap;
 
@@ -36,12 +37,12 @@ impl ResidencyViolations {
         ResidencySummary {
             policy: validated.permissions.policy_name().to_owned(),
             basis: validated.permissions.basis(),
-            running: self.running.len(),
+            running: self.to_stop.len(),
             tolerated: self.tolerated.names().count(),
             retained: self.retained.len(),
             unauthorized_clients: self.unauthorized_clients.len(),
             unknown: self.unverified.len(),
-            violating_since: self.running.keys().map(enforced_since).min(),
+            violating_since: self.to_stop.keys().map(enforced_since).min(),
         }
     }
 
@@ -60,7 +61,7 @@ impl ResidencyViolations {
         let descriptions = |by_instance: &BTreeMap<String, String>| {
             by_instance.values().cloned().collect::<Vec<_>>()
         };
-        let mut message = descriptions(&self.running);
+        let mut message = descriptions(&self.to_stop);
         if self.stop_deferred {
             message.push(format!(
                 "the store keeps running because the operator has reached its rate limit for stopping stores: it recently stopped \
@@ -85,7 +86,7 @@ impl ResidencyViolations {
         message.extend(self.unauthorized_clients.iter().cloned());
         let kind = conditions::RESIDENT;
         if !message.is_empty() {
-            let reason = if !self.running.is_empty() {
+            let reason = if !self.to_stop.is_empty() {
                 reasons::OUTSIDE
             } else if !self.tolerated.is_empty() {
                 reasons::RULES_CHANGED
@@ -114,7 +115,7 @@ impl ResidencyViolations {
     /// current violations, so it does not apply to any others.
     #[must_use]
     pub fn confirmation_token(&self) -> String {
-        let descriptions = self.running.values().chain(self.tolerated.violations());
+        let descriptions = self.to_stop.values().chain(self.tolerated.violations());
         let mut hash = manifests::hash(&json!(descriptions.collect::<Vec<_>>()));
         hash.truncate(8);
         hash

@@ -1,7 +1,7 @@
-//! Summarizes where the *data copies* (here, the primaries and standbys) of all stores (PostgreSQL
-//! clusters) run. The summaries go into the status of each `Region` (a named set of nodes) and
-//! `ResidencyPolicy`, so that admission control can report which stores a change to either would
-//! affect.
+//! Summarizes where the primaries and standbys of all stores (PostgreSQL clusters) run. The API
+//! calls them *copies*. The summaries go into the status of each `Region` (a named set of nodes)
+//! and `ResidencyPolicy`, so that admission control can report which stores a change to either
+//! would affect.
 //!
 //! The summaries are bounded, because an object is transferred in full on every change. Only copies
 //! on nodes that match exactly one Region are counted. Stores appear by namespace and name, never

@@ -1,6 +1,6 @@
-//! Plans the TLS certificates of a `RightsWorkflow`, which processes privacy requests: the
-//! PostgreSQL client certificates of its gateways (the requests API), workers and desk (the web
-//! console), and the HTTPS certificates of the gateway and the desk.
+//! Plans the TLS certificates of a `RightsWorkflow`: the PostgreSQL client certificates of its
+//! gateways, workers and desk, and the HTTPS certificates of the gateway and the desk. The gateway
+//! is the API for privacy requests, and the desk is the web console.
 //!
 //! Each is signed by the CA of a store (a PostgreSQL cluster): the store that holds the ledger (the
 //! database of requests), or for workers also each store that they erase from.

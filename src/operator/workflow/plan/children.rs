@@ -1,6 +1,5 @@
-//! Plans the creation, update and deletion of the Kubernetes child objects of a `RightsWorkflow`:
-//! the Deployments, Services and supporting objects of its gateways (the API for privacy requests),
-//! workers and desk (the web console).
+//! Plans the creation, update and deletion of the Deployments, Services and supporting objects of a
+//! `RightsWorkflow`, which processes privacy requests.
 
 use std::collections::{BTreeMap, BTreeSet};
 

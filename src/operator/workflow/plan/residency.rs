@@ -1,6 +1,6 @@
-//! Plans the fencing (immediate deletion) of the pods of a `RightsWorkflow` that run on nodes that
-//! its residency policy (the regions in which personal data may be processed) forbids. A violation
-//! that a change to the policy or to a `Region` caused gets a grace period first.
+//! Plans the immediate deletion ("fencing") of the pods of a `RightsWorkflow` that run on nodes
+//! that its residency policy forbids. A violation that a change to the policy or to a `Region`
+//! caused gets the residency grace period (`--residency-grace`) first.
 
 use jiff::Timestamp;
 use kube::ResourceExt;

@@ -105,7 +105,8 @@ async fn try_scale(
             // The decision was based on an outdated, lower count and was not meant as a scale-down.
             return Ok(ScaleOutcome::Applied);
         }
-        // Busy workers beyond the pool's maximum are removed anyway, and release their steps.
+        // Busy workers beyond the pool's maximum are removed anyway, and release the request steps
+        // that they have claimed.
         let busy = update_deletion_costs(client, request, &namespace)
             .await?
             .min(max_workers);
