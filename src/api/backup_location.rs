@@ -1,5 +1,5 @@
-//! The `BackupLocation` resource: a bucket for store backups, and the Region in which it is
-//! located.
+//! The `BackupLocation` resource: an S3 bucket for the backups of stores (PostgreSQL clusters), and
+//! the geographic Region in which it is located.
 //!
 //! The operator's backup controller verifies the declared Region against the object store.
 

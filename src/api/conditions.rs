@@ -1,4 +1,5 @@
-//! Condition types and reasons, and the [`merge`] function through which all conditions are set.
+//! The types and reasons of the status conditions of Domicile's custom resources, and the [`merge`]
+//! function through which all conditions are set.
 //!
 //! A condition's transition time changes only when its status does. Otherwise, each status update
 //! of a failing object would trigger another reconcile, in an endless loop. Callers pass in the
@@ -209,7 +210,8 @@ pub mod reasons {
     pub const LOG_GAP: &str = "LogGap";
     /// Objects of the latest base backup are missing from the bucket.
     pub const BACKUP_DAMAGED: &str = "BackupDamaged";
-    /// A lifecycle rule of the bucket deletes or archives objects that are still needed.
+    /// A lifecycle rule of the bucket deletes objects that are still needed, or moves them to an
+    /// archive storage class.
     pub const OBJECTS_EXPIRE: &str = "ObjectsExpire";
     /// WAL archiving is failing or behind.
     pub const LOG_BEHIND: &str = "LogBehind";

@@ -1,5 +1,6 @@
-//! The `FailoverDrill` resource: a chaos test that injects a fault into a store under load and
-//! reports a verdict.
+//! The `FailoverDrill` resource: a chaos test that injects a fault into a store (PostgreSQL
+//! cluster) under load and reports a verdict, such as `Passed` or `Failed`. A run is one execution
+//! of a drill.
 //!
 //! `domicile-rules` decides whether a run may start and computes its verdict. The operator's drill
 //! controller executes the run.

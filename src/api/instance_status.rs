@@ -1,5 +1,5 @@
 //! The JSON response of an instance's `/status` endpoint, which `kubectl domicile status` also
-//! reads.
+//! reads. An instance is one PostgreSQL server of a `PrivacyDataStore`, in its own pod.
 //!
 //! It names instances, and never contains secrets or personal data.
 
@@ -94,9 +94,9 @@ pub struct Replica {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Slot {
-    /// Name of the slot.
+    /// Name of the replication slot.
     pub name: String,
-    /// Whether a consumer is using the slot.
+    /// Whether a consumer is using the replication slot.
     pub active: bool,
 }
 

@@ -1,5 +1,6 @@
-//! Labels, annotations and finalizers that Domicile sets or reads. All are defined here, so that a
-//! search for a constant finds every use.
+//! Labels, annotations and finalizers that Domicile sets or reads. A store is a PostgreSQL cluster,
+//! and a workflow processes privacy requests. All are defined here, so that a search for a constant
+//! finds every use.
 
 /// Standard label for the tool that manages an object. Always set to [`MANAGED_BY_VALUE`].
 pub const MANAGED_BY: &str = "app.kubernetes.io/managed-by";

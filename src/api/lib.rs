@@ -1,5 +1,7 @@
 //! Custom resources of the API group `domicile.dev`, and the names and messages that Domicile's
-//! components share.
+//! components share. The main resources are `PrivacyDataStore`, a replicated PostgreSQL cluster
+//! ("store"), and `RightsWorkflow`, which processes data subjects' erasure and access requests
+//! ("workflow").
 //!
 //! This crate defines the resource types and their schemas (limits, CEL rules, descriptions). It
 //! also defines the names of conditions, reasons, labels, annotations and child objects.

@@ -1,4 +1,5 @@
-//! Names of child objects and PostgreSQL roles, port numbers, and paths inside pods.
+//! Names of child objects and PostgreSQL roles, port numbers, and paths inside pods. A store is a
+//! PostgreSQL cluster, and an instance is one of its servers.
 //!
 //! Names are deterministic, so a crash between two writes cannot leak an object: the next reconcile
 //! finds what the previous one created.
@@ -78,8 +79,8 @@ pub fn instance(store: &str, slot: u32) -> String {
     format!("{store}-{slot}")
 }
 
-/// Returns the number in an instance's name, or `None` if the name is not that of an instance of
-/// `store`.
+/// Returns the slot (the instance number, not a replication slot) in an instance's name, or `None`
+/// if the name is not that of an instance of `store`.
 #[must_use]
 pub fn slot(store: &str, instance: &str) -> Option<u32> {
     let digits = instance.strip_prefix(store)?.strip_prefix('-')?;
@@ -149,17 +150,19 @@ pub const IN_BUCKET: &str = BUCKET_WITNESS_UID_PREFIX;
 /// Data key in the witness ConfigMap. Only the instances interpret its value.
 pub const WITNESS_KEY: &str = "register";
 
-/// Returns the name of the ConfigMap with a store's attestations, which outlives the store.
+/// Returns the name of the ConfigMap with a store's attestations: the operator's signed statements
+/// of where its data was stored. The ConfigMap outlives the store.
 #[must_use]
 pub fn attestations(store: &str) -> String {
     format!("{store}-attestations")
 }
 
-/// Secret in the operator's namespace with the attestation signing keys (`1.pem`, `2.pem`, ...).
-/// The key with the highest number signs.
+/// Secret in the operator's namespace with the *private* keys (`1.pem`, `2.pem`, ...) that sign
+/// attestations, drill reports and audit log checkpoints. Despite the singular name, it can hold
+/// several keys; the one with the highest number signs. [`ATTESTATION_KEYS`] has the public keys.
 pub const ATTESTATION_KEY: &str = "domicile-attestation-key";
-/// ConfigMap in the operator's namespace with the public attestation keys, as `KEYID.pem`. Keys are
-/// never removed from it.
+/// ConfigMap in the operator's namespace with the *public* keys that verify signatures made with
+/// [`ATTESTATION_KEY`], as `KEYID.pem`. Keys are never removed from it.
 pub const ATTESTATION_KEYS: &str = "domicile-attestation-keys";
 
 /// Returns the name of the application's connection Secret: username, password, database, uri,
@@ -191,8 +194,9 @@ pub fn backup_secret(store: &str) -> String {
     format!("{store}-backup")
 }
 
-/// Returns the name of the NetworkPolicy for a store's restore tests. It cannot collide with
-/// another store's policy, because store names contain no dots.
+/// Returns the name of the NetworkPolicy for a store's restore tests. "Drill" here means an
+/// automated restore of a backup, not a `FailoverDrill`. The name cannot collide with another
+/// store's policy, because store names contain no dots.
 #[must_use]
 pub fn drill_policy(store: &str) -> String {
     format!("{store}.drill")
@@ -295,13 +299,18 @@ pub mod drills {
     }
 }
 
-/// Names of a `RightsWorkflow`'s database, roles and child objects, and paths inside its pods.
+/// Names of a `RightsWorkflow`'s database, roles and child objects, and paths inside its pods. A
+/// workflow processes privacy requests: its gateway (HTTPS API) and desk (web console) accept them,
+/// its ledger (a PostgreSQL database) records them, and its workers execute them at the targets,
+/// the systems that hold personal data.
 pub mod rights {
     /// Group role of all workflow roles. Its members authenticate by certificate only.
     pub const GROUP_ROLE: &str = "domicile_rights";
     /// HTTPS port of the gateway API.
     pub const GATEWAY_PORT: u16 = 8443;
-    /// Default ServiceAccount with which `kubectl domicile` submits requests.
+    /// Default ServiceAccount as which the CLI authenticates in `kubectl domicile file` and
+    /// `kubectl domicile desk`. Despite the name, the pods of the desk (the web console) do not run
+    /// as it; [`desk`] names their ServiceAccount.
     pub const FRONT_DESK: &str = "front-desk";
     /// HTTPS port of the desk.
     pub const DESK_PORT: u16 = 8443;
@@ -337,7 +346,7 @@ pub mod rights {
     pub enum Role {
         /// Submits, reads and withdraws requests.
         Gateway,
-        /// Claims and completes steps.
+        /// Claims and completes steps. A step is the work for one request at one target.
         Worker,
         /// Reads counts only. The operator uses this role.
         Observer,
@@ -430,14 +439,17 @@ pub mod rights {
         format!("{workflow}-rights-keys")
     }
 
-    /// Returns the name of the ConfigMap with the operator's latest signature of the audit log. It
+    /// Returns the name of the ConfigMap with the operator's latest signature of the audit log.
+    /// "Record" means the audit log, whose entries are in the ledger and not here. The ConfigMap
     /// outlives the workflow.
     #[must_use]
     pub fn record(workflow: &str) -> String {
         format!("{workflow}-record")
     }
 
-    /// Returns the name of the Secret with the gateway's server certificate.
+    /// Returns the name of the Secret with the gateway's HTTPS server ("serving") certificate.
+    /// [`gateway_tls`] names its client certificate, and [`desk_serving`] the desk's server
+    /// certificate.
     #[must_use]
     pub fn serving(workflow: &str) -> String {
         format!("{workflow}-rights-serving")

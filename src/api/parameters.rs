@@ -1,5 +1,6 @@
 //! The PostgreSQL parameters that Domicile reserves because its guarantees depend on them, and the
-//! fingerprint of a store's parameters.
+//! fingerprint of a store's parameters. A store is one replicated PostgreSQL cluster. The
+//! fingerprint is a hash by which changes are detected.
 //!
 //! [`RESERVED`] is the only list of them. The CRD rejects these parameters, and the instance
 //! manager ignores and reports any that bypass validation.

@@ -1,4 +1,5 @@
-//! The HTTP endpoint that poolers poll on each instance to find the primary.
+//! The HTTP endpoint that the PgBouncer poolers poll on each PostgreSQL instance to find the
+//! primary.
 //!
 //! Its JSON response never contains secrets or personal data.
 

@@ -1,5 +1,6 @@
 //! The `PrivacyDataStore` resource: a PostgreSQL cluster whose data stays in the regions that a
-//! residency policy permits.
+//! residency policy permits. The code calls it a *store*, and each of its PostgreSQL servers an
+//! *instance*.
 //!
 //! This module defines the spec, and `status` defines the observed state. The operator's store
 //! controller reconciles the resource.

@@ -1,5 +1,5 @@
-//! The `ResidencyPolicy` resource: the regions in which each kind of data is permitted, and the
-//! basis for the restriction.
+//! The `ResidencyPolicy` resource: the regions in which each kind of data (such as primary, standby
+//! or backup) is permitted, and the basis for the restriction.
 //!
 //! The residency rules in `domicile-rules` evaluate policies.
 

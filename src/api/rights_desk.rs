@@ -1,5 +1,5 @@
-//! `spec.desk` of a `RightsWorkflow`: the settings of the web console, and the files from which it
-//! reads its secrets.
+//! `spec.desk` of a `RightsWorkflow`: the settings of the desk, and the files from which it reads
+//! its secrets. The desk is the web console in which staff handle privacy requests.
 //!
 //! Permissions are not configured here; the desk checks them with the API server. The schema keeps
 //! the identity provider's users and groups out of Kubernetes' reserved `system:` names, through

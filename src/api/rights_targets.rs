@@ -1,5 +1,7 @@
 //! `spec.targets` of a `RightsWorkflow`: the systems from which it erases data, with one settings
-//! block per target type.
+//! block per target type. Workers are the pods that execute privacy requests, and a connector is
+//! their driver for one type of target. An erasure rule selects a data subject's data by
+//! identifiers, such as an email address.
 //!
 //! For each type, this module defines the worker configuration ([`System`]), the credential files,
 //! and the identifiers that its rules need. A new type is described only here; its connector

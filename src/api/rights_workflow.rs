@@ -1,5 +1,8 @@
 //! The `RightsWorkflow` resource: the systems that hold personal data, the erasure rules for each,
-//! and the components that process privacy requests.
+//! and the components that process privacy requests. The gateway is the HTTPS API that accepts
+//! requests, the desk is the web console for staff, and the ledger is the PostgreSQL database that
+//! records requests. Worker pods execute them at the targets: the systems that hold the data. A
+//! regime is a privacy law, such as the GDPR.
 //!
 //! The resource never contains personal data, only the names of tables, keys and fields. Requests
 //! are stored in the ledger, and credentials in Secrets.

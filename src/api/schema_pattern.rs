@@ -1,7 +1,8 @@
-//! Table names whose schema is a pattern, such as `tenant_*.contact`, for PostgreSQL databases with one schema per tenant.
+//! Table names in erasure rules whose schema is a pattern, such as `tenant_*.contact`, for
+//! PostgreSQL databases with one schema per tenant.
 //!
-//! The pattern is part of the name and not a field of its own, so that a release that predates it reports a missing table instead of
-//! ignoring it.
+//! The pattern is part of the name and not a field of its own, so that a release that predates it
+//! reports a missing table instead of ignoring it.
 
 const WILDCARD: char = '*';
 

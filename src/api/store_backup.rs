@@ -1,7 +1,8 @@
-//! The backup and restore settings of a `PrivacyDataStore`, and their status.
+//! The backup and restore settings of a `PrivacyDataStore` (a PostgreSQL cluster), and their
+//! status. In these types, `drill` means an automated restore test, not a `FailoverDrill`.
 //!
-//! The operator's backup controller acts on them, and the instance manager performs the archiving
-//! and the restore.
+//! The operator's backup controller acts on them, and the instance manager in each PostgreSQL pod
+//! performs the WAL archiving and the restore.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,6 @@
 //! The request to suspend instances for a failover drill, stored as JSON in a store's
-//! [`STAND_STILL`](crate::labels::STAND_STILL) annotation.
+//! [`STAND_STILL`](crate::labels::STAND_STILL) annotation. A drill is a chaos test of a store: one
+//! replicated PostgreSQL cluster. Suspending an instance freezes its PostgreSQL processes.
 //!
 //! A request that expires more than ten minutes in the future is invalid.
 

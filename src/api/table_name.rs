@@ -1,4 +1,5 @@
-//! Parses and formats the table and column names in the rules of a RightsWorkflow.
+//! Parses and formats the table and column names in the erasure rules of a `RightsWorkflow`, which
+//! processes privacy requests.
 //!
 //! A dot separates the schema from the table. A name that contains a dot or a double quote is
 //! double-quoted, as in SQL: `shop."eu.orders"`. Everything else is literal and case-sensitive.

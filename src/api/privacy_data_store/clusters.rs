@@ -1,5 +1,5 @@
-//! `spec.clusters`: the Kubernetes clusters that run a store, their instance numbers, and external
-//! access to each.
+//! `spec.clusters`: the Kubernetes clusters that run a store (PostgreSQL cluster), their instance
+//! numbers, and external access to each.
 //!
 //! The accessors treat the first entry as the local cluster, so callers must call
 //! [`PrivacyDataStoreSpec::set_local_cluster`] first.

@@ -1,4 +1,5 @@
-//! The additional databases, roles and extensions that a store's spec declares.
+//! The additional databases, roles and extensions that the spec of a store (PostgreSQL cluster)
+//! declares.
 //!
 //! Also defines the memberships that a declared role may have, and the fingerprint by which the
 //! operator checks that the primary has applied the current declarations.

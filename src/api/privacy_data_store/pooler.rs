@@ -1,4 +1,5 @@
-//! `spec.pooler`: the PgBouncer connection pooler between applications and a store's primary.
+//! `spec.pooler`: the PgBouncer connection pooler between applications and the primary of a store
+//! (PostgreSQL cluster).
 
 use kube::KubeSchema;
 use serde::{Deserialize, Serialize};

@@ -1,4 +1,4 @@
-//! The status of a `PrivacyDataStore`.
+//! The status of a `PrivacyDataStore`, which is one replicated PostgreSQL cluster.
 //!
 //! The operator writes the status, and each instance applies the fields that describe its own
 //! state.

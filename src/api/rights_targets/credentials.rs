@@ -1,5 +1,6 @@
 //! References to the Secrets that hold a target's credentials, and the files from which its
-//! connector reads them.
+//! connector reads them. A target is a system that holds personal data. A connector is the driver
+//! for one type of target.
 
 use kube::KubeSchema;
 use serde::{Deserialize, Serialize};

@@ -1,4 +1,5 @@
-//! Settings and erasure rules for document stores: OpenSearch indices and MongoDB collections.
+//! Settings and erasure rules for document stores: OpenSearch indices and MongoDB collections. A
+//! rule selects a data subject's documents and specifies how they are erased.
 
 use std::collections::BTreeMap;
 

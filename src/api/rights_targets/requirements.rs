@@ -1,4 +1,6 @@
-//! Determines which identifiers a request must carry so that a target can be searched.
+//! Determines which identifiers of a data subject, such as an email address, a privacy request must
+//! carry so that a target can be searched. A target is a system that holds personal data. Its
+//! erasure rules select the subject's data by these identifiers.
 //!
 //! Rules that differ only in `where` (and `compare`) are alternatives: they list one table or
 //! collection several times to match either identifier. A request needs all identifiers of at least

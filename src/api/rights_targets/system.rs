@@ -1,4 +1,6 @@
-//! The worker configuration of each target type, and the identifiers that its rules use.
+//! The configuration that workers read for each type of target, and the data subject identifiers
+//! that its erasure rules use. Workers are the pods that execute privacy requests. A target is a
+//! system that holds personal data.
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};

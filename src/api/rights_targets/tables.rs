@@ -1,4 +1,5 @@
-//! Settings and erasure rules for SQL databases: PostgreSQL and MySQL.
+//! Settings and erasure rules for SQL databases: PostgreSQL and MySQL. A rule selects a data
+//! subject's rows and specifies how they are erased.
 
 use std::collections::BTreeMap;
 
