@@ -53,16 +53,16 @@ pub struct SlotAssignment {
 /// The result of [`assign_slots`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Placement {
-    /// The assignment of every instance, sorted by slot.
+    /// The assignment of every instance, sorted by slot (instance number).
     pub assignments: Vec<SlotAssignment>,
-    /// The slots of existing instances that are no longer desired, sorted.
+    /// The slots (numbers) of existing instances that are no longer desired, sorted.
     pub surplus: Vec<u32>,
     /// The number of instances per region that are waiting for a usable node.
     pub waiting: BTreeMap<String, u32>,
 }
 
-/// Assigns the requested instances to slots, keeping `existing` instances in place and spreading
-/// new ones over zones.
+/// Assigns the requested instances to slots (instance numbers), keeping `existing` instances in
+/// place and spreading new ones over zones.
 ///
 /// `primary_slot` never becomes surplus while its region is requested. The result does not depend
 /// on the order of the inputs, except that new slots are numbered in the order of `requests`.
@@ -194,7 +194,8 @@ fn take_emptiest_zone(zones: &mut BTreeMap<&str, u32>) -> Option<String> {
     Some(zone.to_owned())
 }
 
-/// Returns the slot of the first primary: the lowest slot in a region where a primary is permitted.
+/// Returns the slot (instance number) of the first primary: the lowest slot in a region where a
+/// primary is permitted.
 #[must_use]
 pub fn first_primary(
     assignments: &[SlotAssignment],

@@ -71,9 +71,9 @@ pub fn quorum_configuration(store: &PrivacyDataStore) -> Option<Configuration<Vo
     })
 }
 
-/// Returns the voters that are ready and not fenced (stopped on purpose). `serving` is whether the
-/// store currently serves clients. If it does not, instances that report a running role count too.
-/// The witness is assumed to be healthy.
+/// Returns the voters that are ready and not fenced by the `domicile.dev/fence` annotation.
+/// `serving` is whether the store currently serves clients. If it does not, instances that report a
+/// running role count too. The witness is assumed to be healthy.
 #[must_use]
 pub fn healthy_voters(
     configuration: &Configuration<Voter>,

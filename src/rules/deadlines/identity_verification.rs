@@ -1,5 +1,5 @@
-//! Decides whether the person behind a privacy request (the data subject) may be asked to prove
-//! their identity, under the regimes (privacy laws such as the GDPR) that apply to the request.
+//! Decides whether a data subject may be asked to prove their identity, under the regimes (privacy
+//! laws such as the GDPR) that apply to their request.
 
 use super::compute_deadlines::{DeadlineError, applicable_rules};
 use super::rules::{PrivacyRequestKind, Verification};

@@ -1,6 +1,5 @@
 //! The types that describe what a regime (a privacy law such as the GDPR) requires when a data
-//! subject (the person whom data is about) makes a request: time limits, extensions, identity
-//! verification and deletion scope.
+//! subject makes a request: time limits, extensions, identity verification and deletion scope.
 //!
 //! The data of each law is in [`super::regimes`], and the date arithmetic is in
 //! [`mod@super::compute_deadlines`].

@@ -1,5 +1,5 @@
-//! Computes when a failover drill (a scheduled chaos test of one PostgreSQL cluster) is next due,
-//! from its cron schedule and its excluded days (`spec.except`). The cron syntax is handled by
+//! Computes when a failover drill (a chaos test of one PostgreSQL cluster) is next due, from its
+//! cron schedule and the excluded days in `spec.except`. The cron syntax is handled by
 //! [`crate::schedule`].
 
 use domicile_api::failover_drill::DayRange;

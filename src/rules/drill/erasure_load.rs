@@ -1,6 +1,5 @@
 //! Evaluates the erasure requests that a failover drill (a chaos test of one PostgreSQL cluster)
-//! submits for synthetic data subjects (made-up people), to show that no request is lost during the
-//! fault.
+//! submits for synthetic data subjects, to show that no request is lost during the fault.
 //!
 //! `Progress` is the latest report of the drill client, the pod that generates the load.
 

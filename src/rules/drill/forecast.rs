@@ -1,5 +1,5 @@
-//! Predicts whether a store (a replicated PostgreSQL cluster) would survive the fault of a failover
-//! drill (a chaos test), before the fault is injected.
+//! Predicts whether a store would survive the fault of a failover drill, before the fault is
+//! injected. A drill is a chaos test of a store: one replicated PostgreSQL cluster.
 //!
 //! The quorum arithmetic is in [`crate::whatif`], which `kubectl domicile explain` also uses. This
 //! module turns the result into messages.

@@ -1,6 +1,6 @@
-//! Reads the facts that a failover drill (a chaos test) needs from the status of a store (a
-//! replicated PostgreSQL cluster) and of the workflows (`RightsWorkflow`s, which process privacy
-//! requests) that depend on it.
+//! Reads the facts that a failover drill needs from the status of a store and of the workflows that
+//! depend on it. A drill is a chaos test of a store: one replicated PostgreSQL cluster. A workflow
+//! is a `RightsWorkflow`, which processes privacy requests.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! Computes the verdict (`Passed`, `Failed`, `Stopped`, `Unclear` or `Skipped`) of one run of a
-//! failover drill, a chaos test of one store (a replicated PostgreSQL cluster).
+//! Computes the verdict of one run of a failover drill: `Passed`, `Failed`, `Stopped`, `Unclear` or
+//! `Skipped`. A drill is a chaos test of a store: one replicated PostgreSQL cluster.
 //!
 //! The measurements come from the client, the pod that commits during the drill and then checks for
 //! lost commits. A run never passes without a complete and reliable measurement.

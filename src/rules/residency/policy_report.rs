@@ -1,5 +1,5 @@
-//! Lists the existing stores (PostgreSQL clusters) and workflows (`RightsWorkflow`s, which process
-//! privacy requests) that are in a region that their `ResidencyPolicy` does not permit. This
+//! Lists the existing stores and workflows that are in a region that their `ResidencyPolicy` does
+//! not permit. A store is a PostgreSQL cluster, and a workflow processes privacy requests. This
 //! happens, for example, after the policy was narrowed, a Region was edited or a node was
 //! relabeled.
 //!

@@ -461,7 +461,7 @@ impl Evaluator<'_> {
         }];
         let name = format!("{display_name} on {instance}");
         let (verdict, reason) = match &owner {
-            // The slot is inactive and its instance has no pod, so no data flows.
+            // The replication slot is inactive and its instance has no pod, so no data flows.
             Some(owner) if !active && !copies.contains_key(owner) => {
                 (ResidencyVerdict::Within, None)
             }
@@ -475,8 +475,8 @@ impl Evaluator<'_> {
                     copies,
                 );
             }
-            // The archive slot only retains WAL until it is archived. Any client that streams from
-            // it is unauthorized.
+            // The replication slot for WAL archiving only retains WAL until it is archived. Any
+            // client that streams from it is unauthorized.
             None if is_archive_slot && !active => (ResidencyVerdict::Within, None),
             None => {
                 let message = "the slot does not belong to any of the store's instances, so the location of its consumer is unknown";

@@ -68,7 +68,7 @@ pub struct ObservedVolume {
     pub affinity: Result<Option<NodeAffinityTerms>, EvidenceError>,
 }
 
-/// An instance's report of its replication clients and slots.
+/// An instance's report of its replication clients and replication slots.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReplicationReport {
     /// The names of the streaming clients. `None` on a standby, which does not report them.
