@@ -1,6 +1,6 @@
 //! `kubectl domicile backups [STORE]`: shows the point-in-time recovery windows and base backups of
-//! a store (a replicated PostgreSQL cluster), and the result of its last restore test (an automated
-//! trial restore). Without `STORE`, it lists the backup state of all stores.
+//! a store (PostgreSQL cluster), and the result of its last automated restore test. Without
+//! `STORE`, it lists the backup state of all stores.
 //!
 //! All data comes from the store's status, so the user needs no access to the backup bucket. In the
 //! status, `last_drill` is the last restore test, `wanted` the base backup in progress, and `spans`

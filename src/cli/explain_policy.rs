@@ -1,6 +1,6 @@
 //! `kubectl domicile explain policy NAME`: shows the regions in which a `ResidencyPolicy` permits
-//! each kind of data (such as primary, standby or backup), which kinds each node may hold, and
-//! current violations (data in a location that the policy does not permit).
+//! each kind of data (such as primary, standby or backup), which kinds each node may hold, and any
+//! data that is currently in a forbidden location.
 //!
 //! The result is computed from the live objects and shown next to the conditions that the operator
 //! has published. Resources that the user may not list are reported as not checked.

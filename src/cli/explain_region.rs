@@ -1,5 +1,5 @@
-//! `kubectl domicile explain region NAME`: shows which nodes belong to a `Region` (a named location
-//! for data residency), and which stores (replicated PostgreSQL clusters) have instances on them.
+//! `kubectl domicile explain region NAME`: shows which nodes belong to a `Region`, and which stores
+//! (PostgreSQL clusters) have instances on them. A Region is a named location for data residency.
 //!
 //! This module also renders the `--if FILE` dry run for both `explain region` and `explain policy`.
 //! The dry run shows the effect of applying the Regions and residency policies in the file, and

@@ -1,5 +1,6 @@
-//! Connects the CLI to the gateway (the HTTPS API for privacy requests) or the desk (the web
-//! console) of a `RightsWorkflow`, authenticated as a ServiceAccount.
+//! Connects the CLI to the gateway or the desk of a `RightsWorkflow`, authenticated as a
+//! ServiceAccount. The gateway is the HTTPS API for privacy requests, and the desk is the web
+//! console.
 //!
 //! Both are reachable only inside the cluster, so the connection runs through `kubectl
 //! port-forward`. The token is bound to their audience and expires after ten minutes. It is never

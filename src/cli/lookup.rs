@@ -1,5 +1,4 @@
-//! Fetches the store (`PrivacyDataStore`, a replicated PostgreSQL cluster) or workflow
-//! (`RightsWorkflow`, which processes privacy requests) that a CLI command names, with a hint if it
+//! Fetches the `PrivacyDataStore` or `RightsWorkflow` that a CLI command names, with a hint if it
 //! does not exist.
 
 use kube::{Api, Client, ResourceExt};

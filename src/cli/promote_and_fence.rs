@@ -1,6 +1,6 @@
-//! `kubectl domicile promote`, `fence` and `unfence`: change the primary of a store (a replicated
-//! PostgreSQL cluster) by a switchover or a forced promotion, or fence one of its instances (stop
-//! PostgreSQL on it and prevent its promotion).
+//! `kubectl domicile promote`, `fence` and `unfence`: change the primary of a store (PostgreSQL
+//! cluster) by a switchover or a forced promotion, or fence one of its instances. Fencing here
+//! stops PostgreSQL on the instance and prevents its promotion.
 //!
 //! Each command sets an annotation on the store and waits for the result. The instances perform the
 //! action and reject it if it is unsafe. A forced promotion requires `--yes` and reports the WAL

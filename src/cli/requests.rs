@@ -1,6 +1,6 @@
-//! `kubectl domicile requests [WORKFLOW [REQUEST]]`: shows the privacy requests (such as erasure
-//! and access requests) of a `RightsWorkflow` by state, deadline and target (a system that holds
-//! personal data). For one request, it shows the evidence: what was done at each target, and how
+//! `kubectl domicile requests [WORKFLOW [REQUEST]]`: shows the erasure, access and other privacy
+//! requests of a `RightsWorkflow` by state, deadline and target. A target is a system that holds
+//! personal data. For one request, it shows the evidence: what was done at each target, and how
 //! that was verified.
 //!
 //! Counts come from a gateway (the workflow's HTTPS API) through the API server's pod proxy. If the

@@ -1,5 +1,5 @@
-//! `kubectl domicile rotate-authority` (alias `rotate-ca`): starts a rotation of the certificate
-//! authority (CA) that signs the TLS certificates of a store (a replicated PostgreSQL cluster).
+//! `kubectl domicile rotate-authority`, alias `rotate-ca`: starts a rotation of the CA that signs
+//! the TLS certificates of a store (PostgreSQL cluster).
 //!
 //! The command only sets an annotation. The operator then performs the rotation as fast as the
 //! instances and the grace period for clients to load the new CA (`--clients-have`) allow. The

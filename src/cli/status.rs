@@ -253,8 +253,8 @@ fn format_condition(condition: &Condition) -> String {
     )
 }
 
-/// Formats an instance's role, and notes whether it is fenced, being removed, or in a different
-/// term than the store.
+/// Formats an instance's role, and notes whether it is fenced by annotation, being removed, or in a
+/// different term than the store.
 fn format_role(instance: &InstanceStatus, store_term: Option<i64>) -> String {
     let mut text = instance
         .role

@@ -1,8 +1,7 @@
 //! Loads the Kubernetes objects that `kubectl domicile explain policy` and `explain region` need,
-//! and finds residency violations among them: stores (PostgreSQL clusters), workflows (privacy
-//! request services) and pods in a location that a `ResidencyPolicy` does not permit. A namespace
-//! is "limited" by the policy that its residency label names: other policies cannot permit more
-//! there.
+//! and finds the stores, workflows and pods in a location that a `ResidencyPolicy` does not permit.
+//! A store is a PostgreSQL cluster, and a workflow processes privacy requests. A namespace is
+//! "limited" by the policy that its residency label names: other policies cannot permit more there.
 //!
 //! Permissions and node locations are computed from the live objects with the residency rules, not
 //! taken from the operator's status. Resources that the user may not list are `None` and are

@@ -2,7 +2,7 @@
 //! `kubectl domicile drill`, and stops the drill when the user presses Ctrl-C.
 //!
 //! The monitor watches the FailoverDrill and the store, and polls the drill's client pod, which
-//! generates the write load. It runs no step of the drill itself, so the store is unaffected if
+//! generates the write load. It runs no part of the drill itself, so the store is unaffected if
 //! this process dies.
 
 use std::time::Duration;

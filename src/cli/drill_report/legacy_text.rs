@@ -1,8 +1,9 @@
 //! The wording of layout 1, the first released version of the HTML report of a failover drill (a
 //! chaos test of one PostgreSQL cluster). The generator tag of these pages has no layout number.
 //!
-//! Frozen: `kubectl domicile verify` uses it only to render existing pages again and compare them
-//! byte for byte. The pages in `testdata/layout-1` pin it.
+//! This wording must not change, because `kubectl domicile verify` renders existing pages again
+//! with it and compares them byte for byte. It has no other use. The pages in `testdata/layout-1`
+//! pin it.
 
 use super::wording::Wording;
 

@@ -1,4 +1,4 @@
-//! Verifies exported reports (JSON or HTML) of a failover drill (a chaos test of one PostgreSQL
+//! Verifies exported JSON or HTML reports of a failover drill (a chaos test of one PostgreSQL
 //! cluster) offline, for `kubectl domicile verify`.
 //!
 //! It checks the signatures and the hash chain of the records, and that an HTML page shows exactly

@@ -2,8 +2,8 @@
 //! cluster). A layout is a numbered version of this wording.
 //!
 //! `kubectl domicile verify` renders an HTML report again and compares it byte for byte, so the
-//! wording of a released layout can never change. To reword a report, freeze a copy of [`CURRENT`]
-//! as [`super::legacy_text`] does, and give new pages the next layout number in [`super::html`].
+//! wording of a released layout can never change. To reword a report, keep a copy of [`CURRENT`] as
+//! [`super::legacy_text`] does, and give new pages the next layout number in [`super::html`].
 
 use domicile_api::failover_drill::FaultKind;
 
