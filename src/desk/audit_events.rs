@@ -29,8 +29,8 @@ pub fn display_name(actor: &str) -> &str {
     actor.strip_prefix("desk:").unwrap_or(actor)
 }
 
-/// Returns whether `user` submitted the request and therefore cannot approve it. Ignores
-/// submissions that allow self-approval. The audit log stores a submission as the action `file`.
+/// Returns whether `user` submitted the request and therefore cannot approve it. Returns false if
+/// the submission allows self-approval. The audit log stores a submission as the action `file`.
 #[must_use]
 pub fn is_submitted_by(user: &str, history: &[AuditEvent]) -> bool {
     let actor = actor_id(user);

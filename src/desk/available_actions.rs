@@ -138,9 +138,11 @@ fn extended_due_date(details: &RequestDetails, now: Timestamp) -> Option<String>
     Some(context.due_date(new_deadline, now).day)
 }
 
-/// Returns whether no data has been erased yet, as far as `view` shows. A step (the work at one
-/// target) may have erased data if a worker is executing it (`Leased`), or if it awaits its second
-/// verification (`settling`).
+/// Returns true if `view` shows that the request has erased no data yet.
+///
+/// A step (the work at one target) may have erased data while a worker executes it (`Leased`) or it
+/// awaits its second verification (`settling`). A completed step counts as an erasure unless its
+/// evidence shows that no data was found.
 fn has_erased_nothing(view: &RequestView) -> bool {
     let untouched = |step: &StepView| match step.state {
         StepState::Leased => false,

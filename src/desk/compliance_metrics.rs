@@ -2,8 +2,8 @@
 //! request type and disposition (how a request ended).
 //!
 //! The rows are those that California's 11 CCR 7102 and Civ. Code 1798.99.85 require. The input is
-//! a list of tallies, each of which counts the requests that share these properties. This module
-//! decides which requests count toward each row, and performs no I/O.
+//! a list of tallies. A tally counts a group of requests with the same law, type and disposition.
+//! This module decides which requests count toward each row, and performs no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -46,8 +46,8 @@ pub struct MetricsRow {
     pub values: [String; REQUEST_KINDS.len()],
 }
 
-/// Returns one report per law. A report for all requests (the tallies whose `law` is empty) comes
-/// first, unless there is only one law.
+/// Returns a report for all requests, followed by one report per law. Omits the first if there is
+/// only one law. The tallies for all requests have an empty `law`.
 #[must_use]
 pub fn build_reports(tallies: &[RequestTally], labels: Labels) -> Vec<MetricsReport> {
     let mut laws: BTreeMap<&str, LawTallies<'_>> = BTreeMap::new();

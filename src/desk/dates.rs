@@ -1,5 +1,5 @@
 //! Formats the legal deadlines of privacy requests, and other timestamps, for the pages and letters
-//! of the desk (web console). A regime is a privacy law, such as the GDPR.
+//! of the desk (web console).
 //!
 //! A deadline is shown in the time zone of the law that governs the request, because its last day
 //! ends there. This module neither reads the clock nor defines deadline rules.
@@ -54,7 +54,7 @@ pub struct DueDate {
 #[derive(Clone, Copy, Debug)]
 pub struct DeadlineContext<'a> {
     pub kind: PrivacyRequestKind,
-    /// The IDs of the applicable laws.
+    /// The IDs of the applicable privacy laws (regimes), such as the GDPR.
     pub regimes: &'a [String],
     pub received_at: Timestamp,
     /// Whether the response deadline has been extended.
@@ -104,8 +104,8 @@ impl DeadlineContext<'_> {
         receipt_date(self.regimes, self.kind, self.received_at)
     }
 
-    /// Whether only the day of receipt was entered. Such a request is stored as received in that
-    /// day's last second under one of its laws.
+    /// Returns whether the receipt was entered as a date without a time. Such a date is stored as
+    /// the day's last second, in the time zone of one of the request's laws.
     #[must_use]
     pub fn is_received_by_day(&self) -> bool {
         let mut laws = self.known_regimes().into_iter().map(rules);

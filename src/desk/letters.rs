@@ -308,8 +308,8 @@ pub fn is_resubmitted(view: &RequestView) -> bool {
         })
 }
 
-/// Lists the grounds on which data was retained: legal exemptions, and the reasons given for data
-/// that the erasure rules intentionally leave out (omissions accepted as `KeptKnowingly`).
+/// Lists the grounds on which data was retained. A ground is a legal exemption, or an
+/// administrator's reason for keeping data that the erasure rules do not cover (`KeptKnowingly`).
 fn retention_grounds(view: &RequestView) -> Option<String> {
     let outcomes = view.steps.iter().filter_map(|step| step.outcome.as_ref());
     let sections = outcomes.filter_map(|outcome| match outcome {

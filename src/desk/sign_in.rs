@@ -118,8 +118,8 @@ struct PendingSignIn {
     silently: bool,
 }
 
-/// Why a silent re-authentication (a redirect through the provider with `prompt=none`) failed and
-/// is not repeated yet.
+/// Why the desk postpones the next silent re-authentication after a failed one. A silent
+/// re-authentication is a redirect through the provider with `prompt=none`.
 #[derive(Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
 enum Postponement {
     /// The desk's own call to the provider failed.

@@ -194,8 +194,8 @@ impl Desk {
         }
     }
 
-    /// Returns whether the task list has been read once. Until then, this replica must not replace
-    /// one that has a cached list.
+    /// Returns whether the task list has been read once. Until then, this replica has no list to
+    /// show during a ledger outage, so it must not replace a replica that has one.
     #[must_use]
     pub fn is_ready(&self) -> bool {
         self.cached_tasks

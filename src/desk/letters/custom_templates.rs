@@ -150,8 +150,8 @@ impl CustomTemplates {
     }
 }
 
-/// Returns the suffixes that a letter's template name may have. The final response has no generic
-/// template.
+/// Returns the suffixes that a letter's template name may have, such as `-deletion`. The empty
+/// suffix names a generic template, which the final response does not have.
 fn name_suffixes(letter: Letter) -> &'static [&'static str] {
     match letter {
         Letter::Receipt | Letter::Extension => {

@@ -138,10 +138,10 @@ pub(super) async fn preview_or_submit(
     }
 }
 
-/// Does the work of `preview_or_submit`. The form confirms a preview with `do=file` and the digest
-/// of the previewed choices in `agreed`.
+/// Parses the uploaded spreadsheet, and previews or submits it. To submit, the form sends
+/// `do=file`, and the digest of the previewed choices in the field `agreed`.
 ///
-/// Both variants hold a response, so that `?` can return an error page.
+/// `Ok` and `Err` both hold a response, so that `?` can return an error page.
 async fn handle_upload(
     desk: &Arc<Desk>,
     user: User,

@@ -188,8 +188,8 @@ async fn render(
     page.respond(desk, headers, &body)
 }
 
-/// Returns the first available of: the requested language, the browser's preferred languages, a
-/// custom language, and English.
+/// Selects a language that has templates. Tries the requested language, then the browser's
+/// preferred languages, then any language other than English. Falls back to English.
 fn select_language(
     templates: &CustomTemplates,
     requested: Option<&str>,

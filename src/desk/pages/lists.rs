@@ -45,7 +45,8 @@ const CLOSED_STATES: [RequestState; 5] = [
     RequestState::Expired,
 ];
 
-/// The filter value for refused requests, which have no state of their own.
+/// The value of the `state` filter that selects denied requests. A denial is an outcome, not a
+/// state.
 const REFUSED_FILTER: &str = "refused";
 
 /// The deadline filter that excludes overdue requests.

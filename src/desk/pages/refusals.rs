@@ -22,8 +22,8 @@ pub(super) struct ClosedPage {
     pub(super) next: Option<Cursor>,
 }
 
-/// Returns one page of the refused requests if `state` is `None`, and otherwise of the requests in
-/// `state` that were not refused.
+/// Returns one page of closed requests. `None` for `state` selects the refused requests. `Some`
+/// selects the requests in that state, without the refused ones.
 pub(super) async fn list_by_outcome(
     ledger: &LedgerReader,
     state: Option<RequestState>,

@@ -385,8 +385,9 @@ fn build_page(
     }
 }
 
-/// Explains why a request is still on hold although all of its targets are processed: a target has
-/// omissions (data that its erasure rules do not cover) that no administrator has accepted.
+/// Explains why a request is on hold after all of its targets are processed. The cause is an
+/// omission: data that a target's erasure rules do not cover. An administrator must add a rule or
+/// accept the omission.
 fn hold_reason(view: &RequestView) -> Option<String> {
     if !view.held {
         return None;

@@ -164,8 +164,8 @@ pub(super) async fn search(
     }
 }
 
-/// Returns the variants in which a request may contain `value`, plus their normalized forms, which
-/// match any formatting.
+/// Returns the spellings of `value` to search for, such as its lowercase form and its phone number
+/// formats. Also returns each spelling in normalized form, which matches any formatting.
 fn search_variants(value: &str) -> Vec<String> {
     let trimmed = trim(value);
     let lowercase = trimmed.to_lowercase();

@@ -77,8 +77,8 @@ struct SubmitPage<'a> {
     received: &'a str,
     channels: Vec<FormOption>,
     identifiers: Vec<IdentifierField>,
-    /// The state of the checkbox for incomplete requests. `None` if every identifier satisfies all
-    /// targets on its own.
+    /// Whether the checkbox that confirms a missing identifier is checked. `None` hides the
+    /// checkbox, because any single identifier is enough to search all targets.
     incomplete: Option<bool>,
     message: &'a str,
     max_message_chars: usize,

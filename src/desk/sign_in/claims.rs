@@ -1,5 +1,5 @@
-//! Maps verified OpenID Connect claims to a user's name and groups. "The spec" in this file is
-//! `spec.desk.signIn` of the `RightsWorkflow`, which configures the mapping. Performs no I/O.
+//! Maps verified OpenID Connect claims to a user's name and groups. `spec.desk.signIn` of the
+//! `RightsWorkflow` configures the mapping and lists the relevant groups. Performs no I/O.
 
 use domicile_api::rights_desk::{DeskSignIn, EmailVerification};
 use serde::{Deserialize, Serialize};
@@ -21,7 +21,7 @@ pub(super) type Claims = Map<String, Value>;
 pub(super) struct Identity {
     /// The value of `userClaim`.
     pub(super) user: String,
-    /// The user's groups that the spec lists.
+    /// The user's groups that `spec.desk.signIn` lists.
     pub(super) groups: Vec<String>,
     /// The `sub` claim. Empty in sessions of earlier releases.
     #[serde(default)]
@@ -33,7 +33,7 @@ pub(super) struct Identity {
     pub(super) group_mismatch: Option<GroupMismatch>,
 }
 
-/// Why a user has none of the groups that the spec lists.
+/// Why a user has none of the groups that `spec.desk.signIn` lists.
 #[derive(Clone, Deserialize, Serialize)]
 pub(super) enum GroupMismatch {
     /// The provider replaced the claim with a reference (`_claim_names`), as Entra ID does above
@@ -48,13 +48,13 @@ pub(super) enum GroupMismatch {
 /// Whether claims are missing that the UserInfo endpoint may have.
 pub(super) fn are_incomplete(claims: &Claims, settings: &DeskSignIn) -> bool {
     !claims.contains_key(&settings.user_claim)
-        || lacks_verification(claims, settings)
+        || lacks_verification_claim(claims, settings)
         || (!settings.groups.is_empty() && !claims.contains_key(&settings.groups_claim))
 }
 
-/// Whether the user name is an email address that must be verified, and no claim reports whether it
-/// is.
-fn lacks_verification(claims: &Claims, settings: &DeskSignIn) -> bool {
+/// Returns whether a required verification claim is missing. One is required if the user claim is
+/// `email`, unless the settings make verification optional.
+fn lacks_verification_claim(claims: &Claims, settings: &DeskSignIn) -> bool {
     settings.user_claim == "email"
         && settings.email_verification != Some(EmailVerification::Optional)
         && !VERIFICATION_CLAIMS
@@ -94,7 +94,7 @@ pub(super) fn resolve_identity(
     let user = name(claim).ok_or_else(|| {
         SignInError::Rejected(format!("the identity provider sent no usable claim {claim}. An administrator should check spec.desk.signIn.userClaim"))
     })?;
-    if lacks_verification(claims, settings) {
+    if lacks_verification_claim(claims, settings) {
         return Err(SignInError::Rejected("the identity provider does not report whether it verified your email address (claim email_verified or xms_edov). \
             An administrator must configure it to send that claim, set spec.desk.signIn.userClaim to a claim that users cannot change \
             (oid for Microsoft Entra ID), or set spec.desk.signIn.emailVerification to Optional"

@@ -69,8 +69,8 @@ impl SignInNotices {
     }
 
     /// Sends the browser to the identity provider. Chromium applies the CSP directive `form-action`
-    /// to every redirect that follows a form, so a redirect would be blocked there. A refresh
-    /// starts a new navigation.
+    /// to every redirect that follows a form, so it would block an HTTP redirect. This page uses a
+    /// refresh instead, which starts a new navigation.
     pub(super) fn continue_at_provider(&self, url: &str) -> Response {
         let page = Notice::new("Signing in").link(url, "Continue to your identity provider");
         (

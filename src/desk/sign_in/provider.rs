@@ -81,8 +81,8 @@ impl Provider {
         }
     }
 
-    /// False only during an outage. A provider that rejects discovery, for example for a disabled
-    /// realm, is available.
+    /// Returns false only during an outage of the provider. A rejected discovery request, for
+    /// example for a disabled realm, is not an outage.
     pub(super) async fn is_available(&self) -> bool {
         let discovery = self.discovery(AVAILABILITY_TTL).await;
         !matches!(discovery, Err(SignInError::Unavailable(_)))

@@ -3,8 +3,10 @@
 //!
 //! A session expires one hour after the provider last confirmed the user. A refresh token renews it
 //! in the background. Without one, a page load shortly before the expiry renews it through the
-//! provider. Neither a refresh nor an outage extends a session beyond ten hours after the browser
-//! signed in, which limits the use of a copied cookie.
+//! provider.
+//!
+//! A session also has an absolute limit: it ends ten hours after the browser signed in, despite
+//! refreshes and provider outages. This limits the use of a copied cookie.
 
 use serde::{Deserialize, Serialize};
 
@@ -20,8 +22,8 @@ const REFRESH_AGE_SECONDS: i64 = 600;
 /// How long before the expiry a page load re-authenticates, so that a form is usable for at least
 /// this long.
 const RENEWAL_WINDOW_SECONDS: i64 = 600;
-/// Encoded, this is a cookie of about 3,000 bytes. By default, nginx limits all response headers
-/// together to 4 KiB.
+/// The maximum size of a session as JSON, which makes a cookie of about 3,000 bytes. By default,
+/// nginx limits all response headers together to 4 KiB.
 const MAX_JSON_BYTES: usize = 2150;
 
 /// A signed-in user. Replicas of earlier releases read and write only `person` and `next`.

@@ -39,7 +39,7 @@ impl ImportChoices {
     }
 
     /// Adds a choice, replacing any earlier one for the same setting and key. The key is the part
-    /// of the value before the last `=`.
+    /// of the value before the last `=`, such as the column letter in `B=email`.
     fn insert(&mut self, setting: &str, value: &str) {
         let identity = |setting: &str, value: &str| {
             let key = value.rsplit_once('=').map_or("", |(key, _)| key);
@@ -91,8 +91,8 @@ impl ImportChoices {
     }
 }
 
-/// Describes a choice for display. `sheet` is `None` if the file cannot be parsed yet. As a value,
-/// `file` means "submit these rows".
+/// Describes a choice for display. `sheet` is `None` if the file cannot be parsed yet. For the
+/// settings `rows` and `hidden-rows`, the value `file` means "submit these rows".
 pub(super) fn describe_choice(
     setting: &str,
     value: &str,

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::sign_in::claims::Claims;
 
-/// All non-standard claims: the spec can name any of them as the user or groups claim.
+/// All non-standard claims. `spec.desk.signIn` can name any of them as the user or groups claim.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(super) struct CustomClaims {
     #[serde(flatten)]
