@@ -285,9 +285,10 @@ impl HeldUp {
     }
 }
 
-/// Explains which omissions keep a request from finishing, or returns `None` if none does. While an
-/// administrator has not accepted an omission, a request that is complete in every target can
-/// neither finish automatically nor be closed by a user.
+/// Explains which omissions keep a request from finishing, or returns `None` if none does.
+///
+/// An omission blocks the request until a rule covers it or an administrator accepts it. A blocked
+/// request does not finish automatically, and users cannot close it.
 #[must_use]
 pub fn omission_blocker(view: &RequestView) -> Option<HeldUp> {
     let unaccepted = view.steps.iter().flat_map(|step| {

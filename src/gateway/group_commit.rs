@@ -3,9 +3,9 @@
 //!
 //! Each commit waits for synchronous replication, so one transaction per submission would limit
 //! throughput. Submissions that arrive during a transaction form the next batch. That batch starts
-//! when the previous one ends or exceeds [`OVERLAP_AFTER`], so transactions are few and large, and
-//! a stuck one delays others only briefly. Always running four transactions at once reached only
-//! 75% of this throughput with 32 sequential clients.
+//! when the previous transaction ends or has run for [`OVERLAP_AFTER`]. Transactions are therefore
+//! few and large, and a stuck one delays others only briefly. The alternative, always running four
+//! transactions at once, was 25% slower with 32 sequential clients.
 //!
 //! A submission is acknowledged only after its commit returns. The queue is bounded. Retries keep
 //! the request ID, so a commit whose response was lost is detected instead of duplicated.

@@ -1,6 +1,7 @@
 //! Defines the gateway's Prometheus metrics and encodes them as OpenMetrics text. They cover HTTP
-//! traffic, submissions, and the backlog in the ledger database. A step is the work for one privacy
-//! request at one target, a system that holds personal data. A regime is a privacy law.
+//! traffic, submissions, and the backlog in the ledger database. The backlog is counted in privacy
+//! requests and in steps. A step is the work for one request at one target (a system that holds
+//! personal data).
 //!
 //! Label values never come from client input. A test checks that `docs/metrics.md` lists every
 //! metric.
@@ -420,7 +421,7 @@ pub struct SubmissionLabels {
 }
 
 impl SubmissionLabels {
-    /// Creates the labels. `governing` is the regime with the earliest deadline.
+    /// Creates the labels. `governing` is the regime (privacy law) with the earliest deadline.
     #[must_use]
     pub fn new(submission: &Submission, governing: Regime) -> Self {
         let channel: Channel = submission.channel;

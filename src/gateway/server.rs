@@ -1,10 +1,10 @@
 //! The HTTP/1.1 server of the gateway (the API for privacy requests): accepts connections and
 //! serves an axum router on them, with TLS, connection limits and graceful shutdown.
 //!
-//! The handshake, the headers and the age of a connection are all limited. Clients reuse
-//! connections, so a new replica would get no traffic unless old connections end. A response on an
-//! old connection therefore carries `Connection: close`. The client then closes the connection, so
-//! no request is lost.
+//! The handshake and the headers have timeouts, and each connection has a maximum age. Without that
+//! age limit, clients would keep their connections and a new replica would get no traffic. A
+//! response on an old connection therefore carries `Connection: close`. The client then closes the
+//! connection, so no request is lost.
 //!
 //! Draining never interrupts a request in progress. After a body is rejected, the server keeps
 //! reading only long enough for the response to reach the client.
@@ -43,8 +43,8 @@ const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(20);
 const MAX_HEADER_BYTES: usize = 32 << 10;
 const MAX_HEADERS: usize = 64;
-/// A connection is closed as stalled this long after it reached its maximum age, or after its
-/// download last made progress.
+/// How long a connection may outlive its maximum age. A download keeps it open longer, until the
+/// download has made no progress for this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the server keeps reading after the last response. Closing immediately would make the
 /// kernel reset the connection if the client is still sending, and the client would lose the error

@@ -143,8 +143,9 @@ impl SubmissionStore for GatewaySettings {
     }
 }
 
-/// Rejects a workflow without a target (a system to erase or export from), an identifier name or a
-/// regime (privacy law). Without a target or an identifier, requests would close with nothing done.
+/// Checks that the workflow has at least one target (a system to erase or export from), one
+/// identifier name and one regime (privacy law). Without a target or an identifier, requests would
+/// close with nothing done.
 fn validate_workflow(workflow: &Workflow) -> anyhow::Result<()> {
     anyhow::ensure!(
         !workflow.targets.is_empty()

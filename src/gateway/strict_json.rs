@@ -77,8 +77,8 @@ fn quote_big_integers(json: &str) -> String {
     out
 }
 
-/// Builds a `Value` and rejects duplicate keys. Sets the flag if an integer may have lost precision
-/// as a float.
+/// Builds a `Value` and rejects duplicate keys. Sets the `Cell` to true if an integer may have lost
+/// precision as a float.
 #[derive(Clone, Copy)]
 struct StrictVisitor<'a>(&'a Cell<bool>);
 

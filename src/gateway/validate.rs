@@ -1,10 +1,11 @@
 //! Validates the JSON body of a new privacy request against the workflow (the `RightsWorkflow`
 //! resource, which lists the permitted privacy laws and identifier names), and collects all errors.
 //!
-//! The caller passes in the current time. Error messages never quote a value. A target (a system
-//! that holds personal data) may require an identifier, such as a customer ID. A request without it
-//! stays open until a user replaces it with a complete one, so it is accepted only as
-//! [`SubmissionMode::Incomplete`].
+//! The caller passes in the current time. Error messages never quote a value.
+//!
+//! A target (a system that holds personal data) may require an identifier, such as a customer ID. A
+//! request that lacks this identifier is accepted only as [`SubmissionMode::Incomplete`], because
+//! the request stays open until a user replaces it with a complete one.
 
 mod identifiers;
 

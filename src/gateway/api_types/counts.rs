@@ -147,8 +147,8 @@ pub struct RuleFindingSummary {
 }
 
 impl RuleFindingSummary {
-    /// Returns whether the finding needs action: it is more than advice, and it is unaccepted or
-    /// pending review.
+    /// Returns whether the finding needs action. Advice never does. Any other finding does until a
+    /// user accepts it; one that is pending review still needs action.
     #[must_use]
     pub fn needs_action(&self) -> bool {
         self.weight != "advice" && (self.accepted.is_none() || self.is_pending_review())

@@ -177,8 +177,9 @@ impl<T: Clone> CacheEntry<T> {
 /// server is unavailable and no usable decision is cached.
 ///
 /// The argument of `review` is true if the caller waits for the result, and false for a background
-/// refresh. `review` returns `Ok(None)` if the API server did not respond, and an error if it did
-/// not send the review. The error of a foreground review is propagated.
+/// refresh. `review` returns `Ok(None)` if the API server did not respond. It returns an error if
+/// the review was never sent, for example because of a rate limit. That error is propagated only if
+/// the caller waits.
 pub async fn get_or_review<T, E, F>(
     entry: Arc<Mutex<CacheEntry<T>>>,
     review: impl FnOnce(bool) -> F,

@@ -223,8 +223,8 @@ fn check_required_identifiers(
     }
 }
 
-/// Records a fault for each target in which a rule would need more combinations of values than a
-/// worker accepts.
+/// Records a fault for each target that would get too many combinations of values. A rule that uses
+/// several identifiers needs every combination of their values, and workers limit that number.
 fn check_target_combinations(
     workflow: &Workflow,
     identifiers: &Identifiers,
