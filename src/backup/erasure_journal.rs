@@ -6,9 +6,9 @@
 //! uploads the rows as numbered objects.
 //!
 //! Each object holds unmodified rows of `domicile.erased`. A row that is in the bucket but not in
-//! the restored table was written after the recovery target, so its erasure must be replayed. No
-//! timestamps, LSNs or timelines are compared, which ensures that a data subject who became a
-//! customer again before the recovery target is not erased.
+//! the restored table was written after the recovery target, so its erasure must be replayed.
+//! Earlier erasures are not replayed, because the data subject may have become a customer again.
+//! The decision uses no timestamps, LSNs or timelines.
 
 use std::collections::BTreeSet;
 
@@ -65,8 +65,8 @@ pub struct JournalRow {
 /// journal objects in the bucket. `last_restored` is the last number that the restored table knows
 /// (0 if none).
 ///
-/// The journal table assigns sequence numbers without gaps. `last`, if known, is the number up to
-/// which objects must exist.
+/// The journal table assigns sequence numbers without gaps. Objects must exist up to the highest of
+/// `numbers`, and up to `last` (the watermark) if that is known.
 #[must_use]
 pub fn first_missing_object(
     numbers: &BTreeSet<u64>,

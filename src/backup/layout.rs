@@ -25,8 +25,8 @@
 //! each term writes to its own directories, so that two primaries never write the same object.
 //!
 //! A workflow (`RightsWorkflow`) processes privacy requests, and its ledger is the database of
-//! those requests. The erasure journal lists the erasures that a restore must replay. A key is
-//! escrowed when it is kept in the bucket, encrypted to the user's recovery key.
+//! those requests. The erasure journal lists the erasures that a restore must replay. The private
+//! keys in the bucket are called escrowed keys. They are encrypted to the user's recovery key.
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -114,8 +114,8 @@ pub fn day_from_key_path(name: &str) -> Option<&str> {
     Some(day_from_key_name(name))
 }
 
-/// Returns the object name of an escrowed workflow key. `key` is its name in the workflow's Secret.
-/// `set` identifies the Secret, because the replacement of a lost Secret has different keys under
+/// Returns the object name of an escrowed workflow key. `key` is its name in the workflow's Secret,
+/// and `set` identifies that Secret. If a Secret is lost, its replacement has different keys under
 /// the same names.
 #[must_use]
 pub fn workflow_key_path(workflow: &str, set: &str, key: &str) -> String {

@@ -38,9 +38,10 @@ pub enum SecretReadError {
     ParseSuspended { cause: String },
 }
 
-/// The settings of a store that has backups but must not make new ones. Workers (the pods that
-/// erase personal data) still record erasures in the erasure journal, which a restore replays. The
-/// journal is uploaded as soon as that is allowed again.
+/// The settings of a store (a PostgreSQL cluster) whose backups are suspended: the existing backups
+/// remain, but nothing is written to the bucket. Workers (the pods that erase personal data) still
+/// record erasures in the erasure journal, which a restore replays. The journal is uploaded when
+/// the suspension ends.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct SuspendedBackups {

@@ -39,8 +39,8 @@ pub struct RestoreRequest {
     /// erasure on the older schema.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub renamed: BTreeMap<String, String>,
-    /// Tables and columns that the user confirms are not one of [`Self::absent_tables`] under
-    /// another name.
+    /// Tables and columns in the backup that could be mistaken for one of [`Self::absent_tables`]
+    /// under a former name. The user confirms that they are unrelated.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unrelated: Vec<String>,
     /// For a restore test: queries on the application database that return true if the data is

@@ -129,8 +129,7 @@ pub fn is_pruned_by_age(name: &str) -> bool {
     layout::parse_journal_number(name).is_some() || name.ends_with(HISTORY_SUFFIX)
 }
 
-/// Returns the number of days after an erasure until no backup exposes the erased data (its
-/// "residue").
+/// Returns for how many days after an erasure the erased data can remain readable in backups.
 ///
 /// The oldest retained backup can precede the retention window by the longest interval between
 /// backups. Three days are added: a key is used for one day, and two more are kept for objects that
@@ -145,7 +144,8 @@ pub fn residue_days(keep_days: u32, max_interval_days: u32) -> u32 {
 /// Returns the days whose keys encrypt no retained object. `oldest` is the write time of the oldest
 /// retained object.
 ///
-/// A day without a key of its own uses the previous key, so one additional key is kept.
+/// The newest key before that day is kept too, because a day without a key of its own uses the
+/// previous key.
 #[must_use]
 pub fn expired_key_days<'a>(
     days: impl Iterator<Item = &'a str>,
