@@ -33,7 +33,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// Number of per-second samples in each progress report.
 const RECENT_SAMPLES: usize = 60;
 
-/// A command from the operator. Once received, a later variant is never replaced by an earlier one.
+/// A command from the operator. Commands only advance, in the order of the variants: `Continue` is
+/// ignored after `Check`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum DrillCommand {
     /// No command has been received yet.

@@ -2,9 +2,9 @@
 //! sample per second.
 //!
 //! Latency is measured from a commit's scheduled time, so that time spent queuing behind other
-//! commits counts. The gap (the longest time without an acknowledgment) is measured once the load
-//! is steady, that is, after the commit rate has ramped up to its target. This module reads no
-//! clock: all times are offsets from the start of the load.
+//! commits counts. The gap is the longest time without an acknowledgment. It is measured only after
+//! the commit rate has ramped up to its target. This module reads no clock: all times are offsets
+//! from the start of the load.
 
 use std::time::Duration;
 
@@ -73,8 +73,8 @@ impl CommitStats {
         }
     }
 
-    /// Records a commit that the client itself started late, not because it had to wait for a
-    /// session.
+    /// Records that the client fell behind its own schedule for a commit. Waiting for a free
+    /// session does not count.
     pub fn record_late_start(&mut self) {
         self.totals.late += 1;
         if let Some(sample) = &mut self.ramp_sample {

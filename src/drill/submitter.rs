@@ -322,9 +322,12 @@ impl RequestSubmitter {
 }
 
 /// Counts lost requests, duplicated requests (`doubled`), and data subjects that remain although
-/// their request is closed (`left`). `accepted` maps request IDs to subject numbers. `open` and
-/// `closed` are the request IDs in the ledger, those in `open` with a `+` prefix. `subjects` holds
-/// the numbers of the remaining data subjects.
+/// their request is closed (`left`).
+///
+/// - `accepted`: the subject number of each request ID that the gateway returned
+/// - `requests`: how many requests the drill planned to submit
+/// - `open`, `closed`: the request IDs in the ledger. The query marks open ones with a `+` prefix.
+/// - `subjects`: the numbers of the remaining data subjects
 fn compare_with_ledger(
     accepted: &HashMap<String, u64>,
     requests: u32,
