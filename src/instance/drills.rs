@@ -4,11 +4,12 @@
 //!
 //! A drill database that is no longer listed is dropped, even if an earlier primary created it or
 //! it came from a restored backup. The work runs in a background task, which the instance manager's
-//! loop only starts and collects. The existing databases are read with each poll of PostgreSQL, so
-//! there is no state that another primary would lack.
+//! loop only starts and collects. Each poll of PostgreSQL lists the existing drill databases, so a
+//! new primary needs no state from the old one.
 //!
-//! This module touches only roles in the drill group and the same-named databases that they own. It
-//! never waits for a standby, and does nothing in a store without drills.
+//! This module touches only the drills' roles, which it recognizes as members of one group role
+//! (the drill group), and the same-named databases that they own. It never waits for a standby, and
+//! does nothing in a store without drills.
 //!
 //! # Cost of dropping a database
 //! `DROP DATABASE` forces an immediate checkpoint: all dirty pages in `shared_buffers` are written
@@ -95,8 +96,8 @@ pub fn desired_runs(store: &PrivacyDataStore) -> Vec<String> {
     runs
 }
 
-/// Returns the runs to report as present. A database that is still being created is excluded, and
-/// one that is being dropped is included.
+/// Returns the runs whose database the instance reports as present in its status. A database that
+/// is still being created is excluded, and one that is being dropped is included.
 #[must_use]
 pub fn reported_runs(existing: &[DrillDatabase], desired: &[String]) -> Vec<String> {
     existing

@@ -2,20 +2,19 @@
 //! replicated PostgreSQL cluster) from a backup, and re-applies the erasures of personal data made
 //! since.
 //!
-//! A lineage is a bucket directory with one unforked WAL history and its base backups. A ledger is
-//! a database of privacy requests. An erasure rule selects a data subject's rows in a table.
-//! `--drill` runs a restore test, whose result is discarded.
+//! With `--drill`, it runs a restore test and discards the result.
 //!
-//! It runs in an init container of the first primary, and only that container has the private keys.
-//! The steps are:
+//! The command runs in an init container of the first primary, and only that container has the
+//! private keys. Backups are grouped into lineages: bucket directories that each hold one unforked
+//! WAL history and its base backups. The steps are:
 //!
 //! 1. `provenance`: refuse a restore that would discard newer data.
 //! 2. `selection`: choose the lineage and base backup for the recovery target.
 //! 3. `base_backup`: download and extract the base backup.
 //! 4. `recovery`: let PostgreSQL replay the WAL, which `wal_server` provides.
 //! 5. `subscriptions`: disable logical replication subscriptions.
-//! 6. `erasure_replay`: re-apply later erasures, with the rules that `schema` adapts to the backup.
-//! 7. `ledgers`: bring the workflow ledgers to their latest state.
+//! 6. `erasure_replay`: re-apply later erasures, which `schema` adapts to the backup's tables.
+//! 7. `ledgers`: bring the ledgers (the databases of privacy requests) to their latest state.
 //!
 //! Throughout, PostgreSQL listens only on a Unix socket. A final rename makes the directory the
 //! store's PGDATA, so a restore that crashes starts over. Existing data is never modified, and the

@@ -45,8 +45,8 @@ pub struct JournalUploader {
     term: u64,
     /// The number of the last object, from any term.
     last_number: u64,
-    /// The highest object number (its field `erased`) and its upload time, as in `written.json`.
-    /// `None` if this backup lineage (one unforked WAL history) has no journal objects.
+    /// The content of `written.json`: the highest object number and its upload time. `None` until
+    /// this backup lineage (one unforked WAL history) has a journal object.
     watermark: Option<JournalWatermark>,
     /// Whether this uploader has written `written.json`. It is rewritten after each start, because
     /// a lifecycle rule could otherwise expire it.

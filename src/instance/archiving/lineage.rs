@@ -98,8 +98,9 @@ impl LocalWalHistory {
     /// Returns whether `timeline` of the local history can have been written in `term`.
     ///
     /// After accepted data loss, an instance that never saw a timeline can be promoted and reuse
-    /// its ID. The terms tell the two apart. A primary can raise its own term, so any term before
-    /// the next primary's matches.
+    /// its ID. The terms tell the two apart. A primary can raise its own term. A timeline therefore
+    /// matches every term from the one in which it began until just before the next primary's. A
+    /// timeline with unknown terms always matches.
     fn may_have_written(&self, timeline: u32, term: u64) -> bool {
         let Some(index) = self.eras.iter().position(|era| era.timeline == timeline) else {
             return true;
@@ -137,8 +138,9 @@ pub async fn find_latest(bucket: &BackupBucket, store_uid: &str) -> anyhow::Resu
     Ok(lineages.max().map(|(_, dir)| dir))
 }
 
-/// Returns the lineage that the local WAL continues, and the LSN at which archiving resumes.
-/// Creates a new lineage if the latest one does not match.
+/// Returns the lineage that the local WAL continues, and the LSN at which archiving resumes. The
+/// LSN is `None` if the lineage has no WAL yet. Creates a new lineage if the latest one does not
+/// match.
 pub async fn find_or_create(
     destination: &BackupSecret,
     local: &LocalWalHistory,
@@ -199,8 +201,8 @@ pub async fn find_or_create(
 
 /// Writes the lineage's metadata and the instructions for a manual restore.
 ///
-/// Lifecycle rules can expire old objects, so they are rewritten whenever archiving starts. That
-/// happens daily, because each day has its own key.
+/// Lifecycle rules can expire old objects, so these objects are rewritten whenever archiving
+/// starts. That happens daily, because each day has its own key.
 async fn write_metadata(
     store_bucket: &BackupBucket,
     lineage: &BackupBucket,

@@ -2,8 +2,8 @@
 //! a container with PostgreSQL.
 //!
 //! Since Kubernetes 1.28, an OOM kill on cgroup v2 takes down all processes of a container
-//! (`memory.oom.group`), so a spike in the archiver would also kill PostgreSQL. The archiver makes
-//! itself the preferred OOM victim only where it would be killed alone.
+//! (`memory.oom.group`), so a spike in the archiver would also kill PostgreSQL. If
+//! `memory.oom.group` is off, the archiver makes itself the preferred OOM victim.
 
 use std::path::Path;
 
@@ -36,8 +36,8 @@ pub fn apply_limits() {
     }
 }
 
-/// Returns the process's current `VmData`. It consists mostly of barely used stacks, one thread per
-/// CPU.
+/// Returns the process's current `VmData`. It consists mostly of thread stacks, one per CPU, which
+/// are barely used.
 fn data_segment_bytes() -> Option<u64> {
     let status = std::fs::read_to_string("/proc/self/status").ok()?;
     let mut lines = status.lines();

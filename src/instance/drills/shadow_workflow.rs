@@ -3,9 +3,10 @@
 //! tables of privacy requests), roles, and a table of synthetic data subjects (`PEOPLE`).
 //!
 //! These objects are created like those of a real workflow, and are dropped with the drill. The
-//! roles are members of the drill's role, which identifies them and lets them connect to the
-//! drill's database and no other. They inherit no privileges from it. They are not in the group of
-//! real workflows, so they cannot use reserved connections.
+//! shadow workflow's roles are members of the role that owns the drill's database. That membership
+//! identifies them, and lets them connect to this database only. It gives them none of the owner's
+//! privileges. They are not in the group of real workflows, so they cannot use reserved
+//! connections.
 //!
 //! Same-named roles that do not belong to the drill, and other databases, are never touched.
 

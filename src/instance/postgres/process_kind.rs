@@ -48,8 +48,10 @@ pub fn classify_process(process: ProcessId, postmaster_title: &[u8]) -> ProcessK
 ///
 /// A WAL receiver that was mistaken for a backend could keep acknowledging WAL after this instance
 /// has voted in the election of a new primary. That cannot happen, because a receiver sets its
-/// title before it connects. The kernel's connection table would also give the answer, but scanning
-/// it for the whole machine takes longer than stopping the receiver.
+/// title before it connects.
+///
+/// The kernel's connection table is not used. It covers the whole machine, and scanning it takes
+/// longer than stopping the receiver.
 #[must_use]
 pub fn is_client_backend(
     process: ProcessId,
@@ -83,7 +85,8 @@ fn classify_title(title: &[u8], postmaster_title: &[u8]) -> ProcessKind {
 }
 
 /// Returns whether the postmaster has children and all of them are untitled. During a clean
-/// shutdown, every process that still writes, sends or archives WAL has a title.
+/// shutdown, this means that no child still writes, sends or archives WAL, because all such
+/// processes have a title.
 pub fn has_only_untitled_children(postmaster: ProcessId) -> io::Result<bool> {
     let postmaster_title = procfs::title(postmaster.pid).unwrap_or_default();
     let children = children(postmaster.pid)?.into_iter();

@@ -10,8 +10,8 @@
 //! After any failure, the instance manager falls back to a clone. A marker
 //! ([`RewindState::Started`]) is written to the volume before the rewind starts, so that a
 //! partially rewound directory is never mistaken for a valid one. Unlike a clone, a rewind does not
-//! keep the old directory. It contains no acknowledged commit that the other instances lack, and
-//! seconds without redundancy are a smaller risk than hours.
+//! keep the old directory. That is safe, because the other instances have all of its acknowledged
+//! commits. A rewind also restores redundancy in seconds, where a clone can take hours.
 //!
 //! # Limitations of `pg_rewind`
 //! - It treats two timelines with the same ID and start LSN as identical. Eras (the WAL
@@ -60,7 +60,7 @@ const SESSION_OPTIONS: &str = "-c search_path=pg_catalog -c synchronous_commit=l
 /// Appended to the instance name to form the session's `application_name`.
 const APPLICATION_NAME_SUFFIX: &str = "rewind";
 
-/// The primary, as the source of a clone or rewind.
+/// The primary's address and WAL history, for a clone or rewind.
 #[derive(Clone, Debug, PartialEq)]
 pub struct UpstreamSource {
     pub upstream: Upstream,
@@ -70,7 +70,8 @@ pub struct UpstreamSource {
     pub shared_timeline: Option<u32>,
 }
 
-/// Rewinds the data directory to the primary in `source`.
+/// Rewinds the data directory to the primary. `source` holds the connection settings, and `origin`
+/// the primary's WAL history.
 ///
 /// # Errors
 /// Fails if a rewind is impossible or unnecessary. If the directory was modified, the rewind marker

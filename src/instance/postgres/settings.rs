@@ -36,9 +36,9 @@ pub const UPSTREAM_FILE: &str = "upstream.conf";
 /// The file that sets `synchronous_standby_names`, next to `postgresql.conf`.
 pub const SYNC_FILE: &str = "sync.conf";
 
-/// The custom setting with the public key that workers (the pods that execute privacy requests) use
-/// to encrypt entries of the erasure journal (the list of erasures that a restore re-applies).
-/// Every session can read it.
+/// The custom setting with the public key of the erasure journal, the list of erasures that a
+/// restore re-applies. Workers (the pods that execute privacy requests) encrypt its entries with
+/// this key. Every session can read it.
 pub const JOURNAL_RECIPIENT_SETTING: &str = "domicile.sealed_for";
 /// The custom setting with the number of days after which no backup contains data that is erased
 /// today.
@@ -63,8 +63,9 @@ pub struct BackupSettings {
     pub suspended: bool,
 }
 
-/// The maximum `wal_keep_size` for a store (this PostgreSQL cluster) from whose tables privacy
-/// request workflows erase, while all instances are available.
+/// The maximum `wal_keep_size` while privacy requests erase from this PostgreSQL cluster's tables.
+/// It is low because retained WAL holds erased data. It applies only while all instances are
+/// available.
 pub const ERASURE_WAL_KEEP_MIB: u64 = 32;
 
 /// The remedy for an overridden `synchronous_standby_names`. It avoids `ALTER SYSTEM RESET`, which

@@ -1,13 +1,14 @@
 //! The relay: a proxy in a standby's instance manager that lets PostgreSQL resume streaming quickly
 //! after a failover to a distant upstream (the instance that it streams WAL from).
 //!
-//! A voter is an instance that votes in elections of the primary. The route is the relay's Unix
-//! socket for one upstream. To detach is to stop a standby's WAL receiver before it votes. An era
-//! is the WAL range that one elected primary wrote.
+//! Terms used in this module:
+//!
+//! - A voter is an instance that votes in elections of the primary.
+//! - A route is the relay's Unix socket for one upstream.
 //!
 //! The relay keeps idle replication sessions open to instances in other regions, and listens on a
-//! Unix socket for PostgreSQL's WAL receiver. It is not used for nearby upstreams, forwards nothing
-//! after [`Relay::close`], and never originates WAL for an upstream or an acknowledgment.
+//! Unix socket for PostgreSQL's WAL receiver. It is not used for nearby upstreams. It forwards
+//! nothing after [`Relay::close`], and never makes up WAL or an acknowledgment.
 //!
 //! # Motivation
 //! A new primary cannot acknowledge a commit until a standby streams from it. Between regions, this
@@ -26,14 +27,15 @@
 //! Only the WAL receiver acknowledges, and only WAL that it has on disk. The relay can lose an
 //! acknowledgment, as can any connection that ends, but never creates one.
 //!
-//! Detaching closes the route and terminates the receiver process. The closed route locks out a
-//! receiver that starts late with a stale `primary_conninfo`, as the removed client key does for
-//! direct connections. A receiver that is still waiting for its upstream needs no detaching,
-//! because nothing has been forwarded for it.
+//! Before a standby votes, it detaches from its upstream: it closes the route and terminates the
+//! receiver process. The closed route locks out a receiver that starts late with a stale
+//! `primary_conninfo`, as the removed client key does for direct connections. A receiver that is
+//! still waiting for its upstream needs no detaching, because nothing has been forwarded for it.
 //!
-//! Locally served WAL is a prefix of the upstream's WAL. The upstream's timeline history must fork
-//! from the local timeline exactly at the local end of WAL, and the failover protocol's eras, which
-//! unlike timeline IDs are unique, must agree.
+//! Locally served WAL is a prefix of the upstream's WAL. Two checks ensure this. The upstream's
+//! timeline must fork from the local timeline exactly at the local end of WAL. The two instances
+//! must also agree on their eras (the WAL ranges that each elected primary wrote). Unlike timeline
+//! IDs, eras are unique.
 //!
 //! # Why only for distant upstreams
 //! For a nearby upstream, the relay would save a few milliseconds per failover and add two hops to

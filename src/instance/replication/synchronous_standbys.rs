@@ -50,9 +50,9 @@ pub fn write_conf(run_dir: &Path, standby_names: &str) -> io::Result<bool> {
     Ok(true)
 }
 
-/// Returns the names of the other instances in the status of the store (this PostgreSQL cluster),
-/// given as `listed`. If none is listed yet, returns the names that the `desired` number of
-/// instances will get.
+/// Returns the names of the other instances of `store` (this PostgreSQL cluster). They come from
+/// `listed`, the instances in the store's status. If that has no other instance yet, the names are
+/// predicted from the `desired` number of instances.
 #[must_use]
 pub fn other_instances(
     store: &str,
@@ -71,9 +71,13 @@ pub fn other_instances(
         .collect()
 }
 
-/// Returns whether commits are durable: PostgreSQL has loaded the quorum (`applied`), the quorum
-/// requires acknowledgments from half of the instances (at least one) regardless of the durability
-/// setting, and enough of its members are streaming.
+/// Returns whether commits are durable. `configuration` is the failover protocol's set of voters,
+/// with its quorum. All of the following must hold:
+///
+/// - PostgreSQL has loaded the quorum (`applied`).
+/// - The quorum requires acknowledgments from half of the instances (rounded down, at least one).
+///   This applies whatever the store's durability setting is.
+/// - Enough members of the quorum are `streaming` to give those acknowledgments.
 #[must_use]
 pub fn is_durable<T>(
     configuration: &Configuration<String>,

@@ -5,9 +5,9 @@
 //! instances. An unauthorized client necessarily holds an instance's private key, because
 //! `pg_hba.conf` rejects all others.
 //!
-//! An unexpected address alone does not make a client unauthorized, unless another client presents
-//! the same certificate. Between Kubernetes clusters and on some networks, an instance appears
-//! under a different address than its own. This module does no I/O.
+//! An unexpected address alone is tolerated, because an instance can appear under another address
+//! between Kubernetes clusters and on some networks. Such a client is unauthorized only if a second
+//! client presents the same certificate from the expected address. This module does no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

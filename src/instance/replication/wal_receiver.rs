@@ -2,17 +2,17 @@
 //! stops the receiver so that it can acknowledge no more commits. A standby must detach before it
 //! votes in the election of a new primary.
 //!
-//! The upstream is configured through `upstream.conf` and a reload. Detaching relies neither on
-//! `pg_stat_wal_receiver`, which omits a receiver that is still connecting, nor on clearing
-//! `primary_conninfo` alone, because PostgreSQL does not read the change during a recovery
-//! conflict.
+//! The upstream is configured through `upstream.conf` and a reload. Clearing `primary_conninfo` is
+//! not enough to detach, because PostgreSQL does not read the change during a recovery conflict.
+//! Detaching also cannot rely on `pg_stat_wal_receiver`, which omits a receiver that is still
+//! connecting.
 //!
 //! # Why replication is direct
 //! Standbys stream from PostgreSQL to PostgreSQL over mutual TLS, not through a tunnel between the
 //! instance managers. A tunnel would add two hops and the managers' liveness to the path of every
-//! commit (6 to 17% of the commit rate in a rough measurement). It would not be safer: a receiver
-//! *process* that has exited can acknowledge as little as a closed socket. Only where the network
-//! latency is much higher than those hops does a standby use a pre-opened session
+//! commit (6 to 17% of the commit rate in a rough measurement). It would not be safer: terminating
+//! the receiver process stops acknowledgments as reliably as closing a tunnel. Only where the
+//! network latency is much higher than those hops does a standby use a pre-opened session
 //! ([`super::relay`]).
 //!
 //! # Why [`detach`] is reliable

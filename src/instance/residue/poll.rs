@@ -24,10 +24,11 @@ use crate::workflows::{DesiredAccess, PostgresSocket, tenants};
 use domicile_api::names::rights::{Role, role};
 use domicile_api::table_name::split_or;
 
-/// Returns the erasure count and the next XID. The count is the number of calls to
-/// `domicile.replayed` (which reports the standbys' replay progress), because a worker (a pod that
-/// executes privacy requests) calls it for each batch of erased data subjects. Function calls are
-/// tracked only for worker roles.
+/// Returns the erasure count and the next XID.
+///
+/// The erasure count is the number of calls to the function `domicile.replayed`. A worker (a pod
+/// that executes privacy requests) calls it after each batch of erasures, to check the standbys'
+/// replay progress. Function calls are tracked only for worker roles.
 const ERASURE_COUNT_SQL: &str = "SELECT coalesce(sum(pg_stat_get_function_calls(p.oid)), 0)::bigint, \
       pg_snapshot_xmax(pg_current_snapshot())::text::bigint \
     FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace WHERE n.nspname = 'domicile' AND p.proname = 'replayed'";
@@ -135,7 +136,7 @@ async fn reset_statements_if_needed(
 
 /// Enables function call statistics for worker roles that an older version created without them.
 /// Open sessions keep their old setting, so they are terminated once all of them are idle, and the
-/// worker reconnects. Returns true if counting starts only now.
+/// worker reconnects. Returns whether this call enabled the statistics for any role.
 async fn ensure_erasure_counting(client: &Client, desired: &DesiredAccess) -> anyhow::Result<bool> {
     let workers: Vec<String> = desired
         .workflows

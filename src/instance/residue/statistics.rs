@@ -49,13 +49,14 @@ impl StatisticsTracker {
         self.pending.is_some()
     }
 
-    /// Returns whether a cleanup is pending and nothing is known to block it.
+    /// Returns whether a cleanup is pending and has no known blocker.
     #[must_use]
     pub fn is_imminent(&self) -> bool {
         self.is_pending() && self.blocker.is_none()
     }
 
-    /// If a cleanup is due, returns the XID before which no transaction may still be running.
+    /// Returns an XID if a cleanup is due. The cleanup must wait until all older transactions have
+    /// ended.
     #[must_use]
     pub fn due_horizon(&self, now: Instant) -> Option<i64> {
         let pending = self.pending.as_ref()?;

@@ -74,8 +74,8 @@ pub struct CleanupJob {
     pub stage: CleanupStage,
     /// All transactions that erased from the table have a lower XID.
     pub xid_horizon: i64,
-    /// Whether the table is rewritten instead of vacuumed, because it is small and rewriting has
-    /// not been given up.
+    /// Whether `VACUUM FULL` is used instead of a plain `VACUUM`. This is true for a small table,
+    /// until it proves too busy to rewrite.
     pub rewritable: bool,
     /// Number of consecutive failures.
     pub failures: u32,
@@ -108,7 +108,7 @@ impl CleanupJob {
 pub struct CleanupProgress {
     /// The next stage to run, or `None` if the table is clean.
     pub remaining: Option<CleanupStage>,
-    /// Why the job stopped (a message to append to the table's name), and whether it timed out.
+    /// `(message, timed_out)` if the job failed. The message is appended to the table's name.
     pub failure: Option<(String, bool)>,
     pub durations: CleanupDurations,
     /// The next XID after the last completed stage.

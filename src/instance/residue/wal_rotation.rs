@@ -3,8 +3,8 @@
 //!
 //! PostgreSQL removes a segment when a checkpoint no longer needs it, which can take weeks in a
 //! quiet store. This module advances the WAL with padding messages, small enough not to delay
-//! commits, and requests checkpoints when they are cheap. It needs several, because standbys remove
-//! their segments only after the second.
+//! commits, and requests checkpoints when they are cheap. Several checkpoints are needed, because
+//! standbys remove their segments only after the second one.
 //!
 //! It never removes or writes a segment directly. It writes no padding while a replication slot
 //! retains the WAL, because that would only fill the volume.
@@ -64,7 +64,8 @@ struct WalPositions {
 }
 
 impl WalPositions {
-    /// Returns the LSN from which a checkpoint removes the WAL before `cutoff_lsn`.
+    /// Returns the LSN that the WAL must reach before a checkpoint removes the WAL before
+    /// `cutoff_lsn`.
     fn removal_lsn(&self, cutoff_lsn: u64) -> u64 {
         cutoff_lsn + self.keep_bytes + 2 * self.segment_bytes
     }
@@ -84,7 +85,8 @@ const WAL_POSITIONS_SQL: &str = "SELECT pg_wal_lsn_diff(pg_current_wal_insert_ls
       WHERE w.name ~ '^[0-9A-F]{24}$') f GROUP BY c.redo_lsn, f.size";
 
 /// Describes the oldest replication slot that retains WAL at or before `$1`. Active slots and the
-/// archive slot normally advance by themselves, so they are included only if `$2` is true.
+/// slot for WAL archiving normally advance by themselves, so they are included only if `$2` is
+/// true.
 const RETAINING_SLOT_SQL: &str = "SELECT format(CASE WHEN slot_name = 'domicile_archive' THEN 'replication slot %s retains the WAL until it \
         is archived; check the store''s BackedUp condition' \
       WHEN active THEN 'replication slot %s retains the WAL because its consumer is connected but not advancing; \

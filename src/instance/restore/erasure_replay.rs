@@ -6,13 +6,14 @@
 //! and the rules that select their rows in each table. Each lineage (one unforked WAL history in
 //! the bucket) has its own journal.
 //!
-//! This module determines the erasures from the erasure journal, and verifies that no rows of the
-//! data subjects remain. The PostgreSQL connector (the driver that executes ordinary erasure
-//! requests) executes them, as a role that may modify all rows but nothing else, because the
-//! application's triggers run too.
+//! This module reads the erasures from the journal, and passes them to the PostgreSQL connector
+//! (the driver that executes ordinary erasure requests). It then verifies that no rows of the data
+//! subjects remain. The application's triggers run too, so the connector uses a role that may only
+//! modify rows.
 //!
-//! The restore fails if part of the journal or a key is missing, or if a table is unaccounted for.
-//! Identifiers are never logged or reported.
+//! The restore fails if part of the journal or a key is missing, or if the backup lacks a rule's
+//! table that the user has not declared absent or renamed. Identifiers are never logged or
+//! reported.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -332,20 +333,20 @@ impl ErasureReplay<'_> {
         ))
     }
 
-    /// Fails if rows of erased data subjects may exist under a former table or column name.
-    /// Declaring a table absent does not prove that it was not renamed.
+    /// Fails if rows of erased data subjects may exist under a former table or column name. A table
+    /// that the user has declared absent may in fact have been renamed.
     async fn check_rename_candidates(
         &self,
         subjects: &SubjectsByRules,
         in_backup: &RestoredTables,
     ) -> anyhow::Result<()> {
         let rules = subjects.values().flat_map(|(rules, _)| rules);
-        let ruled_tables = rules.map(|rule| split_name(&rule.table)).collect();
+        let rule_tables = rules.map(|rule| split_name(&rule.table)).collect();
         for (rules, subjects) in subjects.values() {
             // Each tenant that lacks a table yields the same candidates.
             let mut searched = BTreeSet::new();
             for candidate in
-                find_rename_candidates(rules, &ruled_tables, in_backup, &self.request.unrelated)
+                find_rename_candidates(rules, &rule_tables, in_backup, &self.request.unrelated)
             {
                 if !searched.insert(serde_json::to_string(&candidate.rule).unwrap_or_default()) {
                     continue;
@@ -418,8 +419,8 @@ impl ErasureReplay<'_> {
                 .map_err(|e| redact_error(&e))
                 .context("failed to refresh or vacuum a relation after re-applying erasures")
         };
-        let ruled_tables: BTreeSet<_> = rules.iter().map(|rule| split_name(&rule.table)).collect();
-        for table in &ruled_tables {
+        let rule_tables: BTreeSet<_> = rules.iter().map(|rule| split_name(&rule.table)).collect();
+        for table in &rule_tables {
             // A materialized view holds its own copy of the rows.
             if tables.get(table).is_some_and(|table| table.kind == "m") {
                 let name = quote_name(&table.0, &table.1);
@@ -444,7 +445,7 @@ impl ErasureReplay<'_> {
         }
         let found = evidence.iter().filter(|e| e.found() == Some(true)).count();
         if found > 0 {
-            for table in &ruled_tables {
+            for table in &rule_tables {
                 if tables.get(table).is_some_and(|table| table.kind != "m") {
                     let name = quote_name(&table.0, &table.1);
                     execute(format!("VACUUM {name}")).await?;

@@ -3,8 +3,8 @@
 //! which are deleted or have columns cleared.
 //!
 //! The rules date from the erasure, and the backup is older, so tables and columns may be missing
-//! or have different names. An object that may only have been renamed is never assumed to be
-//! missing.
+//! or have different names. If a table or column may exist under a former name, it is never assumed
+//! to be missing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -104,9 +104,11 @@ pub fn prune_rules(mut rules: Vec<TableErasure>, tables: &RestoredTables) -> Vec
     }
 }
 
-/// Returns a column that the backup lacks, but that is needed to identify a data subject's rows in
-/// this table or in tables that follow it. Such rows may exist, so no declaration in the restore
-/// request can override this.
+/// Returns a column that `rule` needs and the backup lacks, if there is one.
+///
+/// The column is needed to find a data subject's rows, in this table or in the tables that other
+/// rules join to it. Such rows may exist, so no declaration in the restore request can override
+/// this.
 #[must_use]
 pub fn missing_required_column<'r>(
     rule: &'r TableErasure,
@@ -202,12 +204,12 @@ pub struct RenameCandidate {
 
 /// Returns the rename candidates for the tables and columns of `rules` that the backup lacks.
 ///
-/// Tables that any rule uses (`ruled_tables`) are not candidates, nor are the tables and columns
+/// The candidates exclude the tables that any rule uses (`rule_tables`), and the tables and columns
 /// that the user has declared `unrelated`.
 #[must_use]
 pub fn find_rename_candidates(
     rules: &[TableErasure],
-    ruled_tables: &BTreeSet<(String, String)>,
+    rule_tables: &BTreeSet<(String, String)>,
     tables: &RestoredTables,
     unrelated: &[String],
 ) -> Vec<RenameCandidate> {
@@ -235,7 +237,7 @@ pub fn find_rename_candidates(
                 let has_rows =
                     ["r", "p", "m"].contains(&table.kind.as_str()) && !table.is_partition;
                 let has_columns = required_columns().all(|column| table.columns.contains(column));
-                let excluded = ruled_tables.contains(name) || unrelated_tables.contains(name);
+                let excluded = rule_tables.contains(name) || unrelated_tables.contains(name);
                 let is_system = SYSTEM_SCHEMAS.contains(&name.0.as_str());
                 let candidate_name = table_name::join(DEFAULT_SCHEMA, &name.0, &name.1);
                 (has_rows && has_columns && !excluded && !is_system).then(|| RenameCandidate {
@@ -466,9 +468,9 @@ mod tests {
         .into();
         let found = |unrelated: &[&str]| -> Vec<(String, String, bool)> {
             let unrelated: Vec<String> = unrelated.iter().map(|t| (*t).to_owned()).collect();
-            let ruled_tables = rules.iter().map(|rule| split_name(&rule.table)).collect();
+            let rule_tables = rules.iter().map(|rule| split_name(&rule.table)).collect();
             let candidates =
-                find_rename_candidates(&rules, &ruled_tables, &in_backup, &unrelated).into_iter();
+                find_rename_candidates(&rules, &rule_tables, &in_backup, &unrelated).into_iter();
             candidates
                 .map(|s| (s.missing, s.former_name, s.rule.is_some()))
                 .collect()
@@ -492,11 +494,11 @@ mod tests {
         let rules: Vec<TableErasure> = serde_json::from_str(rules).unwrap();
         let tables: RestoredTables =
             [(split_name("customer"), table(&["mail", "referrer"]))].into();
-        let (ruled_tables, unrelated) = (
+        let (rule_tables, unrelated) = (
             [split_name("customer")].into(),
             ["customer.referrer".to_owned()],
         );
-        let found = find_rename_candidates(&rules, &ruled_tables, &tables, &unrelated);
+        let found = find_rename_candidates(&rules, &rule_tables, &tables, &unrelated);
         let [found] = &found[..] else {
             panic!("{}", found.len());
         };

@@ -43,8 +43,8 @@ pub struct SelectedBackup {
     pub base_backup: BaseBackup,
     /// The directories of the other lineages of the same database cluster.
     pub related_dirs: Vec<String>,
-    /// When the next lineage of the same database cluster started, if that was not after the
-    /// recovery target.
+    /// When a later lineage of the same database cluster replaced this one. Set only if that
+    /// happened at or before the recovery target.
     pub superseded_at: Option<Timestamp>,
 }
 
@@ -58,15 +58,16 @@ struct LineageContents {
 }
 
 impl LineageContents {
-    /// Returns when the lineage started. Earlier releases did not record this, so fall back to the
-    /// object timestamps, unless the bucket is a copy (`copied`).
+    /// Returns when the lineage started. Earlier releases did not record this, so the object
+    /// timestamps are the fallback. They are ignored if the bucket is a copy (`copied`), because
+    /// copying resets them.
     fn started_at(&self, copied: bool) -> Option<Timestamp> {
         let first_wal_time = || self.wal.first_write_time().filter(|_| !copied);
         self.metadata.begun_at.or_else(first_wal_time)
     }
 
-    /// Returns whether the object timestamps come from copying the bucket. In the original, WAL is
-    /// archived before a base backup that needs it completes.
+    /// Returns whether the object timestamps come from copying the bucket. In the original bucket,
+    /// the first WAL object is older than the end of the first base backup. In a copy, it is newer.
     fn is_copied(&self) -> bool {
         let first_backup = self.backups.iter().map(|backup| backup.finished_at).min();
         let first_wal = self.wal.first_write_time();
@@ -224,8 +225,8 @@ fn describe_ambiguity(lineages: &[LineageContents]) -> Option<String> {
     ))
 }
 
-/// Returns when the lineage after `chosen` started, if that was not after `target`. Only that
-/// lineage's own base backups could reach the target, and it had none yet.
+/// Returns when the lineage after `chosen` started, if that was at or before `target`. In that case
+/// `chosen` cannot reach the target. The later lineage had no base backup yet.
 fn next_lineage_start(
     chosen: &LineageContents,
     others: &[LineageContents],

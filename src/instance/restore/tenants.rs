@@ -1,9 +1,9 @@
 //! Resolves schema patterns (wildcards that match one schema per tenant) against a restored backup,
 //! so that later erasures can be re-applied for every tenant.
 //!
-//! The erasure journal (the list of erasures that is kept with the backups) stores the rules that
-//! select a data subject's rows with their patterns. They are expanded for the backup's tenants,
-//! which may include some that were dropped before the erasure.
+//! The erasure journal (the list of erasures that is kept with the backups) stores table names with
+//! their patterns unexpanded. This module expands them for the tenants in the backup. Those may
+//! include tenants that were dropped before the erasure.
 
 use super::schema::RestoredTables;
 use domicile_api::schema_pattern::{SchemaPattern, qualify};

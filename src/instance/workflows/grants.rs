@@ -293,8 +293,9 @@ const SCHEMA_STATE_SQL: &str = "SELECT (SELECT n.nspowner = (SELECT oid FROM pg_
              = 'id,sealed,erased_at,object'), \
        to_regclass('domicile.erased') IS NOT NULL";
 
-/// Creates Domicile's schema, function and journal table. Returns false if another role owns the
-/// schema, because that role could replace the function.
+/// Creates Domicile's schema, function and journal table. Returns whether the schema is usable. It
+/// is unusable if another role owns it, because that role could replace the function. A schema that
+/// was only restored from a dump is recreated instead.
 ///
 /// `domicile.replayed(position)` returns how many standbys are streaming, and how many of them have
 /// replayed up to `position`. Workers may not read `pg_stat_replication` directly, because it would

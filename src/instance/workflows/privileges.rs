@@ -14,8 +14,8 @@ use domicile_api::table_name::split_or;
 
 /// The schema of unqualified table names.
 const DEFAULT_SCHEMA: &str = "public";
-/// The privilege that the application's triggers may need when a worker erases rows. Domicile never
-/// grants it, so a user did, and it allows no reads.
+/// The privilege that the application's triggers may need when a worker erases rows. Only users
+/// grant it, never Domicile. It is left in place, because it allows no reads.
 const TRIGGER_PRIVILEGE: &str = "INSERT";
 /// Maximum number of missing objects that a message names.
 const MAX_NAMED_OBJECTS: usize = 5;
@@ -41,8 +41,8 @@ pub(super) struct CatalogTable {
 /// Relations by schema and name.
 pub(super) type CatalogTables = BTreeMap<(String, String), CatalogTable>;
 
-/// Removes the privileges that triggers may need, and the schemas used only for them, from a
-/// worker's current grants, so that they are not revoked.
+/// Returns `current` and `usable_schemas` without the privileges that triggers may need, and
+/// without the schemas used only for them. This keeps those privileges from being revoked.
 pub(super) fn exclude_trigger_grants(
     current: BTreeSet<Grant>,
     mut usable_schemas: BTreeSet<String>,

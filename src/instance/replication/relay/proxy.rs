@@ -2,12 +2,13 @@
 //! local proxy for replication from a distant instance. It saves round trips after a failover by
 //! pipelining the receiver's commands and serving WAL from local files.
 //!
-//! A route is the relay's socket for one upstream, to which successive receivers connect. The
-//! upstream *serves* once the standby may stream from it, which sets `RouteState::local_end`.
+//! A route is the relay's socket for one upstream, to which successive receivers connect. A
+//! receiver may connect early, before the standby is allowed to stream from that upstream. Once it
+//! is allowed, the upstream is said to *serve*, and `RouteState::local_end` is set.
 //!
-//! The proxy responds locally only with what the standby already has, and, before the upstream
-//! serves, with the system identifier. It never acknowledges WAL. It serves local WAL only if that
-//! is a prefix of the upstream's WAL, and only once per route, so that a retry after a failure is a
+//! The proxy never acknowledges WAL. It responds locally only with what the standby already has,
+//! and to an early receiver's request for the system identifier. It sends local WAL only if that is
+//! a prefix of the upstream's WAL. It does so once per route, so that a retry after a failure is a
 //! plain passthrough.
 
 use std::path::{Path, PathBuf};
@@ -63,8 +64,8 @@ pub struct RouteState {
     /// The timeline on which the receiver starts, if known. A receiver that connects before the
     /// upstream serves gets it as the upstream's timeline, and learns the next timeline later.
     pub timeline: Option<u32>,
-    /// The end of the local WAL. Until it is set, nothing is sent to the upstream and the receiver
-    /// waits.
+    /// The end of the local WAL, or `None` if it is unknown. Until it is set, nothing is sent to
+    /// the upstream and the receiver waits.
     pub local_end: SetOnce<Option<LocalWalEnd>>,
     /// Whether a connection has already used `local_end`.
     pub local_end_used: AtomicBool,
@@ -474,8 +475,8 @@ where
     }
 }
 
-/// Waits until the upstream serves. Returns the local WAL end and the upstream's timeline if that
-/// timeline starts there, but only once per route.
+/// Waits until the upstream serves. If its timeline starts exactly at the local WAL end, returns
+/// that end and the timeline's ID. Only the first call on a route can return `Some`.
 async fn claim_timeline_switch(route: &RouteState) -> Option<(LocalWalEnd, u32)> {
     let local_end = (*route.local_end.wait().await)?;
     let timeline = local_end.next_timeline?;
