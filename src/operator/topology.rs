@@ -204,8 +204,8 @@ where
         })
 }
 
-/// Returns the parsed object and remembers it. If parsing failed, returns the last parsable version
-/// as the error.
+/// Returns the parsed object, and saves it in `last_parsed`. If parsing failed, the error holds the
+/// object's last parsable version, if any, so that the caller can treat it as deleted.
 fn unwrap_guard<K: Resource + Clone>(
     guard: DeserializeGuard<K>,
     last_parsed: &mut HashMap<Option<String>, K>,
@@ -423,7 +423,7 @@ pub async fn run(ctx: Arc<Context>, references: Arc<ReferenceCaches>, triggers: 
                 labeling_forbidden |= sets_label && is_forbidden(&error);
                 failed |= !labeling_forbidden;
                 tracing::warn!(
-                    write = describe_target(&write).as_str(),
+                    write = describe_written_object(&write).as_str(),
                     error = format!("{error:#}"),
                     "failed to update a Kubernetes object; will retry"
                 );
@@ -444,7 +444,7 @@ pub async fn run(ctx: Arc<Context>, references: Arc<ReferenceCaches>, triggers: 
 }
 
 /// Returns the kind and name of the object that a write changes, for logging.
-fn describe_target(write: &plan::TopologyWrite) -> String {
+fn describe_written_object(write: &plan::TopologyWrite) -> String {
     let binding = "ValidatingAdmissionPolicyBinding";
     match write {
         plan::TopologyWrite::LabelNode { node, .. } => format!("Node {node}"),

@@ -1,5 +1,5 @@
-//! Derives a store's `BackedUp` condition and, while it is being restored from a backup, its Ready,
-//! Reconciling and Stalled conditions. A store is one replicated PostgreSQL cluster.
+//! Derives the `BackedUp` condition of a store (a replicated PostgreSQL cluster). During a restore,
+//! also derives the store's Ready, Reconciling and Stalled conditions.
 //!
 //! The only input is the store itself: the backup controller writes its findings to
 //! `status.backup`, so the store controller never has to contact the bucket. Performs no I/O.
@@ -11,10 +11,14 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 
 use crate::common::progress::Progress;
 
-/// All reasons that the backup controller writes to `status.backup.reason`. Among them, `LOG_*`
-/// concerns the WAL archive, `OUTSIDE` is a residency violation, `BEYOND_CEILING` a residency
-/// policy that permits more than the namespace's policy, `LIST_INCOMPLETE` an incomplete journal of
-/// erasures, and `WHEREABOUTS_UNKNOWN` a bucket whose location is unverified.
+/// All reasons that the backup controller writes to `status.backup.reason`. The less obvious ones:
+///
+/// - `BEYOND_CEILING`: the residency policy permits more than the namespace's policy.
+/// - `LIST_INCOMPLETE`: the journal of erasures that a restore re-applies is incomplete.
+/// - `LOG_*`: the WAL archive is behind or has a gap.
+/// - `NOT_A_TARGET`: erasure requests would not reach the restored store yet.
+/// - `OUTSIDE`: a residency violation.
+/// - `WHEREABOUTS_UNKNOWN`: the bucket's location is unverified.
 const REASONS: [&str; 25] = [
     reasons::APPLY_FAILED,
     reasons::BACKUP_DAMAGED,

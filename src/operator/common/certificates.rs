@@ -27,8 +27,8 @@ const RENEW_BEFORE: SignedDuration = SignedDuration::from_hours(24 * 30);
 /// Certificates are backdated by this much, for clocks that are behind.
 const CLOCK_SKEW: SignedDuration = SignedDuration::from_hours(1);
 
-/// How long before expiry a certificate is reissued even if not all instances are known to trust
-/// the signing CA. After expiry, no peer would accept it anyway.
+/// This close to expiry, a certificate is always reissued, even though some instances may not trust
+/// the signing CA yet. No peer would accept an expired certificate either.
 const FORCE_RENEW_BEFORE: SignedDuration = SignedDuration::from_hours(24 * 7);
 
 /// The public properties of a certificate in a Secret.
@@ -48,8 +48,8 @@ impl CertificateInfo {
     /// Returns whether the certificate expires soon, was not signed by the active CA `signer`, or
     /// lacks one of `names`.
     ///
-    /// Until all instances are known to trust `signer` (`trusted`), a certificate from another CA
-    /// is kept for as long as possible.
+    /// `trusted` is whether all instances are known to trust `signer`. Until they do, a certificate
+    /// from another CA is renewed only if it is about to expire or is not valid yet.
     #[must_use]
     pub fn needs_renewal(
         &self,

@@ -3,9 +3,10 @@
 //!
 //! The private keys are in the Secret `domicile-attestation-key` and the public keys in the
 //! ConfigMap `domicile-attestation-keys`, both in the operator's namespace. Keys are numbered, and
-//! the highest one signs. An older key is used only to vouch for the current key, in a chain of
-//! signed documents whose last entry the older key signed. An administrator rotates the key by
-//! adding a higher number.
+//! the highest one signs. An administrator rotates the key by adding a higher number.
+//!
+//! Signed documents form chains. If an older key signed the last document of a chain, that key is
+//! used to vouch for the current key. Older keys have no other use.
 //!
 //! Private keys are never logged, cached, removed or replaced.
 

@@ -1,11 +1,12 @@
-//! Removes what one run of a failover drill created, however the run ended: its load-generating
-//! client pod, Secrets, NetworkPolicy, scratch database and shadow workflow. A drill is a chaos
-//! test of a store: one replicated PostgreSQL cluster. The shadow workflow is a temporary copy of a
-//! `RightsWorkflow`. Also patches the store for a run, which requests the database and some faults
-//! through the store's status and annotations.
+//! Cleans up after one run of a failover drill, however the run ended. A drill is a chaos test of a
+//! store (a PostgreSQL cluster). Cleanup removes the run's client pod, Secrets, NetworkPolicy,
+//! scratch database and shadow workflow (a temporary copy of a `RightsWorkflow`).
+//!
+//! A run requests its database, a switchover or a freeze by patching the store's status or
+//! annotations. This module applies those patches, and withdraws them during cleanup.
 //!
 //! Cleanup is idempotent and any operator replica can repeat it. A resource counts as gone only
-//! once its absence is observed: neither a request to remove it nor an unknown state is enough.
+//! once its absence is observed.
 
 use std::time::Duration;
 
@@ -36,7 +37,7 @@ pub struct RunCleanup {
     /// Whether the primary has reported the drill database. If so, its absence from later reports
     /// means that it was dropped.
     database_reported: bool,
-    /// Since when no resources have remained.
+    /// When cleanup first found nothing left. Reset if a resource appears again.
     clean_since: Option<Instant>,
     /// Describes the database that the primary had not yet dropped when cleanup last waited for it.
     pub pending_database: Option<String>,

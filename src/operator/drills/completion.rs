@@ -4,8 +4,8 @@
 //! fault, and `proved_at` the end of the last run that passed or failed.
 //!
 //! The order is fixed: read the measurements, clean up, save the report, write the final status,
-//! and remove the finalizer. Other drills wait only until the cleanup has finished, because each
-//! drill has its own hash chain of signed reports.
+//! and remove the finalizer. The next drill can start right after the cleanup. It need not wait for
+//! the report, because each drill has its own chain of signed reports.
 
 use std::time::Duration;
 

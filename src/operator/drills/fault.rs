@@ -1,10 +1,12 @@
 //! Injects the fault of a failover drill: kills the primary's pod, requests a switchover, or
 //! freezes instances. A drill is a chaos test of a store: one replicated PostgreSQL cluster.
 //!
-//! The drill's preconditions are checked once more, and the *victim* (the current primary) is
-//! recorded in the drill's status. Then exactly that fault is injected, or none at all. The CRD
-//! calls a switchover `HandOver` and the phase after the injection `Broken`. `StandStill` is the
-//! annotation value that requests a freeze.
+//! The injection has three steps: check the drill's preconditions again, record the current primary
+//! (the *victim*) in the drill's status, and inject the fault. If either of the first two steps
+//! fails, nothing is injected.
+//!
+//! In the API, `HandOver` is a switchover, `StandStill` is a request to freeze instances, and
+//! `Broken` is the drill's phase after the injection.
 
 use std::time::Duration;
 
@@ -42,15 +44,15 @@ enum FaultAction {
 }
 
 impl DrillRun {
-    /// Injects the fault if the preconditions still hold. Returns `Ok` without injecting if a
-    /// precondition is unmet and less than [`RETRY_TIMEOUT`] has passed since the injection was
-    /// first blocked. In that case it reports the blockers and sleeps for [`RETRY_INTERVAL`];
-    /// `injected_fault` stays unset, so the caller tries again.
+    /// Injects the fault and sets `injected_fault`, if the preconditions still hold.
     ///
-    /// Fails without injecting if it is still blocked after that timeout, the store would not
-    /// survive the fault, there is no pod or instance to act on, the drill was canceled, or a
-    /// preceding API call fails. Also fails if the injecting call itself fails, in which case the
-    /// fault may have taken effect.
+    /// While a precondition is unmet, reports it, sleeps for [`RETRY_INTERVAL`] and returns `Ok`
+    /// with `injected_fault` unset. The caller then tries again.
+    ///
+    /// Fails without injecting if the preconditions stay unmet for [`RETRY_TIMEOUT`], the store
+    /// would not survive the fault, there is no pod or instance to act on, the drill was canceled,
+    /// or a preceding API call fails. Also fails if the injecting call itself fails, in which case
+    /// the fault may have taken effect.
     pub(super) async fn inject_fault(&mut self) -> Result<(), RunEnd> {
         let store = self.fetch_store().await?;
         let blockers = self.find_blockers(&store).await?;
@@ -93,8 +95,14 @@ impl DrillRun {
             self.injected_fault = None;
             return Err(end);
         }
-        let injected = match action {
-            FaultAction::KillPod(uid) => self.kill_pod(&store, &victim, &uid).await,
+        let result = match action {
+            FaultAction::KillPod(uid) => {
+                let pod_existed = self.kill_pod(&store, &victim, &uid).await;
+                if matches!(pod_existed, Ok(false)) {
+                    return Err(self.abort_injection("the primary pod had already been deleted"));
+                }
+                pod_existed.map(|_| ())
+            }
             FaultAction::Switchover(candidate) => {
                 self.switchover_term = store.status.as_ref().and_then(|s| s.term);
                 self.request_switchover(&store, &candidate).await
@@ -103,13 +111,7 @@ impl DrillRun {
                 self.freeze_instances(&store, instances, duration).await
             }
         };
-        match injected {
-            Ok(true) => {}
-            Ok(false) => {
-                return Err(self.abort_injection("the primary pod had already been deleted"));
-            }
-            Err(error) => return Err(RunEnd::MeasurementFailed(context::format_error(&error))),
-        }
+        result.map_err(|error| RunEnd::MeasurementFailed(context::format_error(&error)))?;
         tracing::info!(instance = victim, fault = ?kind, "injected fault");
         let owned = OwnedObjects::new(&self.drills.ctx, &store, "store", labels::STORE);
         let note = format!(
@@ -208,14 +210,13 @@ impl DrillRun {
     }
 
     /// Annotates the store so that the instances suspend their PostgreSQL processes. They resume
-    /// after `duration`, or when the run withdraws its annotation. Returns `true` on success, to
-    /// match `kill_pod`.
+    /// after `duration`, or when the run withdraws its annotation.
     async fn freeze_instances(
         &self,
         store: &PrivacyDataStore,
         instances: Vec<String>,
         duration: Duration,
-    ) -> anyhow::Result<bool> {
+    ) -> anyhow::Result<()> {
         let run = self.name.clone().unwrap_or_default();
         let request = StandStill {
             drill: self.drill().name_any(),
@@ -232,8 +233,7 @@ impl DrillRun {
             PatchTarget::Annotations,
             patch,
         )
-        .await?;
-        Ok(true)
+        .await
     }
 
     /// Withdraws the switchover request once an election has taken place. If the candidate lost,
@@ -263,13 +263,12 @@ impl DrillRun {
         }
     }
 
-    /// Requests a switchover, as `kubectl domicile promote` does. Returns `true` on success, to
-    /// match `kill_pod`.
+    /// Requests a switchover, as `kubectl domicile promote` does.
     async fn request_switchover(
         &self,
         store: &PrivacyDataStore,
         candidate: &str,
-    ) -> anyhow::Result<bool> {
+    ) -> anyhow::Result<()> {
         let run = self.name.clone().unwrap_or_default();
         let patch = json!({ "metadata": { "annotations": { labels::PROMOTE: candidate } } });
         cleanup::apply_to_store(
@@ -279,7 +278,6 @@ impl DrillRun {
             PatchTarget::Annotations,
             patch,
         )
-        .await?;
-        Ok(true)
+        .await
     }
 }

@@ -144,9 +144,11 @@ pub fn plan(snapshot: &ClusterSnapshot, now: Timestamp) -> Vec<TopologyWrite> {
 
 /// Counts the policies, stores and workflows that use a Region.
 ///
-/// An unused policy does not count, so that it and the Region can be deleted in either order. A
-/// policy that permits the Region only by jurisdiction counts only if a backup bucket may be there,
-/// because buckets are not counted otherwise.
+/// A policy counts if it is in use and names the Region. Unused policies are ignored, so that a
+/// policy and its Region can be deleted in either order.
+///
+/// Backup buckets are not counted directly. Instead, if the Region can have buckets, a policy in
+/// use also counts if it permits backups there by jurisdiction.
 fn count_region_users(region: &Region, snapshot: &ClusterSnapshot) -> usize {
     let name = &region.name_any();
     let policies = snapshot.policies.iter().filter(|p| {

@@ -4,9 +4,9 @@
 //! requests).
 //!
 //! An *omission* (a table or other part of a target that no rule covers) makes the condition false
-//! unless the spec accepts it. Findings that are only advice never do. Rules that cannot work are
-//! reported by `targets` instead. Messages contain only the object names that the workers reported.
-//! This module does no I/O.
+//! unless the spec accepts it. Advisory findings do not affect it. The `targets` module reports
+//! rules that cannot work. Messages contain only the object names that the workers reported. This
+//! module does no I/O.
 
 use super::observe::ObservedState;
 use domicile_api::conditions::{self, ConditionDraft, reasons};

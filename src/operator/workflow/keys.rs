@@ -5,9 +5,10 @@
 //! A request's identifiers are readable only while the key of its submission day exists. Destroying
 //! that key therefore erases them from every standby, WAL segment and backup of the ledger at once.
 //!
-//! This module does no I/O. It never replaces keys that the ledger's requests were encrypted with:
-//! an administrator must learn of the loss, and a new hash key would not match the data subjects
-//! that the ledger records as erased. [`super::lost_keys`] handles recovery from a loss.
+//! This module does no I/O. It never replaces a lost key that the ledger depends on, for two
+//! reasons. An administrator must learn of the loss. And a new hash key would not recognize the
+//! data subjects that the ledger records as erased. [`super::lost_keys`] handles recovery from a
+//! loss.
 
 use jiff::civil::Date;
 use jiff::tz::TimeZone;

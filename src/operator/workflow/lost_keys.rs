@@ -1,10 +1,10 @@
 //! Reports that a `RightsWorkflow` has lost keys that encrypt its stored privacy requests, and
 //! plans new keys once an administrator accepts the loss. The administrator does so by annotating
-//! the workflow with a confirmation code. The ledger is the database of requests.
+//! the workflow with a confirmation code.
 //!
-//! The gateways (the requests API) stop first, because they still encrypt with the old keys.
-//! Requests that were submitted until then (by the ledger's clock) and encrypted with a lost key
-//! are unreadable, and the workers close them.
+//! The gateways (the requests API) stop before the new keys are created, because they still encrypt
+//! with the old ones. The time of the loss is then taken from the clock of the ledger (the database
+//! of requests). Earlier requests that used a lost key are unreadable, and the workers close them.
 //!
 //! This module does no I/O. It never accepts a loss automatically, never applies an earlier
 //! confirmation code to a later loss, and never changes a valid key.

@@ -2,8 +2,8 @@
 //! records Kubernetes events for changes of its conditions.
 //!
 //! An unchanged status is not written, and changes that only affect the counters of open requests
-//! (the backlog) are written at most twice a minute. Neither a failing workflow nor a busy ledger
-//! (database of requests) therefore adds load on the API server.
+//! (the backlog) are written at most twice a minute. This limits the load on the API server from a
+//! workflow that keeps failing or has many requests.
 
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;

@@ -6,8 +6,9 @@
 //! (the requests API) in some region and workers in each pool's region, and that every target
 //! (system to erase from) has a worker pool that may access it.
 //!
-//! Validation does no I/O. A workflow that requests even one forbidden region gets no *new* object
-//! anywhere until the spec is fixed, but its existing compliant pods keep running.
+//! Validation does no I/O. If the spec requests any forbidden region, the operator stops creating
+//! objects for the workflow in all regions until the spec is fixed. Existing pods in permitted
+//! regions keep running.
 
 use kube::ResourceExt;
 use std::collections::{BTreeMap, BTreeSet};

@@ -2,8 +2,8 @@
 //! operator's test of the bucket. The bucket is *resident* if it is verified to be in the Region
 //! (the geographic location) that the spec declares, and is not replicated.
 //!
-//! An unreachable bucket keeps its last observed location. Otherwise an outage would make every
-//! PostgreSQL instance give up its position in the WAL archive. Performs no I/O.
+//! While a bucket is unreachable, its last observed Region still counts. Otherwise an outage would
+//! make every PostgreSQL instance give up its position in the WAL archive. Performs no I/O.
 
 use domicile_api::backup_location::BucketSeen;
 use domicile_api::conditions::{self, ConditionDraft, reasons};

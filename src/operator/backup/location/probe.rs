@@ -151,9 +151,11 @@ fn check_endpoint_allowed(
     )
 }
 
-/// Probes the bucket. A bucket with Object Lock gets the write test only if the location, its
-/// Region or its Secrets differ from the last probe (`inputs_changed`), because the test leaves an
-/// object version behind.
+/// Probes the bucket. `inputs_changed` is whether the location, its Region or its Secrets changed
+/// since the last probe.
+///
+/// With Object Lock, each write test leaves an object version behind. Such a bucket gets the write
+/// test only if `inputs_changed` is set.
 pub async fn probe_bucket(request: &ProbeRequest, inputs_changed: bool) -> ProbeResult {
     let credentials = match &request.credentials {
         Ok(credentials) => credentials,

@@ -1,6 +1,6 @@
-//! Caches, for the backup controller, the listing of the bucket directory of a store (a PostgreSQL
-//! cluster) between reconciles, and deletes expired backup objects. The directory has one
-//! subdirectory for each lineage: one unforked WAL history with its base backups.
+//! Caches the listing of a store's backup directory between reconciles, and deletes expired backup
+//! objects. A store is a PostgreSQL cluster. The directory has one subdirectory for each lineage:
+//! one unforked WAL history with its base backups.
 //!
 //! The whole directory is listed once an hour, after a base backup completes, and when the
 //! encryption keys change. In between, only new WAL objects are listed. Listings are summarized
@@ -53,7 +53,7 @@ pub struct BackupCatalog {
     pub key_escrow: KeyEscrow,
     /// The available keys at the last full listing, and whether a user had then asked to discard
     /// the backups that cannot be decrypted (`InventoryParams::forget`).
-    listed_with: Option<(AvailableKeys, bool)>,
+    last_list_inputs: Option<(AvailableKeys, bool)>,
     /// WAL segment size in bytes, by lineage directory.
     segment_sizes: BTreeMap<String, u64>,
     /// Manifests of completed base backups, by object name.
@@ -93,8 +93,8 @@ impl BackupCatalog {
         }
     }
 
-    /// Updates the cache as far as is due. Returns whether it did a full listing, which is what
-    /// determines the expired objects.
+    /// Lists the whole directory or only the new WAL, if either is due. Returns `true` after a full
+    /// listing. Only a full listing finds expired objects.
     ///
     /// Fails if the bucket is unreachable or a metadata object is corrupt.
     pub async fn refresh(
@@ -107,7 +107,7 @@ impl BackupCatalog {
         let due = |at: Option<Instant>, after| at.is_none_or(|at| at.elapsed() >= after);
         let list_inputs = Some((params.keys.clone(), params.forget));
         let mut full_list = backup_completed
-            || self.listed_with != list_inputs
+            || self.last_list_inputs != list_inputs
             || due(self.last_full_list, self.relist_interval());
         if !full_list && due(self.last_wal_poll, WAL_POLL_INTERVAL) {
             full_list = self.poll_new_wal(bucket).await?;
@@ -115,7 +115,7 @@ impl BackupCatalog {
         }
         if full_list {
             self.list_all(bucket, params, now).await?;
-            self.listed_with = list_inputs;
+            self.last_list_inputs = list_inputs;
             (self.last_full_list, self.last_wal_poll) =
                 (Some(Instant::now()), Some(Instant::now()));
         }

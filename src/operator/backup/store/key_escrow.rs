@@ -2,11 +2,13 @@
 //! and deletes them when they expire. The copies (the *escrow*) are encrypted for an
 //! administrator's public key, `spec.backup.recoveryRecipient`.
 //!
-//! The escrow holds the backup keys, and the keys of the workflows (which process privacy requests)
-//! whose ledger (their database of requests) is in the store. After the loss of the Kubernetes
-//! cluster, they allow an administrator to decrypt the backups and execute the privacy requests in
-//! them. Each key is uploaded before anything that it decrypts. A key is never deleted because its
-//! Secret was lost, since that is when the escrowed copy is needed.
+//! The escrow holds the store's backup keys. It also holds the keys of each workflow
+//! (`RightsWorkflow`) whose ledger, the database of privacy requests, is in the store. If the
+//! Kubernetes cluster is lost, an administrator needs these keys to decrypt the backups and execute
+//! the requests in them.
+//!
+//! Each key is uploaded before anything that it decrypts. Losing a Secret does not delete the
+//! escrowed copies of its keys, because that is when they are needed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -141,8 +143,8 @@ impl KeyEscrow {
         Ok(())
     }
 
-    /// Deletes the escrowed keys that no object written since `oldest` needs, and the request keys
-    /// that their workflow has destroyed.
+    /// Deletes the escrowed daily keys that a workflow has destroyed, and those that only backups
+    /// from before `oldest` need. `oldest` is the upload time of the oldest retained backup object.
     pub async fn expire(
         &mut self,
         bucket: &BackupBucket,

@@ -1,11 +1,12 @@
-//! The operator's part in bootstrapping a new store (a PostgreSQL cluster) from the backups of a
-//! source store: writes the Secret `STORE-restore`, which configures the restore container of the
-//! first pod, and reads that container's result.
+//! Prepares and monitors the restore of a new store (a PostgreSQL cluster) from the backups of a
+//! *source* store. A container in the new store's first pod runs the restore. This module
+//! configures that container through the Secret `STORE-restore`, and reads its result.
 //!
-//! The Secret also carries the entries of the erasure journal (the erasures that a restore
-//! re-applies) that are not in the bucket yet. If a workflow (which executes erasure requests)
-//! erases from the source store, the restore does not start until a workflow lists the new store as
-//! a target too. Otherwise later erasure requests would miss the restored data.
+//! Erased personal data must stay erased, so the restore re-applies past erasures from the *erasure
+//! journal* in the bucket. The Secret carries the journal entries that are not uploaded yet.
+//!
+//! Future erasures must reach the restored data too. If a `RightsWorkflow` erases from the source
+//! store, the restore waits until some workflow is configured to erase from the new store.
 
 use domicile_api::conditions::reasons;
 use domicile_api::store_backup::{Restore, RestoreRecord};
@@ -68,8 +69,8 @@ pub struct ObservedRestore {
 
 /// Cancels a restore that no longer matches `spec.restore`, and returns the remaining objects.
 ///
-/// This must run first. The new restore may have to wait, and in the meantime the store would start
-/// from the outdated one.
+/// Call this before `prepare`. The updated restore may have to wait, and meanwhile a pod could
+/// start from the outdated Secret.
 pub async fn cancel_outdated(
     owned: &OwnedObjects<'_>,
     store: &PrivacyDataStore,
@@ -155,15 +156,15 @@ pub async fn prepare(
     observed: &ObservedRestore,
 ) -> anyhow::Result<Result<(), Problem>> {
     let namespace = owned.namespace();
-    if let Some(untargeted) = missing_target_problem(store, restore, workflows) {
-        return Ok(Err(untargeted));
+    if let Some(no_workflow) = missing_workflow_problem(store, restore, workflows) {
+        return Ok(Err(no_workflow));
     }
     let request = match RestoreRequest::new(restore, namespace, owned.name(), &store.spec.database)
     {
         Ok(request) => request,
         Err(error) => return Ok(Err(problem(reasons::INVALID, error.to_string()))),
     };
-    if let Some(message) = future_target_error(request.recovery_target, Timestamp::now()) {
+    if let Some(message) = future_recovery_target_error(request.recovery_target, Timestamp::now()) {
         return Ok(Err(problem(reasons::INVALID, message)));
     }
     let name = &restore.location_ref.name;
@@ -296,7 +297,7 @@ fn secret_value<'a>(secret: &'a Secret, name: &str) -> Option<&'a [u8]> {
 
 /// Returns an error message if the recovery target is in the future. Such a target would restore to
 /// the latest commit, possibly including the change that the user wants to undo.
-fn future_target_error(target: RecoveryTarget, now: Timestamp) -> Option<String> {
+fn future_recovery_target_error(target: RecoveryTarget, now: Timestamp) -> Option<String> {
     let RecoveryTarget::Time(at) = target else {
         return None;
     };
@@ -309,8 +310,8 @@ fn future_target_error(target: RecoveryTarget, now: Timestamp) -> Option<String>
     })
 }
 
-/// Returns a problem if a workflow targets the source store but no workflow targets the new store.
-fn missing_target_problem(
+/// Returns a problem if a workflow erases from the source store but none erases from the new store.
+fn missing_workflow_problem(
     store: &PrivacyDataStore,
     restore: &Restore,
     workflows: &[Arc<RightsWorkflow>],
@@ -318,16 +319,16 @@ fn missing_target_problem(
     let (namespace, name) = (store.namespace().unwrap_or_default(), store.name_any());
     let source = restore.store.split_once('/');
     let (source_namespace, source) = source.unwrap_or((&namespace, &restore.store));
-    let has_target = |workflow: &RightsWorkflow, in_namespace: &str, store: &str| {
+    let erases_from = |workflow: &RightsWorkflow, in_namespace: &str, store: &str| {
         workflow.namespace().as_deref() == Some(in_namespace)
             && !targets_for_store(workflow, store).is_empty()
     };
-    if workflows.iter().any(|w| has_target(w, &namespace, &name)) {
+    if workflows.iter().any(|w| erases_from(w, &namespace, &name)) {
         return None;
     }
     let mut source_workflows = workflows
         .iter()
-        .filter(|w| has_target(w, source_namespace, source));
+        .filter(|w| erases_from(w, source_namespace, source));
     let workflow = source_workflows.next()?.name_any();
     Some(problem(
         reasons::NOT_A_TARGET,
@@ -429,10 +430,16 @@ mod tests {
     fn rejects_recovery_target_in_the_future() {
         let now: Timestamp = "2026-11-22T09:41:00Z".parse().unwrap();
         let soon = now + SignedDuration::from_hours(8);
-        let message = future_target_error(RecoveryTarget::Time(soon), now).unwrap();
+        let message = future_recovery_target_error(RecoveryTarget::Time(soon), now).unwrap();
         assert!(message.contains("2026-11-22T09:41:00Z"), "{message}");
-        assert_eq!(future_target_error(RecoveryTarget::Time(now), now), None);
-        assert_eq!(future_target_error(RecoveryTarget::Latest, now), None);
+        assert_eq!(
+            future_recovery_target_error(RecoveryTarget::Time(now), now),
+            None
+        );
+        assert_eq!(
+            future_recovery_target_error(RecoveryTarget::Latest, now),
+            None
+        );
     }
 
     #[test]
@@ -476,7 +483,7 @@ mod tests {
                 .unwrap()
         };
         let is_blocked = |name: &str, from: &str, workflows: &[_]| {
-            missing_target_problem(&store(name), &restore(from), workflows).is_some()
+            missing_workflow_problem(&store(name), &restore(from), workflows).is_some()
         };
         assert!(is_blocked("new", "old", &workflow(&["old"])));
         assert!(is_blocked("new", "n/old", &workflow(&["old"])));

@@ -1,11 +1,14 @@
-//! Before a restore, reads from the store (PostgreSQL cluster) that made the backups those entries
-//! of its erasure journal that it has not uploaded to the bucket. The journal lists, encrypted, the
-//! data subjects' erasures that the restore must re-apply.
+//! Fetches the erasure journal entries that a restore needs but that are not in the backup bucket
+//! yet. The *erasure journal* is the encrypted list of data subjects' erasures, which a restore
+//! re-applies. The entries come from the *source* store: the PostgreSQL cluster that made the
+//! backups.
 //!
 //! A store keeps these entries in `domicile.erased` while its backups are disabled or its bucket is
 //! unreachable. The query runs as the database owner, which can read the entries but cannot decrypt
-//! them. If a source store with disabled backups does not respond, the restore waits instead of
-//! assuming that there are no entries.
+//! them.
+//!
+//! If the source store's backups are disabled, the bucket may lack entries. The restore then waits
+//! until that store responds.
 
 use std::time::Duration;
 

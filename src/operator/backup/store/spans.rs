@@ -1,10 +1,9 @@
 //! Computes the time ranges (*spans*) that point-in-time recovery can reach, from the base backups
 //! and the WAL archive in a backup bucket. Performs no I/O.
 //!
-//! A bucket listing has upload times, not commit times. If archiving was behind, the segments
-//! before a gap in the WAL were uploaded after the commits inside the gap were made, and a listing
-//! does not show whether that happened. A range before a gap therefore never ends at an upload
-//! time.
+//! A bucket listing shows when WAL was uploaded, not when its transactions committed. Archiving can
+//! lag, so the last segment before a gap in the WAL may have been uploaded after commits that are
+//! lost in the gap. Its upload time is therefore never used as the end of a span.
 
 use domicile_backup::base_backup::BaseBackup;
 use domicile_backup::wal_summary::WalSummary;

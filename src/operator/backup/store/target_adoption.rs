@@ -1,12 +1,14 @@
-//! Holds back the restore of a new store (PostgreSQL cluster) until every workflow that erases from
-//! it has adopted it. A workflow is a `RightsWorkflow`, which processes privacy requests. It has
-//! *adopted* the store as a target once its worker pods have loaded that target, and no request
-//! completes without it.
+//! Delays the restore of a new store (a PostgreSQL cluster) until erasure requests are certain to
+//! reach it. The restore re-applies only past erasures. Later ones are executed by the worker pods
+//! of a workflow (a `RightsWorkflow`), so the workers must know the store first.
 //!
-//! The restore replays earlier erasures from the erasure journal in the backups. Any request that
-//! completes later must be executed on the new store by the workers, so they need to know the store
-//! first. The restore does not wait for a workflow that cannot complete any request, such as one
-//! whose ledger (its database of requests) was lost with the store that made the backups.
+//! A workflow's *targets* are the systems that it erases from. It has *adopted* a target once its
+//! ledger (the database of requests) requires every request to run there. The restore waits for
+//! each workflow that lists the new store as a target.
+//!
+//! A workflow that has no workers, or whose ledger is unavailable, cannot complete requests. The
+//! restore does not wait for its ledger, which may have been lost with the store that made the
+//! backups.
 
 use std::collections::BTreeSet;
 

@@ -1,11 +1,13 @@
-//! Plans the ValidatingAdmissionPolicyBindings that enforce data residency: in a namespace whose
-//! label names a `ResidencyPolicy` (the regions in which data may be kept), the API server then
-//! binds pods only to nodes that the policy permits.
+//! Plans the ValidatingAdmissionPolicyBindings that enforce data residency. A namespace's label can
+//! name a `ResidencyPolicy` (the regions in which data may be kept). The API server then lets that
+//! namespace's pods be scheduled only to nodes that the ResidencyPolicy permits.
 //!
-//! The admission policies are installed with Domicile, but the operator manages one binding per
-//! ResidencyPolicy. Planning is pure and fails closed: a namespace whose policy has no binding is
-//! matched by the catch-all binding for unknown policies, which excludes a policy only after that
-//! policy's own binding has been observed.
+//! Two ValidatingAdmissionPolicies are installed with Domicile. The operator manages their
+//! bindings: one per ResidencyPolicy, and a *catch-all* that rejects all pods in namespaces that
+//! name an unknown ResidencyPolicy.
+//!
+//! Planning is pure and fails closed. An enforced ResidencyPolicy stays under the catch-all until
+//! its own binding has been observed.
 
 use k8s_openapi::api::admissionregistration::v1::{
     MatchResources, ParamRef, ValidatingAdmissionPolicyBinding,
@@ -21,7 +23,8 @@ use domicile_api::conditions::{self, ConditionDraft, reasons};
 use domicile_api::labels;
 use domicile_rules::residency::binding::MAX_PUBLISHED_NODES;
 
-/// The admission policy that checks pod bindings against the status of a ResidencyPolicy.
+/// The admission policy that checks a pod's assignment to a node (a pod `Binding`) against the
+/// status of a ResidencyPolicy.
 pub const POD_BINDING_POLICY: &str = "domicile-binding";
 /// The admission policy that rejects all pods in a namespace that names a nonexistent
 /// ResidencyPolicy.

@@ -36,13 +36,13 @@ pub(super) struct PollState {
     last_reported: Option<(Instant, Backlog)>,
     /// The targets that were failing for some requests at the previous read.
     partially_failing: BTreeSet<String>,
-    /// The workflow's generation, and when it was first observed.
+    /// The generation of the latest spec change, and when that change was observed.
     generation: Option<(i64, Instant)>,
 }
 
 impl PollState {
-    /// Records the workflow's generation. On first sight, a generation that the status already
-    /// reflects (`in_status`) does not count as a change.
+    /// Starts a period of fast polling if the workflow's generation changed. With no generation
+    /// recorded yet, it counts as changed unless the workflow's status reflects it (`in_status`).
     pub(super) fn observe_generation(&mut self, generation: i64, in_status: bool, now: Instant) {
         let changed = match self.generation {
             Some((previous, _)) => previous != generation,

@@ -30,8 +30,8 @@ pub(super) struct ChildOptions<'a> {
     /// Whether gateways and desks reject new requests. They still accept the calls that complete
     /// open ones.
     pub(super) draining: bool,
-    /// The names of the pods that keep running although the residency policy forbids their
-    /// location, or their location is unverified.
+    /// The pods that must keep running for now, by name: those in a forbidden location during the
+    /// grace period, and those whose location is unverified.
     pub(super) spared_pods: &'a BTreeSet<String>,
 }
 
@@ -146,7 +146,7 @@ fn delete_obsolete(
         .iter()
         .map(|(kind, object)| (*kind, object.name_any()))
         .collect();
-    let spared_deployments = owning_deployments(observed, spared_pods);
+    let spared_deployments = deployments_of_spared_pods(observed, spared_pods);
     let is_tolerated =
         |name: &String| !validated.problems.is_empty() && spared_deployments.contains(name);
     for ((kind, name), existing) in &observed.children {
@@ -205,7 +205,7 @@ fn delete_obsolete(
 
 /// Returns the Deployments that own `spared_pods` and are still in the workflow's spec. They keep
 /// running while a deleted Region or a changed policy leaves them no permitted location.
-fn owning_deployments(
+fn deployments_of_spared_pods(
     observed: &ObservedState,
     spared_pods: &BTreeSet<String>,
 ) -> BTreeSet<String> {

@@ -12,8 +12,8 @@ use crate::workflow::observe::ObservedState;
 use crate::workflow::step::{Frontend, Step};
 use domicile_api::labels;
 
-/// Returns whether requests were open according to the latest available information. Some requests
-/// need a manual decision, which is submitted through the gateway.
+/// Returns whether any request is open, according to the last ledger read or else the status. The
+/// gateway must keep running while one is, because manual decisions are submitted through it.
 pub(super) fn has_open_requests(observed: &ObservedState) -> bool {
     match observed.ledger.summary() {
         Some(summary) => summary.open > 0,

@@ -1,6 +1,6 @@
 //! Plans the immediate deletion ("fencing") of the pods of a `RightsWorkflow` that run on nodes
-//! that its residency policy forbids. A violation that a change to the policy or to a `Region`
-//! caused gets the residency grace period (`--residency-grace`) first.
+//! that its residency policy forbids. If a change to the policy or to a `Region` caused the
+//! violation, the pod first gets a grace period (`--residency-grace`).
 
 use jiff::Timestamp;
 use kube::ResourceExt;

@@ -61,12 +61,12 @@ pub fn observe_pools(
     observed.collect()
 }
 
-/// Raises the minimum of some pools to one worker while omissions (personal data that no erasure
-/// rule covers) block requests.
+/// Keeps a worker running while *omissions* (personal data that no erasure rule covers) block
+/// requests. Only a worker can detect that an omission was covered or accepted.
 ///
-/// Only a worker can detect that an omission was covered or accepted, so one must keep running even
-/// if no step is due. It runs in each of `omission_regions`, or in the first pool if none of these
-/// regions has a pool. `None` means that no request is blocked.
+/// Returns the pools, with a minimum of at least one worker in each of `omission_regions`. If none
+/// of these regions has a pool, the first pool gets that minimum. `None` means that no request is
+/// blocked, and leaves the pools unchanged.
 #[must_use]
 pub fn with_omission_watchers(
     observed: &[ObservedPool],
