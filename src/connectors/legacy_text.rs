@@ -76,9 +76,9 @@ pub fn gridfs_chunks(name: &str, bucket: &str) -> String {
     )
 }
 
-/// NATS: the server refused to list the streams. `error` is the current message, which identifies
-/// the earlier one.
-pub fn unlisted_streams(stream: &str, error: &str) -> String {
+/// NATS: the server refused to list the streams. `error` is the error message of this release. The
+/// earlier wording of the cause is derived from it.
+pub fn stream_listing_refused(stream: &str, error: &str) -> String {
     let cause = if error.contains("_INBOX.>") {
         "the server doesn't let the URL's user hear answers: allow it to subscribe to _INBOX.>"
             .to_owned()

@@ -264,7 +264,7 @@ impl MongoDbConnector {
             } else {
                 client.oplog_window_days(&self.limits).await?
             };
-            self.absent_presence(&topology, confirmed_secondaries, oplog_days)
+            self.probe_result_without_data(&topology, confirmed_secondaries, oplog_days)
         };
         let results = states.into_iter().map(|state| {
             let is_present = state?.counts.iter().any(|count| *count > 0);
@@ -279,7 +279,7 @@ impl MongoDbConnector {
 
     /// Builds the probe result for a data subject without matching documents, including the time by
     /// which the residue is gone.
-    fn absent_presence(
+    fn probe_result_without_data(
         &self,
         topology: &Topology,
         confirmed_secondaries: usize,

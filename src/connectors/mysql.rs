@@ -6,8 +6,8 @@
 //! [`catalog`] reads the table definitions, [`rules`] resolves the workflow's rules against them,
 //! [`row_query`] finds candidate rows, and [`columns`] decides which of them match.
 //!
-//! The server's comparison never decides whether two values are equal. A connection in an uncertain
-//! state is never reused.
+//! MySQL compares leniently (`Ada` equals `ada`), so the connector itself decides whether two
+//! values are equal. A connection in an uncertain state is never reused.
 
 mod binlog;
 mod catalog;
@@ -109,8 +109,8 @@ impl MySqlConnector {
         }
     }
 
-    /// Returns the data subjects whose identifiers are usable, and one optional result per input,
-    /// in which the others already have their error.
+    /// Returns the data subjects whose identifiers are usable, and a result slot for every input.
+    /// The slot of an unusable one already holds its error.
     fn partition_subjects<'a, T>(
         &self,
         subjects: &'a [Subject<'a>],
@@ -135,8 +135,8 @@ impl MySqlConnector {
         Ok((result.map_err(ConnectorError::for_batch)?, false))
     }
 
-    /// Rolls back after an error, and caches the connection if it is still usable. Returns whether
-    /// to retry the operation at once.
+    /// Caches the connection if it is still usable, rolling back first if there was an error.
+    /// Returns whether to retry the operation at once.
     ///
     /// A retry is due if a reused connection was lost, for example by a server restart. There is no
     /// retry after a timeout, or if the erasure may have been applied: the second attempt would

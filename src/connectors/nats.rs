@@ -30,7 +30,7 @@ use tokio::sync::Mutex;
 
 use self::connection::NatsConnection;
 use self::jetstream::EraseCounts;
-use self::stream::{StreamInfo, StreamRemnants};
+use self::stream::{ResidueState, StreamInfo};
 use self::subjects::{SubjectFilters, SubjectTemplates, matches};
 use domicile_erasure::connector::{
     Connector, ConnectorLimits, Presence, Residue, Subject, SubjectResults, declared_residue,
@@ -107,8 +107,8 @@ impl NatsConnector {
             };
             match connection.stream_info().await {
                 Ok(stream) => {
-                    self.check_subjects(&stream)?;
-                    stream.check_current()?;
+                    self.ensure_templates_fit_stream(&stream)?;
+                    stream.ensure_mirror_connected()?;
                     return Ok((connection, stream));
                 }
                 // The server may have restarted since the last use.
@@ -120,7 +120,7 @@ impl NatsConnector {
 
     /// Fails if a rule's subject cannot occur in the stream, because every data subject would then
     /// appear to be erased.
-    fn check_subjects(&self, stream: &StreamInfo) -> Result<(), TargetError> {
+    fn ensure_templates_fit_stream(&self, stream: &StreamInfo) -> Result<(), TargetError> {
         let Some(stream_subjects) = stream.stored_subjects() else {
             return Ok(());
         };
@@ -286,13 +286,13 @@ impl NatsConnector {
             if present? {
                 return Ok(Presence::Present);
             }
-            self.absent_presence(&stream, erased.get(index))
+            self.probe_result_without_data(&stream, erased.get(index))
         });
         Ok(results.collect())
     }
 
     /// Builds the probe result for a data subject without matching messages.
-    fn absent_presence(
+    fn probe_result_without_data(
         &self,
         stream: &StreamInfo,
         erased: Option<&Evidence>,
@@ -317,21 +317,21 @@ impl NatsConnector {
             let replicas = json!({"haveIt": total - lagging, "awayOrBehind": lagging});
             evidence_fields.insert("replicas".into(), replicas);
         }
-        let residue_until = match stream.remnants(elapsed) {
-            StreamRemnants::Unknown => {
+        let residue_until = match stream.residue_state(elapsed) {
+            ResidueState::Unknown => {
                 let message = "failed to verify the erasure: the time of the erasure was not recorded. The stream's files, replicas or \
                  sources may still hold the erased messages, so the erasure must be repeated";
                 return Err(TargetError::new(FailureReason::Protocol, message));
             }
-            StreamRemnants::MayReappear(again) => {
+            ResidueState::MayReappear(again) => {
                 let evidence = Evidence(evidence_fields);
                 return Ok(Presence::NotDurable {
                     evidence,
                     retry_after: again,
                 });
             }
-            StreamRemnants::Nothing => None,
-            StreamRemnants::Unserved => {
+            ResidueState::Nothing => None,
+            ResidueState::Unserved => {
                 Some(residue_or_default(self.residue, &mut evidence_fields).expires_at(now))
             }
         };

@@ -119,8 +119,8 @@ impl OpenSearchConnector {
         Ok(all_indices)
     }
 
-    /// Builds the queries for the data subjects with usable identifiers. Also returns one optional
-    /// failure per input subject.
+    /// Builds the queries for the data subjects with usable identifiers. The second list has one
+    /// entry per input: the error if its identifiers are unusable, and otherwise `None`.
     fn prepare_batch(
         &self,
         all_indices: &[ResolvedIndices],
@@ -255,7 +255,7 @@ impl OpenSearchConnector {
         let (mut batch, failures) = self.prepare_batch(&all_indices, subjects);
         self.count_documents(&client, &all_indices, &mut batch)
             .await?;
-        let absent = self.absent_presence(&all_indices);
+        let absent = self.probe_result_without_data(&all_indices);
         Ok(collect_results(batch, failures, |counts| {
             if counts.iter().any(|count| *count > 0) {
                 Presence::Present
@@ -266,7 +266,7 @@ impl OpenSearchConnector {
     }
 
     /// Returns the probe result for a data subject without matching documents.
-    fn absent_presence(&self, all_indices: &[ResolvedIndices]) -> Presence {
+    fn probe_result_without_data(&self, all_indices: &[ResolvedIndices]) -> Presence {
         let now = Timestamp::now();
         let shards = if all_indices
             .iter()

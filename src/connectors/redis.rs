@@ -2,19 +2,20 @@
 //! keys. The target (the configured server) lists key templates, such as `session:{customerId}:*`.
 //! Keys are addressed by name, or found by scanning the keyspace.
 //!
-//! A key that was deleted from memory can reappear from a persistence file or a replica, so a probe
-//! (the read that verifies an erasure) also evaluates the server's `INFO` (see [`remnants`]). The
-//! connector only talks to the primary, and leaves file rewrites to a server that performs them by
-//! itself.
+//! A deleted key can reappear from a persistence file or a replica. The probe (the read that
+//! verifies an erasure) therefore also checks their state in `INFO`: see [`residue_state`]. Each
+//! erasure saves the server's counters for this check in its evidence, the JSON record that is
+//! stored with the request.
 //!
-//! Evidence is the JSON record of an operation, which is stored with the request.
+//! The connector talks only to the primary, and never requests a rewrite of the append-only file.
+//! It requests a snapshot (`BGSAVE`) only when the server's own snapshot is overdue.
 
 mod checks;
 mod connection;
 mod error;
 mod export;
 mod keyspace;
-mod remnants;
+mod residue_state;
 mod server_info;
 mod values;
 
@@ -31,7 +32,7 @@ use tracing::debug;
 use self::connection::Connection;
 use self::error::classify_error;
 use self::keyspace::{KeyCounts, KeyOperation, SubjectKeys};
-use self::remnants::{ErasureCheckpoint, KeyRemnants, assess_remnants};
+use self::residue_state::{ErasureCheckpoint, ResidueState, assess_residue};
 use self::server_info::ServerInfo;
 use crate::templates::{IdentifierGuard, Template, expand_templates};
 use domicile_erasure::connector::{
@@ -88,8 +89,8 @@ impl RedisConnector {
         })
     }
 
-    /// Expands the templates for the data subjects with usable identifiers. Also returns one
-    /// optional failure per input subject.
+    /// Expands the templates for the data subjects with usable identifiers. The second list has one
+    /// entry per input: the error if its identifiers are unusable, and otherwise `None`.
     fn prepare_batch(
         &self,
         subjects: &[Subject<'_>],
@@ -232,7 +233,7 @@ impl RedisConnector {
                 return Ok(Presence::Present);
             }
             let (presence, snapshot_overdue) =
-                self.absent_presence(&server, erased.get(member.position), fsync_always)?;
+                self.probe_result_without_data(&server, erased.get(member.position), fsync_always)?;
             any_overdue |= snapshot_overdue;
             Ok(presence)
         });
@@ -244,9 +245,9 @@ impl RedisConnector {
         Ok(results)
     }
 
-    /// Returns the probe result for a data subject without keys in memory, and whether the snapshot
-    /// that would remove the keys from disk is overdue.
-    fn absent_presence(
+    /// Returns the probe result for a data subject who has no keys in memory. The `bool` is true if
+    /// the snapshot that would remove the keys from disk is overdue.
+    fn probe_result_without_data(
         &self,
         server: &ServerInfo,
         erased: Option<&Evidence>,
@@ -267,16 +268,16 @@ impl RedisConnector {
             );
         }
         let checkpoint = erased.and_then(ErasureCheckpoint::from_evidence);
-        let remnants = assess_remnants(server, checkpoint.as_ref(), fsync_always);
+        let residue_state = assess_residue(server, checkpoint.as_ref(), fsync_always);
         let mut details = Map::new();
         details.insert("readFrom".into(), json!("primary"));
         details.insert("readAt".into(), json!(server.time));
         if let Some(checkpoint) = &checkpoint {
             details.insert(
                 "disk".into(),
-                json!(remnants::describe_disk_state(server, checkpoint)),
+                json!(residue_state::describe_disk_state(server, checkpoint)),
             );
-            let lagging = remnants::lagging_replica_count(server, checkpoint);
+            let lagging = residue_state::lagging_replica_count(server, checkpoint);
             if lagging > 0 || !server.replica_offsets.is_empty() {
                 let caught_up = server.replicas_at_offset(checkpoint.counted.written);
                 // `haveIt` counts the replicas that applied the erasure, `awayOrBehind` the others.
@@ -284,13 +285,13 @@ impl RedisConnector {
                 details.insert("replicas".into(), replicas);
             }
         }
-        let residue_until = match remnants {
-            KeyRemnants::Unknown => {
+        let residue_until = match residue_state {
+            ResidueState::Unknown => {
                 return repeat_erasure(
                     "the Redis server's persistence files or replicas may predate the erasure",
                 );
             }
-            KeyRemnants::MayReappear {
+            ResidueState::MayReappear {
                 recheck_after,
                 snapshot_overdue,
             } => {
@@ -303,8 +304,8 @@ impl RedisConnector {
                     snapshot_overdue,
                 ));
             }
-            KeyRemnants::Nothing => None,
-            KeyRemnants::Files => {
+            ResidueState::Nothing => None,
+            ResidueState::Files => {
                 Some(residue_or_default(self.residue, &mut details).expires_at(server.time))
             }
         };
@@ -318,14 +319,14 @@ impl RedisConnector {
         ))
     }
 
-    /// Requests an overdue snapshot with `BGSAVE`. Requests are rate limited because they fork the
-    /// server, and are sent only as a dedicated ACL user. The next probe shows whether the snapshot
-    /// was written.
+    /// Requests an overdue snapshot with `BGSAVE`, if the URL names an ACL user. Requests are rate
+    /// limited because they fork the server. The next probe shows whether the snapshot was written.
     async fn request_snapshot(&self, connection: &mut Connection) {
         let mut requested_at = self.snapshot_requested_at.lock().await;
         if connection.has_acl_user
-            && requested_at
-                .is_none_or(|requested_at| requested_at.elapsed() >= remnants::MAX_RECHECK_DELAY)
+            && requested_at.is_none_or(|requested_at| {
+                requested_at.elapsed() >= residue_state::MAX_RECHECK_DELAY
+            })
         {
             *requested_at = Some(Instant::now());
             let mut save = redis::cmd("BGSAVE");

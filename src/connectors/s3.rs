@@ -91,8 +91,8 @@ impl S3Connector {
         open_bucket(&self.config, &self.credentials, cache, &self.limits).await
     }
 
-    /// Expands the templates for the data subjects with usable identifiers. Also returns one
-    /// optional failure per input subject.
+    /// Expands the templates for the data subjects with usable identifiers. The second list has one
+    /// entry per input: the error if its identifiers are unusable, and otherwise `None`.
     fn prepare_batch(
         &self,
         subjects: &[Subject<'_>],

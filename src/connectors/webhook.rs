@@ -1,9 +1,13 @@
-//! The webhook connector, with which a worker asks an HTTP service to erase, verify (probe) or
-//! export a data subject's data. The contract is documented in docs/targets/webhook.md.
+//! The webhook connector, with which a worker erases and exports a data subject's data by calling a
+//! user's HTTP service. A probe is the call that verifies an erasure. The contract is documented in
+//! docs/targets/webhook.md.
 //!
-//! A data subject counts as erased only if the service confirms it under an ID that is unique to
-//! the message. Only the identifiers that the service's configuration lists are sent, and never in
-//! a URL.
+//! A message is one signed HTTP request about one or more data subjects. It gives each of them an
+//! ID that no other message uses. A data subject counts as erased only if the service confirms it
+//! for that ID.
+//!
+//! A message carries only the identifiers (such as an email address) that the target lists in
+//! `identifiers`. They are never put in a URL.
 
 mod client;
 mod export;
@@ -175,17 +179,18 @@ impl WebhookConnector {
         let presences = results.into_iter().map(|entry| {
             let entry = entry?;
             Ok(match entry.state {
-                ProbeState::Gone => self.absent_presence(entry.until, now),
+                ProbeState::Gone => self.probe_result_without_data(entry.until, now),
                 ProbeState::StillThere => Presence::Present,
             })
         });
         Ok(presences.collect())
     }
 
-    /// Returns the probe result for a data subject whom the service reports as gone. `until` is
-    /// when the data leaves the service's backups. A time in the past means that no backup retains
-    /// it.
-    fn absent_presence(&self, until: Option<Timestamp>, now: Timestamp) -> Presence {
+    /// Returns the probe result for a data subject whom the service reports as gone.
+    ///
+    /// `until` is when the data leaves the service's backups, according to the service. A time in
+    /// the past means that none of them retains it. A longer `residueDays` takes precedence.
+    fn probe_result_without_data(&self, until: Option<Timestamp>, now: Timestamp) -> Presence {
         let mut evidence = Map::new();
         evidence.insert("readAt".into(), json!(now));
         evidence.insert("readFrom".into(), json!("the service's probeURL"));

@@ -164,7 +164,7 @@ impl KafkaConnector {
             }
         }
         release_client(&self.probe_client, client);
-        let absent = self.absent_presence(&topics);
+        let absent = self.probe_result_without_data(&topics);
         let presences = batch
             .into_iter()
             .zip(present)
@@ -182,7 +182,7 @@ impl KafkaConnector {
 
     /// Builds the probe result for a data subject without live records, including the time by which
     /// the residue (erased records that are still on disk) is gone.
-    fn absent_presence(&self, topics: &[TopicMetadata]) -> Presence {
+    fn probe_result_without_data(&self, topics: &[TopicMetadata]) -> Presence {
         let now = Timestamp::now();
         let from_now = |duration: Duration| {
             let duration = SignedDuration::try_from(duration).unwrap_or(SignedDuration::MAX);

@@ -126,8 +126,8 @@ impl MongoDbConnector {
 }
 
 impl MongoClient {
-    /// Returns whether the collection has documents, but none that satisfies the `matching` filter.
-    /// Returns false if a query times out.
+    /// Returns true if the collection has documents and none of them satisfies `matching`. Returns
+    /// false for an empty collection, and if a query times out.
     async fn has_no_match(
         &self,
         rule: &CollectionErasure,

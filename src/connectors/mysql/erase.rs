@@ -229,8 +229,8 @@ impl<'r> TableEraser<'r> {
         indexes.filter_map(move |at| Some((*at, rules.get(*at)?)))
     }
 
-    /// Returns whether all rules must match a row before it is modified, because clearing a column
-    /// could hide it from another rule.
+    /// Returns whether all matching rows must be found in one round, before any is modified.
+    /// Clearing a column could otherwise hide a row from another rule of this table.
     fn needs_single_pass(&self) -> bool {
         self.rule_indexes.len() > 1
             && self

@@ -55,7 +55,7 @@ impl MySqlConnector {
                 let presence = if has_rows {
                     Ok(Presence::Present)
                 } else {
-                    self.absent_presence(
+                    self.probe_result_without_data(
                         &variables,
                         &binlog,
                         erasure_evidence.get(subject.index),
@@ -112,7 +112,7 @@ impl MySqlConnector {
     ///
     /// The result always has a residue deadline, because erased bytes remain in table pages and
     /// logs until the server overwrites them.
-    fn absent_presence(
+    fn probe_result_without_data(
         &self,
         variables: &ServerVariables,
         binlog: &BinlogRetention,

@@ -82,8 +82,9 @@ impl MySqlConnector {
         Ok(hidden.map(|database| format!("GRANT REFERENCES ON {}.*", quote_identifier(&database))))
     }
 
-    /// Adds the tables that a deletion would reach by `ON DELETE CASCADE` to freshly resolved rules
-    /// and their catalog. The tables that `extra_tables` returns are added to the catalog only.
+    /// Extends the rules and the catalog with the tables that a deletion would reach by `ON DELETE
+    /// CASCADE`. `rules` and `catalog` must be freshly resolved. The tables that `extra_tables`
+    /// returns are added to the catalog only.
     pub(super) async fn add_cascades(
         &self,
         connection: &mut MySqlConnection,

@@ -1,11 +1,12 @@
 //! Builds the MySQL queries that find data subjects' rows, and attributes each row to its data
 //! subjects.
 //!
-//! An erasure rule selects rows of one table by identifier columns, or through another rule's
-//! table: `follow` selects the children of that table's rows, and `referencedBy` their parents.
-//! Such a rule is joined to the tables of other rules, until a table with an identifier column is
-//! reached. Each row is returned with the values that it matched on. Attribution uses these values,
-//! and not the server's notion of equality.
+//! An erasure rule selects rows of one table, either by identifier columns or through the rows of
+//! another rule. `follow` selects the children of those rows, and `referencedBy` their parents. The
+//! query then joins tables until it reaches one with an identifier column.
+//!
+//! Each row is returned with the values that it matched on. The connector compares these values
+//! itself to find the row's data subjects, because MySQL's comparison is too lenient.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 

@@ -136,8 +136,9 @@ impl MySqlConnector {
     }
 }
 
-/// Builds a query for the keys of those `rows` that the referrer references from a row other than
-/// the data subjects' `own` rows.
+/// Builds a query for the primary keys of those `rows` that are shared. A row is shared if a row of
+/// the `referrer` table references it. References from `own`, the data subjects' own rows in that
+/// table, do not count.
 fn shared_rows_query(
     rule: &ResolvedRule,
     rows: &KeyedRows,

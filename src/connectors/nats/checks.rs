@@ -1,6 +1,6 @@
-//! The configuration check of the NATS connector: inspects the NATS user's permissions, the
-//! stream's settings, and streams that mirror or source it. A rule is one of the configured NATS
-//! subject templates. The check never modifies or deletes a message.
+//! The configuration check of the NATS connector. It inspects the NATS user's permissions, the
+//! stream's settings, and the streams that it copies messages from or to (by mirroring or
+//! sourcing). It never modifies or deletes a message.
 //!
 //! The check returns findings, each a blocking problem, an omission (personal data that may escape
 //! erasure) or advice.
@@ -27,7 +27,10 @@ impl NatsConnector {
             .map(|f| Finding::new(Severity::Blocking, f.detail));
         let mut findings: Vec<Finding> = failures.collect();
         if findings.is_empty() {
-            findings.extend(self.check_subjects_match(&connection, &stream).await?);
+            findings.extend(
+                self.check_templates_match_messages(&connection, &stream)
+                    .await?,
+            );
         }
         let warnings = self.subjects.overmatch_warnings().into_iter();
         findings.extend(warnings.map(|message| Finding::new(Severity::Advice, message)));
@@ -38,7 +41,7 @@ impl NatsConnector {
                 &self.target_streams,
             )),
             Err(failure) if failure.reason == FailureReason::Refused => {
-                findings.push(unlisted_streams(&self.stream, &failure));
+                findings.push(stream_listing_refused_finding(&self.stream, &failure));
             }
             Err(failure) => return Err(failure),
         }
@@ -58,10 +61,11 @@ impl NatsConnector {
 }
 
 impl NatsConnector {
-    /// Reports a finding if the stream has messages but no rule matches any of them. An account's
-    /// subject mappings can store messages under other subjects than they were published to, and
-    /// the server does not disclose these mappings.
-    async fn check_subjects_match(
+    /// Reports a stream that has messages, none of which matches a configured subject template.
+    ///
+    /// A subject mapping of the account can cause this: it stores a message under another NATS
+    /// subject than it was published to. The server does not disclose these mappings.
+    async fn check_templates_match_messages(
         &self,
         connection: &NatsConnection,
         stream: &StreamInfo,
@@ -82,23 +86,23 @@ impl NatsConnector {
         }
         let rules = self.subjects.rules.iter().map(|rule| rule.text.as_str());
         let rules: Vec<&str> = rules.collect();
-        Ok(Some(unmatched_subjects(&self.stream, &rules)))
+        Ok(Some(unmatched_subjects_finding(&self.stream, &rules)))
     }
 }
 
 /// Reports that the server refused to list the account's streams.
-pub(super) fn unlisted_streams(stream: &str, failure: &TargetError) -> Finding {
+pub(super) fn stream_listing_refused_finding(stream: &str, failure: &TargetError) -> Finding {
     let message = format!(
         "failed to check whether other streams mirror or source this stream: {}",
         failure.detail
     );
     Finding::new(Severity::Omission, message)
         .with_object(format!("{stream}:copies"))
-        .with_legacy_detail(legacy_text::unlisted_streams(stream, &failure.detail))
+        .with_legacy_detail(legacy_text::stream_listing_refused(stream, &failure.detail))
 }
 
 /// Reports that no message in the stream has one of these subjects.
-fn unmatched_subjects(stream: &str, subjects: &[&str]) -> Finding {
+fn unmatched_subjects_finding(stream: &str, subjects: &[&str]) -> Finding {
     let message = format!(
         "stream {stream} has messages, but none matches the NATS subject {}. A subject mapping may have added tokens. List the stored \
          subjects with 'nats stream subjects' and correct the workflow",
@@ -109,24 +113,24 @@ fn unmatched_subjects(stream: &str, subjects: &[&str]) -> Finding {
         .with_legacy_detail(legacy_text::unmatched_subjects(stream, subjects))
 }
 
-/// Reports streams that retain erased messages or can redeliver them, and that are not `listed` as
-/// targets.
+/// Reports mirroring, sourcing and origin streams that are missing from `target_streams`, the
+/// streams that the workflow erases from. They retain erased messages or can redeliver them.
 fn check_related_streams(
     stream: &StreamInfo,
     streams: &[StreamInfo],
-    listed: &[String],
+    target_streams: &[String],
 ) -> Vec<Finding> {
     let stream_name = &stream.config.name;
-    let is_unlisted = |name: &String| name != stream_name && !listed.contains(name);
+    let is_uncovered = |name: &String| name != stream_name && !target_streams.contains(name);
     let downstream = streams.iter().filter(|s| s.has_origin(stream_name));
-    let downstream = downstream.map(|s| &s.config.name).filter(|n| is_unlisted(n)).map(|name| {
+    let downstream = downstream.map(|s| &s.config.name).filter(|n| is_uncovered(n)).map(|name| {
         let message = format!(
             "stream {name} mirrors or sources stream {stream_name} and keeps its copies of erased messages. Add {name} as a target"
         );
         (name, message, legacy_text::downstream(stream_name, name))
     });
     let local_origins = stream.origins().filter(|o| o.is_local()).map(|o| &o.name);
-    let upstream = local_origins.filter(|n| is_unlisted(n)).map(|name| {
+    let upstream = local_origins.filter(|n| is_uncovered(n)).map(|name| {
         let message = format!(
             "stream {stream_name} mirrors or sources stream {name}, which keeps the erased messages and can deliver them again. Add {name} as \
              a target"
@@ -166,9 +170,10 @@ mod tests {
             stream_with_sources("B", &["X", "S"]),
             stream_with_sources("C", &["A"]),
         ];
-        let reported = |listed: &[&str]| {
-            let listed: Vec<String> = listed.iter().map(|l| (*l).to_owned()).collect();
-            let findings = check_related_streams(&target, &streams, &listed);
+        let reported = |target_streams: &[&str]| {
+            let target_streams: Vec<String> =
+                target_streams.iter().map(|l| (*l).to_owned()).collect();
+            let findings = check_related_streams(&target, &streams, &target_streams);
             assert!(findings.iter().all(|f| f.severity == Severity::Omission));
             let names = findings.into_iter().map(|f| {
                 let tokens: Vec<&str> = f.detail.split(' ').collect();
@@ -193,7 +198,7 @@ mod tests {
         let finding = check_related_streams(&target, &streams, &[]).remove(0);
         let legacy = "stream S copies stream IN, which keeps who is erased here, and may bring them back: make it a target, too";
         assert!(finding.matches_acceptance(legacy), "{finding:?}");
-        let finding = unmatched_subjects("S", &["a.{id}", "b.{id}"]);
+        let finding = unmatched_subjects_finding("S", &["a.{id}", "b.{id}"]);
         let legacy = "stream S has messages, and none of them has a subject such as a.{id} or b.{id}: see under which subjects they \
             are kept (nats stream subjects), since a mapping may append something, and correct the workflow";
         assert!(finding.matches_acceptance(legacy), "{finding:?}");
@@ -201,7 +206,8 @@ mod tests {
             code: 400,
             err_code: 10003,
         };
-        let finding = unlisted_streams("S", &map_api_error("S", error, "list streams"));
+        let finding =
+            stream_listing_refused_finding("S", &map_api_error("S", error, "list streams"));
         let legacy = "whether other streams copy this one can't be seen: JetStream refused something of stream S with error 10003 \
             (while listing all streams)";
         assert!(finding.matches_acceptance(legacy), "{finding:?}");

@@ -302,7 +302,7 @@ mod tests {
             let mut async_errors = AsyncErrors::default();
             async_errors.record(&Event::ServerError(ServerError::Other(violation.into())));
             let tls_error = async_errors.error_for("$JS.API.STREAM.LIST").unwrap();
-            super::super::checks::unlisted_streams("S", &tls_error)
+            super::super::checks::stream_listing_refused_finding("S", &tls_error)
         };
         let finding = finding_after("Permissions Violation for Publish to \"$JS.API.STREAM.LIST\"");
         let legacy = "whether other streams copy this one can't be seen: the server doesn't let the URL's user ask \

@@ -3,6 +3,8 @@
 //!
 //! A mirror that has lost contact with its origin is never trusted.
 //!
+//! The table shows where an erased message can remain:
+//!
 //! | Location | After a crash or failover | Erased data is removed |
 //! |---|---|---|
 //! | File | Reloaded; reflects the erasure once it is flushed | When the message, or else its block, is overwritten |
@@ -121,7 +123,7 @@ pub struct ErasureMethods {
 
 /// Where a data subject's messages may remain after they were removed from the stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum StreamRemnants {
+pub enum ResidueState {
     /// No known file or replica can hold the messages.
     Nothing,
     /// The messages may remain in files or replicas that are not served.
@@ -200,7 +202,7 @@ impl StreamInfo {
 
     /// Fails if the stream is a mirror that has lost contact with its origin, because its contents
     /// may be stale.
-    pub fn check_current(&self) -> Result<(), TargetError> {
+    pub fn ensure_mirror_connected(&self) -> Result<(), TargetError> {
         let is_lost = |link: &SourceLink| !(0..LINK_TIMEOUT_NANOS).contains(&link.active);
         if self.mirror.as_ref().is_some_and(is_lost) {
             return Err(TargetError::new(
@@ -250,26 +252,26 @@ impl StreamInfo {
 
     /// Determines where erased messages may remain, given the time since the erasure if it is
     /// known.
-    pub fn remnants(&self, since_erasure: Option<Duration>) -> StreamRemnants {
+    pub fn residue_state(&self, since_erasure: Option<Duration>) -> ResidueState {
         let is_lagging = self.lagging_replica_count() > 0 || self.has_source_lag();
         if !is_lagging && !self.has_files() {
-            return StreamRemnants::Nothing;
+            return ResidueState::Nothing;
         }
         let Some(since_erasure) = since_erasure else {
-            return StreamRemnants::Unknown;
+            return ResidueState::Unknown;
         };
         if is_lagging && since_erasure < REPLICA_CATCH_UP_TIMEOUT {
-            StreamRemnants::MayReappear(
+            ResidueState::MayReappear(
                 since_erasure.clamp(MIN_RECHECK_DELAY, REPLICA_CATCH_UP_TIMEOUT),
             )
         } else if self.has_files() && since_erasure < WRITEBACK_DELAY {
-            StreamRemnants::MayReappear(
+            ResidueState::MayReappear(
                 WRITEBACK_DELAY
                     .saturating_sub(since_erasure)
                     .max(Duration::from_secs(1)),
             )
         } else {
-            StreamRemnants::Unserved
+            ResidueState::Unserved
         }
     }
 }

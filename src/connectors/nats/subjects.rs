@@ -75,8 +75,9 @@ impl SubjectRule {
         self.text.split('.').any(|token| matches!(token, "*" | ">"))
     }
 
-    /// Returns the wildcard filter for a final identifier that contains dots, such as an email
-    /// address. Returns `None` if the template does not end with a placeholder.
+    /// Returns `wildcard_filter` with `>` as its last token. That also matches an identifier with
+    /// dots, such as an email address. Returns `None` unless the template's last token has a
+    /// placeholder.
     pub fn multi_token_filter(&self) -> Option<String> {
         let (_, last) = self.text.rsplit_once('.').unwrap_or(("", &self.text));
         let head = self.wildcard_filter.strip_suffix('*')?;

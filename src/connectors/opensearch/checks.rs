@@ -94,7 +94,7 @@ async fn check_rule(
     if let Ok(aliases) = client.aliases(index).await
         && is_filtered_alias(&aliases, index)
     {
-        findings.push(filtered_alias(index));
+        findings.push(filtered_alias_finding(index));
     }
     findings.extend(client.check_unsearched_storage(index).await);
     findings.extend(client.check_ignored_fields(rule, &indices).await?);
@@ -104,7 +104,7 @@ async fn check_rule(
 }
 
 /// Reports that the rule's alias hides documents of its indices.
-fn filtered_alias(index: &str) -> Finding {
+fn filtered_alias_finding(index: &str) -> Finding {
     let message = format!(
         "alias {index} has a filter or search_routing, so the rule does not erase the documents that the alias hides. Use the \
          underlying indices in the rule"

@@ -45,7 +45,7 @@ impl OpenSearchClient {
             if matches!(counts[..], [0, total] if total > 0) {
                 let fields: Vec<&str> = rule.only.keys().map(String::as_str).collect();
                 let fields = fields.join(", ");
-                findings.insert(unmatched_filter(index, &fields));
+                findings.insert(unmatched_filter_finding(index, &fields));
             }
         }
         let fields = rule
@@ -136,7 +136,7 @@ impl OpenSearchClient {
         let count: u64 = counts.into_iter().sum();
         let fields: Vec<&str> = rule.fields.keys().map(String::as_str).collect();
         let fields = fields.join(", ");
-        Ok((count > 0).then(|| ignored_values(index, &fields, count)))
+        Ok((count > 0).then(|| ignored_values_finding(index, &fields, count)))
     }
 
     /// Reports documents in cold storage or a failure store, which searches do not cover. Most
@@ -185,7 +185,7 @@ fn erases_whole_array(rule: &IndexErasure, field: &str, array: &str) -> bool {
 }
 
 /// Reports that no document matches the rule's `only` filter.
-fn unmatched_filter(index: &str, fields: &str) -> Finding {
+fn unmatched_filter_finding(index: &str, fields: &str) -> Finding {
     let message = format!(
         "no document in index {index} matches the rule's \"only\" filter on {fields}, so the rule never matches. Check the filter's \
          values"
@@ -196,7 +196,7 @@ fn unmatched_filter(index: &str, fields: &str) -> Finding {
 }
 
 /// Reports documents whose values in the rule's fields are not indexed.
-fn ignored_values(index: &str, fields: &str, count: u64) -> Finding {
+fn ignored_values_finding(index: &str, fields: &str, count: u64) -> Finding {
     let message = format!(
         "{count} documents in index {index} have unindexed values in {fields}, so the rule cannot match them. The values were \
          malformed, or the index had reached its field limit (ignore_dynamic_beyond_limit). Add the field to the mapping and reindex \
@@ -284,11 +284,11 @@ mod tests {
 
     #[test]
     fn findings_match_their_legacy_text() {
-        let finding = unmatched_filter("notes", "kind, type");
+        let finding = unmatched_filter_finding("notes", "kind, type");
         let legacy = "no document of index notes has in kind, type what only says, so nobody is found there: correct it if it is \
             written otherwise";
         assert!(finding.matches_acceptance(legacy), "{finding:?}");
-        let finding = ignored_values("logs", "id", 7);
+        let finding = ignored_values_finding("logs", "id", 7);
         let legacy = "7 documents of index logs have id without its being indexed, since there were too many fields \
             (ignore_dynamic_beyond_limit) or it was malformed, so that no search finds people there: add the field to the mapping, and \
             index these documents anew";

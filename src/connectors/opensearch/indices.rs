@@ -126,8 +126,8 @@ impl ResolvedIndices {
         Ok(resolved)
     }
 
-    /// Fails if the rule matches on several fields of an array that is not `nested`. Only then does
-    /// the server associate the fields of one element.
+    /// Requires the `takeOut` array to be mapped as `nested` if the rule matches on several of its
+    /// fields. Otherwise the server could match each field in a different element.
     fn ensure_nested_array(&self, rule: &IndexErasure) -> Result<(), TargetError> {
         let Some(array) = &rule.take_out else {
             return Ok(());

@@ -82,8 +82,9 @@ pub fn find_task_id<'a>(task_list: &'a Value, opaque_id: &str) -> Option<&'a str
     Some(id)
 }
 
-/// Returns the document count per data subject from a complete search response. `people` is the
-/// name of the request's aggregation, which has one bucket per query.
+/// Returns the document count per data subject from a complete search response. The counts are the
+/// buckets of the aggregation named `people`. Fails unless there are `expected` buckets, one per
+/// query.
 pub fn parse_counts(
     response: &Value,
     expected: usize,

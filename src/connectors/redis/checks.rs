@@ -9,7 +9,7 @@ use redis::{ErrorKind, RedisResult, ServerErrorKind, Value};
 use super::RedisConnector;
 use super::connection::Connection;
 use super::error::classify_error;
-use super::remnants::MAX_RECHECK_DELAY;
+use super::residue_state::MAX_RECHECK_DELAY;
 use super::server_info::ServerInfo;
 use domicile_erasure::connector::DEFAULT_RESIDUE_DAYS;
 use domicile_ledger::model::{Finding, Severity};
@@ -139,9 +139,10 @@ impl RedisConnector {
     }
 }
 
-/// Reports persistence and replication states that retain erased keys. `has_residue_days` is
-/// whether the target sets `residueDays`, the days for which erased data stays in files and
-/// backups.
+/// Reports persistence and replication states that retain erased keys.
+///
+/// `has_residue_days` is true if the target declares, in `residueDays`, how long erased data stays
+/// in files and backups.
 fn check_persistence(server: &ServerInfo, has_residue_days: bool) -> Vec<Finding> {
     let mut findings = Vec::new();
     let (snapshot, aof) = (&server.snapshot, &server.aof);

@@ -153,7 +153,7 @@ impl S3Connector {
 }
 
 /// Reports a replication destination that is not a target.
-fn replicated_bucket(bucket: &str) -> Finding {
+fn replicated_bucket_finding(bucket: &str) -> Finding {
     let message = format!(
         "the bucket has an active or disabled replication rule with the destination {bucket}, and erasing objects here does not delete \
          their replicas. Add a target for the destination bucket"
@@ -229,7 +229,7 @@ mod tests {
 
     #[test]
     fn findings_match_their_legacy_text() {
-        let finding = replicated_bucket("mirror");
+        let finding = replicated_bucket_finding("mirror");
         let legacy = "the bucket is copied to mirror, or was, and objects stay there when they are erased here: add a target for it";
         assert!(finding.matches_acceptance(legacy), "{finding:?}");
     }

@@ -103,8 +103,10 @@ fn object_key(listed: &ListedVersion) -> &str {
     &listed.entry.version.object
 }
 
-/// Deletes these versions. Adds objects that retain a version to `retained`, and returns the locked
-/// ones that were not in it yet.
+/// Deletes these versions, and returns the keys of the objects that are newly found to be locked.
+///
+/// `retained` collects the key of every object with a version that could not be deleted. A key that
+/// is already in it is not returned again.
 async fn delete_versions(
     store: &ObjectStoreClient,
     listed: &[ListedVersion],

@@ -92,15 +92,17 @@ impl ObjectKeyTemplate {
     }
 
     /// Extracts the identifiers from a path that has this template's form. Each identifier ends
-    /// where the following literal begins. If `is_prefix` is set, the path continues, so the last
-    /// identifier of an object template is incomplete and is omitted.
-    fn extract_identifiers<'p>(&self, path: &'p str, is_prefix: bool) -> Option<Vec<&'p str>> {
+    /// where the following literal begins.
+    ///
+    /// If the path is a prefix but the template is for a complete key, the last identifier may be
+    /// incomplete, and is omitted.
+    fn extract_identifiers<'p>(&self, path: &'p str, path_is_prefix: bool) -> Option<Vec<&'p str>> {
         let mut rest = path.strip_prefix(self.head.as_str())?;
         let mut values = Vec::with_capacity(self.parts.len());
         let last = self.parts.len().saturating_sub(1);
         for (i, (_, after)) in self.parts.iter().enumerate() {
             let (value, remainder) = if i == last && !self.is_prefix {
-                if is_prefix {
+                if path_is_prefix {
                     break;
                 }
                 (rest.strip_suffix(after.as_str())?, "")

@@ -67,7 +67,8 @@ impl<'p> VersionLister<'p> {
         }
     }
 
-    /// Stops listing for the data subjects whose result is already an error.
+    /// Stops listing for the data subjects whose result is already final, which is any `Err` in
+    /// `results`.
     pub fn skip_finished<T, E>(&mut self, results: &[Result<T, E>]) {
         let is_undecided =
             |cursor: &Cursor<'_>| results.get(cursor.owner).is_some_and(Result::is_ok);

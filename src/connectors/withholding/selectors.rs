@@ -159,8 +159,8 @@ impl Selector<'_> {
             && named().all(|t| !t.exported || !found.contains(&t.table) || has_column(t))
     }
 
-    /// A partition that a rule lists is exported under its own name. Returns the selectors for such
-    /// partitions of this table.
+    /// Returns this selector again for each partition of its table. They are needed because a
+    /// partition that a rule lists is exported under its own name.
     fn partition_variants(&self, catalog: &[TableColumns]) -> Vec<Self> {
         let partitions = catalog.iter().filter(|table| {
             let mut parents = table.partition_of.iter();

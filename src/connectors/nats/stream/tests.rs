@@ -59,21 +59,21 @@ fn stored_subjects_reflect_subject_transform() {
 }
 
 #[test]
-fn remnants_depend_on_storage_and_replicas() {
+fn residue_depends_on_storage_and_replicas() {
     let secs = Duration::from_secs;
     let memory = stream(&json!({}), &json!({}));
-    assert_eq!(memory.remnants(None), StreamRemnants::Nothing);
+    assert_eq!(memory.residue_state(None), ResidueState::Nothing);
     let file = stream(&json!({"storage": "file"}), &json!({}));
-    assert_eq!(file.remnants(None), StreamRemnants::Unknown);
+    assert_eq!(file.residue_state(None), ResidueState::Unknown);
     assert_eq!(
-        file.remnants(Some(secs(0))),
-        StreamRemnants::MayReappear(secs(60))
+        file.residue_state(Some(secs(0))),
+        ResidueState::MayReappear(secs(60))
     );
     assert_eq!(
-        file.remnants(Some(secs(59))),
-        StreamRemnants::MayReappear(secs(1))
+        file.residue_state(Some(secs(59))),
+        ResidueState::MayReappear(secs(1))
     );
-    assert_eq!(file.remnants(Some(secs(60))), StreamRemnants::Unserved);
+    assert_eq!(file.residue_state(Some(secs(60))), ResidueState::Unserved);
     let replicas = |current: bool| {
         let active = if current {
             900_000_000_i64
@@ -86,22 +86,25 @@ fn remnants_depend_on_storage_and_replicas() {
             &json!({"cluster": {"leader": "c", "replicas": replicas}}),
         )
     };
-    assert_eq!(replicas(true).remnants(None), StreamRemnants::Nothing);
+    assert_eq!(replicas(true).residue_state(None), ResidueState::Nothing);
     let lagging = replicas(false);
     assert_eq!(
         (lagging.replica_count(), lagging.lagging_replica_count()),
         (2, 1)
     );
-    assert_eq!(lagging.remnants(None), StreamRemnants::Unknown);
+    assert_eq!(lagging.residue_state(None), ResidueState::Unknown);
     assert_eq!(
-        lagging.remnants(Some(secs(0))),
-        StreamRemnants::MayReappear(secs(5))
+        lagging.residue_state(Some(secs(0))),
+        ResidueState::MayReappear(secs(5))
     );
     assert_eq!(
-        lagging.remnants(Some(secs(90))),
-        StreamRemnants::MayReappear(secs(90))
+        lagging.residue_state(Some(secs(90))),
+        ResidueState::MayReappear(secs(90))
     );
-    assert_eq!(lagging.remnants(Some(secs(3600))), StreamRemnants::Unserved);
+    assert_eq!(
+        lagging.residue_state(Some(secs(3600))),
+        ResidueState::Unserved
+    );
 }
 
 #[test]
@@ -113,16 +116,16 @@ fn detects_mirrors_and_sources_by_origin() {
     let local = json!({"name": "O"});
     let connected = mirror(local.clone(), 1_000_000_000, 0);
     assert!(connected.has_origin("O") && !connected.has_origin("S"));
-    assert_eq!(connected.check_current(), Ok(()));
-    assert_eq!(connected.remnants(None), StreamRemnants::Nothing);
+    assert_eq!(connected.ensure_mirror_connected(), Ok(()));
+    assert_eq!(connected.residue_state(None), ResidueState::Nothing);
     // Messages from the origin are still in flight.
     assert_eq!(
-        mirror(local.clone(), 1, 9).remnants(None),
-        StreamRemnants::Unknown
+        mirror(local.clone(), 1, 9).residue_state(None),
+        ResidueState::Unknown
     );
     for inactive_nanos in [-1, 60_000_000_000] {
         let failure = mirror(local.clone(), inactive_nanos, 0)
-            .check_current()
+            .ensure_mirror_connected()
             .unwrap_err();
         assert_eq!(failure.reason, FailureReason::Unreachable);
     }

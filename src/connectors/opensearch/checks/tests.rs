@@ -27,7 +27,7 @@ fn detects_filtered_alias() {
 
 #[test]
 fn findings_match_their_legacy_text() {
-    let finding = filtered_alias("sales");
+    let finding = filtered_alias_finding("sales");
     let legacy = "alias sales shows only a part of its indices (filter or search_routing), and people stay in the others: name the \
         indices themselves";
     assert!(finding.matches_acceptance(legacy), "{finding:?}");

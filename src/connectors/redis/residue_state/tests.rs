@@ -12,8 +12,8 @@ const BEFORE_REDIS_7: [(&str, &str); 4] = [
     ("aof_rewrites:0\r\n", ""),
 ];
 
-/// Assesses the remnants, given the changes to `INFO` at the erasure and at the probe.
-fn remnants(at_erasure: &[(&str, &str)], at_probe: &[(&str, &str)]) -> KeyRemnants {
+/// Assesses the residue, given the changes to `INFO` at the erasure and at the probe.
+fn residue_state(at_erasure: &[(&str, &str)], at_probe: &[(&str, &str)]) -> ResidueState {
     let checkpoint = ErasureCheckpoint::from_server_info(&server_with(at_erasure));
     let parsed = ErasureCheckpoint::from_evidence(&Evidence(checkpoint.to_evidence()));
     assert_eq!(
@@ -21,12 +21,12 @@ fn remnants(at_erasure: &[(&str, &str)], at_probe: &[(&str, &str)]) -> KeyRemnan
         Some(&checkpoint),
         "the checkpoint round-trips through the evidence"
     );
-    assess_remnants(&server_with(at_probe), Some(&checkpoint), false)
+    assess_residue(&server_with(at_probe), Some(&checkpoint), false)
 }
 
-fn expect_may_reappear(remnants: KeyRemnants) -> (u64, bool) {
-    match remnants {
-        KeyRemnants::MayReappear {
+fn expect_may_reappear(residue_state: ResidueState) -> (u64, bool) {
+    match residue_state {
+        ResidueState::MayReappear {
             recheck_after,
             snapshot_overdue,
         } => (recheck_after.as_secs(), snapshot_overdue),
@@ -44,34 +44,34 @@ fn advance_clock(seconds: u64) -> (&'static str, String) {
 
 #[test]
 fn nothing_remains_without_persistence_or_replicas() {
-    assert_eq!(remnants(&[], &[]), KeyRemnants::Nothing);
+    assert_eq!(residue_state(&[], &[]), ResidueState::Nothing);
     assert_eq!(
-        assess_remnants(&server_with(&[]), None, false),
-        KeyRemnants::Nothing
+        assess_residue(&server_with(&[]), None, false),
+        ResidueState::Nothing
     );
     // With a persistence file but no checkpoint, the result is unknown.
     assert_eq!(
-        assess_remnants(&server_with(&[WITH_SNAPSHOT]), None, false),
-        KeyRemnants::Unknown
+        assess_residue(&server_with(&[WITH_SNAPSHOT]), None, false),
+        ResidueState::Unknown
     );
 }
 
 #[test]
-fn managed_server_always_has_remnants() {
+fn managed_server_always_has_residue() {
     let hosted = "redis_version:7.0.15\r\nredis_build_id:0000000000000000000000000000000000000000";
     let hosted = ("redis_version:7.0.15", hosted);
     assert_eq!(
-        expect_may_reappear(remnants(&[hosted], &[hosted])),
+        expect_may_reappear(residue_state(&[hosted], &[hosted])),
         (60, false)
     );
     let (old, minute) = advance_clock(60);
     assert_eq!(
-        remnants(&[hosted], &[hosted, (old, &minute)]),
-        KeyRemnants::Files
+        residue_state(&[hosted], &[hosted, (old, &minute)]),
+        ResidueState::Files
     );
     assert_eq!(
-        assess_remnants(&server_with(&[hosted]), None, false),
-        KeyRemnants::Unknown
+        assess_residue(&server_with(&[hosted]), None, false),
+        ResidueState::Unknown
     );
 }
 
@@ -80,34 +80,37 @@ fn snapshot_must_start_after_erasure() {
     let saves = |n: &'static str| ("rdb_saves:0", n);
     let running = ("in_progress:0\r\nrdb_last", "in_progress:1\r\nrdb_last");
     assert_eq!(
-        expect_may_reappear(remnants(&[WITH_SNAPSHOT], &[WITH_SNAPSHOT])),
+        expect_may_reappear(residue_state(&[WITH_SNAPSHOT], &[WITH_SNAPSHOT])),
         (30, false)
     );
     assert_eq!(
-        remnants(&[WITH_SNAPSHOT], &[WITH_SNAPSHOT, saves("rdb_saves:1")]),
-        KeyRemnants::Nothing
+        residue_state(&[WITH_SNAPSHOT], &[WITH_SNAPSHOT, saves("rdb_saves:1")]),
+        ResidueState::Nothing
     );
     // The first snapshot after the erasure counts only once it is complete, even if the next one is
     // in progress.
-    expect_may_reappear(remnants(
+    expect_may_reappear(residue_state(
         &[WITH_SNAPSHOT],
         &[WITH_SNAPSHOT, saves("rdb_saves:1"), running],
     ));
     let next = [WITH_SNAPSHOT, saves("rdb_saves:2"), running];
-    assert_eq!(remnants(&[WITH_SNAPSHOT], &next), KeyRemnants::Nothing);
+    assert_eq!(
+        residue_state(&[WITH_SNAPSHOT], &next),
+        ResidueState::Nothing
+    );
     // Started before the erasure and finished after it.
     let at_erasure = [WITH_SNAPSHOT, saves("rdb_saves:1"), running];
-    expect_may_reappear(remnants(
+    expect_may_reappear(residue_state(
         &at_erasure,
         &[WITH_SNAPSHOT, saves("rdb_saves:1")],
     ));
     assert_eq!(
-        remnants(&at_erasure, &[WITH_SNAPSHOT, saves("rdb_saves:2")]),
-        KeyRemnants::Nothing
+        residue_state(&at_erasure, &[WITH_SNAPSHOT, saves("rdb_saves:2")]),
+        ResidueState::Nothing
     );
     // The snapshot failed.
     let failed = ("bgsave_status:ok", "bgsave_status:err");
-    expect_may_reappear(remnants(
+    expect_may_reappear(residue_state(
         &[WITH_SNAPSHOT],
         &[WITH_SNAPSHOT, saves("rdb_saves:1"), failed],
     ));
@@ -117,24 +120,24 @@ fn snapshot_must_start_after_erasure() {
 fn unchanged_snapshot_holds_only_keys_in_memory() {
     let unchanged = ("last_save:3", "last_save:0");
     assert_eq!(
-        remnants(&[WITH_SNAPSHOT, unchanged], &[WITH_SNAPSHOT, unchanged]),
-        KeyRemnants::Nothing
+        residue_state(&[WITH_SNAPSHOT, unchanged], &[WITH_SNAPSHOT, unchanged]),
+        ResidueState::Nothing
     );
     // Expired keys remain in the file but are not loaded.
     let expired = ("expired_keys:0", "expired_keys:1");
     let at_erasure = [WITH_SNAPSHOT, unchanged, expired];
-    assert_eq!(remnants(&at_erasure, &at_erasure), KeyRemnants::Files);
+    assert_eq!(residue_state(&at_erasure, &at_erasure), ResidueState::Files);
     let rewritten = ("aof_rewrites:0", "aof_rewrites:1");
     assert_eq!(
-        remnants(
+        residue_state(
             &[WITH_SNAPSHOT, unchanged, WITH_AOF],
             &[WITH_SNAPSHOT, unchanged, WITH_AOF, rewritten]
         ),
-        KeyRemnants::Files
+        ResidueState::Files
     );
     // Evicted keys are loaded.
     let evicted = ("evicted_keys:0", "evicted_keys:1");
-    expect_may_reappear(remnants(
+    expect_may_reappear(residue_state(
         &[WITH_SNAPSHOT, unchanged, evicted],
         &[WITH_SNAPSHOT, unchanged, evicted],
     ));
@@ -147,22 +150,22 @@ fn falls_back_to_save_time_without_counters() {
     fn with<'a>(more: &[(&'a str, &'a str)]) -> Vec<(&'a str, &'a str)> {
         [&BEFORE_REDIS_7[..], more].concat()
     }
-    expect_may_reappear(remnants(&BEFORE_REDIS_7, &BEFORE_REDIS_7));
+    expect_may_reappear(residue_state(&BEFORE_REDIS_7, &BEFORE_REDIS_7));
     assert_eq!(
-        remnants(&BEFORE_REDIS_7, &with(&[done])),
-        KeyRemnants::Nothing
+        residue_state(&BEFORE_REDIS_7, &with(&[done])),
+        ResidueState::Nothing
     );
     // The server has written no snapshot and may have none, so the wait is bounded.
     let (old, new) = advance_clock(3_600);
     assert_eq!(
-        remnants(&BEFORE_REDIS_7, &with(&[(old, &new)])),
-        KeyRemnants::Files
+        residue_state(&BEFORE_REDIS_7, &with(&[(old, &new)])),
+        ResidueState::Files
     );
     // It is unknown which of the snapshots has finished.
-    expect_may_reappear(remnants(&with(&[running]), &with(&[done, running])));
+    expect_may_reappear(residue_state(&with(&[running]), &with(&[done, running])));
     assert_eq!(
-        remnants(&with(&[running]), &with(&[done])),
-        KeyRemnants::Unknown
+        residue_state(&with(&[running]), &with(&[done])),
+        ResidueState::Unknown
     );
 }
 
@@ -176,7 +179,10 @@ fn recheck_delay_grows_until_snapshot_is_overdue() {
     ] {
         let (old, new) = advance_clock(seconds);
         assert_eq!(
-            expect_may_reappear(remnants(&[WITH_SNAPSHOT], &[WITH_SNAPSHOT, (old, &new)])),
+            expect_may_reappear(residue_state(
+                &[WITH_SNAPSHOT],
+                &[WITH_SNAPSHOT, (old, &new)]
+            )),
             expected
         );
     }
@@ -185,22 +191,22 @@ fn recheck_delay_grows_until_snapshot_is_overdue() {
 #[test]
 fn aof_includes_erasure_once_flushed() {
     assert_eq!(
-        expect_may_reappear(remnants(&[WITH_AOF], &[WITH_AOF])),
+        expect_may_reappear(residue_state(&[WITH_AOF], &[WITH_AOF])),
         (60, false)
     );
     let checkpoint = ErasureCheckpoint::from_server_info(&server_with(&[WITH_AOF]));
     assert_eq!(
-        assess_remnants(&server_with(&[WITH_AOF]), Some(&checkpoint), true),
-        KeyRemnants::Files
+        assess_residue(&server_with(&[WITH_AOF]), Some(&checkpoint), true),
+        ResidueState::Files
     );
     let (old, new) = advance_clock(60);
     assert_eq!(
-        remnants(&[WITH_AOF], &[WITH_AOF, (old, &new)]),
-        KeyRemnants::Files
+        residue_state(&[WITH_AOF], &[WITH_AOF, (old, &new)]),
+        ResidueState::Files
     );
     let write_failed = ("write_status:ok", "write_status:err");
     assert_eq!(
-        expect_may_reappear(remnants(
+        expect_may_reappear(residue_state(
             &[WITH_AOF],
             &[WITH_AOF, (old, &new), write_failed]
         )),
@@ -209,19 +215,25 @@ fn aof_includes_erasure_once_flushed() {
     let rewritten = ("aof_rewrites:0", "aof_rewrites:1");
     // An earlier process may have left a snapshot, which a restart does not load.
     assert_eq!(
-        remnants(&[WITH_AOF], &[WITH_AOF, rewritten]),
-        KeyRemnants::Files
+        residue_state(&[WITH_AOF], &[WITH_AOF, rewritten]),
+        ResidueState::Files
     );
     let saved = ("rdb_saves:0", "rdb_saves:1");
     assert_eq!(
-        remnants(&[WITH_AOF], &[WITH_AOF, rewritten, saved]),
-        KeyRemnants::Nothing
+        residue_state(&[WITH_AOF], &[WITH_AOF, rewritten, saved]),
+        ResidueState::Nothing
     );
     // A disabled AOF is no longer updated, and a restart loads the snapshot if there is one.
     let off = ("rewrite_time_sec:-1", "rewrite_time_sec:0");
-    assert_eq!(expect_may_reappear(remnants(&[off], &[off])), (30, false));
+    assert_eq!(
+        expect_may_reappear(residue_state(&[off], &[off])),
+        (30, false)
+    );
     let (old, new) = advance_clock(3_600);
-    assert_eq!(remnants(&[off], &[off, (old, &new)]), KeyRemnants::Files);
+    assert_eq!(
+        residue_state(&[off], &[off, (old, &new)]),
+        ResidueState::Files
+    );
 }
 
 #[test]
@@ -235,22 +247,22 @@ fn keys_may_reappear_until_replica_applies_erasure() {
     let (old, lagging) = replica_at(89);
     let (_, caught_up) = replica_at(90);
     assert_eq!(
-        expect_may_reappear(remnants(&[(old, &lagging)], &[(old, &lagging)])),
+        expect_may_reappear(residue_state(&[(old, &lagging)], &[(old, &lagging)])),
         (30, false)
     );
     // The replica's own files are not visible, but may exist.
     assert_eq!(
-        remnants(&[(old, &lagging)], &[(old, &caught_up)]),
-        KeyRemnants::Files
+        residue_state(&[(old, &lagging)], &[(old, &caught_up)]),
+        ResidueState::Files
     );
     // The replica disconnected before it applied the erasure, or before the erasure.
-    expect_may_reappear(remnants(&[(old, &lagging)], &[]));
+    expect_may_reappear(residue_state(&[(old, &lagging)], &[]));
     let disconnected = ("backlog_active:0", "backlog_active:1");
-    expect_may_reappear(remnants(&[disconnected], &[disconnected]));
+    expect_may_reappear(residue_state(&[disconnected], &[disconnected]));
     let (time, hour) = advance_clock(3_600);
     assert_eq!(
-        remnants(&[disconnected], &[disconnected, (time, &hour)]),
-        KeyRemnants::Files
+        residue_state(&[disconnected], &[disconnected, (time, &hour)]),
+        ResidueState::Files
     );
 }
 

@@ -1,5 +1,5 @@
-//! Determines whether persistence files or replicas may still hold keys that were erased from a
-//! Redis server's memory.
+//! Determines whether a Redis server has residue: erased keys that are gone from memory, but may
+//! still be in persistence files or replicas.
 //!
 //! An erasure records the server's counters as a checkpoint in its evidence (the stored JSON record
 //! of the erasure). A later probe (the read that verifies the erasure) compares them with the
@@ -100,7 +100,7 @@ impl ErasureCheckpoint {
 
 /// Where erased keys may remain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum KeyRemnants {
+pub enum ResidueState {
     /// No known file or replica can hold the keys.
     Nothing,
     /// The keys may remain in files that are not served.
@@ -123,8 +123,8 @@ enum FileState {
     /// memory.
     Clean,
     /// The file may hold the erased keys, but a restart would not load them.
-    Inert,
-    /// The file may hold the erased keys.
+    NotLoaded,
+    /// The file may hold the erased keys, and a restart from it may load them.
     Stale,
     Unknown,
 }
@@ -132,11 +132,11 @@ enum FileState {
 /// Determines where erased keys may remain, as far as the server reports. `fsync_always` means that
 /// the AOF is flushed before each reply.
 #[must_use]
-pub fn assess_remnants(
+pub fn assess_residue(
     server: &ServerInfo,
     checkpoint: Option<&ErasureCheckpoint>,
     fsync_always: bool,
-) -> KeyRemnants {
+) -> ResidueState {
     if server.is_managed {
         return assess_managed_server(server, checkpoint);
     }
@@ -144,10 +144,10 @@ pub fn assess_remnants(
         && !server.replica_disconnected
         && checkpoint.is_none_or(|checkpoint| checkpoint.replicas == 0);
     if standalone && !server.snapshot.may_exist && !server.aof.exists {
-        return KeyRemnants::Nothing;
+        return ResidueState::Nothing;
     }
     let Some(checkpoint) = checkpoint else {
-        return KeyRemnants::Unknown;
+        return ResidueState::Unknown;
     };
     let since_erasure = server.time.duration_since(checkpoint.erased_at);
     let since_erasure =
@@ -165,20 +165,20 @@ pub fn assess_remnants(
             let recheck_after = WRITEBACK_DELAY
                 .saturating_sub(since_erasure)
                 .max(Duration::from_secs(1));
-            return KeyRemnants::MayReappear {
+            return ResidueState::MayReappear {
                 recheck_after,
                 snapshot_overdue: false,
             };
         }
     } else {
         match snapshot {
-            FileState::Clean | FileState::Inert => {}
+            FileState::Clean | FileState::NotLoaded => {}
             // The snapshot is only assumed to exist. Most such servers never write one, so stop
             // waiting.
             _ if server.snapshot.assumed && since_erasure >= MAX_RECHECK_DELAY => {}
-            FileState::Unknown => return KeyRemnants::Unknown,
+            FileState::Unknown => return ResidueState::Unknown,
             FileState::Stale => {
-                return KeyRemnants::MayReappear {
+                return ResidueState::MayReappear {
                     recheck_after: recheck_delay,
                     snapshot_overdue: since_erasure >= MAX_RECHECK_DELAY,
                 };
@@ -186,15 +186,15 @@ pub fn assess_remnants(
         }
     }
     if lagging_replica_count(server, checkpoint) > 0 && since_erasure < MAX_RECHECK_DELAY {
-        return KeyRemnants::MayReappear {
+        return ResidueState::MayReappear {
             recheck_after: recheck_delay,
             snapshot_overdue: false,
         };
     }
     if standalone && snapshot == FileState::Clean && aof == FileState::Clean {
-        KeyRemnants::Nothing
+        ResidueState::Nothing
     } else {
-        KeyRemnants::Files
+        ResidueState::Files
     }
 }
 
@@ -203,17 +203,17 @@ pub fn assess_remnants(
 fn assess_managed_server(
     server: &ServerInfo,
     checkpoint: Option<&ErasureCheckpoint>,
-) -> KeyRemnants {
+) -> ResidueState {
     let Some(checkpoint) = checkpoint else {
-        return KeyRemnants::Unknown;
+        return ResidueState::Unknown;
     };
     let since_erasure = server.time.duration_since(checkpoint.erased_at);
     let since_erasure =
         Duration::try_from(since_erasure.max(SignedDuration::ZERO)).unwrap_or_default();
     if since_erasure >= WRITEBACK_DELAY {
-        return KeyRemnants::Files;
+        return ResidueState::Files;
     }
-    KeyRemnants::MayReappear {
+    ResidueState::MayReappear {
         recheck_after: WRITEBACK_DELAY
             .saturating_sub(since_erasure)
             .max(Duration::from_secs(1)),
@@ -251,13 +251,13 @@ pub fn lagging_replica_count(server: &ServerInfo, checkpoint: &ErasureCheckpoint
     expected.saturating_sub(server.replicas_at_offset(checkpoint.counted.written))
 }
 
-/// Classifies the RDB snapshot relative to the erasure, including whether a restart would load
-/// erased keys from it.
+/// Classifies the RDB snapshot. Unlike `compare_snapshot`, returns `NotLoaded` for an old snapshot
+/// from which a restart would load no erased key.
 fn snapshot_state(server: &ServerInfo, at_erasure: &ServerCounters) -> FileState {
     match compare_snapshot(server, at_erasure) {
         // A restart would load no key that is not in memory. A server without changes also writes
         // no new snapshot.
-        FileState::Stale | FileState::Unknown if !server.snapshot.outdated => FileState::Inert,
+        FileState::Stale | FileState::Unknown if !server.snapshot.outdated => FileState::NotLoaded,
         file => file,
     }
 }
@@ -309,9 +309,10 @@ fn aof_state(server: &ServerInfo, at_erasure: &ServerCounters) -> FileState {
     }
 }
 
-/// Returns whether the last completed file was started after the counter of started snapshots or
-/// rewrites had the value `before`. `count` is its current value, `running` means that one is in
-/// progress, and `failed` that the last one failed.
+/// Returns whether the last completed snapshot or AOF rewrite was started after the erasure.
+///
+/// `count` is the number started until now, and `before` the number started until the erasure.
+/// `running` means that one is in progress, and `failed` that the last one failed.
 fn started_after(count: u64, before: u64, running: bool, failed: bool) -> bool {
     !failed && count.saturating_sub(u64::from(running)) > before
 }
