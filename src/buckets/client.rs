@@ -50,8 +50,9 @@ pub struct ObjectStoreClient {
     pub is_aws: bool,
     /// Whether the endpoint is Google Cloud Storage, which has its own format for version listings.
     pub is_gcs: bool,
-    /// Whether the bucket reports that versioning was never enabled. Versioning can be enabled at
-    /// any time, so this is preset to `false` unless the client is used for a single batch.
+    /// Caches whether the bucket has never had versioning. Only a client for a single batch asks
+    /// the object store. Any other client holds `false`, because versioning can be enabled at any
+    /// time.
     unversioned: OnceCell<bool>,
     /// Whether the access key is assumed to have permission to read objects. Cleared after the
     /// first denial.
