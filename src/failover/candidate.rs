@@ -2,8 +2,11 @@
 //! runs for election.
 //!
 //! Candidates start one after another, in ranked order. Each first sends a *pre-vote*, which checks
-//! that a majority of the voters has also lost contact with the primary. At this stage no voter
-//! promises a term (an election number, as in Raft). The vote itself is in `election`.
+//! that a majority of the voters has also lost contact with the primary. A pre-vote binds no voter.
+//! The vote itself is in `election`.
+//!
+//! A *configuration* is the record that the voters agree on: the primary, the voters and the
+//! synchronous standbys. A *term* is an election number, as in Raft.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -77,8 +80,8 @@ impl<I: VoterId> Node<I> {
         config.may_be_primary.len() == 1 && config.may_be_primary.contains(&self.me)
     }
 
-    /// Returns whether this instance is an unfenced voter whose PostgreSQL runs as a standby, and
-    /// is neither being rebuilt nor stopping its WAL receiver.
+    /// Returns whether this instance is a voter whose PostgreSQL runs as a standby. Returns false
+    /// while it is fenced, being rebuilt, or stopping its WAL receiver.
     pub(super) fn can_run_for_election(&self) -> bool {
         let Some(config) = self.latest_configuration() else {
             return false;
@@ -93,18 +96,18 @@ impl<I: VoterId> Node<I> {
             && !self.detaching
     }
 
-    /// Returns whether the newest known configuration permits this instance to be primary. An
-    /// instance that is not permitted still sends pre-votes, because its configuration, like that
-    /// of any voter, may be out of date.
+    /// Returns whether the newest known configuration permits this instance to be primary.
+    /// Pre-votes are sent either way, because that configuration may be out of date.
     pub(super) fn may_be_primary(&self) -> bool {
         self.latest_configuration()
             .is_some_and(|config| self.may_be_primary_under(config))
     }
 
-    /// Returns whether `config` permits this instance to be primary. The operator's bar
-    /// (`mayBePrimary: false`) takes precedence, because the configuration can lag behind it. If
-    /// `may_be_primary` is empty, no primary exists to change it, so the desired configuration
-    /// alone decides.
+    /// Returns whether `config` permits this instance to be primary.
+    ///
+    /// The operator's `mayBePrimary: false` overrides `config`, which can lag behind it. If
+    /// `config` permits no instance at all, the operator's list decides, because only a primary
+    /// could update `config`.
     pub(super) fn may_be_primary_under(&self, config: &Configuration<I>) -> bool {
         let listed = if config.may_be_primary.is_empty() {
             let desired = self.desired.as_ref();

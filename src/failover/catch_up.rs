@@ -3,8 +3,8 @@
 //! same WAL, the lagging ones stream from the candidate.
 //!
 //! The voters that have caught up become the *members* (synchronous standbys) of the new primary's
-//! quorum. A voter whose WAL is longer than the candidate's never counts as caught up. WALs are
-//! compared by *era*, the WAL range that one elected primary wrote.
+//! quorum. A voter has caught up when its WAL equals the candidate's; a longer WAL does not count.
+//! WALs are compared by *era*, the WAL range that one elected primary wrote.
 
 use std::collections::BTreeSet;
 
@@ -129,7 +129,7 @@ impl<I: VoterId> Node<I> {
     }
 
     /// Records that `from` has reached the end of the candidate's WAL, and proposes the new
-    /// configuration once enough voters have.
+    /// configuration (this primary and its quorum) once enough voters have.
     pub(super) fn on_caught_up(&mut self, now: Millis, from: &I, term: Term, end: Lsn) {
         let own_wal = self.own_wal();
         let Role::Electing(election) = &mut self.role else {

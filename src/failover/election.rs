@@ -3,11 +3,13 @@
 //!
 //! The candidate needs a majority that includes a voter with every acknowledged commit. It
 //! continues from the most advanced WAL, which it first streams if it lacks any (rules 2 and 3 in
-//! `docs/dev/protocol.md`). It always coordinates its own election. The proposal that follows is in
-//! `promotion`.
+//! `docs/dev/protocol.md`). A candidate collects votes only for itself. The proposal that follows
+//! is in `promotion`.
 //!
-//! To *detach* is to stop the WAL receiver. An *era* is the WAL range that one elected primary
-//! wrote. The *members* of a quorum are its synchronous standbys, of which `acks` confirm a commit.
+//! A *configuration* is the record that the voters agree on: the primary, the voters and the
+//! synchronous standbys. To *detach* is to stop the WAL receiver. An *era* is the WAL range that
+//! one elected primary wrote. The *members* of a quorum are its synchronous standbys, of which
+//! `acks` confirm a commit.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -418,15 +420,18 @@ impl<I: VoterId> Node<I> {
     /// Returns the instances that can join the new quorum without having voted, or `None` if the
     /// candidate must wait for their votes.
     ///
-    /// They must be members of the old quorum that followed the old primary until its switchover.
-    /// In addition, the old primary must have voted with all of its WAL, and at least `acks` voters
-    /// must have caught up.
+    /// The conditions are:
+    /// - Each is a member of the old quorum, and followed the old primary until its switchover.
+    /// - The old primary has voted with all of its WAL.
+    /// - At least `acks` voters have caught up.
     ///
     /// This is safe because a standby confirms a commit only after it has received all earlier WAL.
     /// A later election lacks at most `acks − 1` members, so it includes one that has caught up and
-    /// holds every commit from before this term. The instances must have followed the *old*
-    /// primary: one that still had this instance as its upstream from an earlier term would
-    /// reconnect by itself and confirm WAL of an era that it has not recorded.
+    /// holds every commit from before this term.
+    ///
+    /// The first condition excludes a standby whose upstream is still this instance, from an
+    /// earlier term. It would reconnect by itself and confirm WAL of an era that it has not
+    /// recorded.
     pub(super) fn carried_over_members(
         &self,
         election: &Election<I>,
@@ -444,9 +449,9 @@ impl<I: VoterId> Node<I> {
             .filter_map(|id| election.votes.get(id)?.wal.as_ref())
             // A voter with the same WAL end but different eras does not become a member, so it
             // cannot compensate for a lagging one.
-            .filter(|config| {
-                config.end == own_end
-                    && compare_wal(&config.history, config.end, &planned) == WalRelation::Prefix
+            .filter(|wal| {
+                wal.end == own_end
+                    && compare_wal(&wal.history, wal.end, &planned) == WalRelation::Prefix
             })
             .count();
         let missing: BTreeSet<I> = base

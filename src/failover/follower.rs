@@ -2,12 +2,13 @@
 //! stream WAL from, starts a rebuild by rewinding or re-cloning the data directory, and detects
 //! that the primary has stopped.
 //!
-//! A standby streams only from a serving or newly elected primary to which it has *promised* the
-//! term (voted for in that numbered election), and always restarts without an upstream (rule 8 in
-//! `docs/dev/protocol.md`). It is marked as rebuilding before its data directory is modified, and
-//! its WAL counts in elections again only after it has caught up. WALs are compared by *era* (the
-//! WAL range that one elected primary wrote), never by timeline. To *detach* is to stop the WAL
-//! receiver.
+//! A standby streams only from a serving or newly elected primary. It must first *promise* that
+//! primary's *term* (election number), and from then on rejects all lower terms. It always restarts
+//! without an upstream (rule 8 in `docs/dev/protocol.md`).
+//!
+//! A standby is marked as rebuilding before its data directory is modified, and its WAL counts in
+//! elections again only after it has caught up. WALs are compared by *era* (the WAL range that one
+//! elected primary wrote), never by timeline. To *detach* is to stop the WAL receiver.
 
 use std::collections::BTreeSet;
 
@@ -19,8 +20,9 @@ use super::role::Role;
 use super::types::{Configuration, Lsn, Millis, Term, VoterId};
 
 impl<I: VoterId> Node<I> {
-    /// Handles a heartbeat: adopts a newer configuration, or else follows the sender if that is
-    /// safe and acknowledges the heartbeat. `position` is a recent end of the sender's WAL.
+    /// Handles a heartbeat: adopts its configuration (primary, voters and quorum) if that is newer.
+    /// Otherwise, if it is safe, follows the sender and acknowledges the heartbeat. `position` is a
+    /// recent end of the sender's WAL.
     pub(super) fn on_heartbeat(
         &mut self,
         now: Millis,
@@ -114,7 +116,7 @@ impl<I: VoterId> Node<I> {
     }
 
     /// Records contact with the primary, and discards all suspicion of its failure along with any
-    /// deferred request.
+    /// deferred vote request.
     pub(super) fn record_primary_contact(&mut self, now: Millis) {
         self.last_primary_contact = now;
         self.restart_deferred_until = None;
@@ -406,8 +408,8 @@ impl<I: VoterId> Node<I> {
     }
 
     /// Returns whether a primary that announced that it is stopping may still have running
-    /// processes. After the detection timeout, its lease has expired even without a step-down
-    /// notice, because it has not renewed the lease since.
+    /// processes. That is assumed for at most the detection timeout. Its lease has expired by then,
+    /// because a stopping primary no longer renews it.
     pub(super) fn is_old_primary_stopping(&self, now: Millis) -> bool {
         let stopping = self.stopping_primary.as_ref();
         stopping.is_some_and(|(_, _, since)| now < since + self.timing.detection_timeout)

@@ -2,10 +2,11 @@
 //! instances elect their primary: peer messages, local events, and effects for the caller to
 //! execute.
 //!
-//! A *term* is an election number, as in Raft, and a voter votes by *promising* it to a candidate.
-//! An *era* is the WAL range that one term's primary wrote. To *detach* is to stop the WAL
-//! receiver. The *witness* is a tie-breaking voter without data. The `serde(rename)` values are
-//! wire names, which must stay compatible with earlier releases.
+//! A *configuration* is the record that the voters agree on: the primary, the voters and the
+//! synchronous standbys. A *term* is an election number, as in Raft, and a voter votes by
+//! *promising* it to a candidate. An *era* is the WAL range that one term's primary wrote. To
+//! *detach* is to stop the WAL receiver. The *witness* is a tie-breaking voter without data. The
+//! `serde(rename)` values are wire names, which must stay compatible with earlier releases.
 //!
 //! Any message can be lost, duplicated or delayed, so handling a message is idempotent. Messages
 //! contain no user data.

@@ -2,10 +2,11 @@
 //! their primary. This file has its fields, accessors and shared helpers; [`Node::step`] is the
 //! entry point.
 //!
-//! A *term* is an election number, as in Raft, and a voter votes by *promising* it to a candidate.
-//! An *era* is the WAL range that one term's primary wrote. To *detach* is to stop the WAL receiver
-//! (or PostgreSQL, on a primary). To *rebuild* is to rewind or re-clone the data directory. The
-//! *witness* is a tie-breaking voter without data.
+//! A *configuration* is the record that the voters agree on: the primary, the voters and the
+//! synchronous standbys. A *term* is an election number, as in Raft, and a voter votes by
+//! *promising* it to a candidate. An *era* is the WAL range that one term's primary wrote. To
+//! *detach* is to stop the WAL receiver (or PostgreSQL, on a primary). To *rebuild* is to rewind or
+//! re-clone the data directory. The *witness* is a tie-breaking voter without data.
 //!
 //! Only [`PersistentState`] survives a crash. It is written to disk before any effect that depends
 //! on it.
@@ -93,9 +94,10 @@ pub struct Node<I: VoterId> {
     pub(super) local: LocalState<I>,
     /// When this instance last had contact with the primary.
     pub(super) last_primary_contact: Millis,
-    /// The start time, if this instance restarted between proposing itself as primary and its
-    /// promotion. It no longer knows whether the previous primary has stopped, so it must assume
-    /// that this primary or its leftover processes can serve for another detection timeout.
+    /// When this instance restarted, if that happened between proposing itself as primary and its
+    /// promotion. It has forgotten whether the previous primary has stopped. It therefore assumes
+    /// that the previous primary, or its leftover processes, can serve for another detection
+    /// timeout.
     pub(super) predecessor_unknown_since: Option<Millis>,
     /// The term whose primary is known to be down.
     pub(super) dead_primary_term: Option<Term>,
@@ -416,9 +418,9 @@ impl<I: VoterId> Node<I> {
         )
     }
 
-    /// Returns the witness once this eligible standby has missed two heartbeats. Reading the
-    /// witness from then on avoids having to observe it for a full detection timeout after the
-    /// primary is considered down. Earlier reads are unnecessary.
+    /// Returns the witness if this standby may become primary and has missed two heartbeats. The
+    /// witness votes only after it has been observed without a heartbeat for a detection timeout.
+    /// Starting to read it this early lets that wait overlap with the standby's own.
     #[must_use]
     pub fn witness_to_read(&self, now: Millis) -> Option<&I> {
         let configuration = self.persistent.configuration.as_ref()?;

@@ -3,9 +3,12 @@
 //!
 //! The *lease* is the time until which the primary may serve clients. It serves only while a
 //! majority of the voters has responded within the lease duration, and never resumes its *term*
-//! (election number) after it stops. Acknowledgments from a voter that has promised (voted in) a
-//! higher term to another candidate do not count. The *witness* is a tie-breaking voter that is
-//! only a stored object, so each heartbeat to it costs a write.
+//! (election number) after it stops. A voter's responses stop counting once it has voted for
+//! another candidate in a higher term.
+//!
+//! A *configuration* is the record that the voters agree on: the primary, the voters and the
+//! synchronous standbys. The *witness* is a tie-breaking voter that is only a stored object, so
+//! each heartbeat to it costs a write.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -69,9 +72,9 @@ impl<I: VoterId> PrimaryState<I> {
         self.next_heartbeat_at = 0;
     }
 
-    /// Returns whether a heartbeat to the witness justifies a write. It does if the other voters
-    /// alone are not renewing the lease, or if the witness lacks the current configuration, which
-    /// it needs to recognize the primary's step-down.
+    /// Returns whether to send the witness a heartbeat, which costs a write. There are two reasons:
+    /// - The lease depends on the witness, because too few other voters respond.
+    /// - The witness lacks the current configuration, which it needs to recognize a step-down.
     fn needs_witness(&self, me: &I, now: Millis, lease: Millis) -> bool {
         let acked_without_witness = |config: &Configuration<I>| {
             self.majority_ack_time(me, now, config, config.witness.as_ref())

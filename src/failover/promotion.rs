@@ -2,12 +2,13 @@
 //! names it as the primary, and promotes PostgreSQL once a majority has accepted it. An
 //! administrator can also force a promotion (rules 4 and 11 in `docs/dev/protocol.md`).
 //!
-//! A *term* is an election number, and a voter votes by *promising* it to a candidate. An *era* is
-//! the WAL range that one term's primary wrote. A quorum's *members* are its synchronous standbys.
+//! A *configuration* is the record that the voters agree on: the primary, the voters and the
+//! *quorum* (the synchronous standbys that confirm commits). A *term* is an election number.
 //!
-//! A candidate proposes at most one configuration per term. It is never promoted after it has
-//! promised a higher term, before PostgreSQL enforces the new quorum, or unless it is in
-//! `may_be_primary`.
+//! A candidate proposes at most one configuration per term. Promotion also requires that:
+//! - the candidate's latest vote is still the one for itself in this term,
+//! - PostgreSQL enforces the new quorum, and
+//! - the configuration lists the candidate in `may_be_primary`.
 
 use std::collections::BTreeSet;
 
@@ -87,6 +88,7 @@ impl<I: VoterId> Node<I> {
     }
 
     /// Returns the eras of the candidate's WAL, followed by the era that it would begin in `term`.
+    /// An era is the WAL range that one term's primary wrote.
     pub(super) fn planned_history(&self, term: Term) -> EraHistory {
         // Omits recorded eras of which no WAL was received.
         self.own_wal().map_or_else(EraHistory::new, |own_wal| {
@@ -153,8 +155,9 @@ impl<I: VoterId> Node<I> {
         }
     }
 
-    /// Promotes PostgreSQL if a majority has accepted the proposal, the new quorum is enforced, and
-    /// the old primary is not known to be still stopping.
+    /// Promotes PostgreSQL once a majority has accepted the proposal and the new quorum is
+    /// enforced. If the old primary has announced that it is stopping, first waits until it has
+    /// stopped or its lease has expired.
     pub(super) fn try_promote(&mut self, now: Millis) {
         let Role::Electing(election) = &self.role else {
             return;

@@ -1,9 +1,10 @@
 //! Failover protocol: term renewal, in which the serving PostgreSQL primary raises its own term
 //! without a failover (rule 9 in `docs/dev/protocol.md`). A term is an election number, as in Raft.
 //!
-//! A voter that has promised (voted in) a higher term to a failed candidate rejects the primary. To
-//! win it back, the primary has a majority promise a still higher term and accept the same
-//! configuration in it. Only the term changes. This is unrelated to renewing the primary's lease.
+//! A voter votes by *promising* a term, and then rejects all lower terms. After a failed election,
+//! it can therefore reject the serving primary. To win it back, the primary has a majority promise
+//! a still higher term. They then accept the same *configuration* (primary, voters and synchronous
+//! quorum) in that term. Only the term changes. This is unrelated to renewing the primary's lease.
 
 use std::collections::BTreeSet;
 
@@ -132,9 +133,9 @@ impl<I: VoterId> Node<I> {
         }
     }
 
-    /// Proposes the same configuration in the higher term. A reconfiguration that has been proposed
-    /// counts as that configuration, because a majority may already have accepted it. The enforced
-    /// quorum satisfies both until the renewal is accepted.
+    /// Proposes the same configuration in the higher term. If a change to it has already been
+    /// proposed, the changed configuration is used, because a majority may have accepted it.
+    /// PostgreSQL enforces both the old and the new quorum until the renewal is accepted.
     fn propose_renewal(&mut self, now: Millis) {
         let Some(latest) = self.persistent.configuration.clone() else {
             return;

@@ -1,10 +1,11 @@
 //! Failover protocol: the roles that an instance has in electing the PostgreSQL primary (voter,
 //! candidate and primary), and the in-memory state of each.
 //!
-//! A *term* is an election number, as in Raft, and a voter votes by *promising* it to a candidate.
-//! An *era* is the WAL range that one term's primary wrote. The *lease* is the time until which a
-//! primary may serve. The *witness* is a tie-breaking voter without data. Rule numbers refer to
-//! `docs/dev/protocol.md`.
+//! A *configuration* is the record that the voters agree on: the primary, the voters and the
+//! synchronous standbys. A *term* is an election number, as in Raft, and a voter votes by
+//! *promising* it to a candidate. An *era* is the WAL range that one term's primary wrote. The
+//! *lease* is the time until which a primary may serve. The *witness* is a tie-breaking voter
+//! without data. Rule numbers refer to `docs/dev/protocol.md`.
 //!
 //! The transitions are implemented in `candidate`, `election`, `primary`, `reconfiguration` and
 //! `candidacy_holdoff`.

@@ -48,10 +48,9 @@ impl Timing {
         }
     }
 
-    /// Adapts the timing for instances that span several Kubernetes clusters, whose manifests
-    /// specify different detection timeouts, of which `shortest` is the smallest. The lease and the
-    /// heartbeat interval derive from `shortest`, so that the lease expires before any voter times
-    /// out, and no voter suspects a healthy primary that has a longer timeout.
+    /// Derives the lease and the heartbeat interval from `shortest`, the smallest detection timeout
+    /// among the Kubernetes clusters that the instances span. The lease then expires before any
+    /// voter times out, and heartbeats are frequent enough for every voter.
     #[must_use]
     pub fn with_shortest_detection(self, shortest: Millis) -> Self {
         let shortest = Self::new(shortest.min(self.detection_timeout));

@@ -1,9 +1,10 @@
 //! Failover protocol: the voter's side of electing a PostgreSQL primary. Responds to vote requests
-//! and accepts the winner's configuration (rules 1 and 4 in `docs/dev/protocol.md`).
+//! and accepts the winner's *configuration*, the record that names the primary, the voters and the
+//! synchronous standbys (rules 1 and 4 in `docs/dev/protocol.md`).
 //!
 //! A voter votes by *promising* a *term* (an election number, as in Raft) to a candidate, and then
 //! rejects all lower terms. It first *detaches* (stops its WAL receiver), then persists its state,
-//! and only then responds. A response is never sent before the effect that makes it true.
+//! and only then responds. Every response therefore describes something that has already happened.
 
 use std::collections::BTreeSet;
 
@@ -41,9 +42,9 @@ impl<I: VoterId> Node<I> {
         );
     }
 
-    /// Processes the deferred request as soon as this voter also considers the primary down,
-    /// without waiting for a retry. Voters in different regions detect a failure at different
-    /// times.
+    /// Reconsiders a vote or pre-vote request that was denied because the primary seemed alive.
+    /// This happens as soon as this voter also considers the primary down, without waiting for a
+    /// retry. Voters in different regions detect a failure at different times.
     pub(super) fn process_deferred_request(&mut self, now: Millis) {
         if self.is_primary_silent(now)
             && !self.is_old_primary_stopping(now)
@@ -56,8 +57,7 @@ impl<I: VoterId> Node<I> {
         }
     }
 
-    /// Marks the primary as down if it requests votes itself, unless the request predates its own
-    /// election.
+    /// Marks the primary as down if it runs for election in a term later than its own.
     pub(super) fn observe_candidacy(&mut self, from: &I, term: Term) {
         if let Some(c) = &self.persistent.configuration
             && c.primary == *from
@@ -295,9 +295,10 @@ impl<I: VoterId> Node<I> {
 
     // --- Configurations
 
-    /// Returns whether `new` is newer than the accepted configuration and no promise rules it out.
-    /// A promise of the same term to another candidate does not: the proposer holds a majority of
-    /// that term's promises, so no other candidate can propose in it.
+    /// Returns whether `new` is newer than the accepted configuration, and its term is at least the
+    /// promised one. This voter may have promised that same term to another candidate. That is
+    /// safe: the proposer holds a majority of that term's promises, so no other candidate can
+    /// propose in it.
     pub(super) fn is_acceptable(&self, new: &Configuration<I>) -> bool {
         let newer = new.term_version() > self.persistent.term_version()
             || (self.has_mutation(Mutation::OlderVersionAccepted)
@@ -346,7 +347,7 @@ impl<I: VoterId> Node<I> {
         }
     }
 
-    /// Returns to the voter role, because `term` has another primary. A primary steps down only if
+    /// Switches to the voter role, because `term` has another primary. A primary steps down only if
     /// its own term is lower.
     pub(super) fn yield_to_term(&mut self, term: Term) {
         if let Role::Primary(primary) = &self.role {

@@ -146,6 +146,8 @@ impl<I: VoterId> WitnessState<I> {
         }
     }
 
+    /// Stores `new` if it is newer and its term is at least the promised one. Returns whether it
+    /// was stored.
     fn accept(&mut self, new: &Configuration<I>) -> bool {
         // A promise of the same term to another candidate is no obstacle. See
         // `Node::is_acceptable`.
