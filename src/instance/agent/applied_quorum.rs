@@ -11,13 +11,13 @@ pub(super) struct AppliedQuorum {
     /// The value of `synchronous_standby_names`.
     standby_names: String,
     since: Instant,
-    /// PostgreSQL failed to apply the next configuration.
+    /// PostgreSQL failed to apply a newer value, so `standby_names` is still in effect.
     change_rejected: bool,
 }
 
 impl AppliedQuorum {
-    /// Returns a standby's initial setting, which no standby satisfies, so that an accidentally
-    /// promoted instance acknowledges nothing.
+    /// Returns the setting with which an instance starts: a quorum that can never be met. An
+    /// accidentally promoted instance therefore acknowledges no commit.
     pub(super) fn new() -> Self {
         Self {
             standby_names: synchronous_standbys::UNSATISFIABLE_QUORUM.to_owned(),
@@ -42,8 +42,9 @@ impl AppliedQuorum {
         &self.standby_names
     }
 
-    /// Returns when the setting took effect. Returns `None` while `changing`, because either
-    /// setting may then be in effect, unless PostgreSQL has rejected the change.
+    /// Returns when the setting took effect. Returns `None` while a change is under way
+    /// (`changing`), because either value may then be in effect. A change that PostgreSQL has
+    /// rejected does not count as under way.
     pub(super) fn effective_since(&self, changing: bool) -> Option<Instant> {
         (self.change_rejected || !changing).then_some(self.since)
     }

@@ -13,7 +13,8 @@ use domicile_failover::{Configuration, DesiredConfiguration, Durability};
 /// the volume IDs that they report. The result excludes the witness (the tie-breaking voter without
 /// data).
 ///
-/// `me` is this instance's voter ID (`NAME/VOLUME`), and `current` is its current configuration.
+/// `me` is this instance's voter ID (`NAME/VOLUME`), and `current` holds the voters and candidates
+/// agreed on so far.
 pub(super) fn desired_configuration(
     store: &PrivacyDataStore,
     current: Option<&Configuration<String>>,

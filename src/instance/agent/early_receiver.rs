@@ -2,7 +2,7 @@
 //! primary is still being promoted.
 //!
 //! A new primary cannot acknowledge commits until a standby streams from it. Across regions, most
-//! of that delay is work that needs no primary: reloading the configuration and starting the
+//! of that delay is work that needs no primary: reloading PostgreSQL's settings and starting the
 //! receiver process. This module overlaps that work with the promotion. No data passes between the
 //! receiver and the new primary until the failover protocol tells this instance to follow it.
 
@@ -24,7 +24,7 @@ pub(super) struct ExpectedUpstream {
 
 impl Agent {
     /// Returns the term (election number) and voter ID of the primary that is about to be promoted,
-    /// if this instance has accepted its configuration and has no upstream.
+    /// if this instance has accepted it as the primary and has no upstream.
     fn elected_primary(&self) -> Option<(u64, &String)> {
         let durable = self.node.persistent_state();
         let configuration = durable.configuration.as_ref()?;
@@ -92,8 +92,8 @@ impl Agent {
         }
     }
 
-    /// Starts a WAL receiver for `voter` if that instance is distant. Returns whether one was
-    /// started.
+    /// Starts a WAL receiver for `voter` if the latency to that instance is high. Returns whether
+    /// one was started.
     fn start_early_receiver(&self, voter: &str) -> bool {
         let Some(upstream) = self
             .directory

@@ -22,8 +22,8 @@ impl ShutdownState {
         self.stopped_for_switchover = false;
     }
 
-    /// Returns whether no switchover remains to be done. This includes a primary that stopped
-    /// serving for another reason. `serving` is whether this instance is the serving primary.
+    /// Returns true once PostgreSQL has stopped for a switchover. After a shutdown request, also
+    /// returns true if this instance is not `serving` as the primary.
     pub(super) fn may_shut_down(&self, serving: bool) -> bool {
         self.stopped_for_switchover || (self.requested && !serving)
     }

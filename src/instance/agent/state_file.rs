@@ -40,8 +40,8 @@ struct StateRecord {
 impl StateFile {
     /// Opens the files in `dir`, and returns the most recent state, if any.
     ///
-    /// Fails if a file is corrupt and neither holds a valid state, because continuing could
-    /// contradict a vote that this instance has already cast.
+    /// A corrupt file is ignored if the other one holds a valid state. Otherwise it is an error,
+    /// because this instance could contradict a vote that it has already cast.
     pub fn open(dir: &Path) -> anyhow::Result<(Self, Option<PersistentState<String>>)> {
         let mut newest: Option<StateRecord> = None;
         let mut torn = 0;

@@ -183,10 +183,10 @@ struct WitnessWorker {
 /// ever decreases.
 type Progress = (Term, (Term, u64));
 
-fn progress(register: &WitnessState<String>) -> Progress {
-    let accepted = register.configuration.as_ref();
+fn progress(state: &WitnessState<String>) -> Progress {
+    let accepted = state.configuration.as_ref();
     (
-        register.promised,
+        state.promised,
         accepted.map_or((0, 0), |c| c.term_version()),
     )
 }
@@ -277,7 +277,7 @@ impl WitnessWorker {
             let voter = voter_ids::witness_voter_id(&uid);
             self.report_voter(Some(voter.clone()));
             let text = object.data.as_ref().and_then(|d| d.get(WITNESS_KEY));
-            let old = parse_register(&voter, text.map(String::as_str))?;
+            let old = parse_witness_state(&voter, text.map(String::as_str))?;
             let last_progress = self
                 .last_progress
                 .as_ref()
@@ -344,19 +344,15 @@ async fn with_timeout<T>(
 
 /// Parses the witness's state. An empty object, or one that was restored with another object's
 /// state, is a voter that has not voted yet.
-fn parse_register(voter: &str, text: Option<&str>) -> anyhow::Result<WitnessState<String>> {
+fn parse_witness_state(voter: &str, text: Option<&str>) -> anyhow::Result<WitnessState<String>> {
     let new = || WitnessState::new(voter.to_owned());
     let Some(text) = text.filter(|t| !t.is_empty()) else {
         return Ok(new());
     };
-    let register: WitnessState<String> = serde_json::from_str(text).context(
+    let state: WitnessState<String> = serde_json::from_str(text).context(
         "failed to parse the votes in the witness object; delete the ConfigMap so that a new witness replaces it",
     )?;
-    Ok(if register.me == voter {
-        register
-    } else {
-        new()
-    })
+    Ok(if state.me == voter { state } else { new() })
 }
 
 #[cfg(test)]

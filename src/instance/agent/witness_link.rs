@@ -124,8 +124,10 @@ impl WitnessLink {
     }
 
     /// Adds the witness to `desired` if the number of voters is even. Half of the voters are not a
-    /// majority, and the extra vote lets one half continue without the other. The witness is added
-    /// only if its location matches `in_bucket`.
+    /// majority, and the extra vote lets one half continue without the other.
+    ///
+    /// `in_bucket` is whether the spec places the witness in a bucket or in a ConfigMap. A witness
+    /// that is stored in the other place is left out.
     pub(super) fn add_to_configuration(
         &mut self,
         desired: &mut DesiredConfiguration<String>,

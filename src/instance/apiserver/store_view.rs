@@ -279,7 +279,7 @@ pub fn is_leaving(store: &PrivacyDataStore, instance: &str) -> bool {
 pub fn summarize(
     store: &PrivacyDataStore,
     freshness: Freshness,
-    missing: PendingClusters,
+    missing_clusters: PendingClusters,
 ) -> ObservedStore {
     let status = store.status.clone().unwrap_or_default();
     ObservedStore {
@@ -293,7 +293,7 @@ pub fn summarize(
         has_configuration: status.configuration.is_some()
             || status.instances.iter().any(|i| i.term.is_some()),
         primary: status.primary,
-        missing_clusters: missing,
+        missing_clusters,
     }
 }
 

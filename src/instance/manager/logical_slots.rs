@@ -217,8 +217,8 @@ impl Manager {
         }
     }
 
-    /// Records the slots that the serving primary reports, if it has reported yet. Returns whether
-    /// that is another instance.
+    /// Records the slot counts of `primary`, once it has reported them. Returns true if `primary`
+    /// is another instance.
     fn record_primary_slots(&mut self, primary: &str) -> bool {
         let store = self.store_cache.store.as_deref();
         let entry = store.and_then(|store| store_view::instance_status(store, primary));
@@ -260,9 +260,10 @@ impl Manager {
 ///
 /// PostgreSQL waits for all listed slots, whereas a commit waits for any `acks` members of the
 /// quorum. WAL that `acks` members have flushed is on every later primary, so the list is safe if
-/// it has that many members. It has all standbys that stream, including those about to join the
-/// quorum. If too few members stream, it has the absent members too: consumers then wait, as
-/// commits do.
+/// it has that many members.
+///
+/// The list names all streaming standbys, including those about to join the quorum. If fewer than
+/// `acks` members stream, it also names the absent members. Consumers then wait, as commits do.
 fn select_standby_slots(
     quorum: &SyncQuorum<String>,
     server_status: &ServerStatus,

@@ -44,8 +44,8 @@ pub struct ObservedStore {
     pub system_identifier: Option<String>,
     /// Whether any instance, including this one, has ever reported a system identifier.
     pub any_identifier: bool,
-    /// Whether the instances have ever agreed on a configuration. From then on they elect the
-    /// primary themselves.
+    /// Whether the instances have ever agreed on a primary and its voters. From then on they elect
+    /// the primary themselves.
     pub has_configuration: bool,
     /// The remote Kubernetes clusters that the bootstrap of a new store is still waiting for.
     pub missing_clusters: PendingClusters,
@@ -54,7 +54,7 @@ pub struct ObservedStore {
 /// The role that the failover protocol assigns to this instance.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AssignedRole {
-    /// No configuration is known, because the store or the volume is new.
+    /// No election result is known, because the store or the volume is new.
     Unknown,
     /// Run as a standby. The failover agent chooses the upstream.
     Standby,

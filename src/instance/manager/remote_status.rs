@@ -3,9 +3,9 @@
 //! several of them. The functions here are pure.
 //!
 //! Each Kubernetes cluster has its own store object, Services and operator. They learn of a remote
-//! primary from the first ready local instance (the *reporter*). A failover configuration (primary,
-//! voters and quorum) that was only proposed is never reported, because the operator deletes pods
-//! based on it.
+//! primary from the first ready local instance (the *reporter*). The failover configuration
+//! (primary, voters and quorum) is reported only once a majority has accepted it, because the
+//! operator deletes pods based on it.
 
 use std::collections::BTreeSet;
 

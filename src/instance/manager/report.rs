@@ -208,14 +208,18 @@ impl Manager {
         });
     }
 
-    /// Returns the (read-write, read-only) Service endpoints. Both are `None` unless `ready`, which
-    /// means that this instance is a ready primary.
-    fn endpoints(&self, view: &AgentView, ready: bool) -> (Option<Endpoints>, Option<Endpoints>) {
+    /// Returns the (read-write, read-only) Service endpoints. Both are `None` on any instance other
+    /// than a ready primary.
+    fn endpoints(
+        &self,
+        view: &AgentView,
+        is_ready_primary: bool,
+    ) -> (Option<Endpoints>, Option<Endpoints>) {
         let (Some(store), Some(server_status), Some(configuration), true) = (
             &self.store_cache.store,
             self.server_status(),
             &view.configuration,
-            ready,
+            is_ready_primary,
         ) else {
             return (None, None);
         };

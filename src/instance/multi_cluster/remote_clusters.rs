@@ -107,8 +107,8 @@ impl RemoteClusters {
     /// Returns the remote member clusters by number: those in the local list, and those that a
     /// listed cluster reports.
     ///
-    /// A manifest that is updated late therefore removes no cluster, and no cluster remains a
-    /// member only because it lists itself.
+    /// A cluster therefore stays a member even if the local manifest is updated late. A cluster's
+    /// listing of itself does not count.
     fn member_clusters(&self, local: &PrivacyDataStore, now: Instant) -> BTreeMap<u32, String> {
         let mut members = listed_clusters(local);
         let Some(name) = local.metadata.name.as_deref() else {
