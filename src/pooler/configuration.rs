@@ -62,7 +62,7 @@ impl PgBouncerVersion {
                 "it drops cancel requests that are meant for another pooler",
             ),
             (
-                self.keeps_prepared_statements(),
+                self.is_broken_by_discard_all(),
                 "it keeps prepared statements when it resets a session, and they can fail after a schema migration",
             ),
         ];
@@ -74,12 +74,12 @@ impl PgBouncerVersion {
 
     /// Whether PgBouncer relies on prepared statements that `DISCARD ALL` would deallocate without
     /// its knowledge.
-    fn keeps_prepared_statements(self) -> bool {
+    fn is_broken_by_discard_all(self) -> bool {
         (Self::PREPARED_STATEMENTS..Self::DISCARD_TRACKING).contains(&self)
     }
 
     fn reset_query(self) -> &'static str {
-        if self.keeps_prepared_statements() {
+        if self.is_broken_by_discard_all() {
             "CLOSE ALL; SET SESSION AUTHORIZATION DEFAULT; RESET ALL; UNLISTEN *; SELECT pg_catalog.pg_advisory_unlock_all(); \
              DISCARD TEMP; DISCARD SEQUENCES"
         } else {

@@ -16,9 +16,8 @@ use crate::console::AdminConsole;
 use crate::routing::Route;
 use domicile_shared::telemetry;
 
-/// Returns the routes `/livez`, `/readyz` and `/metrics`. The pooler is not ready until
-/// `discovered` is true, which means that it no longer waits for DNS to list it for the other
-/// poolers.
+/// Returns the routes `/livez`, `/readyz` and `/metrics`. Readiness requires `discovered`. That
+/// flag is set once DNS lists this pooler for the other poolers, or the wait for that is over.
 pub fn router(
     console: AdminConsole,
     route: watch::Receiver<Route>,
