@@ -1,11 +1,13 @@
-//! Plans which additional rows a SQL connector exports for a data subject's access request: rows
-//! that none of the erasure rules (the configured entries that select a data subject's rows in a
-//! table) selects, but that an erasure would delete through `ON DELETE CASCADE`.
+//! Plans the export of rows that an erasure would delete only through `ON DELETE CASCADE`. No
+//! erasure rule (a configured entry that selects a data subject's rows in a table) selects these
+//! rows, but a SQL connector must include them in the answer to an access request. Performs no I/O.
 //!
 //! A cascade can also delete rows of other data subjects, such as their comments on the subject's
-//! post. A row is therefore exported only if its table has no rule for the subject's own rows, and
-//! either its foreign key is named like an owner column or none of its other foreign keys leads to
-//! another data subject. Performs no I/O.
+//! post. A row is therefore exported only if both conditions hold:
+//!
+//! - Its table has no rule for the subject's own rows. Such a rule takes precedence.
+//! - Its owner is clear: the cascading key is the table's only owner column (such as `user_id`), or
+//!   none of the row's other foreign keys leads to another data subject.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,8 +18,8 @@ use crate::key_names::is_owner_column;
 use crate::rule_graph::{ForeignKey, ReadAccess, RuleGraph, reachable};
 use domicile_ledger::model::Evidence;
 
-/// Limits the optional foreign keys per table, because each one doubles the table's rules. Any
-/// further keys must be NULL.
+/// The maximum number of a table's other foreign keys that may either be NULL or lead to the same
+/// data subject. Each one doubles the table's rules. Any further keys must be NULL.
 const MAX_OPTIONAL_KEYS: usize = 3;
 
 /// A generated rule that is used only for exports. These rules are indexed after the workflow's

@@ -255,9 +255,11 @@ fn uncovered_parent(
     Some(omission(parent.to_owned(), detail))
 }
 
-/// Reports a `where` rule that [counts as clearing a reference](RuleGraph::clears_reference),
-/// although nothing shows that the data subject's own rows are linked to the subject in another
-/// way. A rule that finds guest orders by email address does not show that.
+/// Returns an omission if it is unclear whose rows a `where` rule finds.
+///
+/// This concerns rules that [count as clearing a reference](RuleGraph::clears_reference) in other
+/// people's rows. That reading is confirmed if another rule, or a cascade, links the table's rows
+/// to their owner. A rule that finds guest orders by email address does not confirm it.
 fn ambiguous_reference(
     graph: &RuleGraph<'_>,
     index: usize,

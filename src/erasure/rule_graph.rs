@@ -378,10 +378,14 @@ impl<'a> RuleGraph<'a> {
     /// Returns the foreign keys along which the database cascades a deletion by these rules,
     /// nearest first.
     ///
-    /// Keys that a rule covers are omitted, because the rule decides what happens to their rows. So
-    /// are keys to rows that `referencedBy` deletes, because only the data subject's own rows refer
-    /// to those. In both cases the database still deletes a row that a rule anonymizes without
-    /// clearing the key, and the cascade continues from there.
+    /// Two kinds of keys are omitted:
+    ///
+    /// - Keys that a rule covers, because the rule decides what happens to their rows.
+    /// - Keys to rows that `referencedBy` deletes, because only the data subject's own rows refer
+    ///   to those.
+    ///
+    /// If a rule anonymizes a row but leaves such a key set, the database still deletes the row.
+    /// The search then continues from that row's table.
     #[must_use]
     pub fn cascades(&self) -> Vec<ForeignKey<'a>> {
         let deletes = |l: &&TableRule<'_>| l.rule.clear_columns.is_empty();
@@ -428,9 +432,9 @@ pub fn matches_column(rule: &TableErasure, column: &str) -> bool {
     rule.columns.contains_key(column) || rule.follow.contains_key(column)
 }
 
-/// Returns whether a rule can find all rows that refer to a data subject's row by these columns: it
-/// matches all of them, or a subset and nothing else. `where: {tenant_id, id}` does not find rows
-/// by `(tenant_id, manager_id)`.
+/// Returns whether a rule can find all rows that refer to a data subject's row by the columns
+/// `key`. The rule must match every column of `key`, or match only columns of `key`. For example,
+/// `where: {tenant_id, id}` does not find rows by `(tenant_id, manager_id)`.
 #[must_use]
 pub fn can_find_by(rule: &TableErasure, key: &[String]) -> bool {
     let mut matched = rule.columns.keys().chain(rule.follow.keys()).peekable();

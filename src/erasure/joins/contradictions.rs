@@ -23,8 +23,9 @@ pub(super) struct ColumnRef<'a> {
     pub name: &'a String,
 }
 
-/// Compares a name with a table's name. Unlike in [`match_name`], `user_id` is unrelated to a table
-/// `group_users` that refers to `users` or `auth_user`.
+/// Returns how closely a column or identifier is named after a table. Like [`match_name`], but
+/// ignores a suffix match if the name also fits a parent of the table: `user_id` is unrelated to a
+/// table `group_users` that refers to `users` or `auth_user`.
 fn match_table(graph: &RuleGraph<'_>, name: &str, table: u32) -> NameMatch {
     let mut parents = graph.outgoing(table).iter().map(|key| key.parent);
     let name_match = match_name(name, graph.table_name(table));
@@ -215,8 +216,8 @@ pub(super) fn check_identifiers(graph: &RuleGraph<'_>) -> Result<(), JoinError> 
     check_across_schemas(graph, &matches)
 }
 
-/// Checks matches in different schemas whose tables are linked by a chain of foreign keys. No such
-/// chain links two tenants.
+/// Checks that the matches of one identifier hold the same key across schemas. Compares only tables
+/// that a chain of foreign keys links, so that separate tenants are never compared.
 fn check_across_schemas(graph: &RuleGraph<'_>, matches: &KeyMatches<'_>) -> Result<(), JoinError> {
     // Keep one match for each key, so that the work is not quadratic in the number of tenants.
     let mut by_table: BTreeMap<(&String, u32), Vec<(&String, &KeyMatch<'_>)>> = BTreeMap::new();

@@ -63,7 +63,7 @@ pub async fn insert_entry(
 
 /// Returns [`Presence::NotDurable`] if the journal entry of an erasure is not yet archived.
 /// `erased` is the erasure's evidence, and `unarchived` the result of `unarchived_entries`.
-pub fn pending_presence(
+pub fn not_durable_if_unarchived(
     erased: Option<&Evidence>,
     unarchived: &BTreeSet<Uuid>,
     read_at: Timestamp,

@@ -21,10 +21,12 @@ const REWRITE_RULE_UNSUPPORTED: &str =
     "erasure is not supported on a table that has a rewrite rule";
 /// For a domain that does not allow NULL, where the error names no column.
 const NULL_NOT_ALLOWED: &str = "a cleared column does not allow NULL";
-/// Pairs of an error message and a kind of finding of the coverage scan (the periodic check of the
-/// erasure rules). For these errors, only PostgreSQL's message text names the trigger, table or
-/// column at fault, but the finding names it too. A trigger function with the wrong search path
-/// fails in the same way as one whose table was dropped.
+/// Maps an error message to the kind of finding that can explain it. Findings come from the
+/// coverage scan (the periodic check of the erasure rules), and name the trigger, table or column
+/// at fault. The messages here cannot, because the name is only in PostgreSQL's message text.
+///
+/// `MISSING_OBJECT` maps to triggers because a trigger function with the wrong search path fails as
+/// if its table had been dropped.
 const FINDING_KIND_BY_MESSAGE: [(&str, &str); 5] = [
     (MISSING_OBJECT, kinds::FAILING_TRIGGERS),
     (INSUFFICIENT_PRIVILEGE, kinds::FAILING_TRIGGERS),

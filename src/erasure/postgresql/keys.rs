@@ -116,9 +116,11 @@ pub fn are_needed(rules: &[TableErasure]) -> bool {
             .any(|rule| rule.columns.is_empty() || !rule.follow.is_empty())
 }
 
-/// Returns whether the joins also depend on the keys of unlisted tables. That is the case if all
-/// rules of some table clear only the columns by which they find a row. See
-/// [`crate::rule_graph::RuleGraph::alternative_key`].
+/// Returns whether the joins also depend on the keys of unlisted tables that refer to the listed
+/// ones.
+///
+/// They do if a table's rules clear nothing but the columns that they match. Those keys then help
+/// to decide whose rows the rules find: see [`crate::rule_graph::RuleGraph::alternative_key`].
 fn need_descendants(rules: &[TableErasure]) -> bool {
     let erases_more = rules
         .iter()

@@ -20,9 +20,9 @@ pub(super) const MAX_BATCH_SIZE: usize = 500;
 /// The statement parameters for one batch.
 pub struct BatchParameters {
     parameters: Vec<(RedactedArray, Type)>,
-    /// For each source (a set of array parameters that rules share; see `ParameterLayout`), the
-    /// batch positions of the subjects that it cannot match, because an identifier is not a valid
-    /// value of the column's type.
+    /// The subjects whose identifiers are not valid for a column's type, and so match no row. Holds
+    /// their batch positions for each source (a set of array parameters that rules share; see
+    /// `ParameterLayout`).
     unmatchable: Vec<Vec<usize>>,
 }
 
@@ -74,8 +74,8 @@ impl BatchParameters {
         parameters.collect()
     }
 
-    /// Returns whether the column types of a source cannot hold the identifiers of the subject at
-    /// `position`.
+    /// Returns whether the subject at `position` matches no row through `source`, because an
+    /// identifier is not valid for a column's type.
     #[must_use]
     pub fn is_unmatchable(&self, source: usize, position: usize) -> bool {
         let positions = self.unmatchable.get(source);

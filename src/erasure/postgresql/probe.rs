@@ -266,9 +266,13 @@ impl PostgreSqlConnector {
                         .check_follows_erasure(erased.get(item.index))
                         .map(|()| {
                             let erased = erased.get(item.index);
-                            let absent = || self.absent_presence(&probe, replay_progress);
-                            erasure_journal::pending_presence(erased, &unarchived, probe.read_at)
-                                .unwrap_or_else(absent)
+                            let absent = || self.build_absent_result(&probe, replay_progress);
+                            erasure_journal::not_durable_if_unarchived(
+                                erased,
+                                &unarchived,
+                                probe.read_at,
+                            )
+                            .unwrap_or_else(absent)
                         })
                 };
                 if let Some(entry) = results.get_mut(item.index) {
@@ -281,7 +285,7 @@ impl PostgreSqlConnector {
 
     /// Builds the result for a data subject that no query finds. Erased bytes remain in table files
     /// and in the WAL until PostgreSQL reuses the space, so the result always has a residue period.
-    fn absent_presence(
+    fn build_absent_result(
         &self,
         probe: &BatchProbe,
         replay_progress: Option<ReplayProgress>,

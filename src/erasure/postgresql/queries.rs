@@ -340,8 +340,9 @@ fn not_cleared_clause(rule: &ResolvedRule) -> String {
     format!(" AND ({})", conditions.join(" OR "))
 }
 
-/// Stands in for the batch position in the count of rows that a join found but that the statement
-/// did not erase. Once their parent rows are erased, such rows could never be found again.
+/// A special batch position in the result of an erasure. Its count is the number of rows that a
+/// join found but that the statement did not erase. Once their parent rows are erased, such rows
+/// could never be found again.
 pub const MISSED_ROWS: i32 = -1;
 
 /// Returns the statement that erases by all rules of the layout.
@@ -448,10 +449,12 @@ pub fn erase_sql(
 /// Adds the CTEs for several rules of one table, of which some clear columns or use joins. Returns
 /// the query for their row counts.
 ///
-/// A statement can modify a row only once, so each row's outcome is determined first: the row is
-/// deleted if any rule deletes it, and otherwise every column that any matching rule clears is
-/// cleared. A row that was updated concurrently (its `xmin`, selected as `x`, differs) is left for
-/// the next attempt, and is counted in `missed` if a join found it.
+/// A statement can modify a row only once, so each row's outcome is determined first. The row is
+/// deleted if any matching rule deletes it. Otherwise, the columns of all matching rules are
+/// cleared.
+///
+/// A row that was updated concurrently (its `xmin`, selected as `x`, differs) is left for the next
+/// attempt. It is counted in `missed` if a join found it.
 fn merge_table_rules<'r>(
     builder: &mut StatementBuilder<'r>,
     rule_indexes: &[usize],

@@ -2,9 +2,11 @@
 //! rules, as with one schema per tenant and one rule for each table of each tenant.
 //!
 //! PostgreSQL's planning time is quadratic in the number of a statement's tables, and its parser
-//! runs out of stack at a few thousand. A single statement is needed only where tables depend on
-//! each other, so schemas are never split, and a schema that another one follows or refers to is
-//! changed last.
+//! runs out of stack at a few thousand.
+//!
+//! Tables that depend on each other need a single statement, so the rules of one schema stay
+//! together. The last statement changes the shared schemas: those that another schema depends on,
+//! through a rule's join or a foreign key.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -12,8 +14,9 @@ use super::catalog::{KeyConstraint, split_table_name};
 use super::rules::ResolvedRule;
 use domicile_api::rights_targets::TableErasure;
 
-/// Users can configure at most this many rules for a database, so only rules that were expanded
-/// from a schema pattern (`tenant_*.orders`) are split.
+/// The number of rules above which an erasure is split. It equals the number that users can
+/// configure for a database, so only rules that were expanded from a schema pattern
+/// (`tenant_*.orders`) are split.
 const MAX_RULES_PER_STATEMENT: usize = 64;
 
 /// Returns the rule indexes of each statement, in execution order. `listed` holds the rules as

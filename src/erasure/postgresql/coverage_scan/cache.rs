@@ -45,8 +45,8 @@ impl ScanCache {
         last.filter(|last| last.finished_at.elapsed() < max_age)
     }
 
-    /// Returns the last search for similar tables, as long as repeating it would spend more than 1%
-    /// of the time on searches.
+    /// Returns the last search for similar tables, or `None` if a new one is due. A search is
+    /// reused for 100 times its duration, so that searches take at most 1% of the time.
     pub fn reusable_search(&self) -> Option<SimilarTableSearch> {
         let search = self.last.lock().ok()?.as_ref()?.search.clone();
         (search.started_at.elapsed() < search.duration * 100).then_some(search)
@@ -99,9 +99,9 @@ impl PostgreSqlConnector {
         self.scan_cache.get_fresh(max_age)
     }
 
-    /// Replaces the message of each failure that does not name the trigger, table or column at
-    /// fault with that of the matching finding, which does. PostgreSQL gives the name only in its
-    /// message text, which may quote personal data.
+    /// Replaces vague failure messages with the message of a related finding, which names the
+    /// trigger, table or column at fault. PostgreSQL's own message names it too, but cannot be used
+    /// because it may quote personal data.
     pub async fn explain_failures<T>(
         &self,
         mut result: Result<SubjectResults<T>, TargetError>,

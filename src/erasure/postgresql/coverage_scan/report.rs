@@ -14,11 +14,11 @@ use crate::tenants::TenantSchemas;
 use domicile_api::rights_targets::TableErasure;
 use domicile_ledger::model::{Finding, Severity};
 
-/// The maximum number of listed findings of one kind; the rest are only counted. Workers store the
-/// findings in the ledger (the database of privacy requests) every minute.
+/// The maximum number of findings of one kind in a report; the rest are only counted. Workers store
+/// the findings in the ledger (the database of privacy requests) every minute.
 const MAX_FINDINGS_PER_KIND: usize = 2_000;
 /// The maximum number of names that one message lists.
-const MAX_LISTED_NAMES: usize = 5;
+const MAX_NAMES_PER_MESSAGE: usize = 5;
 
 /// The tables that the rules cover, including partitions and inheritance children, with their
 /// rules.
@@ -92,7 +92,7 @@ pub struct ReportBuilder {
     /// The findings by severity and kind.
     findings: BTreeMap<(Severity, &'static str), Vec<Finding>>,
     /// The objects that have already been reported as omissions.
-    omitted_objects: HashSet<String>,
+    reported_objects: HashSet<String>,
     /// The objects for which any finding blocks erasures, including a finding that was dropped as a
     /// duplicate.
     blocking_objects: HashSet<String>,
@@ -115,7 +115,8 @@ impl ReportBuilder {
         self.add(kind, Finding::new(severity, detail));
     }
 
-    /// Adds a finding, unless an equal one exists or, for an omission, one about the same object.
+    /// Adds a finding, unless it is a duplicate. Findings about a named object are compared by that
+    /// name, and all others by their whole content.
     pub fn add(&mut self, kind: &'static str, mut finding: Finding) {
         let object = finding.about.as_deref();
         if let Some(name) = object.and_then(|object| self.tenants.generalize(object)) {
@@ -130,7 +131,7 @@ impl ReportBuilder {
         }
         let group = self.findings.entry((finding.severity, kind)).or_default();
         let is_new = match &finding.about {
-            Some(object) => self.omitted_objects.insert(object.clone()),
+            Some(object) => self.reported_objects.insert(object.clone()),
             None => !group.contains(&finding),
         };
         if is_new {
@@ -141,8 +142,9 @@ impl ReportBuilder {
     /// Adds an omission, unless one about `object` exists. `object` is a stable name that does not
     /// depend on the message. For a table, it is the name as written in a workflow.
     ///
-    /// `object`, `legacy` (see [`legacy_text`]) and `kind`, which names the summary of too many
-    /// omissions, must not change, because `spec.acceptedOmissions` can refer to each of them.
+    /// `spec.acceptedOmissions` can refer to three of the arguments, so their values must not
+    /// change: `object`, `legacy` (see [`legacy_text`]) and `kind`. `kind` names the summary that
+    /// stands for the omissions beyond the limit.
     pub fn add_omission(
         &mut self,
         kind: &'static str,
@@ -221,10 +223,10 @@ pub struct ScanReport {
 pub fn format_names(names: &[&str]) -> String {
     let listed = names
         .iter()
-        .take(MAX_LISTED_NAMES)
+        .take(MAX_NAMES_PER_MESSAGE)
         .copied()
         .collect::<Vec<_>>();
-    match names.len().saturating_sub(MAX_LISTED_NAMES) {
+    match names.len().saturating_sub(MAX_NAMES_PER_MESSAGE) {
         0 => listed.join(", "),
         more => format!("{} and {more} more", listed.join(", ")),
     }

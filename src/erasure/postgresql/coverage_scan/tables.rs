@@ -65,9 +65,12 @@ pub fn check(snapshot: &CatalogSnapshot, covered: &CoveredTables<'_>, report: &m
     }
 }
 
-/// Returns whether a row can still refer by this key to a row that is deleted. `referencedBy`
-/// deletes a row only when no rows other than the data subject's own refer to it, so only those
-/// matter, and only if they are kept.
+/// Returns whether an erasure can delete a parent row while a child row still refers to it by
+/// `key`.
+///
+/// That is possible unless all deleting rules of the parent use `referencedBy`. Those skip rows
+/// that other people's rows refer to. The only risk is then a child row of the data subject that is
+/// kept.
 ///
 /// Unlike [`crate::rule_graph::RuleGraph::is_shared_parent`], this considers only the rules that
 /// delete, and applies to partitions.
@@ -196,9 +199,12 @@ fn check_listed_child(key: &IncomingKey, covered: &CoveredTables<'_>, report: &m
 /// Returns whether the referencing rows may belong to other data subjects, and so remain after an
 /// erasure.
 ///
-/// That is the case if no rule finds rows by this key, and the key refers to an identifier column,
-/// to its own table, or to a table that is searched by different identifiers than the referencing
-/// one.
+/// Returns false if a rule finds rows by this key, or if no `where` rule searches the parent table.
+/// Otherwise, any of these is enough:
+///
+/// - The key refers to a column that holds an identifier.
+/// - The key refers to its own table.
+/// - Both tables are searched by identifiers, and have none in common.
 fn may_belong_to_other_subjects(key: &IncomingKey, covered: &CoveredTables<'_>) -> bool {
     if covered
         .rules(key.child)
@@ -220,16 +226,16 @@ fn may_belong_to_other_subjects(key: &IncomingKey, covered: &CoveredTables<'_>) 
     let refers_to_subject = parent.iter().any(|&(column, _)| {
         let mut pairs = key.columns.iter().zip(&key.referenced);
         pairs.any(|(child_column, referenced)| {
-            referenced == column && !is_matched(child_column, key, covered)
+            referenced == column && !child_rule_matches(child_column, key, covered)
         })
     });
     !parent.is_empty()
         && (refers_to_subject || key.child == key.parent || !child.is_empty() && !shares_identifier)
 }
 
-/// Returns whether a rule of the referencing table matches this column of a key. In a key that no
-/// rule finds rows by, such a column is a tenant column.
-fn is_matched(column: &str, key: &IncomingKey, covered: &CoveredTables<'_>) -> bool {
+/// Returns whether a rule of the referencing table matches `column`. Callers use this to recognize
+/// the tenant column of a composite key, such as `tenant_id` in `(tenant_id, manager_id)`.
+fn child_rule_matches(column: &str, key: &IncomingKey, covered: &CoveredTables<'_>) -> bool {
     covered
         .rules(key.child)
         .any(|rule| matches_column(rule, column))
@@ -242,7 +248,10 @@ fn report_other_subjects_rows(
 ) {
     // Earlier releases did not report a key of which a rule matches a part, and an upgrade must not
     // make a working target unready.
-    let is_partly_matched = key.columns.iter().any(|c| is_matched(c, key, covered));
+    let is_partly_matched = key
+        .columns
+        .iter()
+        .any(|c| child_rule_matches(c, key, covered));
     let severity = if is_partly_matched {
         Severity::Advice
     } else {
