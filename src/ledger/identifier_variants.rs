@@ -2,8 +2,7 @@
 //! customer code or a phone number. An erasure or export searches for all of them.
 //!
 //! Stored values differ in surrounding whitespace, Unicode normalization and phone number
-//! formatting. No variant may be one that could belong to another data subject. All functions are
-//! pure.
+//! formatting. A variant must never match another data subject. All functions are pure.
 
 use unicode_normalization::UnicodeNormalization as _;
 
@@ -43,9 +42,10 @@ pub fn trimmed_text_variants(identifier: &str) -> Vec<String> {
     variants
 }
 
-/// Returns the variants of a code: without any spaces or hyphens, in NFC and NFD. Also includes the
-/// variants without only ASCII spaces and hyphens, because the database strips only those from the
-/// column.
+/// Returns the variants of a code with its spaces and hyphens removed, in NFC and NFD.
+///
+/// One set of variants has all Unicode spaces and hyphens removed. A second set has only the ASCII
+/// ones removed, because the database strips only those from the column.
 #[must_use]
 pub fn code_variants(identifier: &str) -> Vec<String> {
     let strip = |is_separator: fn(char) -> bool| -> String {
@@ -173,9 +173,11 @@ fn parse_phone_number(identifier: &str, country: Option<&str>) -> (Vec<String>, 
     (variants, Some(number))
 }
 
-/// Returns whether a number with this trunk prefix cannot be mistaken for a foreign number without
-/// its plus sign. No country code starts with 0, or with 89 as Russian mobile numbers do. The trunk
-/// prefix 1 equals its own country code.
+/// Returns whether a number that starts with the trunk prefix `trunk` is certainly national. It
+/// could otherwise be a foreign number that lacks its plus sign.
+///
+/// No country code starts with 0, or with 89 as Russian mobile numbers do. The trunk prefix 1
+/// equals its own country code, so both readings agree.
 fn is_unambiguously_national(number: &str, trunk: &str) -> bool {
     number.starts_with('0') || number.starts_with("89") && trunk == "8" || trunk == "1"
 }

@@ -190,7 +190,7 @@ const MIGRATIONS: &[Migration] = &[
     },
 ];
 
-/// The schema version of this release, which is also the oldest that it can use.
+/// The schema version that this release installs. The release cannot use an older schema.
 pub const SCHEMA_VERSION: i32 = 26;
 
 /// The advisory lock that serializes migrations. The value is arbitrary, but must be the same in
@@ -340,9 +340,11 @@ async fn read_version(client: &impl GenericClient) -> anyhow::Result<Option<(i32
     })
 }
 
-/// Returns the outcome if a release with version `supported` has nothing to migrate, or `None` if
-/// it must migrate. Fails if the schema is too new. `installed` is the schema's `(version,
-/// compatible_since)`, or `None` if there is no schema.
+/// Returns `None` if the schema must be migrated, and otherwise the outcome to report. Fails if the
+/// schema is too new.
+///
+/// `installed` is the schema's `(version, compatible_since)`, or `None` if there is no schema.
+/// `supported` is this release's schema version.
 fn outcome_without_migration(
     installed: Option<(i32, i32)>,
     supported: i32,

@@ -288,14 +288,14 @@ pub struct Finding {
         skip_serializing_if = "Option::is_none"
     )]
     pub legacy_detail: Option<String>,
-    /// Whether the omission is of a kind that ledger schema 22 and earlier did not detect. So that
-    /// an upgrade does not stop requests, such an omission does not keep them from closing while
-    /// the target's rules are unchanged since the upgrade: see [`Acceptance::PENDING_REVIEW`].
+    /// Whether the omission is of a kind that ledger schema 22 and earlier did not detect. Requests
+    /// can close despite such an omission until the target's rules change, so that an upgrade does
+    /// not stop them. See [`Acceptance::PENDING_REVIEW`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub deferrable: bool,
-    /// An erasure by the current rules would remove the only link from the data subject to the
-    /// omitted rows, so that a later rule could not find them. The ledger starts no erasure at the
-    /// target until the omission is resolved or accepted.
+    /// Whether the ledger starts no erasure at the target until the omission is resolved or
+    /// accepted. Set if an erasure would remove the only link from the data subject to the omitted
+    /// rows, so that a later rule could not find them.
     #[serde(
         default,
         rename = "blocksErasure",

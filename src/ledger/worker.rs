@@ -288,8 +288,9 @@ impl Ledger {
         Ok(())
     }
 
-    /// Publishes the workflow's targets as of `revision`. A revision older than the ledger's is
-    /// ignored, unless no worker has published the ledger's revision for five minutes.
+    /// Publishes the workflow's targets as of `revision`. The ledger ignores a revision that is
+    /// older than its own. It accepts one again after five minutes in which no worker has published
+    /// the newer revision.
     ///
     /// Open requests get steps for new targets, and for targets with changed rules, when they are
     /// approved or are about to close.

@@ -2,9 +2,11 @@
 //! privacy laws, the targets (systems from which personal data is erased or exported) and the
 //! address of the ledger database. The operator writes the file, and gateways and workers read it.
 //!
-//! Unknown fields are ignored, because a pod may be older than the operator. An older worker must
-//! not ignore a field of a target, though: see [`Workflow::to_json`]. The file contains no secrets.
-//! Credentials are mounted as separate files.
+//! Unknown fields are ignored, because a pod may be older than the operator. Ignoring a field of a
+//! target would be unsafe, so targets with newer fields are hidden from older pods: see
+//! [`Workflow::to_json`].
+//!
+//! The file contains no secrets. Credentials are mounted as separate files.
 
 use std::collections::BTreeMap;
 use std::path::Path;
