@@ -10,13 +10,13 @@ use std::time::Duration;
 use domicile_shared::backoff::Backoff;
 use rand::Rng;
 
-/// The upper bound of a step's delay.
+/// The upper bound of a step's random delay, which grows with each failure.
 const STEP_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), MAX_DELAY);
 pub const MAX_DELAY: Duration = Duration::from_secs(300);
 /// Without a minimum, full jitter would occasionally produce a burst of immediate retries.
 pub const MIN_DELAY: Duration = Duration::from_millis(100);
-/// The deadline never lowers the cap below this value, even after it has passed, so that one step
-/// cannot monopolize a target.
+/// The lowest cap that a near or missed deadline can put on the delay, so that one step cannot
+/// monopolize a target.
 const MIN_DEADLINE_CAP: Duration = Duration::from_secs(5);
 /// The delay is capped so that at least this many retries fit before the deadline.
 const MIN_RETRIES_BEFORE_DEADLINE: u32 = 16;
@@ -46,14 +46,14 @@ impl DelayRange {
     }
 }
 
-/// Returns the range of a step's delay after `attempts` failures, including the current one.
-/// `remaining` is the time until the deadline.
+/// Returns the range of a step's delay. `failures` includes the current failure, and `remaining` is
+/// the time until the deadline.
 #[must_use]
-pub fn delay_range(attempts: u32, remaining: Duration) -> DelayRange {
+pub fn delay_range(failures: u32, remaining: Duration) -> DelayRange {
     let deadline_cap = (remaining / MIN_RETRIES_BEFORE_DEADLINE).max(MIN_DEADLINE_CAP);
     DelayRange {
         min: MIN_DELAY,
-        max: STEP_BACKOFF.delay_after(attempts).min(deadline_cap),
+        max: STEP_BACKOFF.delay_after(failures).min(deadline_cap),
     }
 }
 

@@ -13,9 +13,9 @@ pub const MAX_BATCH_SIZE: u32 = 256;
 const INITIAL_BATCH_SIZE: u32 = 64;
 /// Maximum batch size while the target's circuit breaker is half-open.
 pub const HALF_OPEN_BATCH_SIZE: u32 = 4;
-/// Below this size, latency does not affect the size, because fixed overhead dominates it.
-/// Otherwise, a target that always takes a second to respond would be stuck at one subject per
-/// batch.
+/// Slow batches never shrink the size below this value, because fixed overhead dominates the
+/// duration of a small batch. A target that always takes a second to respond would otherwise be
+/// stuck at one subject per batch.
 const SMALL_BATCH_SIZE: u32 = 16;
 /// The duration to aim for. It is shorter than a lease, so that few leases need renewal.
 pub const DESIRED_BATCH_DURATION: Duration = Duration::from_millis(1_000);

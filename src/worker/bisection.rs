@@ -151,11 +151,13 @@ impl BatchBisector {
     /// whether the target worked when it was last tried. `prior_failures` holds each subject's
     /// number of earlier failures.
     ///
-    /// If no subject succeeds, the cause is ambiguous. A target that was healthy is not marked
-    /// unhealthy because of one subject that has failed before; otherwise, a poison item would open
-    /// the breaker on each retry. Every subject that was tried then has a failure counted, so that
-    /// it is a known suspect next time. While the target is unhealthy, no failures are counted;
-    /// otherwise, the steps would keep backing off long after it recovers.
+    /// If no subject succeeds, the cause is ambiguous, and `was_healthy` decides:
+    ///
+    /// - If the target was healthy, each subject that failed individually is at fault, which makes
+    ///   it a suspect next time. A single subject that has failed before does not mark the target
+    ///   unhealthy. A poison item would otherwise open the circuit breaker on each retry.
+    /// - If the target was unhealthy, no subject is at fault. The steps would otherwise keep
+    ///   backing off long after the target recovers.
     #[must_use]
     pub fn finish(
         self,

@@ -3,7 +3,7 @@
 //! request at one target, a system that holds personal data.
 //!
 //! The caller supplies the time and the jitter. An unreachable target is retried at least every
-//! [`MAX_PROBE_INTERVAL`], so that latency returns to normal within five seconds after a fault
+//! [`MAX_TRIAL_INTERVAL`], so that latency returns to normal within five seconds after a fault
 //! ends.
 
 use std::time::Duration;
@@ -16,12 +16,12 @@ use super::clock::BootInstant;
 const INITIAL_OPEN_TIME: Duration = Duration::from_millis(250);
 /// Maximum interval between trial batches for a target that is unreachable or fails for every
 /// subject.
-pub const MAX_PROBE_INTERVAL: Duration = Duration::from_millis(1_500);
+pub const MAX_TRIAL_INTERVAL: Duration = Duration::from_millis(1_500);
 /// Maximum interval between logins after the credentials were rejected. More frequent attempts
 /// could lock the account.
 pub const MAX_LOGIN_RETRY_INTERVAL: Duration = Duration::from_secs(15);
 
-const PROBE_BACKOFF: Backoff = Backoff::new(INITIAL_OPEN_TIME, MAX_PROBE_INTERVAL);
+const TRIAL_BACKOFF: Backoff = Backoff::new(INITIAL_OPEN_TIME, MAX_TRIAL_INTERVAL);
 const LOGIN_BACKOFF: Backoff = Backoff::new(INITIAL_OPEN_TIME, MAX_LOGIN_RETRY_INTERVAL);
 
 /// The state of a circuit breaker, which is also exported as a metric.
@@ -133,7 +133,7 @@ impl CircuitBreaker {
     pub fn record_failure(&mut self, now: BootInstant, fault: BreakerFault, jitter: f64) {
         let backoff = match fault {
             BreakerFault::Credentials => LOGIN_BACKOFF,
-            BreakerFault::Other => PROBE_BACKOFF,
+            BreakerFault::Other => TRIAL_BACKOFF,
         };
         // Restart the backoff when the cause changes, for example on the first rejected login after
         // a long outage.
@@ -236,7 +236,7 @@ mod tests {
                             return Err(TestCaseError::fail("the breaker did not open"));
                         };
                         let max_interval = match fault {
-                            BreakerFault::Other => MAX_PROBE_INTERVAL,
+                            BreakerFault::Other => MAX_TRIAL_INTERVAL,
                             BreakerFault::Credentials => MAX_LOGIN_RETRY_INTERVAL,
                         };
                         prop_assert!(until > now && until.duration_since(now) <= max_interval);

@@ -15,7 +15,7 @@ use tracing::{Instrument as _, debug, info, warn};
 
 use super::backoff::LEDGER_RETRY_DELAY;
 use super::batch_stats::BatchStatsRecorder;
-use super::breaker::{MAX_LOGIN_RETRY_INTERVAL, MAX_PROBE_INTERVAL};
+use super::breaker::{MAX_LOGIN_RETRY_INTERVAL, MAX_TRIAL_INTERVAL};
 use super::chunk_writer::ChunkWriter;
 use super::clock::BootInstant;
 use super::decrypt::{decrypt_identifiers, decryption_failure};
@@ -172,7 +172,7 @@ impl ExportLoop {
             StepOutcome::Retry(failure) if failure.reason == FailureReason::Credentials => {
                 MAX_LOGIN_RETRY_INTERVAL
             }
-            StepOutcome::Retry(failure) if failure.reason.is_target_wide() => MAX_PROBE_INTERVAL,
+            StepOutcome::Retry(failure) if failure.reason.is_target_wide() => MAX_TRIAL_INTERVAL,
             _ => Duration::ZERO,
         };
         let now = estimate_database_time(claimed_at(&step), elapsed);

@@ -1,9 +1,10 @@
 //! Periodically checks the rules of a target system, and reports the findings to the ledger
 //! database. Rules are the configured entries that select a data subject's data.
 //!
-//! Rules that cannot be applied are therefore noticed before a request misses its deadline, and no
-//! request finishes despite an omission (data that no rule covers) that the user has not accepted.
-//! Once a problem is fixed, the target's failed steps (one per request) are retried immediately.
+//! The check finds rules that cannot be applied before a request misses its deadline. It also finds
+//! omissions (data that no rule covers), which keep requests open until the user covers or accepts
+//! them. Once a problem is fixed, the target's failed steps (one per request) are retried
+//! immediately.
 //!
 //! The checker runs alongside the target's loops, which wait only for the first check. A check
 //! never queries a data subject's data.
@@ -51,8 +52,8 @@ const FIRST_REPORT_ATTEMPTS: u32 = 50;
 /// Maximum number of transactions for rescheduling failed steps, which covers a million steps. Any
 /// others are retried at their scheduled time.
 const MAX_RESCHEDULE_CALLS: u32 = 500;
-/// The first checks that succeed always reschedule failed steps. The rules may be new, and other
-/// workers can keep failing steps with the old rules for up to a minute.
+/// The number of successful checks after startup that always reschedule failed steps. The rules may
+/// be new, and other workers can keep failing steps with the old rules for up to a minute.
 const STARTUP_CHECKS: u32 = 2;
 /// Minimum intervals between immediate retries for a flapping target: the first for target-wide
 /// failures, the second for failures that a subject may have caused. Poison items must not be
