@@ -70,7 +70,7 @@ pub struct Checkpoint {
     pub losses: Vec<LostCheckpoint>,
 }
 
-/// A signed entry that was no longer in the ledger at the next poll.
+/// A checkpoint whose entry was missing or different when the operator next polled the ledger.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct LostCheckpoint {
@@ -120,8 +120,9 @@ pub struct AuditLogOwner<'a> {
 
 /// Returns the next checkpoint to sign, or `None` if nothing has changed.
 ///
-/// A log that does not continue from `last` is still signed, because the ledger may have been
-/// restored without its latest entries. The checkpoint then records the loss.
+/// The entry that `last` signed may be missing or different, for example because the ledger was
+/// restored without its latest entries. The log is then still signed, and the new checkpoint lists
+/// `last` in `losses`.
 #[must_use]
 pub fn next_checkpoint(
     last: Option<&Checkpoint>,

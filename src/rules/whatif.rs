@@ -71,9 +71,11 @@ pub fn quorum_configuration(store: &PrivacyDataStore) -> Option<Configuration<Vo
     })
 }
 
-/// Returns the voters that are ready and not fenced by the `domicile.dev/fence` annotation.
-/// `serving` is whether the store currently serves clients. If it does not, instances that report a
-/// running role count too. The witness is assumed to be healthy.
+/// Returns the voters that are ready and not fenced by the `domicile.dev/fence` annotation. The
+/// witness is assumed to be healthy.
+///
+/// `serving` is whether the store currently serves clients. If it is `false`, an instance need not
+/// be ready: the role `Starting`, `Standby` or `Primary` is enough.
 #[must_use]
 pub fn healthy_voters(
     configuration: &Configuration<Voter>,

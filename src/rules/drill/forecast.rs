@@ -113,9 +113,11 @@ pub fn forecast(store: &PrivacyDataStore, fault: &DrillFault) -> Result<String, 
 
 /// Returns how a run ends when `blockers` kept it from starting within its start window.
 ///
-/// If the store would not survive the fault, for example because its standby lags, that is the
-/// drill's finding. The run is merely skipped if the store is paused or being deleted, or if the
-/// primary is outside the fault's zone or region.
+/// The result is `NotSurvived` if the store would not survive the fault, for example because its
+/// standby lags. Otherwise it is `NeverStarted`, and the run is skipped.
+///
+/// The run is always skipped if the store is paused or being deleted, or if the primary is outside
+/// the zone or region of the fault.
 #[must_use]
 pub fn end_after_start_timeout(
     store: &PrivacyDataStore,

@@ -65,7 +65,9 @@ pub fn start_blockers(
     let Some(status) = &store.status else {
         return vec![format!("store {name} has no status yet")];
     };
-    let mut blockers: Vec<String> = blackout_blocker(context.except, now).into_iter().collect();
+    let mut blockers: Vec<String> = excluded_day_blocker(context.except, now)
+        .into_iter()
+        .collect();
     blockers.extend(health_blockers(store, status));
     let affected =
         current_primary(store).map(|primary| affected_instances(store, context.fault, primary));
@@ -82,7 +84,7 @@ pub fn start_blockers(
 }
 
 /// Returns a blocker if `spec.except` covers the current UTC date.
-fn blackout_blocker(except: &[DayRange], now: Timestamp) -> Option<String> {
+fn excluded_day_blocker(except: &[DayRange], now: Timestamp) -> Option<String> {
     let today = now.strftime("%Y-%m-%d").to_string();
     let mut ranges = except.iter();
     let range = ranges.find(|days| days.from <= today && today <= days.to)?;

@@ -160,7 +160,8 @@ fn verify_report(
     })
 }
 
-/// Checks that `key` may sign the entry that follows one signed with `previous_key`.
+/// Checks that `key` may sign a report or an audit log checkpoint. If `anchors` lists keys, it must
+/// be one of them. Otherwise, it must equal `previous_key`, if there is one.
 pub(crate) fn check_signing_key(
     key: &str,
     previous_key: Option<&str>,

@@ -17,8 +17,8 @@ pub enum RunEnd {
     Completed,
     /// The preconditions were never met. Holds the last result of [`super::start_blockers`].
     NeverStarted(Vec<String>),
-    /// The store did not survive the fault ([`super::abort_reason`]), or would not have, so that no
-    /// fault was injected ([`super::forecast()`]).
+    /// The store did not survive the fault ([`super::abort_reason`]). Also used if the fault was
+    /// not injected because [`super::forecast()`] predicted that result.
     NotSurvived(String),
     /// Writes did not resume before the timeout.
     WriteOutage,
@@ -135,8 +135,8 @@ fn commit_failures(progress: &Progress) -> Vec<String> {
     failures
 }
 
-/// Reports a write outage longer than the RTO. A lagging client's timing is ignored, unless the
-/// outage itself ended the run.
+/// Reports a write outage that ended the run or exceeded the recovery time objective (RTO). The
+/// comparison with the RTO is skipped if the client was lagging, because its timing is unreliable.
 fn rto_failure(outcome: &DrillOutcome<'_>) -> Option<String> {
     let expected = outcome.expect.writes_again_seconds;
     let progress = outcome.progress?;

@@ -138,9 +138,11 @@ fn matches_region(region: &RegionSpec, node: &NodeFacts) -> bool {
     !checks.is_empty() && checks.iter().all(|a| a.matches)
 }
 
-/// Returns whether labels alone identify the nodes of `region`: it has no other signals, and no
-/// other Region can match a node with these labels. A Region defined only by provider ID could
-/// match any node.
+/// Returns whether labels alone identify the nodes of `region`. Both of these must hold:
+///
+/// - The Region has labels, and neither a provider ID prefix nor `exceptLabels`.
+/// - Every other Region requires a different value for one of these labels. A Region that is
+///   defined only by provider ID fails this test, because it could match any node.
 #[must_use]
 pub fn is_identified_by_labels<'a>(
     region: &Region,

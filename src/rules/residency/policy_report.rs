@@ -1,7 +1,6 @@
 //! Lists the existing stores and workflows that are in a region that their `ResidencyPolicy` does
-//! not permit. A store is a PostgreSQL cluster, and a workflow processes privacy requests. This
-//! happens, for example, after the policy was narrowed, a Region was edited or a node was
-//! relabeled.
+//! not permit. Such a violation can arise when the policy is narrowed, a Region is edited or a node
+//! is relabeled. A store is a PostgreSQL cluster, and a workflow processes privacy requests.
 //!
 //! This module only produces messages. Enforcement is up to each store's reconciliation.
 

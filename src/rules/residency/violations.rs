@@ -145,8 +145,9 @@ impl ViolationFinder<'_> {
         node.is_some_and(|n| still_matches_affinity(n, pod_affinity))
     }
 
-    /// Checks a volume by its node affinity. It is a violation only if all matching nodes are,
-    /// because a volume that is reachable from a permitted node can be used there.
+    /// Checks a volume by its node affinity. It is a violation only if every matching node is in a
+    /// forbidden region, because a volume that is reachable from a permitted node can be used
+    /// there.
     #[must_use]
     pub fn check_volume(&self, affinity: &NodeAffinityTerms, data: Data) -> Compliance {
         let Some(nodes) = matching_nodes(affinity, self.nodes) else {

@@ -28,12 +28,12 @@ const MAX_SAMPLE_GAP_SECS: f64 = 30.0;
 /// No worker is added for this long after a failover.
 const FAILOVER_HOLD_SECS: f64 = 3.0;
 /// Until this long after a failover, a pool grows by at most 50% or one worker per
-/// [`RAMP_STEP_SECS`].
+/// [`RAMP_INTERVAL_SECS`].
 const FAILOVER_RAMP_SECS: f64 = 60.0;
-const RAMP_STEP_SECS: f64 = 5.0;
+const RAMP_INTERVAL_SECS: f64 = 5.0;
 /// An empty pool gets one worker after the backlog has been unknown for this long.
 const FALLBACK_WORKER_DELAY_SECS: f64 = 60.0;
-/// A pool is not resized by this fraction of its size (1/8) or less.
+/// A pool is not resized if the change is at most its size divided by this number.
 const TOLERANCE_DIVISOR: u32 = 8;
 
 /// The autoscaler's inputs other than the backlog and the pools.
@@ -62,11 +62,11 @@ pub struct DesiredWorkers {
 /// The forecast of which steps will miss their deadline.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct DeadlineForecast {
-    /// The steps that will be late even at the maximum pool size, and until when more workers would
-    /// help at `target`.
+    /// The steps that will be late even at the maximum pool size. Its `scale_up_by` applies to
+    /// `target`.
     pub late: LateSteps,
-    /// The target that needs more workers soonest. If it is too late at all targets, the one with
-    /// the most late steps.
+    /// The target that needs more workers soonest. If more workers can no longer help any target,
+    /// this is the target with the most late steps.
     pub target: Option<String>,
     /// Whether that target is failing, in which case more workers do not help.
     pub target_failing: bool,
@@ -104,7 +104,7 @@ struct NeedRecord {
 /// One interval of a pool's gradual growth after a failover: when it started, and the pool's size
 /// then.
 #[derive(Clone, Copy, Debug)]
-struct RampStep {
+struct RampInterval {
     since: f64,
     initial_workers: u32,
 }
@@ -120,7 +120,7 @@ pub struct Autoscaler {
     failed_over_at: Option<f64>,
     /// The time since which the backlog has been unknown.
     unknown_since: Option<f64>,
-    ramp_steps: BTreeMap<String, RampStep>,
+    ramp_intervals: BTreeMap<String, RampInterval>,
 }
 
 impl Autoscaler {
@@ -232,9 +232,9 @@ impl Autoscaler {
         for pool in pools {
             let needed = by_region.get(&pool.region).copied().unwrap_or(0);
             let driver = drivers.get(&pool.region).cloned().unwrap_or_default();
-            let target_size = clamp_to_limits(pool, needed);
-            let (workers, reason) = match target_size {
-                _ if is_within_tolerance(pool, target_size) => {
+            let goal_size = clamp_to_limits(pool, needed);
+            let (workers, reason) = match goal_size {
+                _ if is_within_tolerance(pool, goal_size) => {
                     (pool.workers, sizing_reason(pool, needed, driver))
                 }
                 more if more > pool.workers => {
@@ -338,19 +338,19 @@ impl Autoscaler {
         forecast
     }
 
-    /// Returns the size to which a pool may grow toward `target_size`, and the reason. `headroom`
+    /// Returns the size to which a pool may grow toward `goal_size`, and the reason. `headroom`
     /// is the number of additional workers that the ledger's server has connections for (`None` if
     /// unknown), and is reduced by the workers added.
     fn scale_up(
         &mut self,
         now: f64,
         pool: &PoolState,
-        target_size: u32,
+        goal_size: u32,
         needed: u32,
         headroom: &mut Option<u32>,
         driver: ScalingDriver,
     ) -> (u32, ScalingReason) {
-        let mut workers = target_size;
+        let mut workers = goal_size;
         let mut reason = sizing_reason(pool, needed, driver.clone());
         if let Some(ramp_limit) = self.failover_ramp_limit(now, pool)
             && ramp_limit < workers
@@ -375,29 +375,29 @@ impl Autoscaler {
         let elapsed = now - self.failed_over_at?;
         if elapsed >= FAILOVER_RAMP_SECS {
             self.failed_over_at = None;
-            self.ramp_steps.clear();
+            self.ramp_intervals.clear();
             return None;
         }
         if elapsed < FAILOVER_HOLD_SECS {
             return Some(pool.workers);
         }
-        let ramp_step = self
-            .ramp_steps
-            .entry(pool.region.clone())
-            .or_insert(RampStep {
-                since: now,
-                initial_workers: pool.workers,
-            });
-        if now - ramp_step.since >= RAMP_STEP_SECS {
-            *ramp_step = RampStep {
+        let ramp_interval =
+            self.ramp_intervals
+                .entry(pool.region.clone())
+                .or_insert(RampInterval {
+                    since: now,
+                    initial_workers: pool.workers,
+                });
+        if now - ramp_interval.since >= RAMP_INTERVAL_SECS {
+            *ramp_interval = RampInterval {
                 since: now,
                 initial_workers: pool.workers,
             };
         }
         Some(
-            ramp_step
+            ramp_interval
                 .initial_workers
-                .saturating_add((ramp_step.initial_workers / 2).max(1)),
+                .saturating_add((ramp_interval.initial_workers / 2).max(1)),
         )
     }
 
@@ -425,12 +425,12 @@ impl Autoscaler {
         } else {
             pool.workers
         };
-        let target_size = recent_need.max(occupied).min(pool.workers);
-        let workers = clamp_to_limits(pool, target_size);
+        let goal_size = recent_need.max(occupied).min(pool.workers);
+        let workers = clamp_to_limits(pool, goal_size);
         if is_within_tolerance(pool, workers) {
             return (pool.workers, ScalingReason::Stabilizing);
         }
-        let reason = if workers != target_size || workers == clamp_to_limits(pool, needed) {
+        let reason = if workers != goal_size || workers == clamp_to_limits(pool, needed) {
             sizing_reason(pool, needed, driver)
         } else if occupied > recent_need {
             ScalingReason::Busy
@@ -478,16 +478,17 @@ fn clamp_to_limits(pool: &PoolState, workers: u32) -> u32 {
     workers.min(pool.max).max(pool.min)
 }
 
-/// Returns whether a pool is close enough to `target_size` to be left alone. Otherwise, a burst
-/// that lasts minutes would start a worker every few seconds. The tolerance does not apply to the
-/// pool's `min` and `max`.
-fn is_within_tolerance(pool: &PoolState, target_size: u32) -> bool {
+/// Returns whether a pool is close enough to `goal_size` to be left alone. Without this tolerance,
+/// a burst that lasts minutes would start a worker every few seconds.
+///
+/// Returns `false` if the pool is outside its `min` and `max`, or if `goal_size` is one of them.
+fn is_within_tolerance(pool: &PoolState, goal_size: u32) -> bool {
     let allowed = (pool.min..=pool.max).contains(&pool.workers);
-    let is_limit = target_size == pool.max || target_size == pool.min;
-    allowed && !is_limit && target_size.abs_diff(pool.workers) <= pool.workers / TOLERANCE_DIVISOR
+    let is_limit = goal_size == pool.max || goal_size == pool.min;
+    allowed && !is_limit && goal_size.abs_diff(pool.workers) <= pool.workers / TOLERANCE_DIVISOR
 }
 
-/// Returns whether the backlog or the pool's `min` or `max` determines its size.
+/// Returns `Backlog` if `needed` is within the pool's `min` and `max`, and `PoolLimit` otherwise.
 fn sizing_reason(pool: &PoolState, needed: u32, driver: ScalingDriver) -> ScalingReason {
     if (pool.min..=pool.max).contains(&needed) {
         ScalingReason::Backlog(driver)

@@ -52,8 +52,8 @@ impl Estimates {
 
     /// Updates the exponential moving average of the arrival load, with `time_constant` in seconds.
     ///
-    /// For a target without a completed step, also estimates the step duration in `sample`: a step
-    /// that has been running for a long time is assumed to need as long again.
+    /// Also fills in the step duration in `sample` for a target that has not completed a step yet.
+    /// A step that has run for N seconds is assumed to need up to another N seconds.
     pub fn observe_backlog(&mut self, now: f64, sample: &mut BacklogSample, time_constant: f64) {
         let weight = 1.0 - (-(now - self.last_sample_at).max(0.0) / time_constant).exp();
         self.last_sample_at = now;
@@ -88,8 +88,8 @@ impl Estimates {
         self.load.get(&queue.target).copied().unwrap_or(0.0)
     }
 
-    /// Returns the capacity of the pools that may serve `queue`. A worker that is overdue to be
-    /// ready is assumed to need as long again as it is overdue.
+    /// Returns the capacity of the pools that may serve `queue`. A worker that should have been
+    /// ready N seconds ago is assumed to need another N seconds.
     pub fn worker_capacity(
         &self,
         now: f64,

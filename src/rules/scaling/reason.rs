@@ -43,8 +43,9 @@ pub enum ScalingReason {
     Stabilizing,
     /// This many workers are busy, or will be for a while.
     Busy,
-    /// No step is due, but requests are blocked by unaccepted omissions (data at a target that no
-    /// erasure rule covers), which a worker must keep checking.
+    /// No step is due, but a worker must keep checking the omissions that block requests. An
+    /// omission is data at a target that no erasure rule covers. It blocks requests unless a user
+    /// accepts it.
     WatchingBlockers,
     /// The ledger failed over recently, so the pool grows gradually.
     AfterFailover(ScalingDriver),

@@ -2,8 +2,8 @@
 //! the open work in the ledger, the database of privacy requests) that contradicts the last
 //! accepted sample, for example because it is stale or comes from a former primary.
 //!
-//! If mutually consistent samples keep contradicting it for minutes, the ledger itself has changed,
-//! and they are accepted.
+//! Rejected samples are accepted after all if they agree with each other for five minutes, because
+//! the ledger itself must then have changed.
 
 use crate::scaling::backlog::{BacklogError, BacklogSample};
 

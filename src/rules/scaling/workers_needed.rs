@@ -15,8 +15,8 @@ pub(crate) const DEFAULT_STEP_DURATION: StepDuration = StepDuration {
 };
 /// Work is planned to finish within this fraction of the remaining time, leaving the rest for the
 /// unforeseen. This costs nothing, because more workers do the same work in less time.
-const TARGET_TIME_FRACTION: f64 = 0.5;
-/// Replaces [`TARGET_TIME_FRACTION`] when little time is left.
+const NORMAL_TIME_FRACTION: f64 = 0.5;
+/// Replaces [`NORMAL_TIME_FRACTION`] when little time is left.
 const URGENT_TIME_FRACTION: f64 = 0.75;
 /// The number of standard deviations added to the expected work.
 const SAFETY_STD_DEVS: f64 = 3.0;
@@ -25,11 +25,11 @@ const SAFETY_STD_DEVS: f64 = 3.0;
 const CONTROL_LOOP_MARGIN_SECS: f64 = 15.0;
 /// The shortest time that can be planned with.
 const MIN_REACTION_SECS: f64 = 5.0;
-/// Unless an achievable deadline requires it, a worker is added only if it will be busy for this
-/// many times its overhead.
+/// A worker is worth adding if it will be busy for this many times its overhead (the time it spends
+/// starting and idling). This test does not apply to workers that are needed to meet a deadline.
 pub(crate) const PAYOFF_FACTOR: f64 = 8.0;
-/// A pool that has fallen behind a steady stream gets at most this fraction (1/4) more workers, or
-/// one.
+/// Limits the extra workers that catch up with a steady stream of requests: at most the average
+/// load divided by this number. One extra worker is always allowed.
 const CATCH_UP_DIVISOR: f64 = 4.0;
 /// The period over which new arrivals are counted.
 const ARRIVAL_WINDOW_SECS: f64 = 60.0;
@@ -125,15 +125,16 @@ impl WorkerCapacity {
     }
 }
 
-/// Returns the seconds within which work that is due in `time_left` seconds should be finished.
-/// Work that can no longer meet its deadline is done as fast as `worker_overhead` justifies.
+/// Returns the seconds within which to finish work that is due in `time_left` seconds. If the
+/// deadline can no longer be met, returns the time that makes a new worker worth its
+/// `worker_overhead`.
 fn time_budget(
     time_left: f64,
     duration: StepDuration,
     startup_time: f64,
     worker_overhead: f64,
 ) -> f64 {
-    let relaxed = time_left * TARGET_TIME_FRACTION - duration.longest - CONTROL_LOOP_MARGIN_SECS;
+    let relaxed = time_left * NORMAL_TIME_FRACTION - duration.longest - CONTROL_LOOP_MARGIN_SECS;
     let soonest = 2.0 * startup_time + CONTROL_LOOP_MARGIN_SECS;
     if relaxed >= soonest {
         return relaxed;

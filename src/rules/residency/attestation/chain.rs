@@ -97,9 +97,12 @@ impl ChainTail {
     }
 }
 
-/// Returns whether a new entry is due: the chain is empty, the last entry is almost an hour old or
-/// in the future (the clock was set back), the content has changed, or a key rotation must be
-/// completed.
+/// Returns whether a new entry is due. It is due in each of these cases:
+///
+/// - The chain is empty.
+/// - The last entry is almost an hour old, or is in the future because the clock was set back.
+/// - A key rotation must be completed.
+/// - The content has changed. Most changes first wait for `MIN_ENTRY_INTERVAL`.
 #[must_use]
 pub fn is_entry_due(
     last: Option<&ChainTail>,

@@ -141,8 +141,10 @@ fn out_of_scope_entries() -> Vec<Unobserved> {
 struct Evaluator<'a>(&'a StoreEvidence<'a>);
 
 impl Evaluator<'_> {
-    /// Evaluates a copy in its current role. In a store that was scaled down to one instance, a
-    /// leftover copy may also qualify as the former primary.
+    /// Evaluates a copy as the primary or as a standby, according to its current role.
+    ///
+    /// In a store that was scaled down to one instance, a leftover copy may be the former primary.
+    /// If it is `Outside` as a standby but not as a primary, the finding for a primary is returned.
     fn evaluate_copy(
         &self,
         name: &str,
