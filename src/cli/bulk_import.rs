@@ -309,8 +309,8 @@ fn confirm(count: usize) -> anyhow::Result<bool> {
     Ok(["y", "yes"].contains(&input.trim().to_lowercase().as_str()))
 }
 
-/// Returns the path of the results file. Fails if that would overwrite anything but the results of
-/// an earlier run.
+/// Returns the path of the results file. An existing file at that path must be the results file of
+/// an earlier run, because it will be overwritten.
 fn resolve_results_path(spreadsheet: &Path, requested: Option<&Path>) -> anyhow::Result<PathBuf> {
     let results_path = requested.map_or_else(
         || {

@@ -1,7 +1,9 @@
 //! `kubectl domicile explain STORE`: shows the conditions and quorum of a store (a replicated
-//! PostgreSQL cluster), and what would happen if an instance, zone or region failed. The quorum
-//! consists of the voters, which elect the primary, and the standbys that commits wait for. A
-//! witness is a voter without data, and a term is an election number, as in Raft.
+//! PostgreSQL cluster), and what would happen if an instance, zone or region failed.
+//!
+//! The quorum configuration (`Configuration`) names the primary, the voters that elect it, and the
+//! standbys that commits wait for. In the output, a witness is a voter without data, and a term is
+//! an election number, as in Raft.
 //!
 //! The command reads only the `PrivacyDataStore`, so it also works while the instances are
 //! unreachable. The failure forecasts come from the `domicile_rules` crate.

@@ -153,7 +153,8 @@ pub fn to_json(snapshot: &WorkflowSnapshot) -> Value {
     })
 }
 
-/// Returns `false` if the deadline projection may be stale because the ledger is unreachable.
+/// Returns whether the deadline projection is up to date. It is not if the `DeadlinesFeasible`
+/// condition is missing or `Unknown`, for example because the ledger is unreachable.
 fn is_projection_current(status: &RightsWorkflowStatus) -> bool {
     find_condition(status, conditions::DEADLINES_FEASIBLE)
         .is_some_and(|(_, state, _)| state != "Unknown")

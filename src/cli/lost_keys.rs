@@ -2,9 +2,9 @@
 //! processes privacy requests) continue after the keys that encrypt its stored requests are
 //! permanently lost.
 //!
-//! The command only sets an annotation and waits. The operator generates new keys, and the
-//! workflow's worker pods close the requests that can no longer be decrypted. The command requires
-//! `--yes`, and the annotation applies only to the key loss that the command has shown.
+//! The command shows what would be lost. With `--yes`, it also sets an annotation that accepts this
+//! one key loss, and waits. The operator then generates new keys, and the workflow's worker pods
+//! close the requests that can no longer be decrypted.
 
 use std::time::Duration;
 

@@ -1,9 +1,9 @@
 //! `kubectl domicile rotate-authority`, alias `rotate-ca`: starts a rotation of the CA that signs
 //! the TLS certificates of a store (PostgreSQL cluster).
 //!
-//! The command only sets an annotation. The operator then performs the rotation as fast as the
-//! instances and the grace period for clients to load the new CA (`--clients-have`) allow. The
-//! command fails if a rotation is already in progress.
+//! The command only sets an annotation, and fails if a rotation is already in progress. The
+//! operator performs the rotation. It waits for the instances, and gives clients a grace period
+//! (`--clients-have`) to load the new CA.
 
 use std::time::Duration;
 

@@ -1,6 +1,6 @@
-//! `kubectl domicile shared-secret`: prints the Secret that a store (a replicated PostgreSQL
-//! cluster) needs in every Kubernetes cluster if it spans several. The Secret holds the store's CA,
-//! a seed from which passwords are derived, and any existing passwords.
+//! `kubectl domicile shared-secret`: prints the Secret for a store (a replicated PostgreSQL
+//! cluster) that spans several Kubernetes clusters. Each of those clusters needs the Secret. It
+//! holds the store's CA, a seed from which passwords are derived, and any existing passwords.
 //!
 //! The command modifies nothing. For an existing store it reuses the CA and the passwords, so that
 //! clients keep working.

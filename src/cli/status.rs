@@ -271,8 +271,11 @@ fn format_role(instance: &InstanceStatus, store_term: Option<i64>) -> String {
     text
 }
 
-/// Returns whether a status entry is out of date: its cluster has stopped reporting, or it claims
-/// to be ready in an earlier term. An unreachable instance cannot correct its own entry.
+/// Returns whether an instance's status entry is out of date. An unreachable instance cannot
+/// correct its own entry.
+///
+/// An entry is stale if it claims to be ready in an earlier term, or if the instance is in another
+/// Kubernetes cluster that has stopped reporting.
 fn is_stale(store: &PrivacyDataStore, instance: &InstanceStatus) -> bool {
     let store_term = store.status.as_ref().and_then(|status| status.term);
     match instance.ready {

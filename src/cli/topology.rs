@@ -1,7 +1,9 @@
 //! Loads the Kubernetes objects that `kubectl domicile explain policy` and `explain region` need,
 //! and finds the stores, workflows and pods in a location that a `ResidencyPolicy` does not permit.
-//! A store is a PostgreSQL cluster, and a workflow processes privacy requests. A namespace is
-//! "limited" by the policy that its residency label names: other policies cannot permit more there.
+//! A store is a PostgreSQL cluster, and a workflow processes privacy requests.
+//!
+//! A namespace can name a policy in its residency label. That policy "limits" the namespace: no
+//! other policy can permit more there.
 //!
 //! Permissions and node locations are computed from the live objects with the residency rules, not
 //! taken from the operator's status. Resources that the user may not list are `None` and are

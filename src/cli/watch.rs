@@ -1,5 +1,5 @@
-//! Lets a CLI command wait until a Kubernetes object meets a condition, for longer than the
-//! client's read timeout allows a single watch to stay idle.
+//! Lets a CLI command wait until a Kubernetes object meets a condition. The client's read timeout
+//! ends an idle watch, so this module restarts the watch.
 
 use std::fmt::Debug;
 use std::time::Duration;
@@ -26,8 +26,8 @@ where
     retry_after_timeout(|| wait::await_condition(api.clone(), name, &condition)).await
 }
 
-/// Repeats `attempt` whenever it fails after [`READ_TIMEOUT`]. An earlier failure is a real error,
-/// such as an RBAC denial, and is returned.
+/// Repeats `attempt` if it ran for [`READ_TIMEOUT`] before it failed. A faster failure is a real
+/// error, such as an RBAC denial, and is returned.
 async fn retry_after_timeout<T, E, F>(attempt: impl Fn() -> F) -> Result<T, E>
 where
     F: Future<Output = Result<T, E>>,

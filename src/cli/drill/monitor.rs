@@ -227,7 +227,8 @@ impl DrillMonitor {
     }
 }
 
-/// An item of a watch stream: the object, `Ok(None)` if it was deleted, or the watch error.
+/// An item of a watch stream. `None` means that the stream has ended, and `Some(Ok(None))` that the
+/// object was deleted.
 type WatchItem<K> = Option<Result<Option<K>, watcher::Error>>;
 
 /// Streams the current state of an object and every later change.

@@ -299,8 +299,8 @@ fn evaluate_rto(record: &DrillRecord) -> Option<(String, bool)> {
     Some((format!("after {}", format_millis(gap)), gap <= rto_millis))
 }
 
-/// Returns the measurements only if the acknowledged commits were checked against the database.
-/// `primary` is set only in that case.
+/// Returns the measurements only if the acknowledged commits were checked against the database. The
+/// measurements' `primary` field is set only after that check.
 fn verified_measurements(record: &DrillRecord) -> Option<&DrillMeasured> {
     record.measured.as_ref().filter(|m| m.primary.is_some())
 }

@@ -2,9 +2,9 @@
 //! work for one privacy request in one system, and its evidence is a JSON object that records what
 //! was done and how it was verified.
 //!
-//! Connectors (the drivers for each type of system) and later releases may add keys, so every entry
-//! is shown, under a label derived from its key if it has no label of its own. Names of tables,
-//! topics and key patterns are shown unchanged.
+//! Every entry is shown, because connectors (the drivers for each type of system) and later
+//! releases may add keys. An unknown key gets a label that is derived from the key. Names of
+//! tables, topics and key patterns are shown unchanged.
 
 use domicile_ledger::evidence_labels::{
     format_inline, format_unix_time, has_fields, label, sorted_fields,
