@@ -128,7 +128,8 @@ pub fn assign_roles(
     Ok((columns, ambiguities))
 }
 
-/// Returns the indexes of the candidate columns for each role that the settings do not assign.
+/// Returns each role that the settings do not assign, with the indexes of the `unassigned` columns
+/// whose name fits it. `columns` holds all columns.
 fn role_candidates(
     unassigned: &[Column],
     columns: &[Column],

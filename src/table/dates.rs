@@ -112,8 +112,8 @@ pub fn parse_date(text: &str) -> ParsedDate {
     }
 }
 
-/// Splits a date into its numbers and named months, ignoring the time of day. The flag is true if
-/// dots are the only separators.
+/// Splits a date into (numbers, months given by name, whether it is dot-separated). The time of day
+/// is ignored. A date is dot-separated if it contains a dot, and no slash or hyphen.
 fn tokenize(text: &str) -> (Vec<i32>, Vec<i8>, bool) {
     // 2026-12-31T09:30:00
     let text = match text.split_once('T') {

@@ -1,10 +1,15 @@
 //! Finds the rows of an imported spreadsheet of privacy requests that may not be meant for
 //! submission, because of a status such as "Rejected", strikethrough or a heading above them.
 //!
-//! Deleting a person's data cannot be undone, so such rows are never submitted or skipped without
-//! the user's decision. They form groups, and the `rows` setting decides each group by its key:
-//! `D:Rejected` (a status in column D), `struck` or `below:4` (a heading in row 4). The keys `D:*`
-//! and `below:*` cover the remaining groups. The decision is `file` (submit) or `leave-out` (skip).
+//! Deleting a person's data cannot be undone, so the user decides whether such rows are submitted
+//! (`file`) or skipped (`leave-out`). The rows form groups, and the `rows` setting holds the
+//! decision for each group by its key:
+//!
+//! - `D:Rejected`: the rows with the status "Rejected" in column D
+//! - `struck`: the struck-through rows
+//! - `below:4`: the rows below the heading in row 4
+//! - `D:*` and `below:*` (wildcards): all other statuses in column D, and all other headings
+//!
 //! An undecided group becomes an ambiguity: a question that the user must answer.
 
 use std::collections::{BTreeMap, HashMap};
@@ -19,8 +24,8 @@ use crate::settings::{Ambiguity, ImportSettings, RowAction};
 
 /// The number of groups that are listed at once. A further question covers the rest.
 const MAX_QUESTIONS: usize = 12;
-/// A row with more filled cells than this is an incomplete request and not a heading, unless it
-/// contains one of `STOP_PHRASES`.
+/// The maximum number of filled cells in a heading. A row with more is an incomplete request. The
+/// limit does not apply to a row that contains one of `STOP_PHRASES`.
 const MAX_HEADING_CELLS: usize = 3;
 const STRUCK_KEY: &str = "struck";
 const BELOW_SCOPE: &str = "below";
@@ -250,8 +255,9 @@ fn configured_action(settings: &ImportSettings, key: &str) -> Option<RowAction> 
     Some(*action)
 }
 
-/// Reports a skip key that matches no rows while its wildcard submits rows. A typo in the key would
-/// submit the rows that it was meant to skip.
+/// Reports a `leave-out` decision whose key matches no group, if the corresponding wildcard is set
+/// to `file`. The key may be a typo, and the wildcard would then submit the rows that the user
+/// meant to skip.
 fn check_unmatched_keys(settings: &ImportSettings, groups: &[RowGroup]) -> Option<Ambiguity> {
     let (key, _) = settings.row_groups.iter().find(|(key, action)| {
         *action == RowAction::Skip
@@ -340,8 +346,9 @@ pub(crate) fn find_stop_phrase(text: &str) -> Option<&'static str> {
     })
 }
 
-/// Groups rows by the nearest heading above them. A possible heading starts a group, but does not
-/// end that of a certain one.
+/// Groups rows by the headings above them. A certain heading's group extends to the next certain
+/// heading, and a possible heading's group to the next heading of either kind. A row can therefore
+/// be in two groups.
 fn section_groups(rows: &[&Row], headings: &[(u32, HeadingConfidence)]) -> Vec<RowGroup> {
     let mut sections = BTreeMap::<u32, Vec<u32>>::new();
     let mut headings = headings.iter().peekable();

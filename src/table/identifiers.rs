@@ -101,7 +101,7 @@ pub fn parse_identifier_values(
     }
     let text: String = cell.text.chars().filter(|c| !is_invisible(*c)).collect();
     let text = strip_apostrophe(text.trim());
-    if is_blank(text)
+    if lacks_alphanumerics(text)
         || is_zero(text)
         || (text.len() <= MAX_PLACEHOLDER_BYTES && PLACEHOLDERS.contains(&&*normalize(text)))
     {
@@ -143,8 +143,7 @@ fn is_comma_list(text: &str) -> bool {
         && !text.ends_with(",0")
 }
 
-/// Returns whether `text` has no letters or digits.
-fn is_blank(text: &str) -> bool {
+fn lacks_alphanumerics(text: &str) -> bool {
     !text.chars().any(char::is_alphanumeric)
 }
 
@@ -178,7 +177,7 @@ fn parse_email_addresses(text: &str) -> Result<Vec<String>, IdentifierError> {
     let bracketed = |part: &str| Some(part.split_once('<')?.1.split_once('>')?.0.to_owned());
     let parts = text
         .split([';', ',', '\n', '\r'])
-        .filter(|part| !is_blank(part));
+        .filter(|part| !lacks_alphanumerics(part));
     let mut addresses = Vec::new();
     for part in parts {
         let candidates = bracketed(part).unwrap_or_else(|| part.to_owned());

@@ -17,7 +17,7 @@ const MAX_UNKNOWN_LABELS: usize = 12;
 /// Text with more words is a sentence, not a label. "Right to erasure (right to be forgotten)" has
 /// seven.
 const MAX_LABEL_WORDS: usize = 8;
-/// The maximum number of words in each request type of a list.
+/// The maximum number of words per item in a cell that lists several request types.
 const MAX_LISTED_WORDS: usize = 4;
 
 /// The stems that identify each request type. A stem matches at the start of a word and may extend
