@@ -1,6 +1,8 @@
-//! Small HTTP servers with connection limits: plain HTTP for Kubernetes health probes and metrics,
-//! and mutual TLS for commands from a single known client (the operator, when it controls the load
-//! generator of a failover test).
+//! Small HTTP servers with connection limits.
+//!
+//! The plain HTTP server answers Kubernetes health probes and metrics requests. The mutual TLS
+//! server accepts commands from a single known client. The operator uses it to control the load
+//! generator of a failover drill (a chaos test).
 
 use std::sync::Arc;
 use std::time::Duration;

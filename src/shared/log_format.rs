@@ -16,8 +16,8 @@ use tracing_subscriber::registry::LookupSpan;
 
 /// Fields that are written first.
 const LEADING_FIELDS: [&str; 3] = ["timestamp", "level", "message"];
-/// The field that names the external system (a "target" of privacy requests) that a line concerns.
-/// If there is none, it holds the `tracing` target (usually the module path).
+/// The field that names the external system that a line concerns (a target of privacy requests). On
+/// all other lines, it holds what `tracing` calls the target: usually the module path.
 const TARGET_FIELD: &str = "target";
 
 /// Fields that are added to every line of this process.

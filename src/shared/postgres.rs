@@ -30,7 +30,7 @@ use tokio_postgres_rustls::MakeRustlsConnect;
 use self::url::{UrlError, named_hosts, parse_url};
 use crate::tls_error::TlsHandshakeError;
 
-/// The location of a database in a store.
+/// The location of a database in a store (a PostgreSQL cluster that Domicile manages).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct StoreDatabase {
