@@ -1,6 +1,8 @@
-//! Labels, annotations and finalizers that Domicile sets or reads. A store is a PostgreSQL cluster,
-//! and a workflow processes privacy requests. All are defined here, so that a search for a constant
-//! finds every use.
+//! Labels, annotations and finalizers that Domicile sets or reads. All are defined here, so that a
+//! search for a constant finds every use.
+//!
+//! A store is a PostgreSQL cluster, and a workflow processes privacy requests. A term is the number
+//! of a primary election, as in Raft.
 
 /// Standard label for the tool that manages an object. Always set to [`MANAGED_BY_VALUE`].
 pub const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
@@ -90,9 +92,10 @@ pub const FENCE: &str = "domicile.dev/fence";
 /// [`StandStill`](crate::suspension::StandStill). The suspension ends at that time, or earlier if
 /// the operator removes the annotation.
 pub const STAND_STILL: &str = "domicile.dev/stand-still";
-/// On a store: `INSTANCE@TERM` forces the promotion of that instance without the instances that
-/// know which commits were acknowledged. It applies only if `TERM` is the instance's current term.
-/// An administrator sets it as a last resort; the operator removes it and records an event.
+/// On a store: `INSTANCE@TERM` forces the promotion of that instance, which can lose acknowledged
+/// commits. The promotion does not wait for the instances that know which commits were
+/// acknowledged. It applies only if `TERM` is the instance's current term. An administrator sets it
+/// as a last resort; the operator removes it and records an event.
 pub const ACCEPT_DATA_LOSS: &str = "domicile.dev/accept-data-loss";
 /// On a store: starts a CA rotation. The value, such as `10m`, is how long clients may keep using
 /// their current CA bundle. The operator creates a new CA, adds it to every bundle, then switches

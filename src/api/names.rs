@@ -65,8 +65,8 @@ pub mod env {
     /// Fingerprint of the disk that backs the volume. Set only if the instance must detect a volume
     /// that was restored from a snapshot.
     pub const DISK: &str = "DOMICILE_DISK";
-    /// Prefix of the value of [`DISK`] while no disk is provisioned yet. The UID of the PVC follows
-    /// it.
+    /// Not a variable, but a prefix for the value of [`DISK`]. While no disk is provisioned, that
+    /// value is this prefix followed by the UID of the PVC.
     pub const NEW_DISK: &str = "claim:";
     /// IP address of the pod.
     pub const ADDRESS: &str = "DOMICILE_ADDRESS";
@@ -299,10 +299,11 @@ pub mod drills {
     }
 }
 
-/// Names of a `RightsWorkflow`'s database, roles and child objects, and paths inside its pods. A
-/// workflow processes privacy requests: its gateway (HTTPS API) and desk (web console) accept them,
-/// its ledger (a PostgreSQL database) records them, and its workers execute them at the targets,
-/// the systems that hold personal data.
+/// Names of a `RightsWorkflow`'s database, roles and child objects, and paths inside its pods.
+///
+/// A workflow processes privacy requests. Its gateway (HTTPS API) and desk (web console) accept
+/// them, and its ledger (a PostgreSQL database) records them. Its workers execute them at the
+/// targets, the systems that hold personal data.
 pub mod rights {
     /// Group role of all workflow roles. Its members authenticate by certificate only.
     pub const GROUP_ROLE: &str = "domicile_rights";
@@ -423,8 +424,8 @@ pub mod rights {
         format!("{}-{region_hash}", workers(workflow))
     }
 
-    /// A workflow's name has at most 40 characters, so a Deployment name with a region hash always
-    /// fits.
+    /// Maximum length of a host name. A Deployment name with a region hash always fits, because a
+    /// workflow's name has at most 40 characters.
     const MAX_HOSTNAME_LEN: usize = 63;
 
     /// Returns the name of the ConfigMap that holds `workflow.json`.

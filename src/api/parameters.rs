@@ -1,9 +1,8 @@
-//! The PostgreSQL parameters that Domicile reserves because its guarantees depend on them, and the
-//! fingerprint of a store's parameters. A store is one replicated PostgreSQL cluster. The
-//! fingerprint is a hash by which changes are detected.
+//! Lists the PostgreSQL parameters that users cannot set, because Domicile's guarantees depend on
+//! them. [`RESERVED`] is the only such list. The CRD rejects these parameters. If one bypasses
+//! validation, the instance manager ignores and reports it.
 //!
-//! [`RESERVED`] is the only list of them. The CRD rejects these parameters, and the instance
-//! manager ignores and reports any that bypass validation.
+//! Also computes the connection limits, and the fingerprint (hash) that detects parameter changes.
 
 use std::collections::BTreeMap;
 
@@ -29,9 +28,12 @@ pub fn max_connections(parameters: &BTreeMap<String, String>) -> u64 {
     requested.map_or(100, |value| value.trim().parse().unwrap_or(0))
 }
 
-/// `reserved_connections` (PostgreSQL 16 and later): the connections that only rights workflows and rewinding standbys may use, so that an
-/// application that leaks connections cannot block privacy requests. A fifth of the non-superuser connections, and at most 18: enough for
-/// two gateways, a worker that erases and exports at the same time, and the operator.
+/// Returns the value of `reserved_connections` (PostgreSQL 16 and later): a fifth of the
+/// non-superuser connections, and at most 18.
+///
+/// Only rights workflows and rewinding standbys may use these connections, so an application that
+/// leaks connections cannot block privacy requests. 18 is enough for two gateways, the operator,
+/// and a worker that erases and exports at the same time.
 #[must_use]
 pub fn reserved_connections(max_connections: u64) -> u64 {
     (max_connections.saturating_sub(SUPERUSER_CONNECTIONS) / 5).min(18)

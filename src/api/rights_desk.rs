@@ -1,9 +1,11 @@
 //! `spec.desk` of a `RightsWorkflow`: the settings of the desk, and the files from which it reads
 //! its secrets. The desk is the web console in which staff handle privacy requests.
 //!
-//! Permissions are not configured here; the desk checks them with the API server. The schema keeps
-//! the identity provider's users and groups out of Kubernetes' reserved `system:` names, through
-//! which the provider could grant administrator access.
+//! Permissions are not configured here. The desk asks the API server to check them with RBAC.
+//!
+//! User and group names come from an OIDC identity provider and get a prefix. The schema rejects a
+//! prefix that could produce Kubernetes' reserved `system:` names. Otherwise, the provider could
+//! grant administrator access.
 
 use std::collections::BTreeMap;
 

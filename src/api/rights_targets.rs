@@ -1,12 +1,16 @@
-//! `spec.targets` of a `RightsWorkflow`: the systems from which it erases data, with one settings
-//! block per target type. Workers are the pods that execute privacy requests, and a connector is
-//! their driver for one type of target. An erasure rule selects a data subject's data by
-//! identifiers, such as an email address.
+//! `spec.targets` of a `RightsWorkflow`: the systems that hold personal data, such as databases,
+//! caches and buckets. Each type of target has its own settings block.
 //!
-//! For each type, this module defines the worker configuration ([`System`]), the credential files,
-//! and the identifiers that its rules need. A new type is described only here; its connector
-//! belongs in `domicile-connectors`. CEL validation rejects rules that could match the data of more
-//! than one data subject.
+//! A target's erasure rules select a data subject's data by identifiers, such as an email address.
+//! CEL validation rejects rules that could match more than one data subject.
+//!
+//! For each type, this module also defines:
+//!
+//! - the configuration ([`System`]) for the workers, the pods that execute privacy requests
+//! - the credential files
+//! - the identifiers that its rules need
+//!
+//! A new type is described only here. Its connector (driver) belongs in `domicile-connectors`.
 
 mod credentials;
 mod documents;

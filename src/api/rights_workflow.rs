@@ -1,8 +1,12 @@
-//! The `RightsWorkflow` resource: the systems that hold personal data, the erasure rules for each,
-//! and the components that process privacy requests. The gateway is the HTTPS API that accepts
-//! requests, the desk is the web console for staff, and the ledger is the PostgreSQL database that
-//! records requests. Worker pods execute them at the targets: the systems that hold the data. A
-//! regime is a privacy law, such as the GDPR.
+//! The `RightsWorkflow` resource, which configures how privacy requests, such as erasure and access
+//! requests, are processed.
+//!
+//! - The gateway is the HTTPS API that accepts requests.
+//! - The desk is the web console for staff.
+//! - The ledger is the PostgreSQL database that records requests.
+//! - Targets are the systems that hold personal data, each with its erasure rules.
+//! - Workers are the pods that execute requests at the targets.
+//! - A regime is a privacy law, such as the GDPR.
 //!
 //! The resource never contains personal data, only the names of tables, keys and fields. Requests
 //! are stored in the ledger, and credentials in Secrets.

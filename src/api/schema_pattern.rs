@@ -1,8 +1,8 @@
-//! Table names in erasure rules whose schema is a pattern, such as `tenant_*.contact`, for
-//! PostgreSQL databases with one schema per tenant.
+//! Parses and matches wildcards in the PostgreSQL schema of a table name, as in `tenant_*.contact`.
+//! One erasure rule can then cover a database with one schema per tenant.
 //!
-//! The pattern is part of the name and not a field of its own, so that a release that predates it
-//! reports a missing table instead of ignoring it.
+//! The pattern is part of the table name on purpose. An older release would silently ignore a
+//! separate field, but it reports this name as a missing table.
 
 const WILDCARD: char = '*';
 

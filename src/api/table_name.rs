@@ -31,8 +31,9 @@ pub fn split_path(path: &str) -> Vec<String> {
     names
 }
 
-/// Splits a name into its schema, if any, and its table. For `SCHEMA.TABLE.COLUMN`, everything
-/// after the schema is returned unsplit, so it is not mistaken for the table.
+/// Splits a name into (schema, table). The schema is `None` for an unqualified name. For
+/// `SCHEMA.TABLE.COLUMN`, the second value is `TABLE.COLUMN`, so that a column is never mistaken
+/// for its table.
 #[must_use]
 pub fn split(name: &str) -> (Option<String>, String) {
     let (first, rest) = split_identifier(name);

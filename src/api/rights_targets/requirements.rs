@@ -2,10 +2,12 @@
 //! carry so that a target can be searched. A target is a system that holds personal data. Its
 //! erasure rules select the subject's data by these identifiers.
 //!
-//! Rules that differ only in `where` (and `compare`) are alternatives: they list one table or
-//! collection several times to match either identifier. A request needs all identifiers of at least
-//! one alternative. Rules that differ in anything else select other rows or treat them differently,
-//! so one cannot replace the other.
+//! A table or collection can have several rules, such as one for `email` and one for `customerId`.
+//! Rules that differ only in `where` and `compare` are *alternatives*. A request needs all
+//! identifiers of at least one of them.
+//!
+//! Rules that differ in another field select other rows or erase them differently. A request must
+//! satisfy each of those.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -121,13 +123,14 @@ impl IdentifierRequirements {
         self.missing(|other| other != name).is_some()
     }
 
-    /// Returns whether a request can be served although some rules do not apply to it.
+    /// Returns whether any rule has an alternative that uses different identifiers.
     #[must_use]
     pub fn has_alternatives(&self) -> bool {
         self.groups.iter().any(|group| group.alternatives.len() > 1)
     }
 
-    /// Returns, for each collection, the identifiers that its rules use and the request lacks.
+    /// Returns the identifiers that the rules use and the request lacks, by table, collection or
+    /// index. The target is not searched by these identifiers.
     #[must_use]
     pub fn unsearched(&self, has: impl Fn(&str) -> bool) -> BTreeMap<&str, BTreeSet<&str>> {
         let mut unsearched: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();

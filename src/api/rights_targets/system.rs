@@ -51,8 +51,8 @@ pub enum System<Store> {
         stream: String,
         /// NATS subject patterns with identifier placeholders.
         subjects: Vec<String>,
-        /// All streams that are targets of the workflow. A stream that copies this one is not an
-        /// omission if it is listed here.
+        /// All streams that are targets of the workflow. A stream that copies this one must be
+        /// among them. Otherwise, it is an omission: data that no erasure rule covers.
         #[serde(default)]
         listed: Vec<String>,
     },
@@ -123,16 +123,16 @@ impl<Store> System<Store> {
         needs.into_iter().map(sorted_unique).collect()
     }
 
-    /// Returns all identifiers that the rules use, sorted and deduplicated. [`Self::requirements`]
-    /// decides which of them a request must carry.
+    /// Returns all identifiers that the rules use, sorted and deduplicated. Despite the name, a
+    /// request may omit some of them. [`Self::requirements`] decides which it must carry.
     #[must_use]
     pub fn required(&self) -> Vec<String> {
         sorted_unique(self.needs().into_iter().flatten().collect())
     }
 
-    /// Returns the rules and the identity of the system as JSON. If this value changes, an earlier
-    /// erasure no longer counts as the same erasure. `store_identity` returns the identity of a
-    /// store.
+    /// Returns the erasure rules as JSON, with the settings that identify the system, such as its
+    /// bucket or brokers. Two erasures count as the same only if this value is equal.
+    /// `store_identity` returns the JSON that identifies a store.
     #[must_use]
     pub fn rules(&self, store_identity: impl Fn(&Store) -> Value) -> Value {
         match self {
@@ -214,8 +214,8 @@ pub struct ObjectStore {
     /// Full object key patterns with identifier placeholders.
     #[serde(default)]
     pub objects: Vec<String>,
-    /// All buckets that are targets of the workflow. A replication destination of this bucket is
-    /// not an omission if it is listed here.
+    /// All buckets that are targets of the workflow. A replication destination of this bucket must
+    /// be among them. Otherwise, it is an omission: data that no erasure rule covers.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub listed: Vec<String>,
 }
