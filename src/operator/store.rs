@@ -249,9 +249,10 @@ async fn observe_store(
     Ok(observed)
 }
 
-/// Plans the reconciliation and records the residency metrics. If the plan would stop the store
-/// because it runs in a forbidden region (a residency violation), but the rate limit on such stops
-/// forbids that now, plans again with the store left running.
+/// Plans the reconciliation and records the residency metrics.
+///
+/// A plan may stop a store that runs in a forbidden region. Such stops are rate-limited. If the
+/// limit is reached, this plans again and leaves the store running.
 fn plan_store(stores: &StoreControllerState, observed: &mut ObservedState, now: Timestamp) -> Plan {
     let settings = &stores.ctx.settings;
     let mut plan = plan::plan(observed, settings, now);
@@ -296,9 +297,9 @@ fn status_after_apply(
     draft
 }
 
-/// Counts a successful reconciliation, and the instances that it fenced (deleted the pod of) and
-/// the PVCs that it deleted for residency violations. `finalizer_removed` means that the store's
-/// deletion is complete.
+/// Updates the metrics after a successful reconciliation. They include the pods and PVCs that it
+/// deleted for residency violations. `finalizer_removed` means that the store's deletion is
+/// complete.
 fn record_success(
     metrics: &Metrics,
     store: &PrivacyDataStore,

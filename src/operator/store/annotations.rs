@@ -1,11 +1,14 @@
-//! Tracks the requests that users make by annotating a store (PostgreSQL cluster): a switchover
-//! with `domicile.dev/promote`, and acceptance of data loss, which promotes an instance without a
-//! quorum.
+//! Removes the request annotations of a store (PostgreSQL cluster) once they are fulfilled or
+//! cannot be fulfilled. Users make two such requests:
 //!
-//! The instances act on these requests and decide which instance becomes primary. This module only
-//! plans the removal of an annotation once its request is fulfilled or cannot be, with an event
-//! that gives the reason. `domicile.dev/fence`, which stops PostgreSQL on the listed instances,
-//! stays until a user removes it.
+//! - `domicile.dev/promote` requests a switchover.
+//! - `domicile.dev/accept-data-loss` promotes an instance without a quorum.
+//!
+//! The instances act on the requests and decide which one becomes primary. This module only plans
+//! the removal, and any event that reports the outcome.
+//!
+//! It also reads `domicile.dev/fence`, which stops PostgreSQL on the listed instances. That
+//! annotation stays until a user removes it.
 
 use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;

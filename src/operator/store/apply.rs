@@ -32,12 +32,15 @@ pub use crate::common::owned_objects::ApplyError;
 
 mod secrets;
 
-/// Executes `steps` in order and returns the first error.
+/// Executes `steps` in order.
 ///
 /// A failure normally skips the remaining steps, because they depend on the earlier ones. Execution
-/// continues after a failure that no other step depends on: a rejected pod, an update of an
-/// existing application Secret, or a step that only affects clients. Otherwise a quota could
-/// eventually prevent certificate renewal for the other instances.
+/// continues after these failures, and the first of them is returned if no other step fails:
+///
+/// - The API server rejects a new pod. Otherwise, a quota could block certificate renewal for the
+///   other instances.
+/// - An existing application Secret cannot be updated.
+/// - A step that only affects clients fails.
 pub async fn apply(
     stores: &StoreControllerState,
     store: &PrivacyDataStore,

@@ -23,9 +23,9 @@ pub struct FirstPrimary {
 /// Chooses the primary for a store that has none in its status. Returns `None` if no instance is
 /// eligible yet.
 ///
-/// A store that adopts retained PVCs starts with the one that was primary last. The primary term
-/// annotation identifies it: 0 on the PVC chosen for bootstrap, and the term once a PVC is known to
-/// hold the primary's data.
+/// A store that adopts retained PVCs starts from the last primary's PVC. That is the one with the
+/// highest `domicile.dev/primary-term` annotation. The value is 0 on a PVC that was only chosen for
+/// bootstrap. It becomes the term once the PVC is known to hold the primary's data.
 ///
 /// Returns a [`Problem`] if a user must decide.
 pub fn choose_first_primary(

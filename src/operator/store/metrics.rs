@@ -1,6 +1,8 @@
-//! Exports the operator's Prometheus gauges for each store (PostgreSQL cluster): desired instances,
-//! ready instances, and seconds without accepting writes. The first is named
-//! `store_instances_wanted`.
+//! Exports the operator's Prometheus gauges for each store (PostgreSQL cluster):
+//!
+//! - `store_instances_wanted`: the desired instances
+//! - `store_instances_ready`: the ready instances
+//! - `store_unavailable_seconds`: how long the store has not accepted writes
 //!
 //! The values are computed from the stores' statuses at scrape time, so that they agree with
 //! `kubectl`. Only the operator replica that is the leader exports them.

@@ -1,9 +1,9 @@
 //! Builds the scheduling affinity that keeps each PostgreSQL pod of a `PrivacyDataStore` in its
 //! assigned `Region` (a resource that defines a location by its nodes).
 //!
-//! A pod may run only on a node whose labels all agree with the instance's region: those that the
-//! Region requires, and the verified region label, which the operator sets on a node once it has
-//! determined the node's Region.
+//! A node must have the labels that the Region requires. It must also have the *verified region
+//! label*, which the operator sets once it has determined the node's Region. If the required labels
+//! alone identify the Region, the verified label may be absent. It may never name another Region.
 
 use kube::ResourceExt;
 use serde_json::{Value, json};

@@ -1,8 +1,8 @@
 //! Determines which spec changes a serving instance of a store (PostgreSQL cluster) has not applied
 //! yet, and whether the operator must replace its pod for them.
 //!
-//! A pod is never replaced for parameters with which PostgreSQL failed to start on another
-//! instance.
+//! If new parameters prevent PostgreSQL from starting on one instance, the other pods are not
+//! replaced for them.
 
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
@@ -79,7 +79,7 @@ pub fn needs_replacement(
 ) -> bool {
     instance.pod.is_some_and(|pod| {
         is_outdated(store, instance, pod, settings)
-            || is_ready_for_restart(store, instances, instance, pod)
+            || is_restart_due(store, instances, instance, pod)
     })
 }
 
@@ -106,14 +106,17 @@ fn has_reloaded(store: &PrivacyDataStore, status: &InstanceStatus) -> bool {
     loaded_hash.is_none_or(|loaded_hash| *loaded_hash == build::parameters_hash(store))
 }
 
-/// Returns whether the instance reports a pending restart and all serving instances have reloaded
-/// the current parameters. Waiting for all of them ensures that a standby restarts first, and that
-/// a failed start stops the rollout.
+/// Returns whether the instance's pod should be replaced now, to apply parameters that need a
+/// restart.
 ///
-/// A pod created after the parameters changed may still have started with those stored on its
-/// volume. It is restarted only on its own report, because the stale report of its predecessor
-/// would cause a restart loop.
-fn is_ready_for_restart(
+/// The instance must report a pending restart, and all serving instances must have reloaded the
+/// current parameters. This wait ensures that a standby restarts first, and that a failed start
+/// stops the rollout.
+///
+/// A pod created after the change can need a restart too, because it may have started with the
+/// parameters stored on its volume. The report must then come from that pod. Acting on the previous
+/// pod's stale report would cause a restart loop.
+fn is_restart_due(
     store: &PrivacyDataStore,
     instances: &[Instance<'_>],
     instance: &Instance<'_>,

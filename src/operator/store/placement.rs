@@ -23,9 +23,9 @@ use domicile_rules::residency::{NodeFacts, locate_node};
 
 /// Returns the region, zone and usability of each node whose region is verified.
 ///
-/// Unless a Region's labels are sufficient, pod affinity requires the verified region label. While
-/// any usable node of a region lacks that label, the whole region is treated as unusable. Otherwise
-/// the instances would end up permanently on the first node that gets the label.
+/// A region counts as unusable until all its usable nodes have the verified region label. Pod
+/// affinity requires that label, so all instances would otherwise end up permanently on the first
+/// node that gets it. A Region whose own labels suffice to identify its nodes is exempt.
 #[must_use]
 pub fn sites(topology: &NodeTopology) -> Vec<NodeLocation> {
     let located = |node| {

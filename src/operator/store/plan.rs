@@ -102,7 +102,7 @@ impl Plan {
 /// Plans one reconciliation of the observed store.
 #[must_use]
 pub fn plan(observed: &ObservedState, settings: &Settings, now: Timestamp) -> Plan {
-    if let Some(plan) = plan_if_suspended(observed, now) {
+    if let Some(plan) = plan_if_on_hold(observed, now) {
         return plan;
     }
     let ObservedState {
@@ -134,7 +134,7 @@ pub fn plan(observed: &ObservedState, settings: &Settings, now: Timestamp) -> Pl
 
 /// Returns the plan for a store that is being deleted, is paused, or waits for the objects of a
 /// deleted store of the same name to disappear. Returns `None` for any other store.
-fn plan_if_suspended(observed: &ObservedState, now: Timestamp) -> Option<Plan> {
+fn plan_if_on_hold(observed: &ObservedState, now: Timestamp) -> Option<Plan> {
     let ObservedState {
         workload,
         secrets,
@@ -174,8 +174,8 @@ fn plan_if_suspended(observed: &ObservedState, now: Timestamp) -> Option<Plan> {
     Some(Plan::on_hold(leftovers.cleanup_steps(), draft))
 }
 
-/// Runs the phases in the order in which their steps must be applied. They read the store from
-/// `basis`, where it has the operator's overrides.
+/// Runs the phases in the order in which their steps must be applied. They use `basis.store`, whose
+/// spec includes the operator's overrides: a retained image or a temporary standby.
 fn plan_phases(
     basis: &PlanBasis<'_>,
     observed: &ObservedState,

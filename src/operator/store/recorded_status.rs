@@ -27,8 +27,9 @@ pub fn is_initialized(store: &PrivacyDataStore) -> bool {
 /// Returns whether an instance is, or may still be, a voter or synchronous standby of the current
 /// primary.
 ///
-/// `status.configuration` lists both. If it is from an earlier term (election number, as in Raft),
-/// it is stale and the result is true. Without any configuration the result is false.
+/// `status.configuration` lists the voters and synchronous standbys. A list from an earlier term
+/// (election number, as in Raft) is stale, so the result is then true. If the status has no list,
+/// the result is false.
 pub fn may_be_in_quorum(store: &PrivacyDataStore, leader: Leader<'_>, name: &str) -> bool {
     let status = store.status.as_ref();
     status
@@ -44,9 +45,9 @@ pub fn may_be_in_quorum(store: &PrivacyDataStore, leader: Leader<'_>, name: &str
 
 /// Returns whether an instance that is being removed has definitely left the quorum.
 ///
-/// This is false during a change of primary, when the old primary has withdrawn its configuration
-/// and the new one has reported none. The instance may then hold the latest acknowledged commits,
-/// or become the next primary.
+/// Unlike the negation of `may_be_in_quorum`, this is false while `status.configuration` is missing
+/// after the first term. That happens during a change of primary. The instance may then hold the
+/// latest acknowledged commits, or become the next primary.
 pub fn has_left_quorum(store: &PrivacyDataStore, leader: Leader<'_>, name: &str) -> bool {
     let status = store.status.as_ref();
     let is_configuration_known =

@@ -18,7 +18,7 @@ use domicile_api::privacy_data_store::{Cluster, InstanceElsewhere, PrivacyDataSt
 use domicile_api::{PrivacyDataStore, names};
 
 /// The length of each cluster's time slot for replacing an instance.
-const SLOT_SECS: i64 = 60;
+const TIME_SLOT_SECS: i64 = 60;
 /// A replacement may start only this early in a time slot, so that the other clusters learn of it
 /// before their own slots. The rest of the slot also absorbs some clock skew.
 const START_WINDOW_SECS: i64 = 20;
@@ -208,7 +208,8 @@ pub fn allows_disruption(store: &PrivacyDataStore, now: Timestamp) -> bool {
     let position = others.iter().filter(|c| c.first() < local.first()).count();
     let clusters = i64::try_from(others.len() + 1).unwrap_or(1);
     let now_secs = now.as_second();
-    let is_local_slot = (now_secs / SLOT_SECS) % clusters == i64::try_from(position).unwrap_or(0);
+    let is_local_slot =
+        (now_secs / TIME_SLOT_SECS) % clusters == i64::try_from(position).unwrap_or(0);
     // Only voters are considered. An instance that is still joining blocks nothing.
     let configuration = store.status.as_ref().and_then(|s| s.configuration.as_ref());
     let Some(configuration) = configuration else {
@@ -225,7 +226,9 @@ pub fn allows_disruption(store: &PrivacyDataStore, now: Timestamp) -> bool {
     let is_local_or_ready = |name: &str| {
         !is_remote(store, name) || remote_status(store, name).is_some_and(|e| e.ready == Some(true))
     };
-    is_local_slot && now_secs % SLOT_SECS < START_WINDOW_SECS && voter_names.all(is_local_or_ready)
+    is_local_slot
+        && now_secs % TIME_SLOT_SECS < START_WINDOW_SECS
+        && voter_names.all(is_local_or_ready)
 }
 
 /// Returns whether an instance may be evicted. A multi-cluster store allows this only while one of
@@ -238,7 +241,10 @@ pub fn allows_eviction(store: &PrivacyDataStore, draining: bool, now: Timestamp)
 /// Returns the requeue delay if a pod must wait for this cluster's time slot to be replaced or
 /// evicted.
 #[must_use]
-pub fn slot_requeue_delay(store: &PrivacyDataStore, disruption_pending: bool) -> Option<Duration> {
+pub fn time_slot_requeue_delay(
+    store: &PrivacyDataStore,
+    disruption_pending: bool,
+) -> Option<Duration> {
     let waits_for_slot = disruption_pending && !store.spec.other_clusters().is_empty();
     // Shorter than the start window, so that no time slot is missed.
     waits_for_slot.then(|| Duration::from_secs(10))

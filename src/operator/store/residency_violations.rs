@@ -11,11 +11,12 @@
 //!    from there.
 //! 4. The old volume is deleted, if the policy requires that.
 //!
-//! Two other grace periods precede the pod's termination grace period. The residency grace period
-//! (`--residency-grace`, 10 minutes by default) applies if a policy, Region or namespace label
-//! changed; `tolerated_violations` decides which instances get it. [`FENCE_GRACE_PERIOD`] limits
-//! the wait for an instance to leave the quorum. Fencing here is unrelated to the
+//! Step 1 may take at most [`QUORUM_EXIT_TIMEOUT`]. Fencing here is unrelated to the
 //! `domicile.dev/fence` annotation.
+//!
+//! If a change to a policy, Region or namespace label caused the violation, enforcement may first
+//! wait for the residency grace period (`--residency-grace`, 10 minutes by default).
+//! `tolerated_violations` decides which instances get it.
 //!
 //! The primary's volume is never abandoned, because it may be the last good copy. If no location is
 //! permitted for a primary, the store goes down and reports that. A volume is deleted only while
@@ -54,7 +55,7 @@ pub use reporting::stopped_since;
 /// How long an instance has to leave the quorum before it is fenced regardless. This allows for a
 /// switchover, and for reverting a mistaken label change at no cost. The design target is five
 /// seconds from detection to fencing.
-pub(super) const FENCE_GRACE_PERIOD: SignedDuration = SignedDuration::from_secs(2);
+pub(super) const QUORUM_EXIT_TIMEOUT: SignedDuration = SignedDuration::from_secs(2);
 
 /// The residency violations of one store.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -143,8 +144,7 @@ impl ResidencyViolations {
     }
 
     /// Plans the fencing of each violating instance that has left the quorum or whose
-    /// [`FENCE_GRACE_PERIOD`] has expired. Returns the time until that period expires for the next
-    /// instance.
+    /// [`QUORUM_EXIT_TIMEOUT`] has expired. Returns the time until the next instance's timeout.
     pub fn plan_fencing(
         &self,
         store: &PrivacyDataStore,
@@ -173,15 +173,15 @@ impl ResidencyViolations {
                 marked_leaving && name != leader.name && has_left_quorum(store, leader, &name);
             let remaining = match pvc.map(ViolationMark::from_pvc) {
                 Some(Some(ViolationMark::Evicting(since))) => {
-                    now.duration_until(since + FENCE_GRACE_PERIOD)
+                    now.duration_until(since + QUORUM_EXIT_TIMEOUT)
                 }
                 // The instance has not been marked as leaving yet.
-                Some(_) => FENCE_GRACE_PERIOD,
+                Some(_) => QUORUM_EXIT_TIMEOUT,
                 None => SignedDuration::ZERO,
             };
             // Cap the remaining time in case the clock was set back.
             let remaining =
-                Duration::try_from(remaining.min(FENCE_GRACE_PERIOD)).unwrap_or_default();
+                Duration::try_from(remaining.min(QUORUM_EXIT_TIMEOUT)).unwrap_or_default();
             if !released && !remaining.is_zero() {
                 // Requeue for the earliest expiry.
                 next_expiry = Some(next_expiry.map_or(remaining, |w| w.min(remaining)));
@@ -240,10 +240,11 @@ impl ResidencyViolations {
         }
     }
 
-    /// Plans the removal of the stop confirmation annotation, with a warning if it does not match.
-    /// A confirmation applies only to the violations that existed when it was given. The annotation
-    /// is `domicile.dev/stop-outside`, with which a user confirms that the violating instances are
-    /// to be stopped now.
+    /// Plans the removal of `domicile.dev/stop-outside`, the annotation with which a user confirms
+    /// that the violating instances are to be stopped now.
+    ///
+    /// A confirmation applies only to the violations that existed when it was given. One that does
+    /// not match the current violations causes a warning.
     pub fn consume_confirmation(&self, store: &PrivacyDataStore, steps: &mut Vec<Step>) {
         let Some(value) = store.annotations().get(labels::STOP_OUTSIDE) else {
             return;

@@ -2,8 +2,8 @@
 //! region that their `ResidencyPolicy` forbids.
 //!
 //! A controller that relabels every node, or a mistaken policy change, must not take down all
-//! databases of a cluster at once. The limit never delays stopping an instance that its store can
-//! serve without. This module does no I/O.
+//! databases of a cluster at once. The limit applies only to stops that cause an outage. If the
+//! store keeps serving, stopping an instance is not rate-limited. This module does no I/O.
 
 use std::collections::BTreeMap;
 

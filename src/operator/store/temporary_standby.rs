@@ -1,11 +1,11 @@
-//! Adds a temporary standby to a store (PostgreSQL cluster) during a node drain, if the store
-//! cannot commit without the instance on that node. The annotation `domicile.dev/spare` marks its
-//! PVC.
+//! Adds a temporary standby to a store (PostgreSQL cluster) so that a node can be drained.
 //!
-//! If both instances of a store must acknowledge each commit, neither can be evicted. A third
-//! instance is therefore created first, after which the PodDisruptionBudget allows the eviction.
-//! The surplus PVC is deleted afterward. Volumes that would take hours to clone are left to the
-//! user.
+//! In a two-instance store with `Required` durability, each commit needs both instances, so neither
+//! can be evicted. The operator therefore creates a third instance and marks its PVC with
+//! `domicile.dev/spare`. The PodDisruptionBudget then allows the eviction. The surplus PVC is
+//! deleted afterward.
+//!
+//! A large volume would take hours to clone, so the user must add the instance in that case.
 
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::ResourceExt;
@@ -39,8 +39,8 @@ pub fn with_temporary_standby(
     Some(extended)
 }
 
-/// Returns the region of a ready instance on a cordoned node, if another node there can host a
-/// temporary standby or one already exists.
+/// Returns the region that needs a temporary standby: that of a ready instance on a cordoned node.
+/// The region must have a free node for the standby, unless the standby already exists.
 fn region_needing_standby(
     store: &PrivacyDataStore,
     workload: &Workload,

@@ -1,6 +1,6 @@
-//! Decides how long the operator lets instances of a store (PostgreSQL cluster) keep running in a
-//! region that its residency policy forbids. This applies only if the policy, a Region or the
-//! namespace's residency label changed, and not if the instance moved.
+//! Decides how long instances of a store (PostgreSQL cluster) keep running after their region
+//! becomes forbidden. This covers changes to the residency policy, a Region or the namespace's
+//! residency label. An instance that moved to a forbidden region is not tolerated.
 //!
 //! A primary switches over immediately if there is an eligible successor. Other instances keep
 //! running for a grace period, in which an administrator can correct a mistake, and are then
@@ -24,16 +24,21 @@ use domicile_api::PrivacyDataStore;
 pub struct ToleratedViolations {
     /// The violation message of each instance, by instance name.
     instances: BTreeMap<String, String>,
-    /// When the first grace period expires. `None` if the store could not accept writes without
-    /// these instances.
+    /// When the first grace period expires. `None` if the store needs these instances for writes,
+    /// in which case they keep running until an administrator confirms the stop.
     deadline: Option<Timestamp>,
 }
 
 impl ToleratedViolations {
     /// Selects the instances to tolerate among `candidates`, which have not moved but now violate
-    /// the policy. Instances whose grace period has expired are added to `to_evict` instead, but
-    /// only if `writable_without_violators` is true: the store accepts writes without any violating
-    /// instance. Both maps hold the violation message by instance name.
+    /// the policy. The others are added to `to_evict`. Both maps hold the violation message by
+    /// instance name.
+    ///
+    /// A candidate is evicted in two cases:
+    ///
+    /// - Its eviction has already started.
+    /// - Its grace period has expired, and the store can accept writes with only its compliant
+    ///   instances (`writable_without_violators`).
     pub(super) fn select(
         pvcs: &[PersistentVolumeClaim],
         grace: SignedDuration,

@@ -1,5 +1,6 @@
-//! Reads and builds the PVC annotations that record since when a PostgreSQL instance's residency
-//! violation (being in a region that the `ResidencyPolicy` forbids) has been tolerated or enforced.
+//! Reads and builds the PVC annotations that track a residency violation: a PostgreSQL instance in
+//! a region that the `ResidencyPolicy` forbids. They record when the operator started to tolerate
+//! or to evict the instance.
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;

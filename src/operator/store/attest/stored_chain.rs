@@ -1,11 +1,12 @@
 //! Verifies, extends and prunes the hash chain of attestations (signed statements of where the data
 //! of a PostgreSQL cluster is located) in the ConfigMap `STORE-attestations`.
 //!
-//! An entry is either full, or refers to an earlier full entry with the same content. The tail of a
-//! chain describes its last entry.
+//! A *full* entry contains the attested content. While that content is unchanged, later entries
+//! only refer to the full one. The *tail* of a chain describes its last entry.
 //!
-//! This module is pure. The chain is never continued from an entry that is older than, or conflicts
-//! with, the last one that this process knows.
+//! This module is pure. It detects a rollback by comparing the stored tail with the last entry that
+//! this process remembers. If the stored tail is older or conflicts with that entry, the chain
+//! continues from the remembered one.
 
 use anyhow::Context as _;
 use serde_json::{Map, Value};

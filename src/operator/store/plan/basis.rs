@@ -213,8 +213,12 @@ impl<'a> PlanBasis<'a> {
     }
 }
 
-/// Returns the instance that holds the store's data, or is about to: the primary if it was ever
-/// created, else the last primary of the retained PVCs, else the recorded primary.
+/// Returns the instance that holds the store's data, or is about to. `primary` is the primary that
+/// the status records. The first match applies:
+///
+/// - `primary`, if it was ever created
+/// - the instance whose retained PVC was last a primary's
+/// - `primary`, although it has yet to be created
 fn data_holder(
     store: &PrivacyDataStore,
     pvcs: &[PersistentVolumeClaim],
@@ -241,16 +245,17 @@ fn first_primary(
     }
 }
 
-/// Returns whether the recorded primary was ever created.
+/// Returns whether the recorded primary was ever created: it has a PVC, or the store is
+/// initialized.
 fn was_created(store: &PrivacyDataStore, pvcs: &[PersistentVolumeClaim], primary: &str) -> bool {
     pvcs.iter().any(|c| c.name_any() == primary) || is_initialized(store)
 }
 
-/// Returns whether the recorded primary was never created (no PVC and no system identifier) and no
-/// longer has a placement that permits a primary.
+/// Returns whether the recorded first primary must be replaced with another choice.
 ///
-/// This happens if the nodes or the spec changed after it was recorded. Another primary may then be
-/// chosen.
+/// The nodes or the spec can change between recording a primary and creating it. It may then lack a
+/// place in a region that permits a primary. A primary that was already created is never replaced
+/// here.
 fn must_choose_new_primary(
     store: &PrivacyDataStore,
     pvcs: &[PersistentVolumeClaim],

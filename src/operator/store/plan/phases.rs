@@ -113,7 +113,7 @@ pub(super) fn update_pods(
         instances.iter().any(is_outdated) || input.topology.is_draining(&input.workload.pods);
     PodUpdate {
         deletes_pod,
-        time_slot_delay: remote_clusters::slot_requeue_delay(input.store, disruption_pending),
+        time_slot_delay: remote_clusters::time_slot_requeue_delay(input.store, disruption_pending),
     }
 }
 

@@ -10,7 +10,7 @@ use proptest::prelude::*;
 
 use super::super::lost_volumes::VolumeInfo;
 use super::super::primary;
-use super::super::residency_violations::FENCE_GRACE_PERIOD;
+use super::super::residency_violations::QUORUM_EXIT_TIMEOUT;
 use super::super::step::{ObjectKind, Step};
 use super::world::{World, node, policy, region, sample_world, volume_on_node};
 use crate::topology::affected::{self, Topology};
@@ -140,7 +140,7 @@ fn fences_standby_on_relabeled_node_and_replaces_it_in_region() {
     let plan = world.plan();
     assert!(
         plan.requeue_after
-            .is_some_and(|a| a <= FENCE_GRACE_PERIOD.unsigned_abs())
+            .is_some_and(|a| a <= QUORUM_EXIT_TIMEOUT.unsigned_abs())
     );
     reconcile(&mut world);
     let (status, reason, message) = world.condition(conditions::RESIDENT);
@@ -205,7 +205,7 @@ fn single_instance_survives_label_reverted_within_grace_period() {
     reconcile(&mut world);
     assert_eq!(world.condition(conditions::RESIDENT).0, "False");
     relabel(&mut world, "w1", "us-west");
-    advance_time(&mut world, FENCE_GRACE_PERIOD);
+    advance_time(&mut world, QUORUM_EXIT_TIMEOUT);
     world.settle();
     assert_eq!(world.snapshot(), before);
     assert_eq!(world.condition(conditions::RESIDENT).0, "True");
@@ -248,7 +248,7 @@ fn stops_store_without_permitted_node_but_keeps_last_pvc() {
         relabel(&mut world, name, "eu-central");
     }
     reconcile(&mut world);
-    advance_time(&mut world, FENCE_GRACE_PERIOD);
+    advance_time(&mut world, QUORUM_EXIT_TIMEOUT);
     world.settle();
     assert_eq!(node_of(&world, "consumers-1"), None, "stopped");
     assert_eq!(world.condition(conditions::AVAILABLE).0, "False");
@@ -340,7 +340,7 @@ fn shortens_grace_period_of_terminating_violating_pod_once() {
     );
     relabel(&mut world, &node, "eu-central");
     reconcile(&mut world);
-    advance_time(&mut world, FENCE_GRACE_PERIOD);
+    advance_time(&mut world, QUORUM_EXIT_TIMEOUT);
     assert!(fenced(&world));
     let pod = world
         .observed
@@ -440,7 +440,7 @@ fn unknown_location_stops_no_instance() {
         .insert("consumers-3".into(), volume_on_node("gone"));
     let before = pod_names(&world);
     reconcile(&mut world);
-    advance_time(&mut world, FENCE_GRACE_PERIOD + FENCE_GRACE_PERIOD);
+    advance_time(&mut world, QUORUM_EXIT_TIMEOUT + QUORUM_EXIT_TIMEOUT);
     reconcile(&mut world);
     assert_eq!(pod_names(&world), before);
     let (status, _, message) = world.condition(conditions::RESIDENT);
@@ -636,9 +636,9 @@ proptest! {
                 world.write_status(&plan);
                 world.run_pods();
                 if round == 1 {
-                    advance_time(&mut world, FENCE_GRACE_PERIOD);
+                    advance_time(&mut world, QUORUM_EXIT_TIMEOUT);
                 }
-                if world.now >= before + FENCE_GRACE_PERIOD && round >= 3 {
+                if world.now >= before + QUORUM_EXIT_TIMEOUT && round >= 3 {
                     prop_assert_eq!(violating_instances(&world), Vec::<String>::new(), "round {}", round);
                 }
             }
@@ -646,7 +646,7 @@ proptest! {
         for node in &mut world.observed.topology.nodes {
             node.usable = true;
         }
-        advance_time(&mut world, FENCE_GRACE_PERIOD);
+        advance_time(&mut world, QUORUM_EXIT_TIMEOUT);
         for _ in 0..30 {
             reconcile(&mut world);
         }

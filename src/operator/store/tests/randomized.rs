@@ -31,7 +31,7 @@ use super::super::lifecycle::ensure_pvc_and_pod;
 use super::super::observed_state::ObservedState;
 use super::super::plan::basis::PlanBasis;
 use super::super::primary;
-use super::super::residency_violations::FENCE_GRACE_PERIOD;
+use super::super::residency_violations::QUORUM_EXIT_TIMEOUT;
 use super::super::step::{ObjectKind, Step};
 use super::super::validate::{ValidationInput, validate};
 use super::world::{World, settings};
@@ -490,7 +490,7 @@ fn check_enforcement(world: &mut World, partial_plan: &PartialPlan, coverage: &m
     for step in steps.filter(|s| matches!(s, Step::AnnotateViolation { .. })) {
         world.execute(step);
     }
-    world.now += FENCE_GRACE_PERIOD + SignedDuration::from_millis(1);
+    world.now += QUORUM_EXIT_TIMEOUT + SignedDuration::from_millis(1);
     let after_grace = PartialPlan::compute(world).unwrap();
     coverage.non_trivial += 1;
     let mut fenced = fenced(&after_grace);

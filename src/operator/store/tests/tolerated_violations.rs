@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use kube::ResourceExt;
 
-use super::super::residency_violations::FENCE_GRACE_PERIOD;
+use super::super::residency_violations::QUORUM_EXIT_TIMEOUT;
 use super::super::stop_limiter::StopMode;
 use super::drift::{
     advance_time, event_notes, name_set, node_of, pod_names, primary_name, reconcile, relabel,
@@ -25,7 +25,7 @@ fn narrowed_policy_stops_forbidden_instance_after_grace_period() {
     reconcile(&mut world);
     advance_time(
         &mut world,
-        EnforcementLimits::default().grace - FENCE_GRACE_PERIOD,
+        EnforcementLimits::default().grace - QUORUM_EXIT_TIMEOUT,
     );
     world.settle();
     assert_eq!(pod_names(&world).len(), 3);
@@ -51,12 +51,12 @@ fn narrowed_policy_stops_forbidden_instance_after_grace_period() {
     // The next violation gets the full grace period again.
     world.observed.residency.policy = narrow;
     reconcile(&mut world);
-    advance_time(&mut world, FENCE_GRACE_PERIOD + FENCE_GRACE_PERIOD);
+    advance_time(&mut world, QUORUM_EXIT_TIMEOUT + QUORUM_EXIT_TIMEOUT);
     world.settle();
     assert_eq!(pod_names(&world).len(), 3);
     advance_time(&mut world, EnforcementLimits::default().grace);
     reconcile(&mut world);
-    advance_time(&mut world, FENCE_GRACE_PERIOD);
+    advance_time(&mut world, QUORUM_EXIT_TIMEOUT);
     world.settle();
     assert_eq!(pod_names(&world), name_set(&["consumers-1", "consumers-2"]));
     assert_eq!(world.condition(conditions::AVAILABLE).0, "True");
@@ -112,7 +112,7 @@ fn stops_instances_needed_for_writes_only_after_confirmation() {
     assert_eq!(event_notes(&world, reasons::NOT_CONFIRMED).len(), 1);
     confirm(&mut world, message.rsplit('=').next().unwrap());
     reconcile(&mut world);
-    advance_time(&mut world, FENCE_GRACE_PERIOD);
+    advance_time(&mut world, QUORUM_EXIT_TIMEOUT);
     world.settle();
     assert_eq!(pod_names(&world), name_set(&["consumers-3"]));
     assert!(world.observed.store.annotations().is_empty());
@@ -215,7 +215,7 @@ fn rate_limited_store_keeps_running_until_stop_is_confirmed() {
     world.observed.residency.stop_deferred = true;
     for _ in 0..3 {
         reconcile(&mut world);
-        advance_time(&mut world, FENCE_GRACE_PERIOD);
+        advance_time(&mut world, QUORUM_EXIT_TIMEOUT);
     }
     assert_eq!(pod_names(&world).len(), 1);
     assert_eq!(world.condition(conditions::AVAILABLE).0, "True");
@@ -238,7 +238,7 @@ fn rate_limited_store_keeps_running_until_stop_is_confirmed() {
     // limiter.
     reconcile(&mut world);
     world.observed.residency.stop_deferred = false;
-    advance_time(&mut world, FENCE_GRACE_PERIOD);
+    advance_time(&mut world, QUORUM_EXIT_TIMEOUT);
     reconcile(&mut world);
     assert_eq!(node_of(&world, "consumers-1"), None);
 }
