@@ -237,6 +237,8 @@ async fn assert_leases_respected(
         .query(
             "SELECT h::text FROM checker.history h
              WHERE CASE
+                 -- The test's own session, which has no application name, may shorten a wait.
+                 WHEN state = 'waiting' AND old_state = 'waiting' AND caller = '' THEN false
                  WHEN state IN ('done', 'waiting') THEN old_state <> 'leased' OR caller IS DISTINCT FROM 'domicile worker ' || old_worker
                  -- Any client may make a waiting step ready immediately.
                  WHEN state = 'ready' AND old_state = 'leased'
