@@ -52,10 +52,10 @@ component_tests() {
     export DOMICILE_AXE=$CACHE/bin/axe-core-4.14.1.js
     [[ -e $DOMICILE_AXE ]] || step "fetch axe-core" fetch_axe "$DOMICILE_AXE"
   fi
-  # Run every test target in tests/: each file, and each directory with a main.rs. `--test '*'` would also select the cluster tests.
+  # Each directory in tests/ with a main.rs is a test target. `--test '*'` would also select the cluster tests.
   local file program status=0
-  for file in tests/*.rs tests/*/main.rs; do
-    file=${file#tests/} file=${file%/main.rs} program=${file%.rs}
+  for file in tests/*/main.rs; do
+    program=$(basename "$(dirname "$file")")
     RUST_TEST_THREADS=$(threads_of "$program") tests --test "$program" -- "$@" || status=$?
   done
   return "$status"

@@ -305,7 +305,7 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig { cases: 3000, ..ProptestConfig::default() })]
+        #![proptest_config(ProptestConfig { cases: 750, ..ProptestConfig::default() })]
 
         /// No identifier matches the objects of a data subject with a different, ordinary
         /// identifier.

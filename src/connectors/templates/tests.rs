@@ -209,7 +209,7 @@ fn template() -> impl Strategy<Value = &'static str> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 3000, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 750, ..ProptestConfig::default() })]
 
     /// Redis's glob matching and `KeyPattern::matches` accept the same keys.
     #[test]

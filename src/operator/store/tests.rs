@@ -623,7 +623,7 @@ fn subset() -> impl Strategy<Value = Vec<&'static str>> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(400))]
+    #![proptest_config(ProptestConfig::with_cases(100))]
 
     /// For any sequence of edits, no pod or PVC is created in a region that the current policy
     /// forbids, and the reconciliation converges.

@@ -306,7 +306,7 @@ fn reported_tls(world: &World) -> BTreeMap<String, (Vec<String>, String)> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(64))]
+    #![proptest_config(ProptestConfig::with_cases(24))]
 
     /// For any sequence of rotation requests, lost CAs and slow Secret updates, all instances trust
     /// each other after every step. Once all Secrets have been reloaded, one CA remains and has

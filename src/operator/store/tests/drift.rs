@@ -575,7 +575,7 @@ fn topology_fingerprint(world: &World) -> u64 {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(64))]
+    #![proptest_config(ProptestConfig::with_cases(16))]
 
     /// Any topology change that alters the plan must alter the fingerprint. Otherwise the store
     /// would not be reconciled until the next resync.

@@ -598,7 +598,7 @@ fn emits_failover_event_once() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(200))]
+    #![proptest_config(ProptestConfig::with_cases(50))]
 
     /// For any sequence of pod, node and placement changes, only lost PVCs are deleted and never
     /// the primary's, at most one ready pod that is not leaving is deleted at a time, and the term

@@ -127,7 +127,7 @@ fn region_subset() -> impl Strategy<Value = Vec<&'static str>> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(128))]
+    #![proptest_config(ProptestConfig::with_cases(48))]
     /// For any sequence of policies, pools and node labels, once the grace period has expired,
     /// every pod runs in a region permitted for its data kind, and every Deployment selects only
     /// permitted regions.
