@@ -1,7 +1,9 @@
-//! Works out the SQL joins that erasure rules (the configured entries that select a data subject's
-//! rows in a table) imply, and checks them against the database's primary and foreign keys. A
-//! rule's `follow` selects child rows of the subject's rows in another table, and its
-//! `referencedBy` selects the parent rows that they point to.
+//! Derives the SQL joins of erasure rules, and checks them against the database's primary and
+//! foreign keys.
+//!
+//! A rule selects a data subject's rows in one table. With `follow`, it selects rows that reference
+//! the subject's rows, such as the lines of an order. With `referencedBy`, it selects rows that the
+//! subject's rows reference, such as a customer's address.
 //!
 //! A rule is rejected if it joins by part of a key or contradicts the keys, because it would then
 //! reach rows of other data subjects. Performs no I/O.
@@ -45,7 +47,7 @@ pub struct RuleJoins {
 /// Conditions under which a row may belong to another data subject, although the joins lead to it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Exclusions {
-    /// The columns of foreign keys that must be NULL.
+    /// Outgoing foreign keys, as lists of columns. A row is skipped if any of them is set.
     pub null_keys: Vec<Vec<String>>,
     /// Incoming foreign keys. A row is skipped if any row other than the data subject's own refers
     /// to it by one of these.

@@ -2,7 +2,7 @@
 //! of privacy requests). A step is the work for one privacy request at one target (a system that
 //! holds personal data).
 //!
-//! The call is retried, so that a ledger failover does not lose verified erasures. Retrying is
+//! Ledger writes are retried, so that a failover does not lose verified erasures. Retrying is
 //! safe, because the ledger accepts a result only once, and only from the worker that holds the
 //! step's lease (its exclusive claim). If the ledger rejects a batch, the batch is split, so that
 //! one bad result does not block the others.
@@ -29,11 +29,11 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(8);
 /// Range of the delay between attempts.
 const RETRY_DELAY: DelayRange = DelayRange::from_millis(50, 400);
 
-/// Range of the delay for a step that was being tried when its target failed, so that the next
-/// trial batch uses other steps.
+/// Postpones a step that was running when its target failed, so that the batch that tests whether
+/// the target has recovered uses other steps.
 const DEFER_DELAY: DelayRange = DelayRange::from_millis(500, 2_000);
 
-/// The result of one attempt at a step.
+/// A finished step together with the timestamps that its latency metric needs.
 #[derive(Debug)]
 pub struct StepReport {
     /// The result to store in the ledger.

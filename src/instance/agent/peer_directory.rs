@@ -1,5 +1,5 @@
-//! Holds the failover agent's copy of the store (the `PrivacyDataStore` resource), with the
-//! addresses of its instances and the failover timing derived from it.
+//! Caches the addresses of an instance's peers, and the failover settings (timing and durability)
+//! of their `PrivacyDataStore`, for the failover agent.
 //!
 //! An address comes from the store's status or from the instance itself, and the most recent change
 //! wins. Callers must pass only instance names that a certificate has authenticated. This module
@@ -78,6 +78,7 @@ impl PeerDirectory {
             .collect()
     }
 
+    /// Returns whether commits may proceed without a synchronous standby.
     pub(super) fn durability(&self) -> Durability {
         match self.store.as_ref().map(|s| s.spec.durability) {
             Some(SpecDurability::Preferred) => Durability::Preferred,
@@ -105,6 +106,7 @@ impl PeerDirectory {
         self.all_detection_seconds().max().unwrap_or(3)
     }
 
+    /// Returns the timeouts of the failover protocol.
     pub(super) fn timing(&self) -> Timing {
         let milliseconds = |seconds: u32| u64::from(seconds) * 1_000;
         let longest = self.detection_seconds();

@@ -220,7 +220,7 @@ fn plan_phases(
     if !update.deletes_pod {
         phases::remove_surplus(basis, &removals, workload, children, secrets, steps);
     }
-    phases::settle_volumes(basis, workload, residency, now, steps);
+    phases::keep_or_delete_pvcs(basis, workload, residency, now, steps);
     phases::report_outcomes(basis, observed.reported_failover_term, now, steps);
 
     let instances = basis.instances_by_slot();

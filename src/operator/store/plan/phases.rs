@@ -1,6 +1,9 @@
-//! The phases in which the operator plans a reconciliation of a store (PostgreSQL cluster), in the
-//! order in which they run. Each appends its steps (Kubernetes API writes) to `steps`. The phases
-//! for child objects and CA rotation have modules of their own.
+//! The phases that plan one reconciliation of a store (PostgreSQL cluster): initialize the store,
+//! fence instances in forbidden regions, create instances, maintain volumes, update pods, remove
+//! surplus instances, keep or delete PVCs, and report outcomes.
+//!
+//! They run in that order, and each appends its Kubernetes API writes to `steps`. The phases for
+//! child objects and CA rotation have modules of their own.
 
 use std::time::Duration;
 
@@ -142,7 +145,7 @@ pub(super) fn remove_surplus(
 /// Keeps the PVC of a temporary standby (added for a node drain) that has become a regular
 /// instance. Also deletes the PVCs that are retained in a forbidden location, if the residency
 /// policy requires that.
-pub(super) fn settle_volumes(
+pub(super) fn keep_or_delete_pvcs(
     basis: &PlanBasis<'_>,
     workload: &Workload,
     residency: &ResidencyInputs,
@@ -156,7 +159,7 @@ pub(super) fn settle_volumes(
     violations.plan_volume_deletion(basis.store, workload, residency, basis.leader(), now, steps);
 }
 
-/// Reports the outcome of the requests in the store's annotations, and of the last failover.
+/// Reports the results of operations requested by annotation, and of the last failover.
 pub(super) fn report_outcomes(
     basis: &PlanBasis<'_>,
     reported_failover_term: Option<i64>,
