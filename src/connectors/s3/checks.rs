@@ -130,7 +130,7 @@ impl S3Connector {
         match read_replication(store, &self.templates).await? {
             BucketReplication::Destinations(mut buckets) => {
                 buckets.retain(|bucket| !self.config.listed.contains(bucket));
-                findings.extend(buckets.iter().map(String::as_str).map(replicated_bucket));
+                findings.extend(buckets.iter().map(String::as_str).map(replicated_bucket_finding));
             }
             BucketReplication::Unknown => findings.push(Finding::new(
                 Severity::Advice,
