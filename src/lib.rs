@@ -19,5 +19,5 @@ pub use domicile_operator as operator;
 pub use domicile_pooler as pooler;
 pub use domicile_rules as rules;
 pub use domicile_shared as shared;
-pub use domicile_table as table;
+pub use domicile_spreadsheet as spreadsheet;
 pub use domicile_worker as worker;

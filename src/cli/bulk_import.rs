@@ -2,7 +2,7 @@
 //! an erasure or access request, for each row of the spreadsheet `TABLE`. The requests go to the
 //! gateway (HTTPS API) of the named `RightsWorkflow`.
 //!
-//! The command parses the spreadsheet with `domicile-table`, prints a preview, asks for
+//! The command parses the spreadsheet with `domicile-spreadsheet`, prints a preview, asks for
 //! confirmation, submits the requests, and writes a copy of the spreadsheet with the result of each
 //! row. It submits nothing while an ambiguity (such as a date that can be read day-first or
 //! month-first) is unresolved, and prints no row values in an unattended run.
@@ -30,12 +30,12 @@ use domicile_api::names::rights::FRONT_DESK;
 use domicile_api::rights_workflow::RightsWorkflow;
 use domicile_gateway::validate::MAX_RECEIPT_AGE;
 use domicile_rules::deadlines::PrivacyRequestKind;
-use domicile_table::file_format::file_too_large;
-use domicile_table::grid::MAX_FILE_BYTES;
-use domicile_table::settings::{
+use domicile_spreadsheet::file_format::file_too_large;
+use domicile_spreadsheet::grid::MAX_FILE_BYTES;
+use domicile_spreadsheet::settings::{
     self, DateOrder, DigitCount, ImportSettings, RowAction, WorkflowContext,
 };
-use domicile_table::{SpreadsheetError, parse_spreadsheet, results};
+use domicile_spreadsheet::{SpreadsheetError, parse_spreadsheet, results};
 
 /// Exit status if some rows were not submitted.
 const EXIT_PARTIAL_IMPORT: u8 = 3;

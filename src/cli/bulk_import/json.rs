@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 
 use super::preview::SubmissionTotals;
 use super::submission::SubmissionReport;
-use domicile_table::ParsedSpreadsheet;
-use domicile_table::columns::{Column, ColumnRole};
+use domicile_spreadsheet::ParsedSpreadsheet;
+use domicile_spreadsheet::columns::{Column, ColumnRole};
 
 /// Returns the preview of the spreadsheet. If requests were submitted, `submission` holds the
 /// report and the path of the results file, and the document includes the totals and that path.

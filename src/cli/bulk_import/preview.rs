@@ -7,11 +7,11 @@ use std::path::Path;
 
 use super::submission::SubmissionReport;
 use crate::terminal_text::TerminalText;
-use domicile_table::ParsedSpreadsheet;
-use domicile_table::columns::ColumnRole;
-use domicile_table::rows::RowDisposition;
-use domicile_table::settings::Ambiguity;
-use domicile_table::summary::ImportSummary;
+use domicile_spreadsheet::ParsedSpreadsheet;
+use domicile_spreadsheet::columns::ColumnRole;
+use domicile_spreadsheet::rows::RowDisposition;
+use domicile_spreadsheet::settings::Ambiguity;
+use domicile_spreadsheet::summary::ImportSummary;
 
 /// Maximum number of distinct errors in the preview. The results file lists all of them.
 const MAX_ERROR_GROUPS: usize = 20;

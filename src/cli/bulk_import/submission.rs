@@ -15,8 +15,8 @@ use tokio_util::sync::CancellationToken;
 use crate::gateway_session::{GatewaySession, TOKEN_TTL_SECONDS};
 use domicile_api::rights_workflow::Regime;
 use domicile_gateway::api::MAX_BULK_REQUESTS;
-use domicile_table::requests::ImportedRequest;
-use domicile_table::results::{RowOutcome, SubmissionOutcomes};
+use domicile_spreadsheet::requests::ImportedRequest;
+use domicile_spreadsheet::results::{RowOutcome, SubmissionOutcomes};
 
 /// Maximum size of a batch. The gateway accepts bodies of up to 4 MiB.
 const MAX_BATCH_BYTES: usize = 3 << 20;

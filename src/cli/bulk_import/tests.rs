@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 
 use clap::Parser as _;
-use domicile_table::ParsedSpreadsheet;
+use domicile_spreadsheet::ParsedSpreadsheet;
 use serde_json::{Value, json};
 
 use super::submission::{GatewayResponse, SubmitOptions};

@@ -11,7 +11,7 @@ use axum::extract::{Query, State};
 use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::response::{IntoResponse as _, Response};
 use domicile_ledger::compliance_metrics::{ReportingYear, current_year};
-use domicile_table::csv_export;
+use domicile_spreadsheet::csv_export;
 use jiff::Timestamp;
 use serde::Deserialize;
 use tracing::warn;

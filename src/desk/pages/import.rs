@@ -1,7 +1,7 @@
 //! The import page of the desk (web console), at `/file/table`: creates privacy requests in bulk
 //! from an uploaded spreadsheet.
 //!
-//! The page previews how `domicile-table` parsed the file. The user resolves any ambiguities, and
+//! The page previews how `domicile-spreadsheet` parsed the file. The user resolves any ambiguities, and
 //! the requests are then submitted exactly as previewed. Nothing is submitted while an ambiguity
 //! remains.
 //!
@@ -26,9 +26,9 @@ use axum::response::{IntoResponse as _, Response};
 use domicile_gateway::validate::MAX_RECEIPT_AGE;
 use domicile_ledger::encryption::Keyring;
 use domicile_ledger::workflow_file::Workflow;
-use domicile_table::grid::MAX_FILE_BYTES;
-use domicile_table::settings::{Ambiguity, ImportSettings, WorkflowContext};
-use domicile_table::{ParsedSpreadsheet, SpreadsheetError, parse_spreadsheet};
+use domicile_spreadsheet::grid::MAX_FILE_BYTES;
+use domicile_spreadsheet::settings::{Ambiguity, ImportSettings, WorkflowContext};
+use domicile_spreadsheet::{ParsedSpreadsheet, SpreadsheetError, parse_spreadsheet};
 use futures::stream;
 use jiff::Timestamp;
 use tokio::sync::OwnedSemaphorePermit;

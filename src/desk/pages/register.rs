@@ -16,7 +16,7 @@ use axum::response::Response;
 use domicile_gateway::delivery::DeliveryTracker;
 use domicile_ledger::compliance_metrics::{RegisterEntry, RegisterPage, ReportingYear};
 use domicile_ledger::{LedgerError, retry_while_unavailable};
-use domicile_table::csv_export;
+use domicile_spreadsheet::csv_export;
 use futures::stream::try_unfold;
 use serde::Deserialize;
 use tracing::warn;

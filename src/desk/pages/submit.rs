@@ -27,7 +27,7 @@ use domicile_ledger::log_fields::RequestIds;
 use domicile_ledger::model::{Channel, PrivacyRequestKind, RequestState};
 use domicile_ledger::{EncryptedSubmission, LedgerError, SubmitResult, retry_while_unavailable};
 use domicile_rules::deadlines::rules;
-use domicile_table::rows::MAX_MESSAGE_CHARS;
+use domicile_spreadsheet::rows::MAX_MESSAGE_CHARS;
 use jiff::Timestamp;
 use serde::Deserialize;
 use tokio::time::sleep;

@@ -4,8 +4,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use domicile::cli::bulk_import::submission::{self, GatewayResponse, SubmitOptions};
 use domicile::ledger::model::PrivacyRequestKind;
-use domicile::table::settings::{ImportSettings, WorkflowContext};
-use domicile::table::{ParsedSpreadsheet, parse_spreadsheet, results};
+use domicile::spreadsheet::settings::{ImportSettings, WorkflowContext};
+use domicile::spreadsheet::{ParsedSpreadsheet, parse_spreadsheet, results};
 use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
 

@@ -4,8 +4,8 @@ use axum::body::Body;
 use axum::http::Request;
 use domicile::api::rights_desk::RequestKind;
 use domicile::cli::bulk_import::submission::AWAITING_APPROVAL;
-use domicile::table::parse_spreadsheet;
-use domicile::table::settings::{ImportSettings, WorkflowContext};
+use domicile::spreadsheet::parse_spreadsheet;
+use domicile::spreadsheet::settings::{ImportSettings, WorkflowContext};
 
 use super::fixture::RunningGateway;
 use super::*;

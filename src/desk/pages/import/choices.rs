@@ -4,9 +4,9 @@
 //! The field `keep.SETTING` repeats an answer from an earlier page, `column.N` maps a column, and
 //! `say.SETTING.N` answers a question.
 
-use domicile_table::exclusions::describe_row_group;
-use domicile_table::settings::{ImportSettings, SettingError};
-use domicile_table::{ParsedSpreadsheet, grid::column_letters};
+use domicile_spreadsheet::exclusions::describe_row_group;
+use domicile_spreadsheet::settings::{ImportSettings, SettingError};
+use domicile_spreadsheet::{ParsedSpreadsheet, grid::column_letters};
 use sha2::{Digest as _, Sha256};
 
 use crate::dates::format_iso_date;
@@ -154,7 +154,7 @@ pub(super) fn kind_label(kind: &str) -> &str {
 
 #[cfg(test)]
 mod tests {
-    use domicile_table::settings::{DateOrder, DigitCount};
+    use domicile_spreadsheet::settings::{DateOrder, DigitCount};
 
     use super::*;
 

@@ -7,13 +7,13 @@
 use domicile_api::rights_workflow::Regime;
 use domicile_ledger::model::Channel;
 use domicile_rules::deadlines::rules;
-use domicile_table::ParsedSpreadsheet;
-use domicile_table::columns::{Column, ColumnRole};
-use domicile_table::grid::column_letters;
-use domicile_table::request_types::{recognized_labels, unrecognized_labels};
-use domicile_table::samples::RequestSample;
-use domicile_table::settings::{self, Ambiguity, ImportSettings};
-use domicile_table::summary::ImportSummary;
+use domicile_spreadsheet::ParsedSpreadsheet;
+use domicile_spreadsheet::columns::{Column, ColumnRole};
+use domicile_spreadsheet::grid::column_letters;
+use domicile_spreadsheet::request_types::{recognized_labels, unrecognized_labels};
+use domicile_spreadsheet::samples::RequestSample;
+use domicile_spreadsheet::settings::{self, Ambiguity, ImportSettings};
+use domicile_spreadsheet::summary::ImportSummary;
 
 use super::choices::{ImportChoices, column_label, describe_choice, kind_label};
 use crate::dates::format_iso_date;

@@ -9,7 +9,7 @@ use axum::body::Bytes;
 use axum::extract::Request;
 use axum::http::{StatusCode, header};
 use axum::response::Response;
-use domicile_table::grid::MAX_FILE_BYTES;
+use domicile_spreadsheet::grid::MAX_FILE_BYTES;
 use multer::{Constraints, Multipart, SizeLimit};
 use tokio::time::timeout;
 
