@@ -1,9 +1,10 @@
 //! HTTP API of the drill client, the load generator of a failover drill. A drill is a chaos test of
 //! a PostgreSQL cluster, and a run is one execution of it.
 //!
-//! The operator and `kubectl domicile drill` read its JSON responses, which never contain secrets
-//! or personal data. Progress is available without authentication on the probe port. Commands are
-//! accepted only on [`CONTROL_PORT`], from a caller that presents the certificate of the same run.
+//! The operator and `kubectl domicile drill` read the client's JSON responses, which never contain
+//! secrets or personal data. Progress is available without authentication on the probe port.
+//! Commands are accepted only on [`CONTROL_PORT`], from a caller that presents the certificate of
+//! the same run.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,8 +1,8 @@
 //! The signed payload of a failover drill report, from which the report page is rendered. A drill
 //! is a chaos test of a PostgreSQL cluster, and each of its runs has one report.
 //!
-//! It names Kubernetes objects, and never contains secrets or personal data. `domicile-rules` signs
-//! each payload and chains it to the previous one.
+//! The payload names Kubernetes objects, and never contains secrets or personal data.
+//! `domicile-rules` signs each payload and chains it to the previous one.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use serde::{Deserialize, Serialize};

@@ -1,7 +1,7 @@
 //! The JSON response of an instance's `/status` endpoint, which `kubectl domicile status` also
 //! reads. An instance is one PostgreSQL server of a `PrivacyDataStore`, in its own pod.
 //!
-//! It names instances, and never contains secrets or personal data.
+//! The response names instances, and never contains secrets or personal data.
 
 use serde::{Deserialize, Serialize};
 
@@ -55,8 +55,8 @@ pub struct Status {
     /// State of the WAL receiver (standby only).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub receiver: Option<Receiver>,
-    /// Distant instances to which the relay has opened a session in advance, in case this instance
-    /// must stream from one of them.
+    /// Distant instances to which this instance's relay (its proxy for replication connections) has
+    /// opened a session in advance, in case this instance must stream from one of them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub sessions: Vec<String>,
 }

@@ -3,12 +3,28 @@
 //! ("store"), and `RightsWorkflow`, which processes data subjects' erasure and access requests
 //! ("workflow").
 //!
-//! This crate defines the resource types and their schemas (limits, CEL rules, descriptions). It
-//! also defines the names of conditions, reasons, labels, annotations and child objects.
+//! Each resource type has a schema with limits, CEL rules and descriptions.
 //!
-//! It performs no I/O, reads no clock and makes no decisions. A value that parses here is
-//! well-formed; `domicile-rules` decides whether the residency policy permits it and whether it can
-//! be placed.
+//! - `privacy_data_store`: stores, with their backup settings in `store_backup` and the reserved
+//!   PostgreSQL parameters in `parameters`
+//! - `rights_workflow`: workflows, with the systems to erase from in `rights_targets` and the web
+//!   console in `rights_desk`
+//! - `region`, `residency_policy`: geographic locations, and the data that each may hold
+//! - `backup_location`: the buckets for backups
+//! - `failover_drill`: chaos tests of a store
+//! - `drill_progress`, `drill_record`, `suspension`: a drill's load generator API, signed report
+//!   and request to freeze instances
+//! - `instance_status`, `pooling`: the HTTP responses of a PostgreSQL instance
+//! - `conditions`, `labels`, `names`: the names of conditions, reasons, labels, annotations and
+//!   child objects
+//! - `secrets`, `scheduling`: Secret references and tolerations
+//! - `crds`, `schema`: CRD generation and shared schemas
+//! - `quantity`, `table_name`, `schema_pattern`, `text`: parsers and string helpers for field
+//!   values
+//!
+//! This crate performs no I/O, reads no clock and makes no decisions. A value that parses here is
+//! only well-formed. `domicile-rules` decides whether the residency policy permits it and whether
+//! it can be placed.
 
 #![deny(missing_docs)]
 

@@ -2,8 +2,12 @@
 //! residency policy permits. The code calls it a *store*, and each of its PostgreSQL servers an
 //! *instance*.
 //!
-//! This module defines the spec, and `status` defines the observed state. The operator's store
-//! controller reconciles the resource.
+//! This module defines the spec. The operator's store controller reconciles the resource.
+//!
+//! - `clusters`: the Kubernetes clusters that run the store, and external access to them
+//! - `declared`: additional databases, roles and extensions
+//! - `pooler`: the PgBouncer settings
+//! - `status`: the observed state
 
 mod clusters;
 mod declared;

@@ -4,13 +4,18 @@
 //! A target's erasure rules select a data subject's data by identifiers, such as an email address.
 //! CEL validation rejects rules that could match more than one data subject.
 //!
-//! For each type, this module also defines:
+//! This module has the settings for Redis, NATS, Kafka, S3 and webhooks. The submodules have the
+//! rest:
 //!
-//! - the configuration ([`System`]) for the workers, the pods that execute privacy requests
-//! - the credential files
-//! - the identifiers that its rules need
+//! - `tables`: the settings for PostgreSQL and MySQL
+//! - `documents`: the settings for OpenSearch and MongoDB
+//! - `system`: the configuration ([`System`]) for the workers, the pods that execute privacy
+//!   requests
+//! - `credentials`: Secret references and the names of the credential files
+//! - `requirements`: the identifiers that a privacy request must carry
 //!
-//! A new type is described only here. Its connector (driver) belongs in `domicile-connectors`.
+//! A new type of target is described only in these modules. Its connector (driver) belongs in
+//! `domicile-connectors`.
 
 mod credentials;
 mod documents;

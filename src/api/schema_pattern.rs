@@ -1,8 +1,9 @@
 //! Parses and matches wildcards in the PostgreSQL schema of a table name, as in `tenant_*.contact`.
 //! One erasure rule can then cover a database with one schema per tenant.
 //!
-//! The pattern is part of the table name on purpose. An older release would silently ignore a
-//! separate field, but it reports this name as a missing table.
+//! The pattern is part of the table name, and not a separate field, so that an older release fails
+//! visibly. Such a release reports the name as a missing table, but would silently ignore an
+//! unknown field.
 
 const WILDCARD: char = '*';
 
@@ -30,7 +31,7 @@ impl<'a> SchemaPattern<'a> {
         self.0 == "*"
     }
 
-    /// Returns whether the pattern matches a schema. It never matches the system schemas of
+    /// Returns whether the pattern matches a schema. No pattern matches the system schemas of
     /// PostgreSQL or Domicile.
     #[must_use]
     pub fn matches(self, schema: &str) -> bool {
@@ -48,8 +49,8 @@ impl<'a> SchemaPattern<'a> {
     }
 }
 
-/// Returns `rest` qualified with `schema`. The schema is quoted where necessary, so the result is
-/// never a pattern.
+/// Returns `SCHEMA.REST`, where `rest` is the text after the dot, such as a table name. The schema
+/// is quoted where necessary, so the result is never a pattern.
 #[must_use]
 pub fn qualify(schema: &str, rest: &str) -> String {
     if schema.contains(['.', '"', WILDCARD]) {

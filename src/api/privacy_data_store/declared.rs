@@ -48,8 +48,9 @@ pub struct DeclaredDatabase {
 }
 
 /// Predefined PostgreSQL roles that a declared role may be a member of. The others would let it
-/// read or write server files, run commands on the server, replicate, use the connections reserved
-/// for privacy requests, or delete entries from the erasure journal.
+/// read or write server files, run commands on the server, replicate, or use the connections
+/// reserved for privacy requests. They would also let it delete entries from the erasure journal,
+/// the list of erasures that a restore re-applies.
 pub const PERMITTED_GROUPS: [&str; 8] = [
     "pg_checkpoint",
     "pg_maintain",

@@ -6,8 +6,8 @@
 //! Rules that differ only in `where` and `compare` are *alternatives*. A request needs all
 //! identifiers of at least one of them.
 //!
-//! Rules that differ in another field select other rows or erase them differently. A request must
-//! satisfy each of those.
+//! Rules that differ in any other field are not alternatives, because they select other rows or
+//! erase them differently. A request needs the identifiers for each such rule.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -131,8 +131,8 @@ impl<Store> System<Store> {
     }
 
     /// Returns the erasure rules as JSON, with the settings that identify the system, such as its
-    /// bucket or brokers. Two erasures count as the same only if this value is equal.
-    /// `store_identity` returns the JSON that identifies a store.
+    /// bucket or brokers. Two erasures count as the same only if this JSON is equal for both.
+    /// `store_identity` returns the JSON that identifies a store (a `PrivacyDataStore`).
     #[must_use]
     pub fn rules(&self, store_identity: impl Fn(&Store) -> Value) -> Value {
         match self {
