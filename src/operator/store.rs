@@ -11,6 +11,30 @@
 //!
 //! Planning is pure, and the other stages call the API server. The controller never decides a
 //! failover, and stores keep serving without it.
+//!
+//! The other modules, by topic:
+//!
+//! - Data between stages: `observed_state` (the input of planning), `step` (its output),
+//!   `controller_state` (kept between reconciliations), `child_kinds` (the kinds of child objects).
+//! - Basis of the plan: `effective_store` (overrides of the spec), `image` (incompatible images),
+//!   `placement` (regions and zones), `instances` (each instance's pod and PVC), `primary` (the
+//!   current primary), `first_primary` (that of a new store), `predecessor` (leftovers of a deleted
+//!   store), `remote_clusters` (other Kubernetes clusters).
+//! - Manifests: `build` (pods, PVCs and most child objects), `node_affinity`, `restore_container`,
+//!   `pooler` (PgBouncer), `external` (Services for clients outside the cluster).
+//! - Instances: `lifecycle` (creation and rolling updates), `pending_changes` (unapplied spec
+//!   changes), `removal` (scale-down and deletion), `temporary_standby` (node drains),
+//!   `annotations` (user requests), `switchover_target` (the best standby to promote).
+//! - Volumes: `storage` (expansion), `volume_size` (the desired size), `lost_volumes` (re-cloning).
+//! - Secrets: `app_secret` (application), `role_secrets` (other roles), `connection_variants`
+//!   (pooler and external clients), `shared_secret` (multi-cluster), `witness_secret` (the bucket
+//!   of the tie-breaking voter), `ca_rotation`.
+//! - Data in forbidden regions: `residency_violations` (detection and eviction),
+//!   `tolerated_violations` (grace period), `violation_mark` (PVC annotations), `stop_limiter`
+//!   (rate limit).
+//! - Status: `assess` (main conditions), `declared` (databases, roles and extensions),
+//!   `pool_capacity` (connection limits), `failover_events`, `metrics`.
+//! - Accessors: `pod`, `pvc`, `recorded_status`.
 
 pub mod annotations;
 pub mod app_secret;

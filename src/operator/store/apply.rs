@@ -1,9 +1,9 @@
 //! Executes, in order, the steps that the operator has planned for one reconciliation of a store
 //! (PostgreSQL cluster). Each step is a write to the Kubernetes API.
 //!
-//! All writes to a store's child objects happen here; [`secrets`] has those that need keys or
-//! randomness. This module makes no planning decisions, always deletes with a UID precondition, and
-//! never adopts an object that belongs to something else.
+//! All writes to a store's child objects happen here. The submodule [`secrets`] has the writes that
+//! need private keys or randomness. This module makes no planning decisions, always deletes with a
+//! UID precondition, and never adopts an object that belongs to something else.
 
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, Secret};
 use k8s_openapi::api::events::v1::Event;
@@ -34,8 +34,9 @@ mod secrets;
 
 /// Executes `steps` in order.
 ///
-/// A failure normally skips the remaining steps, because they depend on the earlier ones. Execution
-/// continues after these failures, and the first of them is returned if no other step fails:
+/// A failure normally skips the remaining steps, because they depend on the earlier ones. The
+/// failures below are exceptions: execution continues. If no other kind of failure follows, the
+/// first of them is returned at the end.
 ///
 /// - The API server rejects a new pod. Otherwise, a quota could block certificate renewal for the
 ///   other instances.

@@ -1,5 +1,5 @@
-//! Computes the operator's part of the status of a store (a `PrivacyDataStore`: one replicated
-//! PostgreSQL cluster): conditions, instance counts and instance locations.
+//! Computes the operator's part of a store's status: conditions, instance counts and instance
+//! locations. A store is one replicated PostgreSQL cluster.
 //!
 //! - `ready`: the `Ready`, `Reconciling` and `Stalled` conditions
 //! - `available`: the `Available` and `Durable` conditions

@@ -5,6 +5,9 @@
 //! Attestations form a hash chain in the ConfigMap `STORE-attestations`; `residency::attestation`
 //! defines their content.
 //!
+//! `evidence` collects that content, `status_client` fetches each instance's report for it, and
+//! `stored_chain` verifies and extends the chain.
+//!
 //! - A failure never blocks or fails reconciliation. It is reported in the `Attested` condition and
 //!   retried in the next reconciliation.
 //! - Every write is conditional on the resource version, so another operator's write is never

@@ -1,10 +1,7 @@
-//! Builds the desired Kubernetes objects of a store (a `PrivacyDataStore`: one replicated
-//! PostgreSQL cluster): pods, PVCs, Services, RBAC objects, NetworkPolicies and the
-//! PodDisruptionBudget.
+//! Builds the desired Kubernetes objects of a store: pods, PVCs, Services, RBAC objects,
+//! NetworkPolicies and the PodDisruptionBudget. A store is one replicated PostgreSQL cluster.
 //!
 //! A `SlotAssignment` gives an instance's number (its slot, the N in `STORE-N`), region and zone.
-//! The witness is a tie-breaking voter in primary elections, which holds no data and keeps its
-//! state in a ConfigMap or a bucket.
 //!
 //! The builders are pure, deterministic and infallible, because their input has been validated.
 //! Names, labels and annotations never contain secrets or personal data.
@@ -427,10 +424,11 @@ fn pod_spec(
     spec
 }
 
-/// Returns whether the instances need credentials for the witness bucket.
+/// Returns whether the instances need credentials for the bucket in which the witness keeps its
+/// state. The witness is a tie-breaking voter in primary elections and holds no data.
 ///
-/// They do for as long as the witness votes, even after it is removed from the spec, because they
-/// may need its vote to agree on the removal.
+/// The instances need the credentials for as long as the witness votes. That includes the time
+/// after its removal from the spec, because they may need its vote to agree on the removal.
 #[must_use]
 pub fn needs_witness_bucket(store: &PrivacyDataStore) -> bool {
     let configuration = store.status.as_ref().and_then(|s| s.configuration.as_ref());

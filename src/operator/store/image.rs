@@ -16,8 +16,8 @@ use domicile_api::privacy_data_store::{InstanceRole, InstanceStatus, RefusedImag
 /// Only numbers in this range are interpreted as a major version in a tag.
 const SUPPORTED_MAJOR_VERSIONS: std::ops::RangeInclusive<u32> = 15..=18;
 
-/// Returns the image in the spec and the running image to use instead, if the former is
-/// incompatible.
+/// Returns `Some` if the image in the spec has a different PostgreSQL major version than the data.
+/// The result names that image and the running image to use instead.
 #[must_use]
 pub fn find_refused_image(store: &PrivacyDataStore, pods: &[Pod]) -> Option<RefusedImage> {
     let desired = store.spec.postgres.image.as_str();

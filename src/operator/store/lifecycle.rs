@@ -284,9 +284,9 @@ fn update_pvc_metadata(
     }
 }
 
-/// Returns whether a node has the region's verified label but is no longer in the region, so that
-/// the scheduler could still choose it. The label is removed shortly, which triggers another
-/// reconciliation.
+/// Returns whether a node has left `region` but still has the label by which the operator marked it
+/// as being there. The scheduler could then still choose that node. The label is removed shortly,
+/// which triggers another reconciliation.
 fn has_stale_region_label(topology: &NodeTopology, region: &str) -> bool {
     let regions = || topology.regions.iter().map(AsRef::as_ref);
     topology.nodes.iter().any(|n| {
@@ -299,8 +299,8 @@ fn has_stale_region_label(topology: &NodeTopology, region: &str) -> bool {
 
 /// A container that ran for at least this long is not expected to fail again immediately.
 const MIN_HEALTHY_RUNTIME: SignedDuration = SignedDuration::from_secs(5);
-/// The minimum age of a pod when its container was killed. This limits how often pods are recreated
-/// to skip the backoff.
+/// A pod is recreated to skip the kubelet's backoff only if it was at least this old when its
+/// container was killed. This limits how often that happens.
 const MIN_POD_AGE: SignedDuration = SignedDuration::from_secs(60);
 
 /// Returns whether a container was killed after a healthy run and is now in `CrashLoopBackOff`.
@@ -407,8 +407,9 @@ pub fn plan_rolling_update(
     }
 }
 
-/// Returns whether commits can tolerate the loss of another pod. They cannot while they already
-/// wait for a standby that has just returned and does not count toward the quorum yet.
+/// Returns whether another pod may be restarted. With `Required` durability, this is false while
+/// the primary reports that commits are not durable. That happens when a standby has just returned
+/// and does not count toward the quorum yet.
 fn durability_allows_restart(store: &PrivacyDataStore, primary: &str) -> bool {
     let required = store.spec.durability == Durability::Required;
     let has_configuration = store

@@ -2,7 +2,7 @@
 //! exists, and plans to re-clone their instances from the primary.
 //!
 //! An unreachable volume may still be the last good copy. The primary's volume is therefore never
-//! deleted, and another volume only if the remaining instances hold every commit.
+//! deleted. A standby's volume is deleted only if the remaining instances hold every commit.
 
 use std::collections::BTreeMap;
 
@@ -26,8 +26,8 @@ use domicile_api::privacy_data_store::{InstanceElsewhere, InstanceRole};
 use domicile_rules::residency::NodeFacts;
 use domicile_rules::residency::violations::NodeAffinityTerms;
 
-/// How long a pod must be unscheduled before its volume counts as lost. A node that re-registers,
-/// or a late volume, must not cost a copy of the data.
+/// How long a pod must be unscheduled before its volume counts as lost. The wait keeps a PVC from
+/// being deleted when its node only re-registers or its volume appears late.
 const LOST_VOLUME_TIMEOUT: SignedDuration = SignedDuration::from_secs(60);
 
 /// The location and identity of a PersistentVolume.

@@ -114,8 +114,8 @@ fn has_reloaded(store: &PrivacyDataStore, status: &InstanceStatus) -> bool {
 /// stops the rollout.
 ///
 /// A pod created after the change can need a restart too, because it may have started with the
-/// parameters stored on its volume. The report must then come from that pod. Acting on the previous
-/// pod's stale report would cause a restart loop.
+/// parameters stored on its volume. Such a pod is replaced only if it has reported the pending
+/// restart itself. Acting on the previous pod's stale report would cause a restart loop.
 fn is_restart_due(
     store: &PrivacyDataStore,
     instances: &[Instance<'_>],

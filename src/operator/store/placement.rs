@@ -21,11 +21,13 @@ use domicile_api::{PrivacyDataStore, labels, names};
 use domicile_rules::placement::{self, ExistingInstance, NodeLocation, SlotAssignment};
 use domicile_rules::residency::{NodeFacts, locate_node};
 
-/// Returns the region, zone and usability of each node whose region is verified.
+/// Returns the nodes on which instances could be placed, as region, zone and usability. Nodes whose
+/// Region cannot be determined are left out.
 ///
-/// A region counts as unusable until all its usable nodes have the verified region label. Pod
-/// affinity requires that label, so all instances would otherwise end up permanently on the first
-/// node that gets it. A Region whose own labels suffice to identify its nodes is exempt.
+/// All nodes of a region are reported as unusable while a usable one still lacks the verified
+/// region label. Pod affinity requires that label, so all instances would otherwise end up
+/// permanently on the first node that gets it. A Region whose own labels suffice to identify its
+/// nodes is exempt.
 #[must_use]
 pub fn sites(topology: &NodeTopology) -> Vec<NodeLocation> {
     let located = |node| {

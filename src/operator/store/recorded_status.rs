@@ -45,9 +45,9 @@ pub fn may_be_in_quorum(store: &PrivacyDataStore, leader: Leader<'_>, name: &str
 
 /// Returns whether an instance that is being removed has definitely left the quorum.
 ///
-/// Unlike the negation of `may_be_in_quorum`, this is false while `status.configuration` is missing
-/// after the first term. That happens during a change of primary. The instance may then hold the
-/// latest acknowledged commits, or become the next primary.
+/// This is stricter than `!may_be_in_quorum`: after the first term, a missing
+/// `status.configuration` makes it false. That field is missing during a change of primary. The
+/// instance may then hold the latest acknowledged commits, or become the next primary.
 pub fn has_left_quorum(store: &PrivacyDataStore, leader: Leader<'_>, name: &str) -> bool {
     let status = store.status.as_ref();
     let is_configuration_known =

@@ -1,6 +1,7 @@
 //! Gives the operator its view of the other Kubernetes clusters when a store (PostgreSQL cluster)
-//! spans several. Their instances are listed in `status.elsewhere`. Each Kubernetes cluster has a
-//! range of 100 instance numbers, and the bootstrap cluster is the one that runs `initdb`.
+//! spans several. `status.elsewhere` lists the instances in those clusters. Each Kubernetes cluster
+//! has a range of 100 instance numbers. The bootstrap cluster is the Kubernetes cluster that runs
+//! `initdb`.
 //!
 //! Each operator manages only the instances in its own cluster, and knows remote instances only
 //! from what the local ones report. It never creates, assesses or removes anything in another
@@ -144,8 +145,9 @@ pub fn remote_status<'a>(
     remote.find(|entry| entry.name == instance)
 }
 
-/// Returns the expected bootstrap primary of a new store, if it is in another cluster. It is not
-/// recorded as the primary here until a local instance has had contact with it.
+/// Returns the instance that is expected to run `initdb` for a new store, if that instance is in
+/// another Kubernetes cluster. The local status records it as the primary only after a local
+/// instance has had contact with it.
 #[must_use]
 pub fn remote_bootstrap_primary(store: &PrivacyDataStore) -> Option<String> {
     let bootstrap_cluster = store.spec.bootstrap_cluster()?;

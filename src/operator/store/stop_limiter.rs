@@ -72,8 +72,8 @@ impl StopLimiter {
         self.granted.insert(uid.to_owned(), at);
     }
 
-    /// Records that a store is down with a residency violation. This counts against other stores,
-    /// but does not grant the store itself a stop.
+    /// Records that a store's status shows it as down with a residency violation. This uses up the
+    /// limit for other stores. Unlike `grant`, it does not permit stopping this store.
     pub fn record_observed(&mut self, uid: &str, at: Timestamp) {
         self.observed.insert(uid.to_owned(), at);
     }

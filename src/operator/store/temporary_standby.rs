@@ -82,8 +82,9 @@ fn region_needing_standby(
     (standby_exists || topology.nodes.iter().any(is_candidate)).then(|| region.clone())
 }
 
-/// Returns whether a removed instance's PVC is surplus because of a temporary standby, so that it
-/// is deleted even under the `Retain` policy.
+/// Returns whether a removed instance's PVC is deleted even under the `Retain` policy. This applies
+/// to the PVC of a temporary standby, and to that of an instance that is removed in the standby's
+/// place.
 pub(super) fn is_pvc_disposable(
     store: &PrivacyDataStore,
     pvcs: &[PersistentVolumeClaim],
@@ -100,8 +101,8 @@ pub(super) fn is_pvc_disposable(
     is_temporary(Some(name)) || (is_temporary(None) && instance_status(store, name).is_some())
 }
 
-/// Plans the removal of the temporary annotation from a PVC whose instance has become a regular
-/// one. Must not be called while a temporary standby is needed.
+/// Plans the removal of the annotation `domicile.dev/spare` from the PVC of a temporary standby
+/// that has become a regular instance. Must not be called while a temporary standby is needed.
 pub(super) fn make_pvcs_permanent(pods: &[Pod], instances: &[Instance<'_>], steps: &mut Vec<Step>) {
     let is_placed = |name: &str| instances.iter().any(|i| i.name == name);
     if !pods.iter().all(|p| is_placed(&p.name_any())) {

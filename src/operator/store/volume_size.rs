@@ -2,8 +2,8 @@
 //! or more with automatic growth up to `spec.storage.growTo`.
 //!
 //! The primary reports the size that it needs, because only it knows how fast its volume fills.
-//! With `growTo` set, all volumes follow the largest one up to that limit, because they hold the
-//! same data.
+//! With `growTo` set, all volumes grow to the size of the largest one, because they hold the same
+//! data. Automatic growth never exceeds `growTo`.
 
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 

@@ -1,5 +1,6 @@
-//! Verifies, extends and prunes the hash chain of attestations (signed statements of where the data
-//! of a PostgreSQL cluster is located) in the ConfigMap `STORE-attestations`.
+//! Verifies, extends and prunes the hash chain of attestations in the ConfigMap
+//! `STORE-attestations`. An attestation is a signed statement of where the data of a PostgreSQL
+//! cluster is located.
 //!
 //! A *full* entry contains the attested content. While that content is unchanged, later entries
 //! only refer to the full one. The *tail* of a chain describes its last entry.
@@ -78,8 +79,8 @@ pub(super) struct ResumePoint {
     pub(super) warn: bool,
 }
 
-/// Decides where the chain continues. `remembered` is the last entry that this process knows. The
-/// stored tail is used only if it is that entry or a later one, or if nothing is remembered.
+/// Decides where the chain continues. `remembered` is the last entry that this process knows. If
+/// there is such an entry, the stored tail is used only if it is the same entry or a later one.
 pub(super) fn find_resume_point(
     stored: Option<&StoredEnvelopes>,
     remembered: Option<ChainTail>,

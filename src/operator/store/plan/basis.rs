@@ -251,11 +251,11 @@ fn was_created(store: &PrivacyDataStore, pvcs: &[PersistentVolumeClaim], primary
     pvcs.iter().any(|c| c.name_any() == primary) || is_initialized(store)
 }
 
-/// Returns whether the recorded first primary must be replaced with another choice.
+/// Returns whether the operator must choose the first primary again.
 ///
-/// The nodes or the spec can change between recording a primary and creating it. It may then lack a
-/// place in a region that permits a primary. A primary that was already created is never replaced
-/// here.
+/// The nodes or the spec can change between recording the first primary and creating it. That
+/// instance may then lack a place in a region that permits a primary. A primary that was already
+/// created is never replaced here.
 fn must_choose_new_primary(
     store: &PrivacyDataStore,
     pvcs: &[PersistentVolumeClaim],
