@@ -1,10 +1,9 @@
-//! Decides which buttons the desk (web console) shows on the page of a privacy request. That
-//! depends on the request's state, its pending task (the manual work that it waits for) and the
-//! user's permissions.
+//! Decides which buttons the desk (web console) shows on the page of a privacy request. The buttons
+//! depend on the request's state, its pending task and the user's permissions. A task is manual
+//! work that a request waits for.
 //!
-//! This module applies no action. Another user or a worker (a pod that executes requests) may
-//! change the request first, so the ledger (the database of privacy requests) makes the final
-//! decision.
+//! This module applies no action. The ledger (the database of privacy requests) makes the final
+//! decision, because another user or a worker pod may change the request first.
 
 use domicile_ledger::deadline_extension::extended_deadline;
 use domicile_ledger::desk::{RequestDetails, TaskKind};
@@ -140,9 +139,11 @@ fn extended_due_date(details: &RequestDetails, now: Timestamp) -> Option<String>
 
 /// Returns true if `view` shows that the request has erased no data yet.
 ///
-/// A step (the work at one target) may have erased data while a worker executes it (`Leased`) or it
-/// awaits its second verification (`settling`). A completed step counts as an erasure unless its
-/// evidence shows that no data was found.
+/// A step is the request's work at one target. These steps may have erased data:
+///
+/// - a step that a worker is executing (`Leased`)
+/// - a step that awaits its second verification (`settling`)
+/// - a completed step, unless its evidence shows that no data was found
 fn has_erased_nothing(view: &RequestView) -> bool {
     let untouched = |step: &StepView| match step.state {
         StepState::Leased => false,

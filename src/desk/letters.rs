@@ -2,9 +2,12 @@
 //! (`Letter::Receipt`), extension notice (`Extension`), denial notice (`Refusal`) and final
 //! response (`Answer`).
 //!
-//! This module has the default texts, which users copy and send themselves, and decides which
-//! letters apply. `custom_templates` loads a team's own texts. A letter never contains a name, and
-//! never claims more than the evidence shows.
+//! This module decides which letters apply and holds their default texts. Users copy a letter and
+//! send it themselves. A letter never contains a name, and never claims more than the recorded
+//! evidence of the erasure or export shows.
+//!
+//! - `custom_templates`: a privacy team's own texts
+//! - `remedies`: the paragraphs on how to appeal and where to complain
 
 mod custom_templates;
 mod remedies;
@@ -296,8 +299,8 @@ fn residue_expiry(view: &RequestView) -> Option<Timestamp> {
     expiries.max()
 }
 
-/// Returns whether the request was replaced by one with an identifier that it lacked. The stored
-/// evidence records that as the reason `filed-anew`.
+/// Returns whether the request lacked an identifier and was therefore replaced by a new request.
+/// The stored evidence records that as the reason `filed-anew`.
 #[must_use]
 pub fn is_resubmitted(view: &RequestView) -> bool {
     let mut steps = view.steps.iter();

@@ -55,8 +55,8 @@ use provider::{AuthRequestSecrets, Provider};
 use refresh::Refresher;
 use session::Session;
 
-/// Holds a [`Session`]. It is issued only when the provider confirms the user. Each refresh
-/// restarts its lifetime, so the session has its own absolute limit.
+/// Holds a [`Session`]. The cookie is issued only when the provider confirms the user. Each refresh
+/// restarts the cookie's lifetime, so the session stores an absolute limit of its own.
 const SESSION_COOKIE: CookieSpec = CookieSpec {
     name: "__Host-desk",
     max_age_seconds: 10 * 3600,
@@ -118,11 +118,12 @@ struct PendingSignIn {
     silently: bool,
 }
 
-/// Why the desk postpones the next silent re-authentication after a failed one. A silent
-/// re-authentication is a redirect through the provider with `prompt=none`.
+/// Why the last silent re-authentication failed. While a cookie holds this value, the desk does not
+/// renew the session ahead of its expiry. A silent re-authentication is a redirect through the
+/// provider with `prompt=none`.
 #[derive(Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
 enum Postponement {
-    /// The desk's own call to the provider failed.
+    /// The desk's own call to the provider failed. An expired session stays usable meanwhile.
     ObservedOutage,
     /// The callback URL reported an outage. The user can edit that URL, so this never extends a
     /// session.
@@ -268,16 +269,16 @@ impl Authenticator for SignIn {
 type RefreshOutcome = Result<Session, SignInError>;
 
 impl Oidc {
-    /// Returns the request's session, and whether refreshing it failed because the provider is
-    /// unavailable.
+    /// Returns `(session, outage)`, or `None` if the request has no session within its absolute
+    /// limit. `outage` is true if a refresh failed because the provider is unavailable.
     fn current_session(&self, request: &Parts) -> Option<(Session, bool)> {
         let outage = match request.extensions.get::<RefreshOutcome>() {
             Some(Ok(refreshed)) => return Some((refreshed.clone(), false)),
             outcome => matches!(outcome, Some(Err(SignInError::Unavailable(_)))),
         };
         let session: Session = self.cookies.read(&request.headers, SESSION_COOKIE)?;
-        let has_ended = session.has_ended(clock::now().as_second());
-        (!has_ended).then_some((session, outage))
+        let is_past_max_lifetime = session.is_past_max_lifetime(clock::now().as_second());
+        (!is_past_max_lifetime).then_some((session, outage))
     }
 
     /// Returns the user's names in RoleBindings. Groups that the workflow no longer lists are

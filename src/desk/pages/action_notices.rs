@@ -39,7 +39,7 @@ pub(super) fn version_conflict(
 }
 
 /// Returns the 409 page for an action that the request's state no longer permits.
-pub(super) fn too_late(id: Uuid) -> Response {
+pub(super) fn wrong_state(id: Uuid) -> Response {
     let message = "This action is no longer available. The request is closed or processing has started, and deleted data cannot be restored.";
     conflict(id, message)
 }
@@ -49,6 +49,7 @@ pub(super) fn invalid_form(id: Uuid, message: &str) -> Response {
         .respond(StatusCode::BAD_REQUEST)
 }
 
+/// Returns the 409 page "No changes were made", with `message` as the reason.
 pub(super) fn conflict(id: Uuid, message: impl Into<String>) -> Response {
     with_back_links(id, Notice::new("No changes were made").paragraph(message))
         .respond(StatusCode::CONFLICT)

@@ -2,8 +2,9 @@
 //! example to approve, deny, extend or close it.
 //!
 //! Each form carries the version of the request that the page showed, and the ledger (the database
-//! of requests) rejects the action if the request has changed since. Afterwards the user sees the
-//! next task (a request that waits for manual work), or the reason why nothing changed.
+//! of privacy requests) rejects the action if the request has changed since. Afterwards the user
+//! sees the next request that waits for the same kind of manual work (task), or the reason why
+//! nothing changed.
 
 use std::sync::Arc;
 
@@ -21,7 +22,7 @@ use serde::Deserialize;
 use uuid::Uuid;
 
 use super::action_notices::{
-    InvalidFormError, conflict, invalid_form, outcome_unknown, too_late, version_conflict,
+    InvalidFormError, conflict, invalid_form, outcome_unknown, version_conflict, wrong_state,
 };
 use super::form_values::{decode_version, from_wire_name};
 use super::{
@@ -157,7 +158,7 @@ pub(super) async fn apply_action(
             }
             redirect_to_next_task(&desk, &user, id, form.task_position.as_deref()).await
         }
-        Ok(ConditionalOutcome::Attempted(ActionOutcome::TooLate)) => too_late(id),
+        Ok(ConditionalOutcome::Attempted(ActionOutcome::TooLate)) => wrong_state(id),
         Ok(ConditionalOutcome::Attempted(ActionOutcome::NotFound)) => request_not_found(),
         Ok(ConditionalOutcome::Attempted(ActionOutcome::SelfApprovalDenied)) => {
             conflict(id, ui_text::NEEDS_OTHER_APPROVER)

@@ -1,9 +1,16 @@
 //! The import page of the desk (web console), at `/file/table`: creates privacy requests in bulk
 //! from an uploaded spreadsheet.
 //!
-//! The page previews how `domicile-spreadsheet` parsed the file. The user resolves any ambiguities, and
-//! the requests are then submitted exactly as previewed. Nothing is submitted while an ambiguity
+//! The page previews how `domicile-spreadsheet` parsed the file. The user resolves any ambiguities,
+//! and the requests are then submitted exactly as previewed. An ambiguity is something that the
+//! parser cannot decide, such as the order of day and month. Nothing is submitted while one
 //! remains.
+//!
+//! - `upload`: reads the multipart form and limits its size
+//! - `choices`: converts the form's fields to parser settings
+//! - `preview`: builds the preview and its questions
+//! - `payload`: encrypts the file for the hidden form field
+//! - `submission`: stores the requests and streams the progress
 //!
 //! Desk replicas keep no state between these pages: the file travels encrypted in a hidden form
 //! field. Personal data never appears in a URL, a page title or a log.

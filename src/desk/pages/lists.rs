@@ -45,8 +45,8 @@ const CLOSED_STATES: [RequestState; 5] = [
     RequestState::Expired,
 ];
 
-/// The value of the `state` filter that selects denied requests. A denial is an outcome, not a
-/// state.
+/// The value of the `state` filter that selects denied requests. They have no state of their own:
+/// they are `Withdrawn` or `Closed` with the outcome `refused`.
 const REFUSED_FILTER: &str = "refused";
 
 /// The deadline filter that excludes overdue requests.

@@ -1,9 +1,9 @@
 //! Separates refused (denied) privacy requests from other closed ones, for the status filter of the
 //! list of closed requests.
 //!
-//! A refusal is not a state: the ledger (the database of requests) stores a refused deletion or
-//! access request as withdrawn, and a refused correction or opt-out as closed. So the desk reads
-//! batches in those states and filters them by outcome.
+//! A refusal is not a state: the ledger (the database of privacy requests) stores a refused
+//! deletion or access request as withdrawn, and a refused correction or opt-out as closed. So the
+//! desk reads batches in those states and filters them by outcome.
 
 use domicile_ledger::desk::RequestRow;
 use domicile_ledger::model::{PrivacyRequestKind, RequestState};
@@ -22,8 +22,10 @@ pub(super) struct ClosedPage {
     pub(super) next: Option<Cursor>,
 }
 
-/// Returns one page of closed requests. `None` for `state` selects the refused requests. `Some`
-/// selects the requests in that state, without the refused ones.
+/// Returns one page of closed requests. `state` selects them:
+///
+/// - `None`: the refused requests
+/// - `Some`: the requests in that state, except the refused ones
 pub(super) async fn list_by_outcome(
     ledger: &LedgerReader,
     state: Option<RequestState>,

@@ -2,8 +2,8 @@
 //! waits for, the available actions, the audit history, and the evidence of what was done at each
 //! target (a system that holds personal data).
 //!
-//! The data comes from the ledger (the database of requests). The data subject's identifiers stay
-//! hidden until the user reveals them.
+//! The data comes from the ledger (the database of privacy requests). The data subject's
+//! identifiers stay hidden until the user reveals them.
 
 use std::sync::Arc;
 
@@ -109,7 +109,7 @@ struct RequestPage {
     invalid_section: Option<InvalidSection>,
 }
 
-/// The section of a law that the refusal form rejected.
+/// An invalid legal citation that the user entered in the form that denies a request.
 struct InvalidSection {
     text: String,
     error: &'static str,
@@ -154,7 +154,8 @@ pub(super) async fn page_with_subject(
     }
 }
 
-/// The page with the refusal form open, showing the user's input and the error.
+/// Serves the page again after the user tried to deny the request with an invalid section of a law.
+/// The form is open, and shows the user's input `text` and the `error`.
 pub(super) async fn page_with_invalid_section(
     desk: &Desk,
     user: &User,

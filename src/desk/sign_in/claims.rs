@@ -52,8 +52,9 @@ pub(super) fn are_incomplete(claims: &Claims, settings: &DeskSignIn) -> bool {
         || (!settings.groups.is_empty() && !claims.contains_key(&settings.groups_claim))
 }
 
-/// Returns whether a required verification claim is missing. One is required if the user claim is
-/// `email`, unless the settings make verification optional.
+/// Returns whether the email address needs a claim that confirms it, such as `email_verified`, and
+/// has none. The address needs one if `email` is the claim that names the user. The settings can
+/// waive this.
 fn lacks_verification_claim(claims: &Claims, settings: &DeskSignIn) -> bool {
     settings.user_claim == "email"
         && settings.email_verification != Some(EmailVerification::Optional)

@@ -3,6 +3,8 @@
 //!
 //! The `openidconnect` crate implements OpenID Connect and verifies ID tokens. Errors can quote
 //! claims, so they are shown only to the user whom they concern. Only discovery errors are logged.
+//!
+//! The child module `types` instantiates the generic types of that crate.
 
 mod types;
 

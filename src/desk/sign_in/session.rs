@@ -2,8 +2,8 @@
 //! content of the session cookie, and when it expires. Times are Unix seconds.
 //!
 //! A session expires one hour after the provider last confirmed the user. A refresh token renews it
-//! in the background. Without one, a page load shortly before the expiry renews it through the
-//! provider.
+//! in the background. If the session has no refresh token, a page load shortly before the expiry
+//! redirects the browser through the provider instead.
 //!
 //! A session also has an absolute limit: it ends ten hours after the browser signed in, despite
 //! refreshes and provider outages. This limits the use of a copied cookie.
@@ -85,7 +85,7 @@ impl Session {
     }
 
     /// Whether the absolute limit is reached.
-    pub(super) fn has_ended(&self, now: i64) -> bool {
+    pub(super) fn is_past_max_lifetime(&self, now: i64) -> bool {
         self.ends_at.is_some_and(|limit| now >= limit)
     }
 
@@ -93,6 +93,8 @@ impl Session {
         serde_json::to_vec(self).is_ok_and(|json| json.len() <= MAX_JSON_BYTES)
     }
 
+    /// Whether the provider must confirm the user again. Unlike the absolute limit, this expiry
+    /// moves with each renewal.
     pub(super) fn is_expired(&self, now: i64) -> bool {
         now >= self.expires_at
     }
@@ -107,6 +109,6 @@ impl Session {
         let due = self.is_expired(now + VALIDITY_SECONDS - REFRESH_AGE_SECONDS);
         self.refresh_token
             .as_deref()
-            .filter(|_| due && !self.has_ended(now))
+            .filter(|_| due && !self.is_past_max_lifetime(now))
     }
 }

@@ -1,8 +1,12 @@
 //! Converts the fields of the spreadsheet import form in the desk (web console) to settings for the
 //! spreadsheet parser, such as the date order or the meaning of a column. Performs no I/O.
 //!
-//! The field `keep.SETTING` repeats an answer from an earlier page, `column.N` maps a column, and
-//! `say.SETTING.N` answers a question.
+//! The form has these fields:
+//!
+//! - `keep.SETTING`: an answer that the user gave on an earlier page
+//! - `law`: the privacy law that applies to all rows
+//! - `column.N`: what a column holds
+//! - `say.SETTING.N`: the answer to a question on this page
 
 use domicile_spreadsheet::exclusions::describe_row_group;
 use domicile_spreadsheet::settings::{ImportSettings, SettingError};
@@ -38,8 +42,9 @@ impl ImportChoices {
         choices
     }
 
-    /// Adds a choice, replacing any earlier one for the same setting and key. The key is the part
-    /// of the value before the last `=`, such as the column letter in `B=email`.
+    /// Adds a choice, and removes the earlier choice that it overrides. A value of the form
+    /// `KEY=VALUE` overrides only the same setting with the same key. For example, `B=email`
+    /// overrides `B=phone`, but not `C=phone`.
     fn insert(&mut self, setting: &str, value: &str) {
         let identity = |setting: &str, value: &str| {
             let key = value.rsplit_once('=').map_or("", |(key, _)| key);
