@@ -4,7 +4,15 @@
 //!
 //! Every handler authenticates the caller, applies the rate limit, limits the body size and
 //! validates the body before it writes to the ledger. A 2xx response is sent only for a durable
-//! change. A caller who may not read a request never learns whether it exists.
+//! change. Only a caller who may read a privacy request can learn whether it exists.
+//!
+//! - `submit`: submits new requests, singly or in bulk
+//! - `read`: gets, lists and counts requests
+//! - `actions`: acts on a request, for example approves, closes or extends it
+//! - `refuse`: denies a request
+//! - `archive`: downloads the export ZIP of an access request
+//! - `audit_log`: downloads the audit log
+//! - `targets`: cancels the work for a system that was removed from the workflow
 
 mod actions;
 pub mod archive;
@@ -225,7 +233,7 @@ fn single_header<'a>(headers: &'a HeaderMap, name: &str) -> Result<Option<&'a st
     }
 }
 
-/// The document, but for its paths.
+/// The general parts of the OpenAPI document. `api_routes` adds the paths.
 #[derive(OpenApi)]
 #[openapi(
     info(

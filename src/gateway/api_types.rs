@@ -7,6 +7,8 @@
 //!
 //! Field names are a stable public interface, independent of the ledger's types. Responses never
 //! contain a data subject's identifier or a hash of one.
+//!
+//! The child module `counts` defines the statistics of `GET /v1/counts`.
 
 mod counts;
 

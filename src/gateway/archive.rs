@@ -1,7 +1,8 @@
-//! Builds the ZIP file that answers an access request (a data subject's request for a copy of their
-//! personal data). It holds the data from each target (a system that was searched) in
-//! human-readable and machine-readable form. The input is the chunks in which workers stored each
-//! target's export. A collection is a group of records, such as a table.
+//! Builds the ZIP file with a data subject's personal data that answers an access request.
+//!
+//! The file holds the data from each target in human-readable and machine-readable form. A target
+//! is a system that holds personal data. Workers store each target's export in chunks, which are
+//! this module's input. A collection is a group of records, such as a table.
 //!
 //! | Path | Contents |
 //! |---|---|
@@ -13,6 +14,10 @@
 //!
 //! Memory use is limited to one chunk, one record and the list of files. The caller provides all
 //! I/O.
+//!
+//! - `html`: renders records as HTML pages
+//! - `paths`: assigns safe, unique file names
+//! - `zip_writer`: streams the ZIP file and records each file's size and hash
 
 mod html;
 mod paths;

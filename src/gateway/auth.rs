@@ -1,10 +1,15 @@
-//! Authenticates and authorizes the callers of the gateway (the HTTPS API for privacy requests). A
-//! caller is either a service integration or staff: a user who may see data subjects' identifiers
-//! in the desk (the web console), and who needs additional RBAC verbs for some actions.
+//! Authenticates and authorizes the callers of the gateway (the HTTPS API for privacy requests).
 //!
-//! There are exactly two methods: a bearer token that the Kubernetes API server verifies
-//! ([`token_auth`], using [`review_client`] and [`cache`]), or a client certificate whose CA and
-//! common name are configured on the command line. Access is denied by default.
+//! A caller is either a service integration or staff. Staff are users who may see data subjects'
+//! identifiers in the desk (the web console). They need additional RBAC verbs for some actions.
+//!
+//! A caller presents either a bearer token or a client certificate. The Kubernetes API server
+//! verifies tokens. The command line lists the accepted CA and common names of certificates. Access
+//! is denied by default.
+//!
+//! - [`token_auth`]: checks bearer tokens, and limits the rate of those checks
+//! - [`review_client`]: sends TokenReview and SubjectAccessReview requests
+//! - [`cache`]: caches the API server's decisions
 //!
 //! Tokens, token hashes and user names must never be logged. User names are email addresses in many
 //! clusters.

@@ -1,5 +1,6 @@
-//! Validates the JSON body of a new privacy request against the workflow (the `RightsWorkflow`
-//! resource, which lists the permitted privacy laws and identifier names), and collects all errors.
+//! Validates the JSON body of a new privacy request against the workflow, and collects all errors.
+//! The workflow is the `RightsWorkflow` resource, which lists the permitted privacy laws and
+//! identifier names. The child module `identifiers` validates the data subject's identifiers.
 //!
 //! The caller passes in the current time. Error messages never quote a value.
 //!
@@ -90,8 +91,8 @@ pub enum SubmissionMode {
     /// As a single request, from a user who has confirmed that a required identifier is not known
     /// yet. The statutory deadline runs regardless.
     Incomplete,
-    /// As the item with this index in a bulk submission. Most data subjects on such a list may have
-    /// no data in any target.
+    /// As the item with this index in a bulk submission. Often no target has data on the subjects
+    /// of such a list, so the workflow has a separate policy for them (`nobodyFound.lists`).
     Bulk(usize),
 }
 

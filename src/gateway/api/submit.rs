@@ -35,8 +35,8 @@ pub const MAX_BULK_REQUESTS: usize = 1000;
 struct PendingSubmission {
     prepared: PreparedSubmission,
     labels: SubmissionLabels,
-    /// Whether the submitter may approve the request. True if the submitter asked for approval, and
-    /// the two-person rule does not apply.
+    /// Whether the request waits for an approval that its own submitter may give. That is the case
+    /// if the submitter set `needsApproval` and the two-person rule does not apply.
     self_approvable: bool,
 }
 

@@ -147,8 +147,9 @@ pub struct RuleFindingSummary {
 }
 
 impl RuleFindingSummary {
-    /// Returns whether the finding needs action. Advice never does. Any other finding does until a
-    /// user accepts it; one that is pending review still needs action.
+    /// Returns whether the finding needs action. A finding needs action until a user accepts it.
+    /// The automatic acceptance `PendingReview` does not count. Findings of severity `advice` need
+    /// no action.
     #[must_use]
     pub fn needs_action(&self) -> bool {
         self.weight != "advice" && (self.accepted.is_none() || self.is_pending_review())

@@ -176,10 +176,13 @@ impl<T: Clone> CacheEntry<T> {
 /// Returns the cached decision, or obtains one by calling `review`. Returns `None` if the API
 /// server is unavailable and no usable decision is cached.
 ///
-/// The argument of `review` is true if the caller waits for the result, and false for a background
-/// refresh. `review` returns `Ok(None)` if the API server did not respond. It returns an error if
-/// the review was never sent, for example because of a rate limit. That error is propagated only if
-/// the caller waits.
+/// `review(true)` is a foreground review, for which this function waits. `review(false)` is a
+/// background refresh. `review` returns:
+///
+/// - `Ok(Some(_))`: the API server's decision
+/// - `Ok(None)`: the API server did not respond
+/// - `Err(_)`: the review was never sent, for example because of a rate limit. Only a foreground
+///   review passes this error on.
 pub async fn get_or_review<T, E, F>(
     entry: Arc<Mutex<CacheEntry<T>>>,
     review: impl FnOnce(bool) -> F,
