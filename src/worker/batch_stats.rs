@@ -1,6 +1,7 @@
-//! Accumulates the durations of a worker's batches, from which the operator's autoscaler estimates
-//! the service time per step. A step is the work for one privacy request at one target (a system
-//! that holds personal data).
+//! Accumulates the durations of a worker's batches, and counts the steps that complete soon after
+//! submission. From these, the operator's autoscaler estimates the service time per step and the
+//! arrival rate. A step is the work for one privacy request at one target (a system that holds
+//! personal data).
 //!
 //! The statistics are reported to the ledger (the database of privacy requests) on a best-effort
 //! basis. A report that fails is dropped.

@@ -8,7 +8,7 @@
 //! A failure that only the target can cause, such as an unreachable host or rejected credentials,
 //! ends the batch. For any other failure, two subjects are tried individually. If either succeeds,
 //! the target works and the remaining failures belong to their subjects. If both fail, the target
-//! is at fault.
+//! counts as unhealthy.
 
 use std::ops::Range;
 
@@ -97,8 +97,8 @@ impl BatchBisector {
         self.set_verdicts(part, SubjectVerdict::Processed);
     }
 
-    /// Records that no subject of the call reached the target, so the call shows nothing about its
-    /// health.
+    /// Records that no subject of the call reached the target, so the call shows nothing about the
+    /// target's health.
     pub fn record_skipped(&mut self, part: Range<usize>) {
         self.set_verdicts(part, SubjectVerdict::Processed);
     }
@@ -153,9 +153,10 @@ impl BatchBisector {
     ///
     /// If no subject succeeds, the cause is ambiguous, and `was_healthy` decides:
     ///
-    /// - If the target was healthy, each subject that failed individually is at fault, which makes
-    ///   it a suspect next time. A single subject that has failed before does not mark the target
-    ///   unhealthy. A poison item would otherwise open the circuit breaker on each retry.
+    /// - If the target was healthy, each subject that failed individually is at fault, so the next
+    ///   batch calls it separately. If only one subject failed and it had failed before, the
+    ///   target's health is `Unknown`. A poison item would otherwise open the circuit breaker on
+    ///   each retry.
     /// - If the target was unhealthy, no subject is at fault. The steps would otherwise keep
     ///   backing off long after the target recovers.
     #[must_use]

@@ -71,8 +71,8 @@ pub struct ErasureLoop {
     /// The [digest](Target::rules_digest) of the target's rules (the configured entries that select
     /// a data subject's data), which is recorded with each result.
     pub rules_digest: Arc<str>,
-    /// Whether the configuration has a revision number, which operators of earlier releases do not
-    /// set. Only then does the ledger track rule digests.
+    /// Whether the workflow configuration has a revision number. The ledger tracks rule digests
+    /// only if it has one. Operators of earlier releases set none.
     pub has_revision: bool,
     /// Becomes true after the `RuleChecker` has first checked the rules against the target.
     pub rules_checked: watch::Sender<bool>,
@@ -388,8 +388,8 @@ impl ErasureLoop {
     }
 
     /// Reports to the ledger that the target is failing or has recovered, so that users can see why
-    /// its steps are waiting. A report that fails is repeated after the next batch, or the previous
-    /// report expires.
+    /// its steps are waiting. If the call fails, it is repeated after the next batch. Until then,
+    /// the ledger shows the previous report, for at most `HEALTH_REPORT_TTL`.
     async fn report_target_health(&self, state: &mut TargetState) {
         let now = BootInstant::now();
         let is_current = match (&state.failure, &state.reported) {

@@ -1,13 +1,13 @@
 //! Runs the worker's background maintenance of the ledger (the database of privacy requests).
 //!
-//! The tasks:
+//! A target is a system that holds personal data. An omission is data in a target that no erasure
+//! rule covers. It holds requests open until an administrator accepts it or adds a rule. The tasks:
 //!
-//! - publish the configured targets (systems to erase from) and accepted omissions (data that no
-//!   erasure rule covers, and that the user has accepted as such)
+//! - publish the configured targets and the accepted omissions
 //! - resume requests that were held open by an omission
 //! - close requests whose encryption keys are lost
 //! - expire exports that were not downloaded, and purge old requests
-//! - re-encrypt contact addresses
+//! - re-encrypt or delete the stored contact addresses of data subjects
 //!
 //! Every worker runs all tasks, and they are safe to run concurrently. A worker never decides that
 //! keys are lost: an administrator declares that in the configuration.
@@ -26,8 +26,9 @@ use domicile_ledger::{Ledger, LedgerError};
 const PURGE_INTERVAL: Duration = Duration::from_secs(3_600);
 /// Interval between checks for unreadable requests, while the configuration declares lost keys.
 const LOST_KEYS_POLL_INTERVAL: Duration = Duration::from_secs(60);
-/// How often the targets are published again. The ledger accepts an older revision only if no
-/// worker keeps publishing the newer one.
+/// How often the targets are published again. Publishing keeps this revision of the workflow
+/// configuration in effect: the ledger accepts an older revision once all workers stop publishing
+/// the newer one.
 const REPUBLISH_INTERVAL: Duration = Duration::from_secs(30);
 /// Delay after a failed call, and between calls while more work remains.
 const RETRY_DELAY: Duration = Duration::from_secs(1);

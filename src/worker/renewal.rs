@@ -25,8 +25,9 @@ pub fn step_leases(steps: &[ClaimedStep]) -> Vec<(StepId, domicile_ledger::Lease
     steps.iter().map(|step| (step.step, step.lease)).collect()
 }
 
-/// Renews the steps' leases periodically. Abandons `lease` if the ledger refuses to renew any of
-/// them.
+/// Periodically renews `held_leases`, the ledger's leases on the steps of a batch. `lease` is the
+/// worker's local view of all of them. It is extended after each renewal, and abandoned if the
+/// ledger refuses to renew even one step.
 pub async fn keep_renewing(
     ledger: &Ledger,
     lease: &LocalLease,

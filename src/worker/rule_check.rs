@@ -1,9 +1,9 @@
 //! Periodically checks the rules of a target system, and reports the findings to the ledger
 //! database. Rules are the configured entries that select a data subject's data.
 //!
-//! The check finds rules that cannot be applied before a request misses its deadline. It also finds
-//! omissions (data that no rule covers), which keep requests open until the user covers or accepts
-//! them. Once a problem is fixed, the target's failed steps (one per request) are retried
+//! The check finds unusable rules early, before they make a request miss its deadline. It also
+//! finds omissions (data that no rule covers), which keep requests open until the user covers or
+//! accepts them. Once a problem is fixed, the target's failed steps (one per request) are retried
 //! immediately.
 //!
 //! The checker runs alongside the target's loops, which wait only for the first check. A check
@@ -39,7 +39,7 @@ const MIN_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// the target.
 const MAX_FAILING_INTERVAL: Duration = Duration::from_secs(30);
 /// The interval grows by [`MIN_CHECK_INTERVAL`] after each run of this many failing checks.
-const CHECKS_PER_BACKOFF_STEP: u32 = 60;
+const CHECKS_PER_INTERVAL_INCREASE: u32 = 60;
 /// How often the credential files are checked for changes.
 const CREDENTIALS_POLL_INTERVAL: Duration = Duration::from_secs(1);
 const CHECK_TIMEOUT: Duration = Duration::from_secs(60);
@@ -55,11 +55,12 @@ const MAX_RESCHEDULE_CALLS: u32 = 500;
 /// The number of successful checks after startup that always reschedule failed steps. The rules may
 /// be new, and other workers can keep failing steps with the old rules for up to a minute.
 const STARTUP_CHECKS: u32 = 2;
-/// Minimum intervals between immediate retries for a flapping target: the first for target-wide
-/// failures, the second for failures that a subject may have caused. Poison items must not be
-/// retried each time another subject succeeds.
-const RESCHEDULE_COOLDOWNS: (Duration, Duration) =
-    (Duration::from_secs(5), Duration::from_secs(300));
+/// Minimum interval between immediate retries of failed steps after target-wide failures. It limits
+/// the retries for a flapping target.
+const TARGET_FAILURE_COOLDOWN: Duration = Duration::from_secs(5);
+/// Minimum interval between immediate retries after failures that one data subject may have caused.
+/// A subject that always fails must not be retried each time another subject succeeds.
+const SUBJECT_FAILURE_COOLDOWN: Duration = Duration::from_secs(300);
 
 /// Notifications between a target's erasure loop and its rule checker.
 #[derive(Debug, Default)]
@@ -90,8 +91,8 @@ pub async fn wait_for_first_check(mut checked: RulesChecked, stop: &Cancellation
 #[must_use]
 pub fn should_reschedule(reason: FailureReason, since_last: Option<Duration>) -> bool {
     let cooldown = match failure_scope(reason) {
-        FailureScope::Target => RESCHEDULE_COOLDOWNS.0,
-        FailureScope::TargetOrSubject => RESCHEDULE_COOLDOWNS.1,
+        FailureScope::Target => TARGET_FAILURE_COOLDOWN,
+        FailureScope::TargetOrSubject => SUBJECT_FAILURE_COOLDOWN,
     };
     since_last.is_none_or(|since_last| since_last >= cooldown)
 }
@@ -296,7 +297,7 @@ struct CheckUpdate {
 
 impl CheckHistory {
     /// Stores the result of a check, and decides when to check next. An error counts as a blocking
-    /// finding, except for a single transient one.
+    /// finding. Only the first transient error since the last completed check is ignored.
     fn record(&mut self, result: Result<Vec<Finding>, TargetError>) -> CheckUpdate {
         let (findings, maybe_fixed, delay) = match result {
             Ok(findings) => {
@@ -342,7 +343,7 @@ impl CheckHistory {
 
     fn next_failing_interval(&mut self) -> Duration {
         let delay = MIN_CHECK_INTERVAL
-            .saturating_mul(1 + self.failing_streak / CHECKS_PER_BACKOFF_STEP)
+            .saturating_mul(1 + self.failing_streak / CHECKS_PER_INTERVAL_INCREASE)
             .min(MAX_FAILING_INTERVAL);
         self.failing_streak = self.failing_streak.saturating_add(1);
         delay
