@@ -1,5 +1,21 @@
-//! Helpers that the operator's Kubernetes controllers share: API calls, owned objects, manifests,
-//! conditions, certificates and signing keys. Nothing here is specific to a single resource kind.
+//! Code that the operator's Kubernetes controllers share.
+//!
+//! - `certificates`: issues and inspects the TLS certificates of a store (a PostgreSQL cluster)
+//! - `context`: the Kubernetes client, shared caches, API call timeout and reconcile triggers
+//! - `effective_policy`: computes the regions in which a resource may keep data
+//! - `envelopes`: stores signed documents in a ConfigMap
+//! - `events`: builds the event for a change of the Ready condition
+//! - `gauges`: encodes Prometheus gauges
+//! - `keyring`: loads and creates the operator's signing keys
+//! - `manifests`: hashes and compares manifests, and builds common pod settings
+//! - `mounted_files`: makes the kubelet refresh mounted Secrets and ConfigMaps
+//! - `owned_objects`: creates, updates and deletes the objects that a custom resource owns
+//! - `pod_http`: fetches JSON from a pod
+//! - `pods`: determines whether a pod is ready, and why not
+//! - `progress`: builds the Ready, Reconciling and Stalled conditions
+//! - `selectors`: converts node selectors for the data residency checks
+//! - `settings`: the installation-wide settings
+//! - `unparsable`: reports custom resources that fail to deserialize
 
 pub mod certificates;
 pub mod context;

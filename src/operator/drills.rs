@@ -2,10 +2,23 @@
 //! injects a fault into a store (a PostgreSQL cluster) under write load, measures downtime and data
 //! loss, and cleans up afterwards. A *run* is one execution of a drill.
 //!
-//! Only one run is active in the cluster at a time. It is a single task from preparation through
-//! cleanup ([`dispatch`], [`mod@run`]), and waiting drills report what they are waiting for
-//! ([`queue`]). Every run ends with the same cleanup, after which a separate task saves its report
-//! ([`completion`]). A run that another operator process started is cleaned up, never resumed.
+//! Only one run is active in the Kubernetes cluster at a time. It is a single task from preparation
+//! through cleanup. Every run ends with the same cleanup, after which a separate task saves its
+//! report. A run that another operator process started is cleaned up, never resumed.
+//!
+//! - `next_action`: decides whether a drill is idle, is due or needs cleanup
+//! - [`queue`]: selects the next drill, and reports what the others are waiting for
+//! - [`dispatch`]: starts the selected drill's run or cleanup
+//! - [`mod@run`]: executes the stages of a run
+//! - `preparation`: creates the objects that a run needs
+//! - `objects`: builds the manifests of the client pod, which generates the write load
+//! - `client`: sends heartbeats to the client pod and fetches its measurements
+//! - `shadow_workflow`: creates a temporary `RightsWorkflow` for synthetic erasure requests
+//! - `fault`: injects the fault
+//! - [`completion`]: ends a run and publishes its verdict
+//! - `cleanup`: removes what a run created
+//! - `reports`: stores the signed report of each run
+//! - `status` and `metrics`: the drill's status and its Prometheus metrics
 //!
 //! The controller never reads or writes application rows, and never decides a failover.
 
@@ -155,7 +168,7 @@ pub async fn run(
             continue;
         }
         if active.run.is_none()
-            && let Err(error) = controller.withdraw_orphans().await
+            && let Err(error) = controller.withdraw_orphaned_requests().await
         {
             tracing::warn!(
                 error = format_error(&error),

@@ -1,11 +1,30 @@
 //! The controller for `RightsWorkflow`. A *workflow* processes data subjects' erasure and access
-//! requests: its gateways (an HTTPS API) and its optional desk (a web console) accept them, its
-//! ledger (a PostgreSQL database) records them, and its worker pods execute them.
+//! requests. Its gateways (an HTTPS API) and its optional desk (the web console) accept the
+//! requests, and its worker pods execute them. Its ledger is the database of privacy requests.
 //!
 //! A reconciliation runs [`observe`] → [`plan`] (which starts with [`validate`]) → [`apply`] →
 //! [`report`]. Planning is pure, and the other phases call the API server. In the background,
 //! [`backlog`] polls the ledgers, [`scaling`] scales the workers, and [`audit_log`] signs the audit
 //! logs.
+//!
+//! The other modules support these phases and tasks:
+//!
+//! - `step`: one write in a plan
+//! - `build`: the desired Deployments, Services and supporting objects
+//! - `child_kinds` and `components`: the kinds of those objects, and their component labels
+//! - `watches`: detects edits to those objects
+//! - `keys`: plans when encryption keys are created and destroyed
+//! - `lost_keys`: reports lost keys and plans their replacement
+//! - `key_material`: generates and removes the keys in a Secret
+//! - `desk`: checks the desk's Secrets and plans the rotation of its cookie keys
+//! - `referenced_secrets`: the user-provided Secrets that the spec references
+//! - `store_database`: the hosts through which a database is reached
+//! - `ledger_summary`: the result of reading a ledger
+//! - `assess`: derives the workflow's status
+//! - `coverage`: reports whether the erasure rules cover all personal data
+//! - `targets`: reports issues with the systems to erase from
+//! - `worker_status` and `metrics`: the status and the Prometheus metrics of the workers
+//! - `controller_state`: the state that is shared with the background tasks
 //!
 //! The controller never holds personal data. Gateways accept requests and running workers execute
 //! them even while it is down.

@@ -56,8 +56,8 @@ struct BackupSample {
     reason: Option<String>,
     /// Seconds since the last base backup completed.
     age_seconds: Option<i64>,
-    /// Whether the last restore test failed, and whether the next result is overdue. `None` if
-    /// restore tests are not scheduled.
+    /// `(failed, overdue)`: whether the last restore test failed, and whether the next result is
+    /// overdue. `None` if restore tests are not scheduled.
     restore_test: Option<(bool, bool)>,
 }
 

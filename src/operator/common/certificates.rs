@@ -1,9 +1,9 @@
 //! Issues and inspects the TLS certificates of a store (PostgreSQL cluster): its own CA, and the
 //! leaf certificates of its instances and their clients.
 //!
-//! This module decides when a leaf certificate is renewed; the store controller's `rotation` module
-//! decides when the CA is. Each store has its own CA, so its certificates are not valid at any
-//! other store. Key material is never logged or cached.
+//! This module decides when to renew a leaf certificate. The store controller's `rotation` module
+//! decides when to rotate the CA. Each store has its own CA, so its certificates are not valid at
+//! any other store. Key material is never logged or cached.
 
 use std::collections::BTreeMap;
 
@@ -45,8 +45,8 @@ pub struct CertificateInfo {
 }
 
 impl CertificateInfo {
-    /// Returns whether the certificate expires soon, was not signed by the active CA `signer`, or
-    /// lacks one of `names`.
+    /// Returns whether the certificate must be reissued: it expires soon, is not valid yet, lacks
+    /// one of `names`, or has another signer than the active CA `signer`.
     ///
     /// `trusted` is whether all instances are known to trust `signer`. Until they do, a certificate
     /// from another CA is renewed only if it is about to expire or is not valid yet.

@@ -1,11 +1,11 @@
-//! Computes the regions in which a store or workflow may keep data: those that both its own
-//! `ResidencyPolicy` and the policy of its namespace permit. A store is a PostgreSQL cluster, and a
-//! workflow processes privacy requests. Also defines `Problem`, the reason and message of a failed
-//! condition.
+//! Computes the regions in which a store or workflow may keep data. Two policies must permit a
+//! region: the `ResidencyPolicy` that the resource references, and the policy of its namespace. A
+//! store is a PostgreSQL cluster, and a workflow processes privacy requests. Also defines
+//! `Problem`, the reason and message of a failed condition.
 //!
-//! The checks run in this order: the policy exists, the namespace may use it, and it is within the
-//! namespace's own policy. Violations use the same messages as admission. Resolution fails closed:
-//! without a policy, nothing is permitted. Performs no I/O.
+//! The checks run in this order: the referenced policy exists, the namespace may use it, and it
+//! permits no more than the namespace's policy. Violations use the same messages as admission.
+//! Resolution fails closed: without a policy, nothing is permitted. Performs no I/O.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

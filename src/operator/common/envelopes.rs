@@ -1,6 +1,9 @@
-//! Stores a sequence of *envelopes* (JSON documents with the operator's signature) in a ConfigMap
-//! that outlives the resource that they describe. They hold attestations of where a database's data
-//! was stored, reports of failover drills (chaos tests), or checkpoints of an audit log.
+//! Stores a sequence of signed documents in a ConfigMap. The ConfigMap outlives the resource that
+//! the documents describe.
+//!
+//! An *envelope* is one JSON document with the operator's signature. Envelopes hold attestations of
+//! where a database's data was stored, reports of failover drills (chaos tests), or checkpoints of
+//! an audit log.
 //!
 //! Each envelope is stored under its sequence number, next to the public keys that verify it. Every
 //! write carries the `resourceVersion` that was read, so a concurrent write is never overwritten.

@@ -428,8 +428,8 @@ pub async fn delete(api: &Api<DynamicObject>, name: &str, uid: &str) -> anyhow::
     delete_with_grace(api, name, uid, None).await.map(drop)
 }
 
-/// Returns whether a pod is not terminating, or is terminating with a longer grace period than
-/// fencing allows.
+/// Returns whether `OwnedObjects::fence` still has to be called for a pod that must stop. Returns
+/// false once the pod is terminating with a grace period of at most `FENCE_GRACE_SECONDS`.
 #[must_use]
 pub fn needs_fencing(pod: &Pod) -> bool {
     let is_terminating = pod.metadata.deletion_timestamp.is_some();

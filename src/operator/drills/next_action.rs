@@ -1,5 +1,6 @@
-//! Decides from the spec and status of a failover drill (a chaos test of a PostgreSQL cluster, run
-//! once or on a schedule) whether the controller idles, starts a run, or cleans up after one.
+//! Decides the controller's next action for a failover drill: idle, start a run, or clean up after
+//! a run. The inputs are the drill's spec and status. A drill is a chaos test of a PostgreSQL
+//! cluster, run once or on a schedule.
 //!
 //! Cleanup takes precedence over suspension, and suspension over starting a run. The state of the
 //! PostgreSQL cluster is not considered here. Performs no I/O.

@@ -1,6 +1,6 @@
-//! Builds the manifests for one run of a failover drill (a chaos test of a store, which is a
-//! PostgreSQL cluster): the client pod that generates write load and measures downtime, its
-//! NetworkPolicy, and their common metadata.
+//! Builds the manifests for one run of a failover drill: the client pod, its NetworkPolicy, and
+//! their common metadata. A drill is a chaos test of a store (a PostgreSQL cluster). The client pod
+//! generates write load and measures downtime.
 //!
 //! The client gets no Kubernetes API credentials and no access to application data. Performs no
 //! I/O.

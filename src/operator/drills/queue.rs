@@ -1,6 +1,6 @@
-//! Selects the next failover drill (a chaos test of a store, which is a PostgreSQL cluster) to run,
-//! because only one may run in the Kubernetes cluster at a time. Reports in the other drills'
-//! statuses what they are waiting for.
+//! Selects the next failover drill to run, and writes to the other drills' statuses what they are
+//! waiting for. Only one drill may run in the Kubernetes cluster at a time. A drill is a chaos test
+//! of a store (a PostgreSQL cluster).
 //!
 //! Runs that another operator process started are cleaned up first. Next comes the drill that has
 //! been due the longest, among those whose preconditions hold. This module never injects a fault.
@@ -346,9 +346,10 @@ impl DrillController {
             .await
     }
 
-    /// Removes from the stores' statuses and annotations what was requested by runs that no drill
-    /// references. Such requests remain if a user removes a drill's finalizer.
-    pub async fn withdraw_orphans(&self) -> anyhow::Result<()> {
+    /// Withdraws the requests of runs that no longer belong to a drill. A run writes its requests,
+    /// such as a switchover, to the store's status and annotations. Such requests remain if a user
+    /// removes a drill's finalizer.
+    pub async fn withdraw_orphaned_requests(&self) -> anyhow::Result<()> {
         let drills = self.valid_drills();
         for store in self.references.stores.state() {
             let runs = store.status.iter().flat_map(|s| &s.drills);

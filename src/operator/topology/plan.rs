@@ -6,6 +6,9 @@
 //! Planning is pure. The *verified region label*, on which pods are scheduled, names a node's
 //! Region only while the node's location is certain. The label is removed as soon as one of the
 //! node's labels or its provider ID disagrees, so that no new pods are scheduled there.
+//!
+//! - `admission_bindings`: plans the bindings with which the API server enforces the policies
+//! - `copies`: summarizes where primaries and standbys run, for the statuses
 
 pub mod admission_bindings;
 pub mod copies;
@@ -147,8 +150,9 @@ pub fn plan(snapshot: &ClusterSnapshot, now: Timestamp) -> Vec<TopologyWrite> {
 /// A policy counts if it is in use and names the Region. Unused policies are ignored, so that a
 /// policy and its Region can be deleted in either order.
 ///
-/// Backup buckets are not counted directly. Instead, if the Region can have buckets, a policy in
-/// use also counts if it permits backups there by jurisdiction.
+/// Backup buckets are counted through their policies. If the Region has `spec.buckets`, every
+/// policy in use that permits backups there counts. That includes a policy that names only the
+/// Region's jurisdiction.
 fn count_region_users(region: &Region, snapshot: &ClusterSnapshot) -> usize {
     let name = &region.name_any();
     let policies = snapshot.policies.iter().filter(|p| {

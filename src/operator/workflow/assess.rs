@@ -28,8 +28,8 @@ use domicile_api::labels;
 use domicile_api::names::rights as names;
 use domicile_api::rights_workflow::{Backlog, PoolStatus, Scaling};
 
-/// What planning found that keeps a workflow from matching its spec, other than validation
-/// problems.
+/// The findings of planning that go into the status, such as residency violations and missing
+/// objects. Validation problems are passed separately.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PlanFindings {
     /// Messages about what the workflow is waiting for.

@@ -1,11 +1,12 @@
 //! Signs the head of each workflow's audit log once a minute if it has new entries, which makes
 //! tampering detectable. A workflow processes privacy requests. Its audit log is a hash chain of
-//! what users did with them, kept in its ledger (the database of requests).
+//! users' actions on those requests. The log is kept in the workflow's ledger, the database of
+//! privacy requests.
 //!
-//! The latest checkpoint (signed head) is stored in the ConfigMap `WORKFLOW-record` (public names
-//! call the audit log "record"), out of reach of an attacker who controls the ledger. The ConfigMap
-//! has no owner reference, because the ledger outlives its workflow. The `domicile_rules` crate
-//! decides what is signed and when.
+//! A *checkpoint* is a signed head. The latest one is stored in the ConfigMap `WORKFLOW-record`,
+//! out of reach of an attacker who controls the ledger. Public names call the audit log "record".
+//! The ConfigMap has no owner reference, because the ledger outlives its workflow. The
+//! `domicile_rules` crate decides what is signed and when.
 //!
 //! Signing runs in the background and blocks no reconciliation. The operator never sees the content
 //! of an entry.

@@ -3,7 +3,8 @@
 //! PostgreSQL cluster that hosts a ledger.
 //!
 //! Polling runs in the background every few seconds, with a timeout, so that it does not block
-//! reconciliation. A reconciliation uses the latest result, and a significant change triggers one.
+//! reconciliation. `cache` holds the latest result, which reconciliations use. A significant change
+//! in the result triggers a reconciliation.
 //!
 //! The operator connects as the observer role, which cannot read personal data. Its client
 //! certificate exists only in memory, and errors are reported as fixed messages that never quote

@@ -5,6 +5,9 @@
 //! The functions are pure and deterministic, and take validated input. Names, labels and
 //! annotations never contain secrets or personal data. Gateways never receive the credentials of
 //! targets (the systems to erase from), and workers never receive the gateway's certificate.
+//!
+//! - `deployments`: the Deployments of the gateways and the workers
+//! - `desk`: the objects of the desk
 
 pub mod deployments;
 mod desk;

@@ -1,14 +1,14 @@
 //! Plans the lifecycle of the keys with which a `RightsWorkflow` protects data subjects'
 //! identifiers in its ledger (the database of privacy requests). There is one hash key, and one
-//! encryption key per day, or *epoch*, which is destroyed when no open request needs it.
+//! encryption key per day. The code calls such a day an *epoch*. A daily key is destroyed when no
+//! open request needs it.
 //!
 //! A request's identifiers are readable only while the key of its submission day exists. Destroying
 //! that key therefore erases them from every standby, WAL segment and backup of the ledger at once.
 //!
-//! This module does no I/O. It never replaces a lost key that the ledger depends on, for two
-//! reasons. An administrator must learn of the loss. And a new hash key would not recognize the
-//! data subjects that the ledger records as erased. [`super::lost_keys`] handles recovery from a
-//! loss.
+//! This module does no I/O. It never replaces a lost key that the ledger depends on, because an
+//! administrator must learn of the loss. A new hash key would also fail to recognize the data
+//! subjects that the ledger records as erased. [`super::lost_keys`] handles recovery from a loss.
 
 use jiff::civil::Date;
 use jiff::tz::TimeZone;

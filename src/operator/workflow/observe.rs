@@ -6,8 +6,8 @@
 //! Nodes, Regions and policies come from reflector caches, and the ledger state comes from
 //! `backlog`. The workflow's own objects are listed from the API server on every reconciliation.
 //!
-//! This module never writes. Of Secrets that Domicile does not own it retains only the key names:
-//! the credentials of targets (the systems to erase from) go directly from their Secret to the
+//! This module never writes. From a user's Secret it keeps only the key names, never the values.
+//! The credentials of targets (the systems to erase from) go directly from their Secret to the
 //! worker pods.
 
 use k8s_openapi::api::core::v1::{Namespace, Pod, Secret};

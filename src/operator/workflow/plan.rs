@@ -2,14 +2,19 @@
 //! workflow is a `RightsWorkflow`: it processes privacy requests with gateways (the requests API),
 //! workers, a desk (the web console) and a ledger (the database of requests).
 //!
-//! Steps are ordered: first stop pods in regions that the residency policy forbids, then request
-//! database privileges from the stores (PostgreSQL clusters), create keys and certificates before
-//! the pods that mount them, and delete obsolete objects after that.
+//! The steps have this order:
+//!
+//! 1. Stop pods in regions that the residency policy forbids (`residency`).
+//! 2. Request database privileges from the stores, which are PostgreSQL clusters (`access`).
+//! 3. Create keys and certificates (`certificates`), before the pods that mount them.
+//! 4. Create and update the Deployments and other objects, then delete obsolete ones (`children`).
+//!
+//! `deletion` plans the cleanup of a workflow that is being deleted.
 //!
 //! [`plan`] is a pure function of the observed state and the time, without I/O or randomness. Once
 //! a plan is fully applied, planning again yields no steps. Every region in a step has passed
-//! validation, and a workflow with open requests is released for deletion only if an administrator
-//! abandons them.
+//! validation. A workflow with open requests keeps its finalizer until they are closed or an
+//! administrator abandons them.
 
 mod access;
 mod certificates;

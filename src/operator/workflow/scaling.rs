@@ -212,7 +212,7 @@ impl WorkflowScaler {
         let omission_regions = backlog
             .summary()
             .and_then(|summary| summary.omission_regions.as_ref());
-        let adjusted = pools::with_omission_watchers(&observed, omission_regions);
+        let adjusted = pools::keep_workers_for_omissions(&observed, omission_regions);
         let inputs = observed.iter().zip(&adjusted).map(|(observed, pool)| {
             let mut pool = pool.clone();
             if recommend_only || observed.external_manager.is_some() {

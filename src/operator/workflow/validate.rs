@@ -2,9 +2,11 @@
 //! and resolves the configuration file that its pods read. A workflow is a `RightsWorkflow`, which
 //! processes privacy requests. A store is one replicated PostgreSQL cluster.
 //!
-//! In addition to the checks shared with stores, this verifies that the policy permits a gateway
-//! (the requests API) in some region and workers in each pool's region, and that every target
-//! (system to erase from) has a worker pool that may access it.
+//! Besides the checks that also apply to stores, this module verifies that:
+//!
+//! - the policy permits a gateway (the requests API) in some region
+//! - the policy permits workers in each pool's region
+//! - every target (system to erase from) has a worker pool that may access it
 //!
 //! Validation does no I/O. If the spec requests any forbidden region, the operator stops creating
 //! objects for the workflow in all regions until the spec is fixed. Existing pods in permitted
@@ -323,8 +325,9 @@ fn resolve_target(
     }))
 }
 
-/// Checks that every table that an erasure rule joins to has a rule of its own, which identifies
-/// the data subject's rows in it. `table_key` maps a table name to the schema and name to compare.
+/// Checks that every joined table has an erasure rule of its own. When a rule joins to a table,
+/// that table's rule identifies the data subject's rows in it. `table_key` maps a table name to the
+/// schema and name to compare.
 ///
 /// All other rule checks need the database and are made by the workers' coverage scans.
 fn check_joined_tables(

@@ -1,11 +1,12 @@
-//! Computes, from a listing of the backup directory of a store (a PostgreSQL cluster), what can be
-//! restored and which objects have expired. Performs no I/O.
+//! Computes what can be restored from a store's backups, and which objects have expired. A store is
+//! a PostgreSQL cluster, and the input is a listing of its directory in the backup bucket. Performs
+//! no I/O.
 //!
 //! The directory has one subdirectory for each *lineage*: one unforked WAL history, with its base
 //! backups (uploaded in chunks) and its erasure journal (the erasures that a restore re-applies).
-//! Besides the current lineage, there are those that were ended by a restore, by a new store with
-//! the same name, or by an accepted data loss. Another Kubernetes cluster may also write to the
-//! directory by mistake. A lineage that another writer still uses never expires.
+//! The store writes to its current lineage. A restore, a new store with the same name or an
+//! accepted data loss ends that lineage and starts another. Another Kubernetes cluster may also
+//! write to the directory by mistake. A lineage that another writer still uses never expires.
 
 use std::collections::{BTreeMap, BTreeSet};
 

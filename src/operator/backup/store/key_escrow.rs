@@ -143,8 +143,13 @@ impl KeyEscrow {
         Ok(())
     }
 
-    /// Deletes the escrowed daily keys that a workflow has destroyed, and those that only backups
-    /// from before `oldest` need. `oldest` is the upload time of the oldest retained backup object.
+    /// Deletes the escrowed keys that have expired. `oldest` is the upload time of the oldest
+    /// retained backup object.
+    ///
+    /// - A backup key expires once no object written since `oldest` needs it.
+    /// - A workflow's daily key expires once the workflow has destroyed it.
+    /// - If the workflow or its Secret is gone, its daily keys from before the day of `oldest`
+    ///   expire.
     pub async fn expire(
         &mut self,
         bucket: &BackupBucket,

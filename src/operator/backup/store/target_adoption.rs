@@ -2,13 +2,14 @@
 //! reach it. The restore re-applies only past erasures. Later ones are executed by the worker pods
 //! of a workflow (a `RightsWorkflow`), so the workers must know the store first.
 //!
-//! A workflow's *targets* are the systems that it erases from. It has *adopted* a target once its
-//! ledger (the database of requests) requires every request to run there. The restore waits for
-//! each workflow that lists the new store as a target.
+//! Here a *target* is a system that a workflow erases from, not a backup bucket. The workflow's
+//! ledger is the database of privacy requests. The workflow has *adopted* a target once the ledger
+//! requires every request to run there. The restore waits for each workflow that lists the new
+//! store as a target.
 //!
-//! A workflow that has no workers, or whose ledger is unavailable, cannot complete requests. The
-//! restore does not wait for its ledger, which may have been lost with the store that made the
-//! backups.
+//! There are two exceptions, in which the workflow cannot complete any request. The restore does
+//! not wait for adoption if the workflow has no workers, or if its ledger is unavailable. The
+//! ledger may have been lost together with the store that made the backups.
 
 use std::collections::BTreeSet;
 

@@ -1,7 +1,7 @@
-//! Summarizes where the primaries and standbys of all stores (PostgreSQL clusters) run. The API
-//! calls them *copies*. The summaries go into the status of each `Region` (a named set of nodes)
-//! and `ResidencyPolicy`, so that admission control can report which stores a change to either
-//! would affect.
+//! Summarizes where the primaries and standbys of all stores run. A store is a PostgreSQL cluster,
+//! and the API calls each primary or standby a *copy*. The summaries go into the status of each
+//! `Region` (a named set of nodes) and `ResidencyPolicy`, so that admission control can report
+//! which stores a change to either would affect.
 //!
 //! The summaries are bounded, because an object is transferred in full on every change. Only copies
 //! on nodes that match exactly one Region are counted. Stores appear by namespace and name, never
@@ -172,8 +172,11 @@ fn count_and_names<'a>(stores: impl Iterator<Item = &'a str>) -> (i32, Vec<Strin
     (count, first)
 }
 
-/// Returns, for each policy that permits the copy only by jurisdiction, the Region's matching
-/// jurisdictions. The Region must keep at least one from each list.
+/// Returns the jurisdictions that the Region needs for the copy to stay permitted. The Region must
+/// keep at least one from each list.
+///
+/// There is one list for each policy that permits the copy through the Region's jurisdictions and
+/// not through the Region's name.
 fn required_jurisdictions(
     copy: &StoreCopy<'_>,
     region: &Region,

@@ -1,6 +1,7 @@
-//! Caches, for each `RightsWorkflow`, the operator's latest read of its ledger (the database of
-//! privacy requests), and decides when the next poll and the next write of the workflow's status
-//! are due.
+//! Caches the operator's latest read of each workflow's ledger. A workflow is a `RightsWorkflow`,
+//! and its ledger is the database of privacy requests.
+//!
+//! The cache also decides when the next poll is due, and when the next status write is due.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Mutex};
@@ -41,8 +42,10 @@ pub(super) struct PollState {
 }
 
 impl PollState {
-    /// Starts a period of fast polling if the workflow's generation changed. With no generation
-    /// recorded yet, it counts as changed unless the workflow's status reflects it (`in_status`).
+    /// Starts a period of fast polling if the workflow's generation changed.
+    ///
+    /// `in_status` is whether the workflow's status already reflects `generation`. Until a change
+    /// has been recorded, a generation counts as changed if `in_status` is false.
     pub(super) fn observe_generation(&mut self, generation: i64, in_status: bool, now: Instant) {
         let changed = match self.generation {
             Some((previous, _)) => previous != generation,

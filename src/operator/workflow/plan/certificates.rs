@@ -2,8 +2,9 @@
 //! gateways, workers and desk, and the HTTPS certificates of the gateway and the desk. The gateway
 //! is the API for privacy requests, and the desk is the web console.
 //!
-//! Each is signed by the CA of a store (a PostgreSQL cluster): the store that holds the ledger (the
-//! database of requests), or for workers also each store that they erase from.
+//! The CA of a store (a PostgreSQL cluster) signs each certificate. Normally that is the store that
+//! holds the ledger, the database of privacy requests. Workers also get a client certificate from
+//! every other store that they erase from.
 
 use std::collections::BTreeSet;
 

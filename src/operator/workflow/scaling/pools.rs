@@ -61,14 +61,14 @@ pub fn observe_pools(
     observed.collect()
 }
 
-/// Keeps a worker running while *omissions* (personal data that no erasure rule covers) block
-/// requests. Only a worker can detect that an omission was covered or accepted.
+/// Keeps a worker running while requests are blocked by an *omission*: personal data that no
+/// erasure rule covers. Only a worker can detect that an omission was covered or accepted.
 ///
 /// Returns the pools, with a minimum of at least one worker in each of `omission_regions`. If none
 /// of these regions has a pool, the first pool gets that minimum. `None` means that no request is
 /// blocked, and leaves the pools unchanged.
 #[must_use]
-pub fn with_omission_watchers(
+pub fn keep_workers_for_omissions(
     observed: &[ObservedPool],
     omission_regions: Option<&BTreeSet<String>>,
 ) -> Vec<PoolState> {
@@ -166,7 +166,7 @@ mod tests {
         let workers = |omission_regions: Option<&[&str]>| -> Vec<u32> {
             let omission_regions =
                 omission_regions.map(|regions| regions.iter().map(|r| (*r).to_owned()).collect());
-            let pools = with_omission_watchers(&observed, omission_regions.as_ref());
+            let pools = keep_workers_for_omissions(&observed, omission_regions.as_ref());
             let decision =
                 Autoscaler::default().decide(1.0, Ok(BacklogSample::default()), &pools, settings);
             decision
