@@ -11,6 +11,9 @@
 //! - `D:*` and `below:*` (wildcards): all other statuses in column D, and all other headings
 //!
 //! An undecided group becomes an ambiguity: a question that the user must answer.
+//!
+//! A *results file* is the CSV copy of a spreadsheet that an import writes, with the outcome of
+//! each row. It can be imported again.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -172,8 +175,7 @@ pub(crate) fn exclude_rows(
 }
 
 /// Returns "hidden", "struck through" or both as the reason for skipping a row. The formatting is
-/// read from the sheet, or from the reason column if the sheet is a results file (the CSV copy with
-/// outcomes that an earlier import wrote).
+/// read from the sheet, or from the reason column if the sheet is a results file.
 ///
 /// This reason takes precedence over others, because a results file preserves statuses and headings
 /// but not formatting.

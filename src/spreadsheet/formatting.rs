@@ -3,6 +3,10 @@
 //! hidden rows and columns.
 //!
 //! The `calamine` crate returns stored values only, so each workbook format has a reader here.
+//!
+//! - `ods`, `xls` and `xlsx`: the reader for each workbook format
+//! - `number_format`: applies Excel number formats
+//! - `xml`: streams the XML files inside an .xlsx or .ods file
 
 pub mod ods;
 pub mod xls;

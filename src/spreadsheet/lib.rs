@@ -11,6 +11,10 @@
 //! - [`results`]: writes a copy of the spreadsheet with the outcome of each row
 //! - [`settings`]: the user's import settings, and the ambiguities that they resolve
 //! - [`csv_export`]: writes other CSV exports
+//! - `workbook`, `formatting`, `delimited`: read a workbook or text file into a `loaded_sheet`
+//! - `ambiguities`: checks the data rows for ambiguities
+//! - `suggestions`: suggests columns by their content if no name is recognized
+//! - `result_columns`: names the columns that hold the outcome of each row
 //!
 //! The crate performs no I/O and does not read the clock. It never guesses when the input has two
 //! interpretations. Personal data appears only in the parsed cells and requests and in the samples,

@@ -1,6 +1,8 @@
-//! Determines the regimes (privacy laws, such as the GDPR) that a cell of an imported spreadsheet
-//! names, by law, abbreviation or jurisdiction. Only the regimes that the `RightsWorkflow` resource
-//! (the workflow) configures can match.
+//! Parses the privacy laws named in a cell of an imported spreadsheet. A cell can hold a law's
+//! name, its abbreviation or its jurisdiction.
+//!
+//! A *regime* is one privacy law, such as the GDPR. Only the regimes that the workflow (the
+//! `RightsWorkflow` resource) configures can match.
 
 use domicile_api::rights_workflow::Regime;
 use domicile_rules::deadlines::{RegimeRules, rules};

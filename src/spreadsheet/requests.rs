@@ -112,8 +112,8 @@ impl ImportedRequest {
     }
 }
 
-/// Converts the time of receipt to a timestamp. A date becomes the last second that falls on that
-/// date in the time zones of all `laws`.
+/// Converts the time of receipt to a timestamp. A date becomes 23:59:59 on that day. If `laws` use
+/// different time zones, the earliest of those instants applies. Without laws, UTC applies.
 fn receipt_timestamp(received: ReceiptTime, laws: &[Regime]) -> Timestamp {
     let day = match received {
         ReceiptTime::Timestamp(timestamp) => return timestamp,
