@@ -3,9 +3,10 @@
 //!
 //! On a busy machine, a standby needs seconds to detach (stop its WAL receiver) and replay its WAL.
 //! An old primary that has shut down cleanly needs neither step, and would be reelected before its
-//! successor is ready. The hold-off lasts while the successor responds, and at most for the
-//! promotion timeout. It ends when the successor is known to be down, and does not keep this
-//! instance from voting.
+//! successor is ready.
+//!
+//! The hold-off ends when the successor stops responding or is known to be down, and at the latest
+//! after the promotion timeout. The old primary still votes during the hold-off.
 
 use super::message::{FailoverMilestone, Message};
 use super::mutations::Mutation;
@@ -50,8 +51,8 @@ impl<I: VoterId> Node<I> {
         self.send(&to, Message::PreVote { term });
     }
 
-    /// Returns whether the hold-off prevents a candidacy that is due, and reports this the first
-    /// time.
+    /// Returns true while the hold-off lasts. Called when this instance would otherwise run for
+    /// election. The first call during a hold-off reports that the election is blocked.
     pub(super) fn check_holdoff(&mut self) -> bool {
         let Some(holdoff) = &mut self.holdoff else {
             return false;

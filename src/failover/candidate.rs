@@ -105,9 +105,10 @@ impl<I: VoterId> Node<I> {
 
     /// Returns whether `config` permits this instance to be primary.
     ///
-    /// The operator's `mayBePrimary: false` overrides `config`, which can lag behind it. If
-    /// `config` permits no instance at all, the operator's list decides, because only a primary
-    /// could update `config`.
+    /// The operator overrides `config` in two cases:
+    /// - It has barred this instance with `mayBePrimary: false`. `config` may not reflect that yet.
+    /// - `config.may_be_primary` is empty. The operator's list then decides, because only a primary
+    ///   could update `config`.
     pub(super) fn may_be_primary_under(&self, config: &Configuration<I>) -> bool {
         let listed = if config.may_be_primary.is_empty() {
             let desired = self.desired.as_ref();

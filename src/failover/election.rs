@@ -2,9 +2,9 @@
 //! a term (an election number, as in Raft), and counts them.
 //!
 //! The candidate needs a majority that includes a voter with every acknowledged commit. It
-//! continues from the most advanced WAL, which it first streams if it lacks any (rules 2 and 3 in
-//! `docs/dev/protocol.md`). A candidate collects votes only for itself. The proposal that follows
-//! is in `promotion`.
+//! continues from the most advanced WAL. If another voter holds that WAL, the candidate first
+//! streams the missing part (rules 2 and 3 in `docs/dev/protocol.md`). A candidate collects votes
+//! only for itself. In `promotion`, the winner then proposes itself as the primary.
 //!
 //! A *configuration* is the record that the voters agree on: the primary, the voters and the
 //! synchronous standbys. To *detach* is to stop the WAL receiver. An *era* is the WAL range that

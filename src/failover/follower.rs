@@ -2,9 +2,9 @@
 //! stream WAL from, starts a rebuild by rewinding or re-cloning the data directory, and detects
 //! that the primary has stopped.
 //!
-//! A standby streams only from a serving or newly elected primary. It must first *promise* that
-//! primary's *term* (election number), and from then on rejects all lower terms. It always restarts
-//! without an upstream (rule 8 in `docs/dev/protocol.md`).
+//! A standby streams only from a serving or newly elected primary. The standby must first *promise*
+//! that primary's *term* (election number), which means that it rejects all lower terms from then
+//! on. A standby always restarts without an upstream (rule 8 in `docs/dev/protocol.md`).
 //!
 //! A standby is marked as rebuilding before its data directory is modified, and its WAL counts in
 //! elections again only after it has caught up. WALs are compared by *era* (the WAL range that one

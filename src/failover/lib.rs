@@ -13,10 +13,14 @@
 //! is still running, and every acknowledged commit is on at least one of those standbys. This
 //! guarantee does not depend on the expiry of a lease.
 //!
-//! Voting is Paxos with a leader lease. A term is a ballot, which voters promise to a candidate
-//! (the term's *coordinator*), and a [`Configuration`] is the value. PostgreSQL's synchronous
-//! replication quorum is a second quorum system, which must intersect the first. Comments refer to
-//! the rules in `docs/dev/protocol.md` by number.
+//! Voting is Paxos with a leader lease. A *term* is an election number (the Paxos ballot). Voters
+//! promise it to a candidate, the term's *coordinator*. The value that they agree on is a
+//! [`Configuration`]: the primary, the voters and the synchronous standbys. PostgreSQL's
+//! synchronous replication quorum is a second quorum system, which must intersect the first.
+//! Comments refer to the rules in `docs/dev/protocol.md` by number.
+//!
+//! An *era* (`Era`) is the WAL range that one term's primary wrote. Instances compare their lists
+//! of eras to find out whether their WAL has diverged.
 //!
 //! # Modules
 //! - `node`, `step`: the state of one instance, and event dispatch
@@ -25,7 +29,11 @@
 //! - `primary`, `renewal`, `reconfiguration`, `reconfiguration_plan`: the serving primary
 //! - `step_down`, `candidacy_holdoff`: step-down and switchover
 //! - `follower`, `voter`, `witness`: standbys and the tie-breaking voter
-//! - `persistent_state`, `history`, `types`, `timing`: data types
+//! - `message`: the events, the effects and the messages between voters
+//! - `role`, `persistent_state`: the state in memory and on disk
+//! - `history`: eras and their comparison
+//! - `types`, `timing`: the configuration, the quorum and the timeouts
+//! - `mutations`: deliberate bugs for mutation tests
 //!
 //! # Invariants
 //! - At most one configuration is proposed per (term, version). A term has one primary, its
@@ -34,8 +42,9 @@
 //!   stopped and the promise is on disk.
 //! - Every acknowledged commit is on every later primary.
 //! - An instance is promoted only if it is in `may_be_primary` of a configuration that a majority
-//!   has accepted. An instance that the operator has barred is not promoted once a majority knows
-//!   of the bar.
+//!   has accepted.
+//! - The operator can *bar* an instance from becoming primary, with `mayBePrimary: false`. Once a
+//!   majority knows of the bar, that instance is not promoted.
 //! - An instance that is `rebuilding` (being rewound or re-cloned) counts toward a majority, but
 //!   its WAL position is ignored.
 

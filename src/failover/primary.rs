@@ -1,10 +1,10 @@
 //! Failover protocol: sends the heartbeats and extends the lease of an instance that is the
 //! PostgreSQL primary or is being promoted (rule 6 in `docs/dev/protocol.md`).
 //!
-//! The *lease* is the time until which the primary may serve clients. It serves only while a
-//! majority of the voters has responded within the lease duration, and never resumes its *term*
-//! (election number) after it stops. A voter's responses stop counting once it has voted for
-//! another candidate in a higher term.
+//! The *lease* is the time until which the primary may serve clients. Each heartbeat that a
+//! majority of the voters acknowledges extends the lease. A primary that has stopped never resumes
+//! its *term* (election number). A voter's responses stop counting once it has voted for another
+//! candidate in a higher term.
 //!
 //! A *configuration* is the record that the voters agree on: the primary, the voters and the
 //! synchronous standbys. The *witness* is a tie-breaking voter that is only a stored object, so

@@ -1,10 +1,11 @@
 //! Failover protocol: term renewal, in which the serving PostgreSQL primary raises its own term
 //! without a failover (rule 9 in `docs/dev/protocol.md`). A term is an election number, as in Raft.
 //!
-//! A voter votes by *promising* a term, and then rejects all lower terms. After a failed election,
-//! it can therefore reject the serving primary. To win it back, the primary has a majority promise
-//! a still higher term. They then accept the same *configuration* (primary, voters and synchronous
-//! quorum) in that term. Only the term changes. This is unrelated to renewing the primary's lease.
+//! A voter votes by *promising* a term, and then rejects all lower terms. A voter that voted in a
+//! failed election can therefore reject the serving primary. To win that voter back, the primary
+//! asks a majority to promise a still higher term. The majority then accepts the same
+//! *configuration* (primary, voters and synchronous quorum) in that term. Only the term changes.
+//! This is unrelated to renewing the primary's lease.
 
 use std::collections::BTreeSet;
 

@@ -57,7 +57,8 @@ impl<I: VoterId> Node<I> {
         }
     }
 
-    /// Marks the primary as down if it runs for election in a term later than its own.
+    /// Handles the news that `from` runs for election in `term`. If `from` is the primary of an
+    /// earlier term, it has stopped serving, and is marked as down.
     pub(super) fn observe_candidacy(&mut self, from: &I, term: Term) {
         if let Some(c) = &self.persistent.configuration
             && c.primary == *from
