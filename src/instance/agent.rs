@@ -2,18 +2,27 @@
 //! runs the failover protocol's state machine against the local PostgreSQL and the network.
 //!
 //! The agent translates its inputs into [`Event`]s, and applies the resulting
-//! [`Effect`](domicile_failover::Effect)s in order:
-//! - Inputs: `inputs`, `polls`, `requests`, `desired_configuration`
-//! - Actions: `effects`, `operations`, `outcomes`, [`postgres`], `enforce_quorum`,
-//!   `clean_shutdown`, `early_receiver`
-//! - Durable votes and the primary's lease (its time limit for serving): `state_file`,
-//!   `lease_guard`
-//! - The tie-breaking voter: [`witness`], `witness_link`
-//! - In-memory state: `upstream`, `peer_directory`, `shutdown_state`, `applied_quorum`,
-//!   `failover_tracker`
-//! - Status exchange with remote Kubernetes clusters: `cluster_link`
-//! - Suspension during a failover drill (a chaos test): `freeze`
-//! - State shared with the rest of the instance: `publish`, `view`
+//! [`Effect`](domicile_failover::Effect)s in order. Its modules are:
+//! - `inputs`: translates messages from peers and from the instance manager
+//! - `envelope`, `voter_ids`: the formats of peer messages and of voter IDs
+//! - `polls`: polls PostgreSQL's replication state
+//! - `requests`: handles requests for a switchover, a forced promotion or fencing
+//! - `desired_configuration`: derives which instances should vote and may be elected
+//! - `effects`: executes the effects
+//! - `operations`, `outcomes`: queue operations on PostgreSQL, and interpret their results
+//! - [`postgres`], `enforce_quorum`, `clean_shutdown`: implement those operations
+//! - `upstream`, `early_receiver`: point a standby's WAL receiver at its upstream
+//! - `state_file`: stores the votes on disk
+//! - `lease_guard`: has PostgreSQL killed when the primary's lease (its time limit for serving)
+//!   expires
+//! - [`witness`], `witness_link`: access and track the tie-breaking voter
+//! - `peer_directory`: caches the peers' addresses and the failover settings
+//! - `shutdown_state`: tracks whether the instance may shut down
+//! - `applied_quorum`: tracks the `synchronous_standby_names` in effect
+//! - `failover_tracker`: records the milestones of a failover
+//! - `cluster_link`: exchanges status reports with remote Kubernetes clusters
+//! - `freeze`: suspends the instance during a failover drill (a chaos test)
+//! - `publish`, `view`: share the agent's state with the rest of the instance
 //!
 //! The agent has its own task, so that a slow SQL statement in the instance manager's reconcile
 //! loop cannot delay a vote. [`domicile_failover`] makes all decisions, and the manager starts and

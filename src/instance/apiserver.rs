@@ -3,9 +3,10 @@
 //! tie-breaking voter in elections of the primary.
 //!
 //! `writer` decides when to write the status and the two EndpointSlices, and `endpoint_slices`
-//! updates the slices. The content of the witness belongs to `agent::witness`. Every call has a
-//! timeout, and failures are retried with exponential backoff. PostgreSQL never waits for the API
-//! server, except when an election needs the witness's vote.
+//! updates the slices. `store_view` defines the channels to the rest of the instance, and accessors
+//! for the `PrivacyDataStore`. The content of the witness belongs to `agent::witness`. Every call
+//! has a timeout, and failures are retried with exponential backoff. PostgreSQL never waits for the
+//! API server, except when an election needs the witness's vote.
 
 mod endpoint_slices;
 pub mod store_view;

@@ -12,6 +12,11 @@
 //!   instances in remote clusters.
 //! - `archiver` supervises the process that uploads WAL and base backups.
 //! - `job` runs long operations in the background and wakes the loop when they finish.
+//! - `parameters` validates the user's PostgreSQL parameters.
+//! - `stat_statements` sets up `pg_stat_statements`.
+//! - `store_cache` and `secrets` hold the latest store and the contents of the mounted Secrets.
+//! - `running_postgres` holds the state of the running server.
+//! - `retry` delays the next attempt after a failure.
 //! - `shutdown` stops the instance.
 //!
 //! Every wait within a tick (one iteration of the loop) has a timeout.

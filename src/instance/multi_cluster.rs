@@ -8,6 +8,11 @@
 //! them.
 //!
 //! A store in a single cluster is passed through unchanged.
+//!
+//! Two further modules concern elections of the primary:
+//! - `bucket_witness` stores the tie-breaking voter in a bucket that all clusters share.
+//! - `disk_identity` discards an instance's votes if its disk was replaced, as by a snapshot
+//!   restore.
 
 pub mod bucket_witness;
 pub mod disk_identity;

@@ -17,11 +17,19 @@
 //! the old one once the new one is established. An accepting side with a new certificate requests
 //! the same with an empty frame, and closes its old connections after a grace period.
 //!
-//! # Failure detection
-//! A refused dial, or a connection that the peer closes (end of stream, reset, failed write),
-//! suggests that the peer has exited. One more dial follows immediately, and [`PeerEvent::Down`] is
-//! emitted if it fails too. A timeout never counts as such evidence. The failover protocol handles
-//! unresponsive peers.
+//! # Failure detection A refused dial, or a connection that the peer closes (end of stream, reset,
+//! failed write), suggests that the peer has exited. One more dial follows immediately, and
+//! [`PeerEvent::Down`] is emitted if it fails too. A timeout never counts as such evidence. The
+//! failover protocol handles unresponsive peers.
+//!
+//! # Modules
+//! - `dial`: opens a connection to a peer
+//! - `outgoing`: maintains that connection, sends on it, and reports a peer as down
+//! - `incoming`: accepts connections and reads their messages
+//! - `peer`: each peer's addresses and queue of outgoing messages
+//! - `identity`: TLS configuration and peer names
+//! - `frames`: message framing and the hello, which is the first frame of each side
+//! - `socket`: TCP options that detect a dead connection
 
 mod dial;
 mod frames;

@@ -56,7 +56,7 @@ pub(super) fn desired_configuration(
             desired.voters.insert(id);
         }
     }
-    for (voter, eligible) in voters_of_silent_clusters(store, current) {
+    for (voter, eligible) in voters_of_unreported_clusters(store, current) {
         desired.voters.insert(voter.clone());
         if eligible {
             desired.may_be_primary.insert(voter);
@@ -66,9 +66,9 @@ pub(super) fn desired_configuration(
     desired
 }
 
-/// Returns the current voters of the remote Kubernetes clusters that have never reported, each with
-/// its current eligibility as a primary.
-fn voters_of_silent_clusters(
+/// Returns the current voters of the remote Kubernetes clusters that have never reported, as pairs
+/// of (voter ID, whether it may currently become primary).
+fn voters_of_unreported_clusters(
     store: &PrivacyDataStore,
     current: Option<&Configuration<String>>,
 ) -> Vec<(String, bool)> {

@@ -2,14 +2,16 @@
 //! and the failover agent, which votes in elections, is silent. The drill requests this with the
 //! `stand-still` annotation (`StandStill`) on the `PrivacyDataStore`.
 //!
-//! PID 1 cannot be stopped from inside its container, so the agent simulates this by neither voting
-//! nor responding. Its peers observe the same as in a real outage. The manager's loop keeps
+//! PID 1 cannot be stopped from inside its container, so the agent simulates the hang by neither
+//! voting nor responding. Its peers observe the same as in a real outage. The manager's loop keeps
 //! running, leaves PostgreSQL alone, and reports the reason.
 //!
 //! The freeze ends when the request expires, when the annotation is removed, or when the manager
 //! stops. If the agent hangs, a separate watchdog process kills PostgreSQL. An expired request
-//! never starts a freeze, and PostgreSQL never resumes after its lease (a primary's time limit for
-//! serving) has expired (see [`decision`]).
+//! never starts a freeze.
+//!
+//! [`decision`] chooses whether to suspend, resume or kill PostgreSQL. It never resumes PostgreSQL
+//! after the lease has expired. The lease is a primary's time limit for serving.
 
 mod decision;
 

@@ -1,5 +1,5 @@
-//! Tracks, for the failover agent, whether this PostgreSQL instance may shut down. A primary may do
-//! so only after a switchover.
+//! Tracks, for the failover agent, whether this PostgreSQL instance may shut down. A serving
+//! primary must switch over first. Any other instance may shut down as soon as that is requested.
 
 #[derive(Default)]
 pub(super) struct ShutdownState {

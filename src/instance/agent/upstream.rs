@@ -18,10 +18,10 @@ use domicile_shared::clock::boottime_ms;
 pub(super) struct UpstreamState {
     /// The upstream that PostgreSQL is configured with.
     pub(super) upstream: Option<Upstream>,
-    /// The elected primary that this instance will follow once it is promoted.
+    /// The elected primary that this instance will follow after that primary's promotion.
     pub(super) expected: Option<ExpectedUpstream>,
-    /// The end of the local WAL when configuring the upstream failed. No WAL has been received
-    /// since.
+    /// The end of the local WAL, kept for a retry until the upstream has been configured. It stays
+    /// valid, because no WAL arrives without an upstream.
     wal_end: Option<LocalWalEnd>,
 }
 

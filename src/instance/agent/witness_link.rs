@@ -65,8 +65,10 @@ impl WitnessLink {
         self.client.next_event().await
     }
 
-    /// Requests a read if this instance is a primary that needs a witness and the read interval has
-    /// passed, or a standby that suspects its primary. A healthy standby never reads the witness.
+    /// Requests a read of the witness object in two cases:
+    /// - This instance is the `serving` primary, a witness is needed, and the read interval has
+    ///   passed.
+    /// - This instance is a standby that suspects that its primary is down.
     pub(super) fn read_when_due(&mut self, serving: bool, suspects_primary: bool) {
         let interval = match self.voter {
             Some(Some(_)) => READ_INTERVAL_WHEN_PRESENT,

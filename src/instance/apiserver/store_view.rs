@@ -84,8 +84,9 @@ pub struct Endpoints {
     pub term: i64,
 }
 
-/// Returns `new`, unless it is the same object as `old` with a lower term. Such a version is stale
-/// (from a restored API server or an outdated cache), and acting on it could create two primaries.
+/// Returns `new`, or `None` if it has the same UID as `old` but a lower term. Such a version is
+/// stale (from a restored API server or an outdated cache), and acting on it could create two
+/// primaries.
 #[must_use]
 pub fn accept_unless_stale(
     old: Option<&Arc<PrivacyDataStore>>,

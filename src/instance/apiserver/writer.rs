@@ -36,7 +36,8 @@ pub(super) const STATUS_DEBOUNCE: Duration = Duration::from_millis(1500);
 /// another client.
 const MAX_WATCH_LAG: Duration = Duration::from_secs(10);
 
-/// Waits for `MIN_WRITE_INTERVAL`, or until the read-write endpoints change.
+/// Waits for `MIN_WRITE_INTERVAL`, or until the desired read-write endpoints differ from `routed`,
+/// the ones last synced.
 async fn throttle(desired: &mut watch::Receiver<Option<StatusPatch>>, routed: Option<&Endpoints>) {
     let endpoints_changed = desired.wait_for(|w| {
         w.as_ref()

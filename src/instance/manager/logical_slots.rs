@@ -4,7 +4,7 @@
 //! PostgreSQL 17 and later copy logical slots with the failover option (*failover slots*) to
 //! standbys. That needs `hot_standby_feedback`, so it is enabled only while such slots exist.
 //! Standbys learn of them from the primary's entry in the status of the store (the
-//! `PrivacyDataStore`), which has counts only: users choose slot names.
+//! `PrivacyDataStore`), which holds only counts, because the slot names are user input.
 
 use std::collections::BTreeSet;
 

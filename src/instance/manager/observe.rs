@@ -65,7 +65,7 @@ impl Manager {
             self.disk.binaries = Some(found);
         }
         self.clear_finished_rebuild();
-        self.report_data_loss();
+        self.report_wiped_volume();
         self.collect_job();
         if self.parameters.finish_validation() {
             self.retry.failed_starts = 0;

@@ -165,7 +165,7 @@ impl Manager {
 
     /// Tells the agent that the volume no longer holds any data, which the agent cannot detect
     /// itself.
-    pub(super) fn report_data_loss(&mut self) {
+    pub(super) fn report_wiped_volume(&mut self) {
         // Report this only once there is a primary to clone from. Until then, a volume that is
         // mounted late or is restored keeps counting in elections. An empty volume votes without
         // data in any case.

@@ -1,11 +1,13 @@
 //! Computes what an instance manager reports to its local API server about the instances in other
-//! Kubernetes clusters. This applies to a store (one replicated PostgreSQL cluster) that spans
-//! several of them. The functions here are pure.
+//! Kubernetes clusters. This applies when one store spans several Kubernetes clusters. A store is a
+//! replicated PostgreSQL cluster. The functions here are pure.
 //!
-//! Each Kubernetes cluster has its own store object, Services and operator. They learn of a remote
-//! primary from the first ready local instance (the *reporter*). The failover configuration
-//! (primary, voters and quorum) is reported only once a majority has accepted it, because the
-//! operator deletes pods based on it.
+//! Each Kubernetes cluster has its own store object, Services and operator. One local instance, the
+//! *reporter*, writes the remote state for them. It is the lowest-numbered ready instance. A local
+//! primary always reports too.
+//!
+//! The failover configuration (primary, voters and quorum) is reported only once a majority has
+//! accepted it, because the operator deletes pods based on it.
 
 use std::collections::BTreeSet;
 
@@ -31,9 +33,9 @@ fn is_in_local_cluster(store: &str, me: &str, instance: &str) -> bool {
     names::cluster_of(store, instance) == names::cluster_of(store, me)
 }
 
-/// Returns the status that `me` must report, or `None` if the store has no remote clusters or
-/// another instance is the reporter. `serving` is whether `me` is the primary, which always
-/// reports. `primary_configuration` comes from the current primary's heartbeats.
+/// Returns the status that `me` must report, if it is the reporter or the `serving` primary.
+/// Returns `None` otherwise, and for a store without remote clusters. `primary_configuration` comes
+/// from the current primary's heartbeats.
 pub(super) fn build_remote_status(
     merged_store: &PrivacyDataStore,
     me: &str,

@@ -2,9 +2,12 @@
 //! different disk than before, for example after a restore from a snapshot.
 //!
 //! A restored instance has lost the election votes and commits that it made after the snapshot. If
-//! it voted under its old identity, it could elect a primary that lacks them. On a different disk
-//! it therefore becomes a new voter, whose data does not count until it has caught up with a
-//! primary. The check runs once per pod, and is skipped if the operator passes no disk ID.
+//! it voted under its old identity, it could elect a primary that lacks those commits. On a
+//! different disk it therefore becomes a new voter, whose data does not count until it has caught
+//! up with a primary.
+//!
+//! The check compares the disk ID that the operator passes with the one recorded on the volume. It
+//! resets the voter at most once per pod, and is skipped if the operator passes no disk ID.
 
 use tracing::{info, warn};
 

@@ -1,6 +1,6 @@
 //! Holds the status reports that instances in other Kubernetes clusters have sent, and merges them
 //! with the local `PrivacyDataStore`. Below, "cluster" means a Kubernetes cluster. A cluster's
-//! *number* is the hundreds digit of its instance numbers.
+//! *number* is the hundreds digit of its instance numbers: instance 201 is in cluster 2.
 //!
 //! This module does no I/O. A cluster that stops reporting keeps its instances, and a cluster can
 //! report only on its own instances.
@@ -16,8 +16,8 @@ use super::report::{ClusterReport, cluster_number, listed_clusters};
 use domicile_api::privacy_data_store::{Cluster, InstanceStatus};
 use domicile_api::{PrivacyDataStore, names};
 
-/// An instance that has not reported for this long no longer represents its cluster, if other
-/// instances there still report.
+/// The age at which a report is stale. A recent report from another instance of the same cluster is
+/// then preferred.
 pub(super) const REPORT_STALE_AFTER: Duration = Duration::from_secs(45);
 
 /// The clusters that block the bootstrap of a new store.
