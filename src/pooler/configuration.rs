@@ -72,8 +72,8 @@ impl PgBouncerVersion {
             .collect()
     }
 
-    /// Whether PgBouncer relies on prepared statements that `DISCARD ALL` would deallocate without
-    /// its knowledge.
+    /// Returns whether this version tracks prepared statements, but does not notice that `DISCARD
+    /// ALL` deallocates them.
     fn is_broken_by_discard_all(self) -> bool {
         (Self::PREPARED_STATEMENTS..Self::DISCARD_TRACKING).contains(&self)
     }
@@ -168,7 +168,7 @@ impl PoolSettings<'_> {
             address = listen.ip(),
             listen_port = listen.port(),
             reset_query = self.version.reset_query(),
-            ignored = list_suffix(self.ignored_parameters),
+            ignored = prefix_with_commas(self.ignored_parameters),
         );
         if self.version >= PgBouncerVersion::PREPARED_STATEMENTS {
             text.push_str("max_prepared_statements = 200\n");
@@ -176,7 +176,7 @@ impl PoolSettings<'_> {
         // Writing to a `String` cannot fail.
         if !self.tracked_parameters.is_empty() {
             // IntervalStyle is PgBouncer's default for this setting.
-            let tracked = list_suffix(self.tracked_parameters);
+            let tracked = prefix_with_commas(self.tracked_parameters);
             let _ = writeln!(text, "track_extra_parameters = IntervalStyle{tracked}");
         }
         if let Some(id) = self.peer_id {
@@ -189,7 +189,7 @@ impl PoolSettings<'_> {
     }
 }
 
-fn list_suffix(names: &[String]) -> String {
+fn prefix_with_commas(names: &[String]) -> String {
     names.iter().flat_map(|name| [",", name.as_str()]).collect()
 }
 

@@ -3,9 +3,10 @@
 //! It also drops the error of a failed session reset. In both cases, the proxy closes the
 //! connection instead.
 //!
-//! PgBouncer forwards anything that arrives with a response to that response's client. The client
-//! would then lose a connection that it could have kept, because its next statement would go to the
-//! new primary. A termination that is the response to a statement is always forwarded.
+//! If the fatal error arrived together with a response, PgBouncer would forward both to the client,
+//! which would lose its connection. Without the error, the client stays connected, and its next
+//! statement goes to the new primary. A termination that is the response to a statement is always
+//! forwarded.
 
 use crate::login::{has_field, is_transient_error};
 
