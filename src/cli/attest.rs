@@ -1,13 +1,16 @@
-//! `kubectl domicile attest STORE` shows or exports the residency attestations of a store (a
-//! replicated PostgreSQL cluster), and `kubectl domicile verify FILE` verifies an export offline.
-//! An attestation is a statement, signed by the operator, of where the store's data was observed
-//! and whether the residency policy permits those locations. A store's attestations are the entries
-//! of a hash chain.
+//! Two commands for residency attestations:
+//!
+//! - `kubectl domicile attest STORE` shows or exports the attestations of a store.
+//! - `kubectl domicile verify FILE` verifies an export offline.
+//!
+//! An attestation states where the data of a store (a replicated PostgreSQL cluster) was observed,
+//! and whether the residency policy permits those locations. The operator signs each attestation
+//! and appends it to the store's hash chain. The child module `json` builds the JSON output.
 //!
 //! `attest` reads only one ConfigMap, so it works while the operator is down and after the store is
-//! deleted. `verify` reads only local files, and also accepts the reports of failover drills (chaos
-//! tests) and the audit logs of privacy requests. Neither command presents an entry as valid unless
-//! it has passed verification.
+//! deleted. `verify` reads only local files. It also accepts the reports of failover drills (chaos
+//! tests) and the audit logs of privacy requests. Both commands verify an entry before they present
+//! it as valid.
 
 mod json;
 

@@ -3,9 +3,15 @@
 //! gateway (HTTPS API) of the named `RightsWorkflow`.
 //!
 //! The command parses the spreadsheet with `domicile-spreadsheet`, prints a preview, asks for
-//! confirmation, submits the requests, and writes a copy of the spreadsheet with the result of each
-//! row. It submits nothing while an ambiguity (such as a date that can be read day-first or
-//! month-first) is unresolved, and prints no row values in an unattended run.
+//! confirmation and submits the requests. It then writes the results file: a copy of the
+//! spreadsheet with the result of each row.
+//!
+//! The user must resolve every ambiguity before anything is submitted. An example is a date that
+//! can be read day-first or month-first. An unattended run prints no row values.
+//!
+//! - `preview`: the text output before and after the submission
+//! - `json`: the JSON output
+//! - `submission`: sends the requests in batches, with retries
 
 mod json;
 mod preview;

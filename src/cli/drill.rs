@@ -4,6 +4,11 @@
 //!
 //! The command asks for confirmation (or requires `--yes`), creates a `FailoverDrill` and watches
 //! it. The operator runs the drill and cleans up, even if this process exits.
+//!
+//! - `confirmation`: describes the impact, prompts the user and builds the `FailoverDrill`
+//! - `monitor`: watches the drill and handles Ctrl-C
+//! - `view`: formats the progress and the result
+//! - `screen`: writes the progress to a terminal or a pipe
 
 mod confirmation;
 mod monitor;

@@ -3,7 +3,14 @@
 //! the reports in a hash chain.
 //!
 //! The command reads only one ConfigMap, so it works while the operator is down and after the drill
-//! is deleted. It never presents a report as valid unless the report has passed verification.
+//! is deleted. It verifies a report before it presents the report as valid.
+//!
+//! - `model`: derives the headline, objectives and timeline from a signed report
+//! - `text`, `html`: render the model
+//! - `time_series`: charts commit throughput and latency
+//! - `wording`: the sentences and labels of new reports
+//! - `legacy_text`: the frozen wording of the first HTML layout, needed to verify old pages
+//! - `verification`: checks an exported file for `kubectl domicile verify`
 
 mod html;
 mod legacy_text;

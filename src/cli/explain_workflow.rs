@@ -1,7 +1,8 @@
-//! `kubectl domicile explain workflow NAME`: shows whether a `RightsWorkflow` has enough workers
-//! (the pods that execute privacy requests) to meet the statutory deadlines, and recommends
-//! actions. A pool is the workers of one region, and the ledger is the database of privacy
-//! requests.
+//! `kubectl domicile explain workflow NAME`: shows whether a `RightsWorkflow` has enough workers to
+//! meet the legal deadlines, and recommends actions.
+//!
+//! Workers are the pods that execute privacy requests. A pool is the workers of one region. The
+//! ledger is the database of privacy requests.
 //!
 //! The command reads the workflow and its worker Deployments. If the user may not list Deployments,
 //! only the replica counts are missing.

@@ -3,8 +3,8 @@
 //! console.
 //!
 //! Both are reachable only inside the cluster, so the connection runs through `kubectl
-//! port-forward`. The token is bound to their audience and expires after ten minutes. It is never
-//! printed or written to disk.
+//! port-forward`. The ServiceAccount token has the audience `domicile` and expires after ten
+//! minutes. The token is never printed or written to disk.
 
 use std::process::Stdio;
 use std::time::Duration;

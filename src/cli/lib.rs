@@ -1,6 +1,22 @@
 //! The subcommands of the `kubectl domicile` plugin, which the `domicile` binary also offers.
 //!
 //! [`Command`] lists the subcommands. Each has a module with its arguments and its implementation.
+//! The other modules support them:
+//!
+//! - `cluster`: connects to the Kubernetes cluster
+//! - `lookup`: fetches the resource that a command names
+//! - `annotations`: requests an action by annotating a resource
+//! - `watch`: waits until a resource meets a condition
+//! - `availability`: checks for a serving primary
+//! - `pod_proxy`: queries a pod's HTTP port through the API server
+//! - `gateway_session`: connects to the HTTPS API for privacy requests
+//! - `postgres_query`: runs one SQL query in a PostgreSQL pod
+//! - `topology`: loads the inputs of `explain policy` and `explain region`
+//! - `audit_log`: verifies an exported audit log for `verify`
+//! - `sql_redaction`: removes literals and comments from SQL text
+//! - `output`, `text_table`, `terminal_text`, `durations`, `errors`: format what commands print
+//! - `process`: sets up the runtime, signal handling and exit status
+//!
 //! This crate must not depend on the server crates that run only on Linux.
 //!
 //! Commands read their inputs first and render them with pure functions, so that the output can be

@@ -1,6 +1,6 @@
-//! `kubectl domicile accept-lost-keys WORKFLOW`: lets a workflow (a `RightsWorkflow`, which
-//! processes privacy requests) continue after the keys that encrypt its stored requests are
-//! permanently lost.
+//! `kubectl domicile accept-lost-keys WORKFLOW`: lets a workflow continue after its encryption keys
+//! are permanently lost. A workflow is a `RightsWorkflow`, which processes privacy requests and
+//! stores them encrypted.
 //!
 //! The command shows what would be lost. With `--yes`, it also sets an annotation that accepts this
 //! one key loss, and waits. The operator then generates new keys, and the workflow's worker pods

@@ -1,6 +1,6 @@
-//! Runs a single query as the PostgreSQL superuser for a CLI command such as `blocked` or `slow`,
-//! using `kubectl exec` and psql in the pod of one instance of a store (a replicated PostgreSQL
-//! cluster).
+//! Runs one query as the PostgreSQL superuser, for commands such as `blocked` and `slow`. The query
+//! runs through `kubectl exec` and psql, in the pod of one instance of a store. A store is a
+//! replicated PostgreSQL cluster.
 //!
 //! The search path is restricted to `pg_catalog`, because an application could define a malicious
 //! function in another schema. Every query has a timeout and is excluded from `pg_stat_statements`.

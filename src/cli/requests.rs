@@ -4,9 +4,19 @@
 //! that was verified.
 //!
 //! Counts come from a gateway (the workflow's HTTPS API) through the API server's pod proxy. If the
-//! user may not use the proxy, they come from the workflow's status, which can be 30 seconds old.
-//! Single requests, exports (the data that answers an access request) and the audit log are read
-//! from the gateway's API as a ServiceAccount. The output never shows a data subject's identifiers.
+//! user may not use the proxy, the counts come from the workflow's status, which can be 30 seconds
+//! old.
+//!
+//! The command authenticates to the gateway as a ServiceAccount to read one request, the audit log
+//! or an export. An export is the data that answers an access request. The output never shows a
+//! data subject's identifiers.
+//!
+//! - `workflow_list`: renders the table of all workflows
+//! - `workflow_details`: renders the request counts of one workflow
+//! - `request_details`: renders one request
+//! - `evidence`: renders the evidence from one target
+//! - `json`: builds the JSON output
+//! - `download`: saves an export or the audit log to a file
 
 mod download;
 mod evidence;

@@ -1,6 +1,8 @@
-//! Loads the Kubernetes objects that `kubectl domicile explain policy` and `explain region` need,
-//! and finds the stores, workflows and pods in a location that a `ResidencyPolicy` does not permit.
-//! A store is a PostgreSQL cluster, and a workflow processes privacy requests.
+//! The inputs and the violation checks of `kubectl domicile explain policy` and `explain region`.
+//!
+//! `TopologySnapshot` loads the Kubernetes objects. It then finds the stores, workflows and pods in
+//! a location that a `ResidencyPolicy` does not permit. A store is a PostgreSQL cluster, and a
+//! workflow processes privacy requests.
 //!
 //! A namespace can name a policy in its residency label. That policy "limits" the namespace: no
 //! other policy can permit more there.
@@ -43,8 +45,8 @@ pub struct TopologySnapshot {
     pub workflows: Option<Vec<RightsWorkflow>>,
     /// For each namespace with the residency label, the name of the policy that limits it.
     pub namespace_policies: Option<BTreeMap<String, String>>,
-    /// The pods in the limited namespaces selected by [`Self::load`]. `None` if any of them could
-    /// not be listed.
+    /// The scheduled pods in the namespaces that [`Self::load`] selected. `None` if the user may
+    /// not list namespaces, or may not list pods in one of the selected ones.
     pub pods: Option<Vec<ScheduledPod>>,
 }
 

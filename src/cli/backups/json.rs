@@ -85,8 +85,8 @@ pub(super) fn details(store: &PrivacyDataStore) -> Value {
     })
 }
 
-/// Returns whether the store is backed up (`None` until the operator reports it), and the
-/// condition's message if it is not.
+/// Returns (whether the store is backed up, why it is not). The first is `None` until the operator
+/// reports it. The second is the message of the status condition.
 fn backup_state(store: &PrivacyDataStore) -> (Option<bool>, Option<&str>) {
     if store.spec.backup.is_none() {
         return (Some(false), None);

@@ -1,12 +1,18 @@
-//! Derives the contents of the report of a failover drill (a chaos test of one PostgreSQL cluster)
-//! for the text and HTML renderers: headline, objectives, failover timeline and run details.
+//! Derives what a drill report shows: headline, objectives, failover timeline and run details. The
+//! text and HTML renderers both use this model. A failover drill is a chaos test of one PostgreSQL
+//! cluster.
 //!
 //! Everything is derived from the record of the run that the operator signed. An objective that the
 //! drill did not check is reported as not measured, never as met.
 //!
-//! In the record, `broken` names the primary into which the fault was injected, `gap_millis` is the
-//! write downtime, `doubled` counts duplicates, `copies` lists the instances, `spike` is the burst
-//! of synthetic erasure requests, and `left` counts data subjects that were not erased.
+//! The record's field names mean:
+//!
+//! - `broken`: the primary into which the fault was injected
+//! - `gap_millis`: the write downtime
+//! - `doubled`: the number of duplicates
+//! - `copies`: the instances
+//! - `spike`: the burst of synthetic erasure requests
+//! - `left`: the number of data subjects that were not erased
 
 use jiff::SignedDuration;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;

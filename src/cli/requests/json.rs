@@ -1,7 +1,8 @@
 //! Builds the JSON output of `kubectl domicile requests`, which shows the privacy requests of a
-//! `RightsWorkflow`. A target is a system that holds personal data, a step is the work for one
-//! request at one target, and an omission is data in a target that the configured erasure rules do
-//! not cover.
+//! `RightsWorkflow`.
+//!
+//! A target is a system that holds personal data. A step is the work for one request at one target.
+//! An omission is data in a target that the configured erasure rules do not cover.
 //!
 //! Fields are listed explicitly, so that a field added to the gateway's API (the HTTPS API for
 //! privacy requests) does not appear here unreviewed.
@@ -77,9 +78,12 @@ fn counts_json(counts: &RequestCounts) -> Value {
     })
 }
 
-/// Returns the step counts of one target. `settling` steps await a second verification of their
-/// erasure, `escalated` steps are failing close to their deadline, `retired` means that the target
-/// was removed from the workflow, and `heldUp` is an error that blocks all of its steps.
+/// Returns the step counts of one target. Some keys need explanation:
+///
+/// - `settling`: steps that await a second verification of their erasure
+/// - `escalated`: steps that are failing close to their deadline
+/// - `retired`: whether the target was removed from the workflow
+/// - `heldUp`: an error that blocks all steps at the target
 fn target_json(target: &TargetCounts) -> Value {
     json!({
         "target": target.target,

@@ -167,9 +167,10 @@ fn target_problems(
     )]
 }
 
-/// Returns the curl command that retires a target, so that requests stop waiting for it. Users
-/// paste it into a shell, so it is `None` unless the name contains only characters that are valid
-/// in a target name.
+/// Returns the curl command that retires a target, so that requests stop waiting for it.
+///
+/// Returns `None` if `target` has a character that is invalid in a target name, because users paste
+/// the command into a shell.
 fn retire_command(target: &str, snapshot: &RequestsSnapshot) -> Option<String> {
     let is_safe = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-';
     let service = names::rights::gateway_service(&snapshot.workflow.name_any());
