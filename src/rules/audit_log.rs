@@ -1,14 +1,16 @@
-//! Signed checkpoints that make an audit log tamper-evident. Each workflow (a `RightsWorkflow`,
-//! which processes privacy requests) keeps a hash-chained log of user actions in its ledger (its
-//! PostgreSQL database of requests).
+//! Signed checkpoints that make an audit log tamper-evident.
+//!
+//! The audit log is a hash chain of user actions on privacy requests. Each workflow
+//! (`RightsWorkflow`) keeps one in its ledger, the database of privacy requests.
 //!
 //! - [`export`]: the file format that auditors receive
 //! - [`verify`]: offline verification of such a file
 //!
-//! The operator signs the number and hash of the newest entry, which covers all earlier entries
-//! through the hash chain. It never sees the text of an entry. Checkpoints use the same key and
-//! DSSE (Dead Simple Signing Envelope) format as attestations, the signed statements of where data
-//! is located.
+//! A checkpoint is the operator's signature over the number and hash of the newest entry. It covers
+//! all earlier entries through the hash chain. The operator never sees the text of an entry.
+//!
+//! Checkpoints use the same key and DSSE (Dead Simple Signing Envelope) format as attestations, the
+//! signed statements of where data is located.
 
 pub mod export;
 pub mod verify;
@@ -88,7 +90,8 @@ pub struct AuditLogHead {
     /// The newest entry. `None` if the log is empty.
     #[serde(default)]
     pub newest: Option<EntryPosition>,
-    /// The entry that has the number of the last checkpoint, if it exists.
+    /// The ledger's current entry at the number that the last checkpoint signed. `None` if there is
+    /// no such entry.
     #[serde(default)]
     pub signed: Option<SignedEntry>,
 }

@@ -2,7 +2,7 @@
 //! replicated PostgreSQL cluster) and measure downtime and data loss. A run is one execution of a
 //! drill. The operator's drill controller calls these functions and acts on the results.
 //!
-//! In the order of a run:
+//! The main functions, in the order of a run:
 //!
 //! - [`next_due`]: when the next run is due
 //! - [`start_blockers`]: what prevents the run from starting, and [`end_after_start_timeout`] if it
@@ -13,6 +13,9 @@
 //! - [`is_failover_complete`]: whether the store has recovered
 //! - [`verdict()`]: the result
 //! - [`reports`]: the signed chain of reports
+//!
+//! Two modules support these functions. `store_status` reads facts from the status of a store and
+//! its workflows. `erasure_load` evaluates the synthetic erasure requests that a drill can submit.
 //!
 //! Unknown state is never treated as healthy.
 

@@ -1,11 +1,14 @@
 //! Data residency: where nodes are located, and where a `ResidencyPolicy` permits personal data. A
 //! Region is the custom resource that defines a named location by the nodes that belong to it.
 //!
-//! [`node_location`] resolves a node's Region, and [`permissions`] resolves the regions that a
-//! policy permits for each kind of data (such as primary, standby or backup). These are applied to
-//! pod-to-node bindings ([`binding`]), StorageClasses ([`storage_class`]), and existing pods and
-//! volumes ([`violations`], [`policy_report`]). [`attestation`] records the result in signed
-//! statements for auditors.
+//! - [`node_location`]: which Region a node is in
+//! - [`permissions`]: the regions that a policy permits for each kind of data, such as primary,
+//!   standby or backup
+//! - [`binding`]: whether a pod may be scheduled onto a node
+//! - [`storage_class`]: whether a StorageClass could provision a volume in a forbidden region
+//! - [`violations`]: whether a running pod or existing volume is in a forbidden region
+//! - [`policy_report`]: messages about the stores and workflows that violate a policy
+//! - [`attestation`]: signed statements for auditors of where data was observed
 //!
 //! A node whose location is uncertain is in no Region, and data is never permitted on such a node.
 

@@ -23,6 +23,16 @@
 //! - After a failover, a pool grows gradually. It never grows beyond the connection capacity of the
 //!   ledger's server.
 //!
+//! # Modules
+//! - `backlog`, `pool_state`: the inputs
+//! - `sample_filter`: rejects implausible backlog samples
+//! - `estimates`: running estimates of starting workers, arrival load and step duration
+//! - `startup_time`: how long a new worker takes to become ready
+//! - `workers_needed`: the number of workers that one target needs
+//! - `workers_by_region`: distributes those workers over regions
+//! - `autoscaler`: combines these parts and decides the size of each pool
+//! - `reason`: the reasons that a decision reports
+//!
 //! `make bench-scaling` runs the algorithm on thousands of simulated days.
 
 mod autoscaler;

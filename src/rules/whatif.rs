@@ -5,9 +5,12 @@
 //! A primary needs a majority of the voters: the instances, plus an optional witness that holds no
 //! data.
 //!
-//! The prediction uses the failover protocol's own quorum arithmetic ([`Configuration`],
-//! [`domicile_failover::SyncQuorum`]). It promises nothing that an election could deny: only
-//! currently healthy instances count, and all possible winners are listed.
+//! The prediction uses the failover protocol's own quorum arithmetic. A [`Configuration`] names the
+//! primary, the voters and the synchronous standbys. [`domicile_failover::SyncQuorum`] determines
+//! which standbys a commit waits for.
+//!
+//! The prediction is conservative: only currently healthy instances count, and every possible
+//! winner of the election is listed.
 
 use std::collections::BTreeSet;
 

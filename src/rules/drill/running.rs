@@ -1,5 +1,5 @@
-//! Decides whether a running failover drill (a chaos test of one store, that is, one replicated
-//! PostgreSQL cluster) must be aborted, and whether its failover is complete.
+//! Decides whether a running failover drill must be aborted, and whether its failover is complete.
+//! A drill is a chaos test of a store: one replicated PostgreSQL cluster.
 //!
 //! The client is the drill's load generator: a pod that commits at a fixed rate and reports its
 //! `Progress` to the operator.
@@ -100,8 +100,11 @@ fn measurement_failure(run: &RunSnapshot<'_>) -> Option<String> {
     })
 }
 
-/// Ends the run, regardless of its findings, if the store is being deleted, has data in a region
-/// that its residency policy forbids, or serves privacy requests that will miss their deadline.
+/// Ends the run in any of these cases, whatever it has measured:
+///
+/// - The store is being deleted.
+/// - The store has data in a region that its residency policy forbids.
+/// - Privacy requests that depend on the store are projected to miss their deadline.
 fn check_safety_limits(run: &RunSnapshot<'_>) -> Option<RunEnd> {
     let store = run.store;
     if store.metadata.deletion_timestamp.is_some() {

@@ -1,9 +1,13 @@
-//! Decides which nodes a pod may be bound to (scheduled onto) in a namespace that is labeled with a
-//! `ResidencyPolicy`, the resource that lists the regions in which personal data is permitted.
+//! Decides which nodes a pod may be bound to (scheduled onto), in a namespace that is labeled with
+//! a `ResidencyPolicy`. A ResidencyPolicy lists the regions in which personal data is permitted.
 //!
-//! The API server enforces this with the `domicile-binding` admission policy. This module computes
-//! the data that the ResidencyPolicy's status publishes for it. It also mirrors the admission
-//! policy's decision, and a test checks that the messages are identical.
+//! The API server enforces the decision with the `domicile-binding` admission policy. This module
+//! has two parts:
+//!
+//! - `admission_data` computes the part of the ResidencyPolicy's status that the admission policy
+//!   reads.
+//! - `check_binding` makes the same decision as the admission policy. A test checks that their
+//!   messages are identical.
 //!
 //! At binding time, the API server shows admission the Binding but not the pod. Any pod of the
 //! namespace is therefore admitted wherever the policy permits any kind of pod. Per-instance

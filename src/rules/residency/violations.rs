@@ -84,11 +84,14 @@ pub fn matching_nodes<'a>(
     Some(matching)
 }
 
-/// Returns whether a node still matches the affinity with which a pod was scheduled onto it. If it
-/// does, a violation was caused by a change of the policy or a Region rather than of the node.
+/// Returns whether `node` still matches the node affinity of a pod that was scheduled onto it.
 ///
-/// The verified region label is ignored, because the operator derives it from the Regions. If the
-/// affinity requires only that label, the Region is defined by provider ID, which never changes.
+/// This identifies the cause of a violation. If the node still matches, the policy or a Region has
+/// changed, and not the node.
+///
+/// The verified region label is ignored, because the operator derives that label from the Regions.
+/// An affinity that requires only that label therefore always matches. This is correct: its Region
+/// is defined by provider ID, and a node's provider ID never changes.
 #[must_use]
 pub fn still_matches_affinity(node: &NodeFacts, pod_affinity: &NodeAffinityTerms) -> bool {
     pod_affinity.iter().any(|term| {

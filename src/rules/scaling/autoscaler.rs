@@ -1,6 +1,8 @@
-//! Decides the desired number of workers (the pods that execute privacy requests) in each region's
-//! pool. The input is a sample of the backlog in the ledger (the database of requests): the open
-//! steps, where a step is the work for one request at one target system.
+//! Decides how many workers each region's pool should have, from a sample of the backlog.
+//!
+//! Workers are the pods that execute privacy requests. A step is the work for one request at one
+//! target system. The backlog is the open steps in the ledger, the database of privacy requests. A
+//! region's need is the number of workers that the backlog requires there.
 //!
 //! The autoscaler keeps state between decisions: how many workers were needed recently, and the
 //! time of the ledger's last failover.

@@ -1,9 +1,11 @@
-//! Protects the worker autoscaler from implausible input. It rejects a backlog sample (one poll of
-//! the open work in the ledger, the database of privacy requests) that contradicts the last
-//! accepted sample, for example because it is stale or comes from a former primary.
+//! Protects the worker autoscaler from implausible backlog samples. A sample is one poll of the
+//! open work in the ledger, the database of privacy requests.
 //!
-//! Rejected samples are accepted after all if they agree with each other for five minutes, because
-//! the ledger itself must then have changed.
+//! The filter rejects a sample that contradicts the last accepted one, for example because it is
+//! stale or comes from a former primary.
+//!
+//! If such samples agree with each other for five minutes, the ledger itself must have changed. The
+//! filter then accepts the latest one. A sample that contradicts itself is always rejected.
 
 use crate::scaling::backlog::{BacklogError, BacklogSample};
 

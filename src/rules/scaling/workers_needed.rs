@@ -125,9 +125,10 @@ impl WorkerCapacity {
     }
 }
 
-/// Returns the seconds within which to finish work that is due in `time_left` seconds. If the
-/// deadline can no longer be met, returns the time that makes a new worker worth its
-/// `worker_overhead`.
+/// Returns the seconds within which to finish work that is due in `time_left` seconds.
+///
+/// If a new worker could not be ready before the deadline, returns `PAYOFF_FACTOR` times
+/// `worker_overhead`. A worker must be busy for that long to be worth starting.
 fn time_budget(
     time_left: f64,
     duration: StepDuration,

@@ -143,8 +143,9 @@ struct Evaluator<'a>(&'a StoreEvidence<'a>);
 impl Evaluator<'_> {
     /// Evaluates a copy as the primary or as a standby, according to its current role.
     ///
-    /// In a store that was scaled down to one instance, a leftover copy may be the former primary.
-    /// If it is `Outside` as a standby but not as a primary, the finding for a primary is returned.
+    /// One exception applies to a store that was scaled down to one instance, where a leftover copy
+    /// may be the former primary. A copy that would be `Outside` as a standby is evaluated again as
+    /// a primary. That second finding is used if it is `Within` or `Unknown`.
     fn evaluate_copy(
         &self,
         name: &str,
@@ -573,9 +574,10 @@ impl Evaluator<'_> {
     }
 }
 
-/// Builds the finding for a channel, which inherits the verdict of its destination copy. A
-/// destination without a finding in `copies` is `Unknown` if `is_own_instance` (it is one of the
-/// store's instances), and `Outside` otherwise.
+/// Builds the finding for a channel, which inherits the verdict of its destination copy.
+///
+/// If `copies` has no finding for the destination, `is_own_instance` decides. The verdict is
+/// `Unknown` for one of the store's instances, and `Outside` for any other destination.
 fn channel_finding(
     kind: AttestedKind,
     name: String,
