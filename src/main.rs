@@ -1,9 +1,12 @@
 //! The `domicile` binary: the subcommands of the kubectl plugin, and the server processes that pods
 //! run, such as the operator.
 //!
-//! Two processes are dispatched specially: the watchdog, which stops PostgreSQL if the process that
-//! manages it hangs, and the desk (the web console), whose server shares the name `desk` with a
-//! subcommand for users.
+//! `server_command` defines and runs the server processes. Two of them are dispatched specially:
+//!
+//! - The watchdog. It stops PostgreSQL if the instance manager, the process that runs PostgreSQL in
+//!   each pod, hangs.
+//! - The server of the desk (the web console). It shares the name `desk` with a subcommand for
+//!   users.
 
 mod server_command;
 
