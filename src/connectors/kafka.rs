@@ -1,13 +1,24 @@
-//! The Kafka connector, with which a worker erases and exports the records whose keys contain a
-//! data subject's identifiers. The target (the configured cluster) has one rule per topic: a
-//! template for the record keys, or "erased by retention".
+//! The Kafka connector, which erases and exports the records whose keys contain a data subject's
+//! identifiers. The target (the configured cluster) has one rule per topic. A rule either gives a
+//! template for the record keys, or leaves the records to expire by retention.
 //!
 //! On a compacted topic, the connector writes a tombstone to every partition that has the data
-//! subject's records, and the log cleaner removes the records later. A successful probe (the read
-//! that verifies an erasure) therefore always reports until when residue (erased records that are
-//! still on disk) remains, which follows from the topic's configuration. Nothing is written to a
-//! topic that is erased by retention. All of a target's topics are validated before the first
-//! write.
+//! subject's records. The log cleaner removes those records later, and until then they are residue:
+//! erased data that is still on disk. A successful probe (the read that verifies an erasure)
+//! therefore always reports when the residue will be gone, based on the topic's configuration.
+//!
+//! Nothing is written to a topic that is erased by retention. All of a target's topics are
+//! validated before the first write.
+//!
+//! - `erase`: writes tombstones and verifies the result
+//! - `export`: exports a data subject's records
+//! - `checks`: finds problems in the topics' settings and the user's ACLs
+//! - `topic_rule`: builds a data subject's record keys
+//! - `topic_config`: derives how long erased records stay on disk
+//! - `reader`: scans a topic for keys
+//! - `client`: reads metadata and routes requests to partition leaders
+//! - `connection`: connects and authenticates to one broker
+//! - `error`: classifies Kafka's error codes
 
 mod checks;
 mod client;

@@ -9,13 +9,12 @@
 //! - `shared_documents` and `collateral_loss`: checks for rules that would erase other data
 //!   subjects' data from document databases
 //! - `withholding`: a wrapper for every connector that keeps configured fields out of exports
-//! - `alternatives`: a wrapper that records the identifiers that a request lacked
+//! - `unsearched_identifiers`: a wrapper that records the identifiers that a request lacked
 //! - `legacy_text`: the exact wording of warnings that users accepted in earlier releases
 //!
 //! See docs/dev/worker.md for how to add a connector. Every connector must pass the suite in
 //! tests/rights/connectors.
 
-mod alternatives;
 mod collateral_loss;
 mod kafka;
 mod legacy_text;
@@ -27,6 +26,7 @@ mod redis;
 mod s3;
 mod shared_documents;
 mod templates;
+mod unsearched_identifiers;
 mod webhook;
 mod withholding;
 
@@ -118,5 +118,5 @@ pub fn build_connector(
         )?),
     };
     let connector = Box::new(withholding::WithholdingConnector::new(connector, target));
-    Ok(alternatives::report_unsearched(connector, target))
+    Ok(unsearched_identifiers::report_unsearched(connector, target))
 }

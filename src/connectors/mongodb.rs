@@ -6,6 +6,20 @@
 //! A successful probe (the read that verifies an erasure) therefore always reports until when this
 //! residue remains. All of a target's collections are validated before the first write. Each
 //! operation returns evidence: a JSON record of what it did, which is stored with the request.
+//!
+//! - `erase`: runs the write commands
+//! - `count`: counts matching documents before and after an erasure
+//! - `export`: exports matching documents
+//! - `json`: converts BSON documents for an export
+//! - `queries`: builds filters and write statements from a rule
+//! - `array_elements`: builds them for arrays that several data subjects share
+//! - `values`: converts identifiers to BSON values
+//! - `validation`: rejects invalid rules without connecting
+//! - `collections`: rejects missing or unusable collections, such as views
+//! - `checks`: tests the rules against the live database
+//! - `sampling`: samples documents to find rules that would erase other data subjects' data
+//! - `client`: connects and discovers the topology
+//! - `error`: classifies MongoDB's errors
 
 mod array_elements;
 mod checks;

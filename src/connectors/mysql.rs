@@ -1,13 +1,28 @@
-//! The connector for MySQL and MariaDB, with which a worker erases and exports a data subject's
-//! rows. Each rule of the target (the configured server) selects the rows of one table. An erasure
-//! covers all tables in one transaction.
-//!
-//! Erasures and probes (the reads that verify an erasure) use separate cached connections.
-//! [`catalog`] reads the table definitions, [`rules`] resolves the workflow's rules against them,
-//! [`row_query`] finds candidate rows, and [`columns`] decides which of them match.
+//! The connector for MySQL and MariaDB, which erases and exports a data subject's rows. Each rule
+//! of the target (the configured server) selects the rows of one table. An erasure covers all
+//! tables in one transaction.
 //!
 //! MySQL compares leniently (`Ada` equals `ada`), so the connector itself decides whether two
-//! values are equal. A connection in an uncertain state is never reused.
+//! values are equal. Erasures and probes (the reads that verify an erasure) use separate cached
+//! connections. A connection in an uncertain state is never reused.
+//!
+//! - `erase`: locks the matching rows, and deletes or clears them
+//! - `probe`: verifies an erasure
+//! - `export`: streams the matching rows into an export
+//! - `checks`: tests the rules against the live server
+//! - [`catalog`]: parses the table definitions
+//! - [`rules`]: resolves the rules against those definitions
+//! - `related_tables`: reads the tables that foreign keys link to the rules' tables
+//! - [`row_query`]: finds candidate rows
+//! - [`columns`]: compares column values with identifiers, to decide which candidates match
+//! - `cleared_column`: builds the SQL that erases one column of a row
+//! - `shared_rows`: keeps the parent rows that other data subjects also reference
+//! - `table_columns`: lists column names for the filter that withholds values from exports
+//! - `binlog`: estimates how long binary logs retain deleted rows
+//! - `connection`: runs statements with fixed session settings and timeouts
+//! - `url`: parses the connection URL
+//! - `error`: classifies MySQL's errors
+//! - `legacy_text`: keeps the wording of warnings that users accepted in earlier releases
 
 mod binlog;
 mod catalog;

@@ -8,6 +8,14 @@
 //!
 //! A probe is the read that verifies an erasure. Evidence is the JSON record of an operation, which
 //! is stored with the request.
+//!
+//! - `subjects`: expands the templates into one data subject's filters
+//! - `jetstream`: reads, deletes and purges messages through the JetStream API
+//! - `stream`: derives from a stream's state how to erase, and where erased messages may remain
+//! - `export`: exports a data subject's messages
+//! - `checks`: finds problems in permissions, stream settings and related streams
+//! - `connection`: connects and sends API requests
+//! - `url`: parses the server URL
 
 mod checks;
 mod connection;

@@ -6,6 +6,19 @@
 //! every shard after a refresh. Deleted documents remain in segment files until a merge, so a
 //! successful probe always reports until when this residue remains. Nothing is deleted before the
 //! indices of all rules have been validated.
+//!
+//! - `erase`: deletes documents, or removes elements from them
+//! - `export`: exports matching documents
+//! - `queries`: builds the query for one data subject
+//! - `array_elements`: selects a data subject's elements in a shared array
+//! - `indices`: resolves a rule's index pattern and reads the index settings
+//! - `mappings`: determines whether a field supports exact matching
+//! - `validation`: rejects invalid rules without connecting
+//! - `checks`: tests the rules against the live cluster
+//! - `coverage`: finds data that a rule would miss or wrongly erase
+//! - `client`: sends requests to the REST API
+//! - `responses`: parses responses and rejects incomplete ones
+//! - `error`: classifies error responses
 
 mod array_elements;
 mod checks;

@@ -9,6 +9,15 @@
 //!
 //! The connector talks only to the primary, and never requests a rewrite of the append-only file.
 //! It requests a snapshot (`BGSAVE`) only when the server's own snapshot is overdue.
+//!
+//! - `keyspace`: finds, deletes and counts keys
+//! - `residue_state`: determines whether erased keys remain in files or replicas
+//! - `server_info`: parses `INFO`
+//! - `export`: exports a data subject's keys
+//! - `values`: reads hashes, lists, sets and streams page by page for an export
+//! - `checks`: finds problems in permissions, persistence and replication
+//! - `connection`: opens and reuses connections
+//! - `error`: classifies Redis's errors
 
 mod checks;
 mod connection;

@@ -7,6 +7,18 @@
 //!
 //! A probe is the listing that verifies an erasure. Evidence is the JSON record of an operation,
 //! which is stored with the request.
+//!
+//! - `erase`: deletes versions and aborts uploads
+//! - `probe`: lists what remains after an erasure
+//! - `probe_result`: derives how long erased data may remain
+//! - `export`: exports object contents
+//! - `key_templates`: expands the templates for one data subject
+//! - `listing`: lists the versions and uploads of a batch
+//! - `object_lock`: reads retention periods and legal holds
+//! - `replication`: reads whether individual versions were replicated
+//! - `bucket_config`: reads the bucket's replication and lifecycle rules
+//! - `checks`: finds problems in permissions and bucket settings
+//! - `connection`: builds the client from the mounted credentials
 
 mod bucket_config;
 mod checks;

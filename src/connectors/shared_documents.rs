@@ -1,10 +1,13 @@
-//! Detects MongoDB and OpenSearch erasure rules (the fields that select a data subject's documents)
-//! that would also erase other data subjects' data. Both connectors call it from their
-//! configuration checks.
+//! Detects MongoDB and OpenSearch erasure rules that would also erase other data subjects' data.
+//! Both connectors use this module in their configuration checks.
 //!
-//! This happens when a document holds several data subjects, such as the members of a household, or
-//! when a field holds the IDs of several entity types. Findings (the reported problems) contain
-//! only field names, never values.
+//! A rule names the fields that select a data subject's documents. It erases too much in two cases:
+//!
+//! - Shared array: a document holds several data subjects, such as the members of a household.
+//! - Polymorphic ID: a field holds the IDs of several entity types, such as customers and
+//!   suppliers.
+//!
+//! Findings (the reported problems) contain only field names, never values.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -6,6 +6,12 @@
 //! of their characters is a wildcard, and an identifier that could match another data subject's
 //! keys is rejected. A literal brace is doubled: `{{cart:{customerId}}}`. Errors and `Debug` output
 //! never contain an expanded key.
+//!
+//! - `Template` is a parsed template, and `KeyPattern` is its expansion for one data subject.
+//! - `IdentifierGuard` rejects the identifiers that could match another data subject's keys.
+//! - `PatternIndex` finds the data subjects that own a key.
+//! - The child module `overmatch` warns about templates that are too broad even with a valid
+//!   identifier.
 
 mod overmatch;
 

@@ -8,6 +8,11 @@
 //!
 //! A message carries only the identifiers (such as an email address) that the target lists in
 //! `identifiers`. They are never put in a URL.
+//!
+//! - `message`: builds and signs messages
+//! - `client`: sends them and classifies the HTTP status
+//! - `responses`: validates the responses to erasures and probes
+//! - `export`: forwards the response to an export request
 
 mod client;
 mod export;

@@ -2,6 +2,8 @@
 //!
 //! With TLS, the broker's certificate is verified before any password is sent. A connection is not
 //! reused after a request whose response was not read completely.
+//!
+//! The child module `sasl` authenticates the connection.
 
 pub mod sasl;
 

@@ -2,10 +2,12 @@
 //! that several people share, such as the members of a chat. An erasure rule requests this by
 //! naming the array in `takeOut`.
 //!
+//! Documents can differ in where they have arrays. In the path `chat.members`, both `chat` and
+//! `members` can hold an array or a single value, which counts as an array of one. Each such
+//! combination is a shape, and needs its own update statement.
+//!
 //! The server applies each update to the current version of the document, so elements that are
-//! added concurrently are preserved. Each segment of the array's path, including the last, may or
-//! may not hold an array, and a single value is treated as an array of one. Each such shape needs
-//! its own statement.
+//! added concurrently are preserved.
 
 use std::collections::BTreeMap;
 

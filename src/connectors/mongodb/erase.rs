@@ -1,9 +1,10 @@
 //! Erases data subjects from one MongoDB collection. Runs the write commands that delete documents,
 //! clear fields or remove array elements, as the collection's erasure rule specifies.
 //!
-//! One statement covers a whole batch of data subjects. If a document makes it fail, the batch is
-//! retried with separate statements per data subject, so that one cannot block the others. A write
-//! succeeds only after a majority of the replica set has acknowledged it.
+//! One statement covers a whole batch of data subjects. If that statement fails on a document, the
+//! batch is retried with separate statements per data subject. One data subject's document thus
+//! cannot block the erasure of the others. A write succeeds only after a majority of the replica
+//! set has acknowledged it.
 
 use mongodb::bson::{self, Document, doc};
 

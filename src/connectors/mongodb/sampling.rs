@@ -1,10 +1,11 @@
-//! Part of the MongoDB connector's configuration check. Samples a collection's oldest and newest
-//! documents to detect erasure rules (the fields that select a data subject's documents) that would
-//! also erase other data subjects' data.
+//! Samples a MongoDB collection's oldest and newest documents to detect erasure rules that would
+//! also erase other data subjects' data. This is part of the connector's configuration check.
 //!
-//! This happens if an array holds several data subjects, or if a field holds the IDs of several
-//! entity types. The sample is bounded, and only the values of the rule's fields are transferred.
-//! Findings (the reported problems) never contain a value.
+//! A rule names the fields that select a data subject's documents. It erases too much if an array
+//! holds several data subjects, or if a field holds the IDs of several entity types.
+//!
+//! The sample is bounded, and only the values of the rule's fields are transferred. Findings (the
+//! reported problems) never contain a value.
 
 use futures::TryStreamExt as _;
 use mongodb::bson::{Document, doc};

@@ -178,7 +178,7 @@ pub struct ColumnMatcher {
 
 impl ColumnMatcher {
     /// Creates a matcher for `comparison`, or for the default mode. Returns `None` if the mode does
-    /// not apply to the column type, whose values already compare equal in any formatting.
+    /// not apply to the column type, such as ignoring case in an integer column.
     #[must_use]
     pub fn new(kind: ColumnType, comparison: Option<&Comparison>) -> Option<Self> {
         let mode = comparison.map_or_else(ComparisonMode::default, |c| c.like);

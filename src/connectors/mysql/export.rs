@@ -2,9 +2,11 @@
 //! request). The rows are those that the erasure rules select, and those that a deletion would
 //! reach by `ON DELETE CASCADE`.
 //!
+//! A rule can also select another data subject's row, because that row references the requester.
+//! Only the referencing columns of such a row are exported.
+//!
 //! Only one row, or one chunk of a long value, is in memory at a time. An export never reads from a
-//! replica and does not block erasures. Of another data subject's row, it contains only the columns
-//! that reference the requesting data subject.
+//! replica and does not block erasures.
 
 use std::collections::{BTreeSet, HashSet};
 use std::time::Duration;

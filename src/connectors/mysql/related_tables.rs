@@ -1,6 +1,8 @@
-//! Reads the MySQL tables that foreign keys link to the listed tables (those that an erasure rule
-//! names). The connector needs them to resolve joins, to export rows that a cascade would delete,
-//! and for the coverage scan, which warns of personal data that no rule covers.
+//! Reads the MySQL tables that foreign keys link to the tables in the erasure rules. A table is
+//! "listed" if a rule names it.
+//!
+//! The connector needs the linked tables to resolve joins, to export rows that a cascade would
+//! delete, and to warn of personal data that no rule covers (the coverage scan).
 //!
 //! `information_schema` shows only the tables on which the user has a privilege. `GRANT REFERENCES`
 //! on the database makes all foreign keys visible without granting access to any row.

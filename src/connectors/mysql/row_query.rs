@@ -7,6 +7,9 @@
 //!
 //! Each row is returned with the values that it matched on. The connector compares these values
 //! itself to find the row's data subjects, because MySQL's comparison is too lenient.
+//!
+//! `SearchCriteria` holds the values to search for. A `JoinTree` is one way to join a rule's table
+//! to tables with identifier columns, and a `RowQuery` is the SQL for one such tree.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -154,8 +157,9 @@ struct JoinTree {
     collected: bool,
 }
 
-/// Returns every join tree for the rule at `rule_index`. The recursion ends because joins between
-/// rules are acyclic.
+/// Returns the join trees for the rule at `rule_index`. If the primary keys of its rows were
+/// already collected, returns a single tree that looks the rows up by key. The recursion through
+/// `expand_joins` ends because joins between rules are acyclic.
 fn join_trees(
     rules: &[ResolvedRule],
     criteria: &SearchCriteria,
@@ -171,7 +175,8 @@ fn join_trees(
     }]
 }
 
-/// Returns one tree for each way to choose a rule for every join of the rule at index `rule`.
+/// Returns the join trees for the rule at index `rule`, ignoring any keys collected for that rule.
+/// A join can lead to several rules, and each combination of choices yields one tree.
 fn expand_joins(rules: &[ResolvedRule], criteria: &SearchCriteria, rule: usize) -> Vec<JoinTree> {
     let mut product = vec![Vec::new()];
     for join in rules.get(rule).into_iter().flat_map(|rule| &rule.joins) {
@@ -210,7 +215,7 @@ pub struct RowQuery<'r> {
     match_expressions: Vec<String>,
     /// The indexes of the rules that contribute to `match_expressions`, in order.
     source_rules: Vec<usize>,
-    /// The source rules that are looked up by their collected keys.
+    /// The `source_rules` whose rows are looked up by previously collected primary keys.
     collected: BTreeSet<usize>,
 }
 

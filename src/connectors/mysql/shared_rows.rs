@@ -19,8 +19,10 @@ use super::{MySqlConnector, quote_identifier, quote_table_name};
 use domicile_erasure::bisection::ConnectorError;
 use domicile_erasure::joins::{Referrer, RuleJoins, dependency_order};
 
-/// Whether the rows found are locked until the transaction ends. Two erasures of the last two data
-/// subjects of a shared row then run one after the other, and the second one erases it.
+/// Whether the rows found are locked until the transaction ends.
+///
+/// Locking matters if the last two data subjects who share a row are erased concurrently. The
+/// erasures then run one after the other, and the second one erases the row.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Locking {
     ForUpdate,

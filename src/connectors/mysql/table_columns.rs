@@ -1,6 +1,6 @@
-//! Reads the column names of MySQL tables for the export filter. The filter uses them to validate
-//! the `withhold` list (columns to keep out of a data subject's export), and to warn of exported
-//! columns whose names suggest a secret.
+//! Reads the column names of MySQL tables for the `withholding` module, which keeps configured
+//! columns out of a data subject's export. That module needs the names to validate its `withhold`
+//! list, and to warn of exported columns whose names suggest a secret.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,8 +15,8 @@ use domicile_erasure::export::TableColumns;
 use domicile_shared::target_error::TargetError;
 
 impl MySqlConnector {
-    /// Returns the columns of the exported tables and of `more_tables`, in every visible database
-    /// that has a table of such a name.
+    /// Returns the columns of the exported tables and of `more_tables`. Tables are looked up by
+    /// name alone, so the result includes tables with the same name in other visible databases.
     pub(super) async fn read_table_columns(
         &self,
         more_tables: &[String],

@@ -1,9 +1,11 @@
 //! Expands the configured NATS subject templates, such as `orders.{customerId}.>`, into the subject
-//! filters that select one person's messages. The templates are also called rules, and the person
-//! is the data subject of a privacy request.
+//! filters that select one person's messages.
 //!
-//! Identifiers that are invalid in a NATS subject or could match another data subject's messages
-//! are rejected. No character of an identifier acts as a wildcard, and errors never contain an
+//! Each template is one rule of the target. "Subject" alone means a NATS subject here, and "data
+//! subject" means the person.
+//!
+//! An identifier is rejected if it is invalid in a NATS subject, or if it could match another data
+//! subject's messages. No character of an identifier acts as a wildcard. Errors never contain an
 //! expanded subject.
 
 use std::collections::BTreeSet;
@@ -22,6 +24,7 @@ pub type SubjectFilters = BTreeSet<(usize, String)>;
 /// The NATS subject templates of a target.
 pub struct SubjectTemplates {
     pub rules: Vec<SubjectRule>,
+    /// The same templates as in `rules`, parsed for substituting identifiers.
     templates: Vec<Template>,
     guard: IdentifierGuard,
     /// Names of the identifiers that the templates require.
@@ -75,9 +78,8 @@ impl SubjectRule {
         self.text.split('.').any(|token| matches!(token, "*" | ">"))
     }
 
-    /// Returns `wildcard_filter` with `>` as its last token. That also matches an identifier with
-    /// dots, such as an email address. Returns `None` unless the template's last token has a
-    /// placeholder.
+    /// If the template's last token has a placeholder, returns `wildcard_filter` with `>` as its
+    /// last token. Unlike `*`, that also matches an identifier with dots, such as an email address.
     pub fn multi_token_filter(&self) -> Option<String> {
         let (_, last) = self.text.rsplit_once('.').unwrap_or(("", &self.text));
         let head = self.wildcard_filter.strip_suffix('*')?;

@@ -104,8 +104,8 @@ pub fn extract_subject_elements(
     select_elements(document, Some(array), conditions)
 }
 
-/// Descends along `array_path` and keeps only the matching elements. `None` means that `value` is
-/// the array or one of its elements.
+/// Descends along `array_path` and keeps only the matching elements. `array_path` is `None` once
+/// `value` is the array or one of its elements.
 fn select_elements(
     value: &Value,
     array_path: Option<&str>,

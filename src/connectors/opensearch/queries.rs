@@ -36,7 +36,8 @@ pub struct SubjectQuery {
 /// Builds a rule's query for a data subject. The query matches nothing if the request lacks one of
 /// the rule's identifiers.
 ///
-/// Fails if an identifier is empty, or if documents could hold it without a search finding them.
+/// Fails if an identifier is empty, or if a search for it would be unreliable. For example, a value
+/// that is longer than the field's `ignore_above` is stored but not indexed.
 pub fn subject_query(
     rule: &IndexErasure,
     fields: &BTreeMap<String, FieldMapping>,

@@ -251,10 +251,10 @@ pub fn lagging_replica_count(server: &ServerInfo, checkpoint: &ErasureCheckpoint
     expected.saturating_sub(server.replicas_at_offset(checkpoint.counted.written))
 }
 
-/// Classifies the RDB snapshot. Unlike `compare_snapshot`, returns `NotLoaded` for an old snapshot
-/// from which a restart would load no erased key.
+/// Classifies the RDB snapshot. One that may predate the erasure is `NotLoaded` if a restart would
+/// restore no removed key from it.
 fn snapshot_state(server: &ServerInfo, at_erasure: &ServerCounters) -> FileState {
-    match compare_snapshot(server, at_erasure) {
+    match snapshot_state_by_age(server, at_erasure) {
         // A restart would load no key that is not in memory. A server without changes also writes
         // no new snapshot.
         FileState::Stale | FileState::Unknown if !server.snapshot.outdated => FileState::NotLoaded,
@@ -263,7 +263,7 @@ fn snapshot_state(server: &ServerInfo, at_erasure: &ServerCounters) -> FileState
 }
 
 /// Determines whether the RDB snapshot may predate the erasure.
-fn compare_snapshot(server: &ServerInfo, at_erasure: &ServerCounters) -> FileState {
+fn snapshot_state_by_age(server: &ServerInfo, at_erasure: &ServerCounters) -> FileState {
     let current = &server.snapshot;
     // With an AOF, the dataset was loaded from that file, and the snapshot may be much older.
     let matches_memory = !server.aof.exists && !current.outdated && !current.has_expired_keys;

@@ -1,6 +1,8 @@
-//! Reads an S3 bucket's replication and lifecycle configuration, to tell whether erased objects
-//! have replicas elsewhere and when locked versions are deleted. "Rule" means an S3 replication or
-//! lifecycle rule here. Templates are the configured patterns of data subjects' object keys.
+//! Reads an S3 bucket's replication and lifecycle rules, to determine whether erased objects have
+//! replicas elsewhere and when locked versions are deleted.
+//!
+//! An S3 rule can be limited to a key prefix. Rules are therefore compared with the target's
+//! templates: the configured patterns of object keys, such as `uploads/{customerId}/`.
 //!
 //! A replication configuration that cannot be read is reported as unknown, never as absent.
 

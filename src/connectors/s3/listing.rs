@@ -67,8 +67,8 @@ impl<'p> VersionLister<'p> {
         }
     }
 
-    /// Stops listing for the data subjects whose result is already final, which is any `Err` in
-    /// `results`.
+    /// Stops listing for each data subject whose entry in `results` is an `Err`. A probe records
+    /// one after a failure, and also as soon as it finds a remaining object.
     pub fn skip_finished<T, E>(&mut self, results: &[Result<T, E>]) {
         let is_undecided =
             |cursor: &Cursor<'_>| results.get(cursor.owner).is_some_and(Result::is_ok);

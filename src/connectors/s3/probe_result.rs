@@ -1,9 +1,10 @@
-//! Computes the result of an S3 probe (the listing that verifies an erasure) for a data subject who
-//! has no objects left, or only locked versions. The result includes the time until which residue
-//! (erased bytes in locked versions, replicas or the provider's storage) may remain.
+//! Computes how long erased data may remain in an S3 bucket, for a data subject who has no objects
+//! left, or only locked versions. This is the last step of a probe (the listing that verifies an
+//! erasure).
 //!
-//! An object store reports its locks and its replication to other buckets. Only Amazon S3 is known
-//! to retain nothing else of a deleted object.
+//! Erased bytes can remain in locked versions, in replicas and in the provider's own storage. An
+//! object store reports the first two. Only Amazon S3 is known to keep no other copy, so any other
+//! provider is assumed to keep one for a time.
 
 use std::time::Duration;
 
@@ -37,8 +38,8 @@ pub struct BucketState {
 }
 
 impl BucketState {
-    /// Returns the probe result for a data subject of whom only `locked` remains. `status` is the
-    /// replication status that the erasure recorded.
+    /// Returns the probe result for a data subject who has no objects left except the versions in
+    /// `locked`. `status` is the replication status that the erasure recorded.
     pub fn presence(
         &self,
         locked: LockedVersions,

@@ -1,9 +1,9 @@
 //! Recognizes columns and fields in a data subject's export whose names suggest a password, token,
 //! government ID or account number.
 //!
-//! Results are written as entries for the `withhold` list (field paths to keep out of exports).
-//! They are stored in the evidence (the lasting summary of the export), so they must not contain
-//! personal data.
+//! Each such field is reported as a path that the user can add to the `withhold` list, which keeps
+//! fields out of exports. The reported paths are stored in the evidence (the stored summary of the
+//! export), so they must not contain personal data.
 
 use std::collections::{BTreeSet, HashSet};
 use std::sync::LazyLock;
@@ -153,19 +153,20 @@ impl<'a> SecretScanner<'a> {
         let collection = match self.layout {
             Layout::Tables => quote(&split(collection).1),
             Layout::Indices => WILDCARD.to_owned(),
-            Layout::Service => self.masked(collection),
+            Layout::Service => self.name_or_wildcard(collection),
             _ => collection.to_owned(),
         };
         let names = path.iter().enumerate().map(|(depth, name)| match depth {
             0 if *self.layout == Layout::Tables => quote(name),
-            _ if depth == 0 || depth + 1 == path.len() => self.masked(name),
+            _ if depth == 0 || depth + 1 == path.len() => self.name_or_wildcard(name),
             _ => WILDCARD.to_owned(),
         });
         format!("{collection}.{}", names.collect::<Vec<_>>().join("."))
     }
 
-    /// Replaces a name with the wildcard unless it looks like a name that a programmer chose.
-    fn masked(&self, name: &str) -> String {
+    /// Returns `name`, or the wildcard if the name may be personal data: it is long, has unusual
+    /// characters or many digits, or contains one of the data subject's identifiers.
+    fn name_or_wildcard(&self, name: &str) -> String {
         let lowercase = name.to_lowercase();
         let mut identifiers = self.subject.iter().map(|(_, value)| value.to_lowercase());
         let plain = name.len() <= MAX_NAME_LENGTH

@@ -1,7 +1,12 @@
-//! Parses the entries of a `withhold` list: field paths, such as `users.password_hash`, whose
-//! values are kept out of a data subject's export. Validates each entry against what the target
-//! (the system to export from) can return: its configured collections or, for SQL, its table
-//! columns.
+//! Parses and validates a target's `withhold` list. Each entry is a field path, such as
+//! `users.password_hash`, whose values are kept out of a data subject's export.
+//!
+//! An entry must be able to match something that the target (the system to export from) returns:
+//! one of its configured collections or, for SQL, a table column.
+//!
+//! - `Layout` describes how a type of target names its collections and fields.
+//! - `Selector` is one way to split an entry into a collection and a field.
+//! - `Cursor` tracks how much of a selector remains to be matched within a record.
 
 use std::collections::BTreeSet;
 

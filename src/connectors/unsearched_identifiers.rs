@@ -1,10 +1,10 @@
-//! A connector wrapper that adds to the evidence (the stored record of an erasure or export) which
-//! identifiers a target was not searched by.
+//! Wraps a connector to record the identifiers that an erasure or export did not search by.
 //!
-//! The rules of a target (an external system with personal data) can find a data subject by
-//! alternative identifiers, such as a customer ID or an email address. A request may carry only one
-//! of them. Data that only the others would find is not searched, and the evidence must not suggest
-//! otherwise.
+//! A target is an external system with personal data. Its rules can find a data subject by
+//! alternative identifiers, such as a customer ID or an email address. A request with only the
+//! customer ID misses data that is stored under the email address alone. The wrapper notes the
+//! missing identifier in the evidence (the stored record of the operation), so that the evidence
+//! does not overstate the search.
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
