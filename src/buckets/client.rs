@@ -50,8 +50,8 @@ pub struct ObjectStoreClient {
     pub is_aws: bool,
     /// Whether the endpoint is Google Cloud Storage, which has its own format for version listings.
     pub is_gcs: bool,
-    /// Caches whether the bucket has never had versioning. Only a client for a single batch asks
-    /// the object store. Any other client holds `false`, because versioning can be enabled at any
+    /// Whether the bucket is known never to have had versioning. A client from `for_one_batch`
+    /// queries this once. Any other client holds `false`, because versioning can be enabled at any
     /// time.
     unversioned: OnceCell<bool>,
     /// Whether the access key is assumed to have permission to read objects. Cleared after the
@@ -215,8 +215,9 @@ impl ObjectStoreClient {
         self.parse_response(response.status, &response.body, request)
     }
 
-    /// Returns whether an object exists in a bucket that was never versioned. This request costs
-    /// less than a listing. Returns `None` if only a listing can determine the result.
+    /// Returns whether an object exists, with a request that costs less than a listing. Returns
+    /// `None` if the caller must list instead: the bucket may have versions, or the read was
+    /// refused.
     pub async fn object_exists(&self, object: &str) -> Result<Option<bool>, S3Error> {
         let unversioned = self
             .unversioned
@@ -286,7 +287,7 @@ impl ObjectStoreClient {
     }
 
     /// Returns whether the bucket reports that versioning was never enabled. An object store that
-    /// cannot report this may have versions.
+    /// cannot report its versioning status is assumed to have versions.
     async fn was_never_versioned(&self) -> Result<bool, S3Error> {
         let operation = "read the versioning configuration (s3:GetBucketVersioning)";
         match self
