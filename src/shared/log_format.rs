@@ -1,8 +1,9 @@
 //! Formats each log event as one flat JSON object.
 //!
 //! Each line contains the event's own fields, the fields of its enclosing spans (`target`,
-//! `request`), and the process-wide fields (`workflow`, `store`), so that a single filter finds all
-//! lines on a topic. Users filter by these names, which docs/monitoring.md documents.
+//! `request`), and the process-wide fields (`workflow`, `store`). One filter can thus find all
+//! lines about a request or a store. Users depend on these field names, which are listed in
+//! docs/monitoring.md.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -16,8 +17,9 @@ use tracing_subscriber::registry::LookupSpan;
 
 /// Fields that are written first.
 const LEADING_FIELDS: [&str; 3] = ["timestamp", "level", "message"];
-/// The field that names the external system that a line concerns (a target of privacy requests). On
-/// all other lines, it holds what `tracing` calls the target: usually the module path.
+/// This field has two meanings. On a line about an external system with personal data, it holds
+/// that system's name. On any other line, it holds the `tracing` target, which is usually the
+/// module path.
 const TARGET_FIELD: &str = "target";
 
 /// Fields that are added to every line of this process.

@@ -2,6 +2,9 @@
 //! Domicile manages, including their databases of privacy requests, and for external databases from
 //! which personal data is erased or exported.
 //!
+//! `PgConnector` holds the connection settings and opens a `Session`. The child module `url` parses
+//! `postgresql://` URLs.
+//!
 //! All hosts are tried concurrently, because a hung server still accepts TCP connections and would
 //! delay sequential attempts. TCP connections use TLS unless the URL sets `sslmode=disable`, and
 //! the certificate must match the host name. Errors never include the server's message, which may
@@ -48,8 +51,8 @@ pub struct StoreDatabase {
 }
 
 impl StoreDatabase {
-    /// Returns an identity that does not depend on the number of instances: the host names without
-    /// their ordinals, and the database name.
+    /// Returns the host names without their ordinals, and the database name. This pair identifies
+    /// the database even after instances are added or removed.
     #[must_use]
     pub fn stable_identity(&self) -> (BTreeSet<String>, &str) {
         let store = |host: &String| {
