@@ -1,11 +1,11 @@
 //! Reads a backup bucket's S3 configuration, so that the operator can enforce data residency.
 //!
 //! The configuration covers the region, replication, versioning, Object Lock and lifecycle rules.
-//! The bucket must be in the given `Region`, the custom resource that defines a named location, and
-//! must not replicate to another bucket.
 //!
-//! Missing information is never taken to mean that the bucket is in the Region or is not
-//! replicated.
+//! This module also checks that the bucket is in a given `Region` and does not replicate to another
+//! bucket. A `Region` is the custom resource that defines a named location.
+//!
+//! If the bucket's location or replication cannot be determined, the check fails.
 
 use domicile_api::backup_location::BucketSeen;
 use domicile_api::region::BucketCriteria;

@@ -25,10 +25,12 @@ pub const JOURNAL_TABLE: &str = "domicile.erased";
 /// Empty or unset if the store has no backups.
 pub const RECIPIENT_SETTING: &str = "domicile.sealed_for";
 
-/// The object that holds the [`JournalWatermark`], in the directory of a lineage (one unforked WAL
-/// history). Without it, the loss of the last journal objects could not be detected. Its name sorts
-/// last in the directory, so a copy of a live directory never has a watermark that is older than
-/// its journal.
+/// The object that holds the number of the last journal object ([`JournalWatermark`]). It lets a
+/// restore detect that the last journal objects are lost.
+///
+/// Each lineage (one unforked WAL history) has this object in its directory. The name sorts last in
+/// the directory, so a copy of a live directory never has a watermark that is older than its
+/// journal.
 pub const WATERMARK_FILE: &str = "written.json";
 /// The file next to the restore parameters (`restore.json`) that holds the [`JournalBatch`] of rows
 /// that the source store has not yet uploaded.
@@ -66,14 +68,14 @@ pub struct JournalRow {
 /// (0 if none).
 ///
 /// The journal table assigns sequence numbers without gaps. Objects must exist up to the highest of
-/// `numbers`, and up to `last` (the watermark) if that is known.
+/// `numbers`, and up to `watermark`, the last number recorded as uploaded, if that is known.
 #[must_use]
 pub fn first_missing_object(
     numbers: &BTreeSet<u64>,
     last_restored: u64,
-    last: Option<u64>,
+    watermark: Option<u64>,
 ) -> Option<u64> {
-    let last = last.max(numbers.last().copied())?;
+    let last = watermark.max(numbers.last().copied())?;
     let mut expected = last_restored.saturating_add(1)..=last;
     expected.find(|number| !numbers.contains(number))
 }

@@ -38,10 +38,11 @@ pub enum SecretReadError {
     ParseSuspended { cause: String },
 }
 
-/// The settings of a store (a PostgreSQL cluster) whose backups are suspended: the existing backups
-/// remain, but nothing is written to the bucket. Workers (the pods that erase personal data) still
-/// record erasures in the erasure journal, which a restore replays. The journal is uploaded when
-/// the suspension ends.
+/// The settings of a PostgreSQL cluster whose backups are suspended. The existing backups remain,
+/// but nothing is written to the bucket.
+///
+/// Workers (the pods that erase personal data) still record erasures in the erasure journal, which
+/// a restore replays. The journal is uploaded when the suspension ends.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct SuspendedBackups {
@@ -49,7 +50,8 @@ pub struct SuspendedBackups {
     pub recipient: String,
     /// See [`BackupDestination::gone_after_days`].
     pub gone_after_days: Option<u32>,
-    /// Unarchived WAL is retained until this time. If `None`, it is not retained.
+    /// The time until which the instances keep WAL that awaits archiving. With `None`, they release
+    /// it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "holdLog")]
     pub retain_wal_until: Option<Timestamp>,

@@ -132,8 +132,8 @@ pub fn is_pruned_by_age(name: &str) -> bool {
 /// Returns for how many days after an erasure the erased data can remain readable in backups.
 ///
 /// The oldest retained backup can precede the retention window by the longest interval between
-/// backups. Three days are added: a key is used for one day, and two more are kept for objects that
-/// are older than their backup.
+/// backups. Three more days cover the encryption keys. Each key is in use for one day. Keys are
+/// kept for another two days, because a backup can need objects that are older than itself.
 #[must_use]
 pub fn residue_days(keep_days: u32, max_interval_days: u32) -> u32 {
     keep_days
