@@ -2,9 +2,12 @@
 //! sample per second.
 //!
 //! Latency is measured from a commit's scheduled time, so that time spent queuing behind other
-//! commits counts. The gap is the longest time without an acknowledgment. It is measured only after
-//! the commit rate has ramped up to its target. This module reads no clock: all times are offsets
-//! from the start of the load.
+//! commits counts.
+//!
+//! A gap is a period in which no commit is acknowledged. The longest gap is reported. Gaps are
+//! measured only after the commit rate has ramped up to its target.
+//!
+//! This module reads no clock: all times are offsets from the start of the load.
 
 use std::time::Duration;
 

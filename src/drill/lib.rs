@@ -1,16 +1,23 @@
-//! The drill client: the process that generates load during a failover drill (a chaos test of one
-//! PostgreSQL cluster). It commits rows while the operator injects a fault, and then checks that
-//! every acknowledged commit survived. A run is one execution of a drill.
+//! The drill client: the process that generates load during a failover drill. It commits rows while
+//! the operator injects a fault, and then checks that every acknowledged commit survived.
+//!
+//! A failover drill is a chaos test of one PostgreSQL cluster. Each execution of it is called a
+//! run.
 //!
 //! - [`client`]: the phases of a run
 //! - [`routes`]: the status and command endpoints
-//! - [`load`]: the commit workload, built on [`arrival_queue`], [`ramp_up`] and [`primary_finder`]
-//! - [`submitter`]: the erasure request workload, sent to the gateway (API) of a shadow workflow (a
-//!   temporary copy of a `RightsWorkflow` that erases only synthetic data subjects)
+//! - [`load`]: the commit workload
+//! - [`ramp_up`]: raises the commit rate to its target
+//! - [`arrival_queue`]: holds due commits and requests until a connection is free
+//! - [`primary_finder`]: connects to the current primary
+//! - [`submitter`]: the erasure request workload
 //! - [`commit_stats`], [`bitset`]: the outcomes of the commits
 //! - [`commit_table`]: the table that the commits write to
 //! - [`controller`]: the operator's side of the command endpoints
 //! - [`identity`]: the run's certificate, which both sides present
+//!
+//! A drill can also test erasure requests. The client sends them to a shadow workflow: a temporary
+//! copy of a `RightsWorkflow` that erases only synthetic data subjects.
 //!
 //! The client uses only the run's own database, and never writes a row twice.
 
