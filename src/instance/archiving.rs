@@ -88,8 +88,8 @@ pub async fn run(args: ArchiveArgs) -> anyhow::Result<()> {
         backoff: RETRY_BACKOFF,
     };
     loop {
-        let destination = match BackupSecret::read(&archiver.args.backup) {
-            Ok(Some(destination)) => destination,
+        let secret = match BackupSecret::read(&archiver.args.backup) {
+            Ok(Some(secret)) => secret,
             Ok(None) => return Ok(()),
             Err(error) => {
                 archiver
@@ -101,7 +101,7 @@ pub async fn run(args: ArchiveArgs) -> anyhow::Result<()> {
         let directive = control::read_directive(&archiver.args.run_dir);
         match directive {
             None => {}
-            Some(directive) => match archiver.tick(&destination, &directive).await {
+            Some(directive) => match archiver.tick(&secret, &directive).await {
                 Ok(()) => archiver.record_success(),
                 Err(error) => {
                     archiver
@@ -128,7 +128,7 @@ struct Archiver {
 /// The archiver's current work, and the conditions under which it began. The work restarts when any
 /// of them changes.
 struct Assignment {
-    destination: BackupSecret,
+    secret: BackupSecret,
     is_primary: bool,
     /// The election term (as in Raft) in which the work began.
     term: u64,
@@ -154,7 +154,7 @@ impl Archiver {
     /// starts or collects the requested base backup.
     async fn tick(
         &mut self,
-        destination: &BackupSecret,
+        secret: &BackupSecret,
         directive: &ArchiverDirective,
     ) -> anyhow::Result<()> {
         if self.session.as_ref().is_none_or(Session::is_closed) {
@@ -168,7 +168,7 @@ impl Archiver {
         let is_current = |assignment: &Assignment| {
             assignment.is_primary == directive.is_primary
                 && assignment.term == directive.term
-                && assignment.destination == *destination
+                && assignment.secret == *secret
         };
         if !self.assignment.as_ref().is_some_and(is_current) {
             // Discard what the previous worker knew about the bucket, because another instance may
@@ -176,14 +176,14 @@ impl Archiver {
             self.assignment = None;
             let worker = if directive.is_primary {
                 let data = &self.args.data;
-                let uploader = WalUploader::new(session, destination, directive, data).await?;
+                let uploader = WalUploader::new(session, secret, directive, data).await?;
                 let journal = JournalUploader::new(&uploader, directive.term).await?;
                 RoleWorker::Primary(Box::new((uploader, journal)))
             } else {
                 RoleWorker::Standby(ArchiveTracker::default())
             };
             self.assignment = Some(Assignment {
-                destination: destination.clone(),
+                secret: secret.clone(),
                 is_primary: directive.is_primary,
                 term: directive.term,
                 worker,
@@ -196,7 +196,7 @@ impl Archiver {
             RoleWorker::Primary(uploaders) => {
                 let (uploader, journal) = &mut **uploaders;
                 uploader.upload_pending(session, &mut self.state).await?;
-                let oldest_day = destination.destination.oldest_day.as_deref();
+                let oldest_day = secret.destination.oldest_day.as_deref();
                 journal
                     .upload_pending(
                         uploader.bucket(),
@@ -209,15 +209,15 @@ impl Archiver {
             }
             RoleWorker::Standby(tracker) => {
                 self.state.behind = 0;
-                tracker.poll_if_due(session, destination).await?;
+                tracker.poll_if_due(session, secret).await?;
             }
         }
-        self.reconcile_base_backup(destination, directive);
+        self.reconcile_base_backup(secret, directive);
         Ok(())
     }
 
     /// Starts the requested base backup, or collects its result.
-    fn reconcile_base_backup(&mut self, destination: &BackupSecret, directive: &ArchiverDirective) {
+    fn reconcile_base_backup(&mut self, secret: &BackupSecret, directive: &ArchiverDirective) {
         let Some(id) = &directive.backup else {
             self.base_backup = None;
             self.state.base = None;
@@ -260,7 +260,7 @@ impl Archiver {
         if job.task.is_none() && !done && !backing_off {
             info!(backup = id, "starting base backup");
             let backup =
-                base_backup::take_base_backup(self.args.clone(), destination.clone(), id.clone());
+                base_backup::take_base_backup(self.args.clone(), secret.clone(), id.clone());
             job.task = Some(AbortOnDropHandle::new(tokio::spawn(backup)));
         }
     }

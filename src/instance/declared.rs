@@ -1,13 +1,17 @@
 //! Creates the declared databases, roles and extensions: those listed in the spec of a store (a
 //! `PrivacyDataStore`). Runs in the primary's instance manager.
 //!
-//! The work runs in a background task, which the manager's loop only starts and collects. It runs
-//! when the spec changes, and periodically, because objects can be dropped with SQL. A run that
-//! finds nothing to do costs a few queries, and a store that declares nothing is checked once after
-//! each promotion.
+//! A run creates whatever is missing. It is a background task, which the manager's loop only starts
+//! and collects. A run starts when the spec changes, and periodically, because objects can be
+//! dropped with SQL. A run that finds nothing to do costs a few queries, and a store that declares
+//! nothing is checked once after each promotion.
 //!
 //! Nothing is ever dropped, and no statement waits for a standby. One object's failure does not
 //! block the others. Errors never include PostgreSQL's message text.
+//!
+//! - `roles`: creates roles, and sets their memberships and passwords
+//! - `databases`: creates databases, and restricts access to their owners
+//! - `extensions`: creates the extensions of each database
 
 mod databases;
 mod extensions;

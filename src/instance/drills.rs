@@ -1,6 +1,6 @@
-//! Creates and drops, on the primary, the scratch databases of failover drills. Each run of a drill
-//! that is listed in the status of the store (the `PrivacyDataStore`) gets a database, owned by a
-//! role of the same name.
+//! Creates and drops, on the primary, the scratch databases of failover drills. The status of the
+//! store (the `PrivacyDataStore`) lists the runs, or executions, of drills. Each listed run gets a
+//! database, owned by a role of the same name.
 //!
 //! A drill database that is no longer listed is dropped, even if an earlier primary created it or
 //! it came from a restored backup. The work runs in a background task, which the instance manager's
@@ -10,6 +10,8 @@
 //! This module touches only the drills' roles, which it recognizes as members of one group role
 //! (the drill group), and the same-named databases that they own. It never waits for a standby, and
 //! does nothing in a store without drills.
+//!
+//! `shadow_workflow` adds the tables and roles for drills that also test erasure requests.
 //!
 //! # Cost of dropping a database
 //! `DROP DATABASE` forces an immediate checkpoint: all dirty pages in `shared_buffers` are written

@@ -4,21 +4,27 @@
 //!
 //! PostgreSQL hides a deleted row immediately, but its bytes remain in the table, its indexes, the
 //! planner statistics and the WAL. Query texts in `pg_stat_statements` can identify a data subject
-//! too. Soon after the workers of a workflow (a `RightsWorkflow`, which processes erasure and
-//! access requests) have erased data:
+//! too.
+//!
+//! A workflow is a `RightsWorkflow`, which processes erasure and access requests. Soon after a
+//! workflow has erased data:
 //!
 //! - The primary finds the affected tables (`poll`, `tracker`).
-//! - It cleans them (`cleanup`) once there is enough headroom (`headroom`) and no transaction can
-//!   see the old rows (`xmin_horizon`). Long statements yield to blocked sessions (`yielding`).
-//! - It rotates out the old WAL segments (`wal_rotation`), and the standbys follow with
-//!   restartpoints (`standby`).
+//! - It waits until no transaction can see the old rows (`xmin_horizon`).
+//! - It checks for headroom: enough free disk space, and standbys that have caught up (`headroom`).
+//! - It vacuums or rewrites the tables (`cleanup`), and later the catalogs of planner statistics
+//!   (`statistics`). A long statement is canceled if it blocks another session (`yielding`).
+//! - It pauses before it cleans the same table again (`cooldown`).
+//! - It makes PostgreSQL remove the old WAL segments, which is called a WAL rotation
+//!   (`wal_rotation`). The standbys follow with restartpoints (`standby`).
 //!
-//! Ledgers (the workflows' databases of privacy requests) are vacuumed as well (`ledger_vacuum`).
+//! Each workflow's ledger is vacuumed as well (`ledger_vacuum`). The ledger is the database of
+//! privacy requests.
 //!
-//! All work runs in background tasks. A tick only starts tasks and collects their results, so it
-//! never delays the control loop, a commit or a failover. This module does not modify PostgreSQL's
-//! files directly or read row content. It is idle in a store without workflows, and while nothing
-//! is written.
+//! All work runs in background tasks. The manager's control loop only starts tasks and collects
+//! their results, so the cleanup never delays that loop, a commit or a failover. This module does
+//! not modify PostgreSQL's files directly or read row content. It is idle in a store without
+//! workflows, and while nothing is written.
 
 mod cleanup;
 mod cooldown;
@@ -53,7 +59,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_MESSAGE_CHARS: usize = 512;
 /// Number of poll intervals after an erasure until remaining residue is reported to its workflow.
 const REPORT_AFTER_POLLS: u32 = 240;
-/// Minimum number of poll intervals between two WAL rotations, each of which writes padding.
+/// Minimum number of poll intervals between two WAL rotations, each of which writes filler messages
+/// to the WAL.
 const ROTATION_COOLDOWN_POLLS: u32 = 5;
 /// Number of poll intervals for which a WAL rotation waits for the statistics cleanup, so that one
 /// rotation covers both.

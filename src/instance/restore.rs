@@ -1,6 +1,6 @@
-//! Implements `domicile restore`, which creates the first data directory of a new store (a
-//! replicated PostgreSQL cluster) from a backup, and re-applies the erasures of personal data made
-//! since.
+//! Implements `domicile restore`, which creates a new store's first data directory from a backup.
+//! It then re-applies the erasures of personal data made since. A store is a replicated PostgreSQL
+//! cluster.
 //!
 //! With `--drill`, it runs a restore test and discards the result.
 //!
@@ -15,6 +15,9 @@
 //! 5. `subscriptions`: disable logical replication subscriptions.
 //! 6. `erasure_replay`: re-apply later erasures, which `schema` adapts to the backup's tables.
 //! 7. `ledgers`: bring the ledgers (the databases of privacy requests) to their latest state.
+//!
+//! `download` fetches objects from the bucket with retries. `tenants` expands wildcards that match
+//! one schema per tenant, for step 6.
 //!
 //! Throughout, PostgreSQL listens only on a Unix socket. A final rename makes the directory the
 //! store's PGDATA, so a restore that crashes starts over. Existing data is never modified, and the
@@ -96,7 +99,8 @@ const WAL_GAP_GRACE_PERIOD: Duration = Duration::from_secs(10);
 const WAL_GAP_POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Limits the error message in the report file.
 const MAX_ERROR_CHARS: usize = 1000;
-/// The record travels in the container's termination message, which holds 4 KiB.
+/// Maximum number of skipped erasure rules that the restore record names. The record travels in the
+/// container's termination message, which holds 4 KiB.
 const MAX_REPORTED_RULES: usize = 8;
 /// Timeout for connections and short statements.
 const SQL_TIMEOUT: Duration = Duration::from_secs(60);

@@ -1,16 +1,22 @@
-//! Provisions the databases, roles and privileges that each workflow needs in this store (a
-//! replicated PostgreSQL cluster). A workflow is a `RightsWorkflow`, which processes erasure and
-//! access requests. This module runs in the primary's instance manager.
+//! Provisions the databases, roles and privileges that each workflow needs in this store. This
+//! module runs in the primary's instance manager. A store is a replicated PostgreSQL cluster. A
+//! workflow is a `RightsWorkflow`, which processes erasure and access requests.
 //!
 //! A workflow keeps its requests in a database called the ledger, and its workers erase rows from
 //! the application's tables. `status.rights` (`RightsAccess`) lists what each workflow needs, and
 //! `rightsTroubles` (`RightsTrouble`) reports the problems.
 //!
-//! The SQL for the ledger databases and roles comes from `domicile_ledger`, and [`grants`] manages
-//! the workers' privileges on the application's tables. Reconciliation runs in a background task,
-//! so a tick only starts it or collects its result. It runs when the desired state changes, and
-//! periodically because tables can be created later. If nothing has changed, it costs a few
-//! queries.
+//! The SQL for the ledger databases and roles comes from `domicile_ledger`. The child modules
+//! handle the workers' privileges on the application's tables:
+//!
+//! - [`grants`]: applies the privileges in one transaction
+//! - `privileges`: computes the `GRANT` and `REVOKE` statements
+//! - `related_tables`: adds read access to tables that foreign keys link to the listed ones
+//! - `tenants`: expands wildcards that match one schema per tenant
+//!
+//! Reconciliation is a background task, which the manager's loop only starts and collects. The task
+//! runs when the desired state changes, and periodically because tables can be created later. If
+//! nothing has changed, it costs a few queries.
 //!
 //! The sessions commit locally and never wait for a standby. A ledger is never dropped, and
 //! messages never contain row content.

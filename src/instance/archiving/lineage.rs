@@ -4,8 +4,10 @@
 //!
 //! If the archived WAL is not a prefix of the local history, a new lineage is started and the old
 //! one is left untouched. That happens, for example, after a user has accepted data loss, or when a
-//! store (a replicated PostgreSQL cluster) adopts an old volume. Timeline IDs can repeat, so
-//! histories are also compared by term (the number of the election that chose the writing primary).
+//! store (a replicated PostgreSQL cluster) adopts an old volume.
+//!
+//! Timeline IDs can repeat, so histories are also compared by term. A term is the number of the
+//! election that chose a primary.
 
 use std::path::Path;
 

@@ -104,12 +104,12 @@ impl AppliedCredentials {
     }
 }
 
-/// Ensures that the application's role exists and can log in with the Secret's password. Also
-/// returns whether the role was changed.
+/// Ensures that the application's role exists and can log in with the Secret's password. Returns
+/// the applied credentials, and whether the role was changed.
 ///
 /// A valid password is left alone, which matters after a promotion. Setting it again would change
-/// the salt, so every reconnecting client would have to derive its keys again, and the write would
-/// wait for a standby ahead of theirs.
+/// the salt, so every reconnecting client would have to derive its keys again. That write would
+/// also wait for a standby, ahead of the clients' writes.
 ///
 /// # Errors
 /// Fails if the owner or database name is reserved, if the Secret's username is not the owner, or

@@ -170,8 +170,8 @@ pub async fn read_wal_size(session: &Session) -> anyhow::Result<u64> {
     Ok(u64::try_from(bytes).unwrap_or(0))
 }
 
-/// Returns the marker of the configuration that PostgreSQL has loaded (`domicile.configuration`),
-/// and the sorted names of the parameters that are pending a restart.
+/// Returns the fingerprint of the `postgresql.conf` that PostgreSQL has loaded
+/// (`domicile.configuration`), and the sorted names of the parameters that are pending a restart.
 pub async fn read_configuration(session: &Session) -> anyhow::Result<(String, Vec<String>)> {
     let row = session.query_one(CONFIGURATION_SQL).await?;
     Ok((row.try_get(0)?, row.try_get(1)?))

@@ -25,8 +25,8 @@ pub struct WalBudget {
 /// the current WAL size, so that the data can still grow.
 ///
 /// Each change causes a configuration reload. The result is therefore rounded down to a power of
-/// two, which changes rarely. It rises above `previous` only if it would still do so with an eighth
-/// less space.
+/// two, which changes rarely. An increase over `previous`, the last result, also needs a margin:
+/// seven eighths of the space must be enough for it.
 #[must_use]
 pub fn wal_capacity(free: u64, wal_bytes: u64, previous: Option<u64>) -> u64 {
     let capacity_for = |available: u64| {

@@ -1,7 +1,8 @@
 //! The instance manager's handle to the watchdog, a separate process that kills the PostgreSQL
-//! primary unless its deadline is extended in time. The deadline is the end of the primary's lease
-//! (the time for which a majority of voters lets it serve), so a primary stops even if the instance
-//! manager, which supervises it, hangs.
+//! primary when its lease expires. A primary therefore stops even if the instance manager hangs.
+//!
+//! The lease is the time for which a majority of voters lets the primary serve. The manager sends
+//! the end of the lease to the watchdog as a deadline, and keeps extending it.
 //!
 //! This module starts the watchdog, sends it commands and reads its events. The process itself is
 //! in [`process`]. The caller chooses the deadlines. Sending a command never blocks.

@@ -40,6 +40,12 @@
 //! # Why only for distant upstreams
 //! For a nearby upstream, the relay would save a few milliseconds per failover and add two hops to
 //! every commit ([`super::wal_receiver`]). For a distant one, those hops are negligible.
+//!
+//! # Modules
+//! - `session`: opens a replication session in advance
+//! - `proxy`: connects a WAL receiver to such a session
+//! - `protocol`: encodes and decodes PostgreSQL's wire messages
+//! - `slot_sync`: forwards the connection of PostgreSQL's slot sync worker
 
 mod protocol;
 mod proxy;

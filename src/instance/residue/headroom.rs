@@ -1,6 +1,6 @@
-//! Decides whether the primary has enough free disk space, and its standbys are close enough, to
-//! rewrite a relation (`VACUUM FULL` or a materialized view refresh) in order to remove erased rows
-//! from its files.
+//! Decides whether the primary has the headroom to rewrite a relation. Headroom means enough free
+//! disk space, and standbys that have caught up. A rewrite is a `VACUUM FULL` or a materialized
+//! view refresh that removes erased rows from the relation's files.
 //!
 //! A rewrite takes space on every volume and in the WAL, and has to reach every standby.
 

@@ -101,7 +101,7 @@ pub async fn poll_and_clean(
         }
         if let Some(blocker) = blocker {
             tracker.record_blocker(&job.table, blocker);
-        } else if job.is_brief() {
+        } else if job.runs_inline() {
             if job.is_rewrite() {
                 rewritten_bytes += job.table.bytes;
             }

@@ -1,14 +1,14 @@
-//! Removes residue (erased personal data that remains in WAL segments and query texts) on a
-//! standby, by following the primary's checkpoints and `pg_stat_statements` resets.
+//! Removes erased personal data (residue) from a standby's WAL segments and query texts. The
+//! standby follows the primary's checkpoints and `pg_stat_statements` resets.
 //!
-//! A standby removes WAL segments at a restartpoint. PostgreSQL creates one only every few minutes,
-//! and removes nothing until the replication slots of other instances have advanced after the
-//! previous one. This module requests restartpoints soon after the primary's checkpoints, when they
-//! are cheap.
+//! A standby removes WAL segments at a restartpoint. PostgreSQL creates a restartpoint only every
+//! few minutes. Segments are removed only if the replication slots of other instances have advanced
+//! since the previous restartpoint. This module requests restartpoints soon after the primary's
+//! checkpoints, when they are cheap.
 //!
-//! It does nothing while no WAL is replayed, or after the primary has failed: a restartpoint keeps
-//! the disk busy for seconds, which would delay persisting this instance's vote in the election of
-//! a new primary.
+//! This module acts only while WAL is being replayed, and stops once the primary has failed. A
+//! restartpoint keeps the disk busy for seconds, which would delay persisting this instance's vote
+//! in the election of a new primary.
 
 use std::time::{Duration, Instant};
 

@@ -97,7 +97,7 @@ impl CleanupJob {
     /// Returns whether the job is short enough to run inline. Other jobs run in the background,
     /// including those for parent tables, which also scan the children.
     #[must_use]
-    pub fn is_brief(&self) -> bool {
+    pub fn runs_inline(&self) -> bool {
         let standalone = self.table.kind != TableKind::Partitioned && !self.table.has_children;
         self.stage != CleanupStage::Refresh && self.rewritable && standalone
     }

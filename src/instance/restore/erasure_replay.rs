@@ -1,19 +1,19 @@
-//! Re-applies the erasures of personal data made since a backup, before the restored store (a
-//! replicated PostgreSQL cluster) accepts connections.
+//! Re-applies the erasures of personal data made since a backup, before the restored store accepts
+//! connections. A store is a replicated PostgreSQL cluster.
 //!
-//! The erasure journal (the table `domicile.erased`, uploaded to the bucket as numbered objects)
-//! lists each erasure: its column `sealed` holds the encrypted identifiers of the data subjects,
-//! and the rules that select their rows in each table. Each lineage (one unforked WAL history in
-//! the bucket) has its own journal.
+//! The erasure journal lists each erasure. It is the table `domicile.erased`, uploaded to the
+//! bucket as numbered objects. The encrypted column `sealed` holds the identifiers of the data
+//! subjects, and the rules that select their rows in each table. Each lineage (one unforked WAL
+//! history in the bucket) has its own journal.
 //!
 //! This module reads the erasures from the journal, and passes them to the PostgreSQL connector
 //! (the driver that executes ordinary erasure requests). It then verifies that no rows of the data
 //! subjects remain. The application's triggers run too, so the connector uses a role that may only
 //! modify rows.
 //!
-//! The restore fails if part of the journal or a key is missing, or if the backup lacks a rule's
-//! table that the user has not declared absent or renamed. Identifiers are never logged or
-//! reported.
+//! The restore fails if part of the journal or a key is missing. If the backup lacks a rule's
+//! table, the user must declare that table absent or renamed, or the restore fails too. Identifiers
+//! are never logged or reported.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;

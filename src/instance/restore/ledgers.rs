@@ -3,8 +3,8 @@
 //!
 //! Requests that were submitted after the recovery target, and the records of what was erased, must
 //! not be lost. A temporary second copy of the backup is therefore recovered to the end of the WAL,
-//! and its ledgers replace the older ones. A restored store (PostgreSQL cluster) never keeps an
-//! outdated ledger.
+//! and its ledgers replace the older ones. A restored PostgreSQL cluster never keeps an outdated
+//! ledger.
 
 use std::path::Path;
 use std::time::Duration;
@@ -46,7 +46,7 @@ pub async fn source_had_ledgers(
     Ok(false)
 }
 
-async fn list_workflows(server: &RecoveredPostgres) -> anyhow::Result<Vec<String>> {
+async fn list_workflows_with_ledger(server: &RecoveredPostgres) -> anyhow::Result<Vec<String>> {
     let connection = connect(server, "postgres").await?;
     let rows = connection
         .client
@@ -96,7 +96,7 @@ pub async fn replace_with_latest(
             "failed to restore the temporary second copy of the database, from which the latest \
              state of privacy requests is recovered",
         )?;
-    let workflows = list_workflows(&temporary).await?;
+    let workflows = list_workflows_with_ledger(&temporary).await?;
     for workflow in &workflows {
         let file = dir.join("ledger.dump");
         dump_ledger(context.tools, &temporary, workflow, &file).await?;

@@ -61,8 +61,8 @@ fn read_provenance(pgdata: &Path) -> Option<Provenance> {
 /// Returns the record of the restore that created the data on the volume.
 ///
 /// # Errors
-/// Fails if `request` did not create that data. It is never overwritten, and must not be mistaken
-/// for the requested restore.
+/// Fails if the data comes from anything other than `request`. Such data is never overwritten, and
+/// must not be mistaken for the result of the requested restore.
 pub fn existing_record(volume: &Volume, request: &RestoreRequest) -> anyhow::Result<RestoreRecord> {
     let requested = request.origin();
     let (source, record) = match read_provenance(&volume.pgdata()) {
@@ -136,8 +136,8 @@ pub async fn ensure_no_newer_backups(
     ))
 }
 
-/// Returns when the store that `requested` created last archived WAL, or `None` if it has no
-/// completed backups.
+/// Finds the store that the restore `requested` created, and returns when that store last archived
+/// WAL. Returns `None` if the store has no completed backups.
 async fn last_archive_time(
     own_location: &BackupSecret,
     requested: &RestoreOrigin,

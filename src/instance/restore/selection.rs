@@ -5,8 +5,9 @@
 //! store is bootstrapped or restored, and when an administrator accepts data loss. Each lineage is
 //! one unforked WAL history, so recovery cannot follow the wrong branch.
 //!
-//! A base backup is never selected if WAL that it needs is missing, or if none of the keys decrypts
-//! it. Such a backup may belong to another cluster that writes to the same location by mistake.
+//! A base backup is selected only if the bucket has the WAL that it needs, and one of the keys
+//! decrypts it. Any other backup may belong to another cluster that writes to the same location by
+//! mistake.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,5 @@
-//! Disables the logical replication subscriptions that a restored store (a replicated PostgreSQL
-//! cluster) inherits from the source store, whose backup it restores.
+//! Disables the logical replication subscriptions that a restored store inherits from the backup. A
+//! store is a replicated PostgreSQL cluster, and the source store is the one that wrote the backup.
 //!
 //! A publisher keeps one replication slot position per subscription. If both stores ran, the
 //! restored one would advance that slot, and the source store would miss those changes. The

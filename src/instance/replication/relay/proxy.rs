@@ -3,13 +3,13 @@
 //! pipelining the receiver's commands and serving WAL from local files.
 //!
 //! A route is the relay's socket for one upstream, to which successive receivers connect. A
-//! receiver may connect early, before the standby is allowed to stream from that upstream. Once it
-//! is allowed, the upstream is said to *serve*, and `RouteState::local_end` is set.
+//! receiver may connect early, before the standby is allowed to stream from that upstream. The
+//! relay allows streaming by setting `RouteState::local_end`.
 //!
-//! The proxy never acknowledges WAL. It responds locally only with what the standby already has,
-//! and to an early receiver's request for the system identifier. It sends local WAL only if that is
-//! a prefix of the upstream's WAL. It does so once per route, so that a retry after a failure is a
-//! plain passthrough.
+//! The proxy never acknowledges WAL. Its own responses hold only data that the standby already has,
+//! or the system identifier for an early receiver. It sends local WAL only if that is a prefix of
+//! the upstream's WAL. Local WAL is sent once per route, so that a retry after a failure is a plain
+//! passthrough.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -61,8 +61,9 @@ impl LocalWalEnd {
 
 /// The state that all connections on one route to an upstream share.
 pub struct RouteState {
-    /// The timeline on which the receiver starts, if known. A receiver that connects before the
-    /// upstream serves gets it as the upstream's timeline, and learns the next timeline later.
+    /// The timeline on which the receiver starts, if known. A receiver that connects before
+    /// streaming is allowed is told that the upstream is on this timeline. It learns the next
+    /// timeline later.
     pub timeline: Option<u32>,
     /// The end of the local WAL, or `None` if it is unknown. Until it is set, nothing is sent to
     /// the upstream and the receiver waits.
@@ -99,7 +100,7 @@ struct ProxyConnection<'a, R, S> {
 /// Proxies a WAL receiver until either side disconnects.
 ///
 /// The receiver's commands are pipelined to the upstream while PostgreSQL is still starting the
-/// receiver. A receiver that connects before the upstream serves is kept waiting. After an error,
+/// receiver. A receiver that connects before streaming is allowed is kept waiting. After an error,
 /// PostgreSQL starts a new receiver.
 pub async fn serve<R, S>(
     receiver: impl Future<Output = anyhow::Result<R>>,
@@ -200,8 +201,8 @@ fn query_text(frame: &Frame) -> String {
     text.trim_end_matches('\0').to_owned()
 }
 
-/// Responds locally to `IDENTIFY_SYSTEM` while the upstream is not serving yet. Returns the first
-/// message that it does not handle.
+/// Responds locally to `IDENTIFY_SYSTEM` until streaming is allowed. Returns the first message that
+/// it does not handle.
 async fn identify_while_waiting<R: AsyncRead + AsyncWrite + Unpin>(
     receiver: &mut R,
     receiver_buffer: &mut BytesMut,
@@ -475,8 +476,8 @@ where
     }
 }
 
-/// Waits until the upstream serves. If its timeline starts exactly at the local WAL end, returns
-/// that end and the timeline's ID. Only the first call on a route can return `Some`.
+/// Waits until streaming is allowed. If the upstream's timeline starts exactly at the local WAL
+/// end, returns that end and the timeline's ID. Only the first call on a route can return `Some`.
 async fn claim_timeline_switch(route: &RouteState) -> Option<(LocalWalEnd, u32)> {
     let local_end = (*route.local_end.wait().await)?;
     let timeline = local_end.next_timeline?;

@@ -219,7 +219,7 @@ fn falls_back_to_plain_vacuum_after_rewrite_timeout() {
     let mut tracker = CleanupTracker::default();
     tracker.observe(&tables, 0, 100, start);
     let first = pending_job(&tracker, &tables, 1, start);
-    assert!(first.is_rewrite() && first.is_brief());
+    assert!(first.is_rewrite() && first.runs_inline());
     let timed_out = CleanupProgress {
         remaining: Some(CleanupStage::Vacuum),
         failure: Some(("it is in use".into(), true)),
@@ -237,7 +237,7 @@ fn falls_back_to_plain_vacuum_after_rewrite_timeout() {
         [1]
     );
     let retry = pending_job(&tracker, &tables, 1, start);
-    assert!(!retry.is_rewrite() && !retry.is_brief() && retry.stage == CleanupStage::Vacuum);
+    assert!(!retry.is_rewrite() && !retry.runs_inline() && retry.stage == CleanupStage::Vacuum);
     // The residue of a plain `VACUUM` is reported until the table is rewritten.
     complete_job(&mut tracker, &tables, 1, Duration::ZERO, 1, start);
     assert!(
@@ -272,7 +272,7 @@ fn failed_analyze_does_not_repeat_rewrite() {
     assert_eq!(tracker.cleaned_lsn(), 5);
     let retry = pending_job(&tracker, &tables, 1, start);
     assert_eq!(retry.stage, CleanupStage::Analyze);
-    assert!(!retry.is_rewrite() && retry.is_brief() && retry.failures == 1);
+    assert!(!retry.is_rewrite() && retry.runs_inline() && retry.failures == 1);
 }
 
 #[test]
@@ -286,7 +286,7 @@ fn refreshes_view_again_after_concurrent_erasure() {
     let mut tracker = CleanupTracker::default();
     tracker.observe(&tables, 0, 100, start);
     let refresh = pending_job(&tracker, &tables, 9, start);
-    assert!(refresh.stage == CleanupStage::Refresh && !refresh.is_brief());
+    assert!(refresh.stage == CleanupStage::Refresh && !refresh.runs_inline());
     let partial = |next_xid| CleanupProgress {
         remaining: Some(CleanupStage::Vacuum),
         next_xid,
