@@ -1,6 +1,7 @@
-//! Plans the export of rows that an erasure would delete only through `ON DELETE CASCADE`. No
-//! erasure rule (a configured entry that selects a data subject's rows in a table) selects these
-//! rows, but a SQL connector must include them in the answer to an access request. Performs no I/O.
+//! Plans the export of rows that an erasure would delete only through `ON DELETE CASCADE`. A SQL
+//! connector must include these rows in the answer to an access request, although no erasure rule
+//! selects them. Erasure rules are the configured entries that select a data subject's rows in a
+//! table. Performs no I/O.
 //!
 //! A cascade can also delete rows of other data subjects, such as their comments on the subject's
 //! post. A row is therefore exported only if both conditions hold:
@@ -14,12 +15,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::{Map, Value, json};
 
 use crate::joins::{Exclusions, Join, RuleJoins};
-use crate::key_names::is_owner_column;
 use crate::rule_graph::{ForeignKey, ReadAccess, RuleGraph, reachable};
+use crate::table_name_matching::is_owner_column;
 use domicile_ledger::model::Evidence;
 
-/// The maximum number of a table's other foreign keys that may either be NULL or lead to the same
-/// data subject. Each one doubles the table's rules. Any further keys must be NULL.
+/// Limits the number of rules that are generated for one table. Besides its cascading key, a row
+/// can have other foreign keys that lead to data subjects. Up to this many of them are optional:
+/// they may be NULL or lead to the same subject, so each doubles the table's rules. Any further
+/// keys must be NULL.
 const MAX_OPTIONAL_KEYS: usize = 3;
 
 /// A generated rule that is used only for exports. These rules are indexed after the workflow's

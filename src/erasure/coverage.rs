@@ -1,6 +1,7 @@
 //! Uses the foreign keys of a PostgreSQL or MySQL database to find personal data that the erasure
-//! rules (the configured entries that select a data subject's rows in a table) miss. Each such gap
-//! is reported as an *omission*, which the user must cover with a rule or explicitly accept.
+//! rules miss. Erasure rules are the configured entries that select a data subject's rows in a
+//! table. Each gap in them is reported as an *omission*, which the user must cover with a rule or
+//! explicitly accept.
 //!
 //! Reports rows that are linked to a data subject but that an erasure leaves behind: rows that
 //! refer to an anonymized row, parent rows that appear to hold personal data, and rows whose owner
@@ -55,8 +56,8 @@ const PERSONAL_TABLE_SUFFIXES: [&str; 7] = [
 /// Column names by table ID.
 pub type ColumnsByTable = BTreeMap<u32, Vec<String>>;
 
-/// Returns the tables whose columns [`findings`] needs: parents of the data subject's rows that no
-/// rule erases from.
+/// Returns the tables that the data subject's rows refer to, except those that a rule erases from.
+/// [`findings`] needs the columns of these tables.
 #[must_use]
 pub fn unlisted_parents(graph: &RuleGraph<'_>) -> BTreeSet<u32> {
     let erased = erased_tables(graph);
@@ -258,8 +259,9 @@ fn uncovered_parent(
 /// Returns an omission if it is unclear whose rows a `where` rule finds.
 ///
 /// This concerns rules that [count as clearing a reference](RuleGraph::clears_reference) in other
-/// people's rows. That reading is confirmed if another rule, or a cascade, links the table's rows
-/// to their owner. A rule that finds guest orders by email address does not confirm it.
+/// people's rows. The rows could instead be the data subject's own. There is no omission if another
+/// rule, or a cascade, links the table's rows to their owner. A rule that finds guest orders by
+/// email address is not such a link.
 fn ambiguous_reference(
     graph: &RuleGraph<'_>,
     index: usize,

@@ -1,11 +1,11 @@
-//! Validates, for the SQL connectors, the replacement value that an erasure rule's `clearWith`
-//! setting writes into an enum column when it anonymizes a row.
+//! Validates the value with which a SQL connector anonymizes an enum column. An erasure rule sets
+//! that value in `clearWith`.
 
 use domicile_shared::target_error::{FailureReason, TargetError};
 
-/// Requires `value` to be exactly one of `labels`. MySQL also accepts another letter case or a
-/// label's position, but stores the label, which the read-back after the erasure would then report
-/// as not cleared.
+/// Requires `value` to be exactly one of `labels`. MySQL would also accept `DELETED` or `2` for the
+/// second label `deleted`, but would store `deleted`. The read-back after the erasure would see a
+/// different value than `value`, and report the column as not cleared.
 pub fn check_enum_label(
     table: &str,
     column: &str,

@@ -1,8 +1,8 @@
 //! Checks that a privacy request has the identifiers, such as a customer ID or an email address,
 //! that a connector needs to find the data subject in a target system.
 //!
-//! Rejects missing and empty identifiers. [`domicile_ledger::combinations`] limits the number of
-//! value combinations that a rule searches for.
+//! A missing identifier is an error only if the target requires it. An empty value is an error even
+//! in an optional identifier.
 
 use domicile_api::rights_targets::IdentifierRequirements;
 use domicile_ledger::identifier_variants::trim;
@@ -21,8 +21,8 @@ pub fn required_value<'a>(
     first.map(String::as_str).ok_or_else(|| missing_error(name))
 }
 
-/// Returns the values of an optional identifier, and fails if any of them is empty. A rule matches
-/// nothing without a value.
+/// Returns the values of an optional identifier, or an empty slice if the request lacks it. Fails
+/// if any value is empty.
 pub fn optional_values<'a>(
     identifiers: &'a Identifiers,
     name: &str,
@@ -39,8 +39,10 @@ pub fn optional_values<'a>(
     Ok(values)
 }
 
-/// Checks that the request has the identifiers to search every table or collection of a target by
-/// at least one of its alternative rules.
+/// Checks that the request has enough identifiers to search every table or collection of a target.
+///
+/// A table can have alternative rules, such as one that searches by customer ID and one by email
+/// address. The identifiers of one alternative are then enough.
 pub fn check_requirements(
     identifiers: &Identifiers,
     requirements: &IdentifierRequirements,

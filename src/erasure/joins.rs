@@ -5,8 +5,12 @@
 //! the subject's rows, such as the lines of an order. With `referencedBy`, it selects rows that the
 //! subject's rows reference, such as a customer's address.
 //!
-//! A rule is rejected if it joins by part of a key or contradicts the keys, because it would then
-//! reach rows of other data subjects. Performs no I/O.
+//! A rule is rejected if its join would reach rows of other data subjects. That happens if it joins
+//! by only part of a key, or if it contradicts the keys, for example by comparing an address ID
+//! with a customer ID. Performs no I/O.
+//!
+//! - `contradictions`: detects the rules that contradict the keys
+//! - `shared_rows`: derives the joins of `referencedBy` rules
 
 mod contradictions;
 mod shared_rows;

@@ -7,10 +7,18 @@
 //! - [`export`] and [`export_values`]: the sink for an access request's data, and its JSON encoding
 //! - [`tenants`]: rules for the same table in many schemas
 //! - [`credentials`]: a target's mounted Secrets
-//! - [`bisection`], [`cascading_deletes`], [`enums`], [`identifier_formats`],
-//!   [`polymorphic_columns`]: helpers for database connectors
-//! - [`rule_graph`]: table rules combined with the database's keys, which [`joins`], [`coverage`]
-//!   and [`cascade_export`] build on
+//! - [`bisection`]: erases in batches, and isolates the data subject that makes a batch fail
+//! - [`identifier_formats`]: the spellings of an identifier to search for
+//! - [`enums`]: validates the value that anonymizes an enum column
+//! - [`rule_graph`]: table rules combined with the database's primary and foreign keys
+//! - [`joins`]: derives and checks the joins between rules
+//! - [`coverage`]: finds personal data that the rules miss
+//! - [`cascade_export`]: plans the export of rows that only `ON DELETE CASCADE` reaches
+//! - [`cascading_deletes`]: warns when an erasure also deletes other people's rows
+//! - [`polymorphic_columns`]: detects ID columns that refer to several types of entity
+//! - `table_name_matching`: guesses from its name which table a column refers to
+//! - `legacy_text`: the texts of findings in earlier releases, which users may have accepted
+//! - `postgresql`: the PostgreSQL connector
 //!
 //! The PostgreSQL connector is in this crate because restores use it to replay erasures. All other
 //! connectors are in the `connectors` crate, which also explains how to write one.
@@ -31,9 +39,9 @@ pub mod polymorphic_columns;
 pub mod rule_graph;
 pub mod tenants;
 
-mod key_names;
 mod legacy_text;
 mod postgresql;
+mod table_name_matching;
 
 pub use connector::{Connector, ConnectorLimits, Presence, Residue, Subject, SubjectResults};
 pub use export::ExportWriter;

@@ -4,9 +4,25 @@
 //! cluster that Domicile runs.
 //!
 //! This module manages the connections, one for erasures and one for probes, and starts their
-//! transactions. [`erase`], [`probe`] and [`export`] implement the operations. For each of them,
-//! [`catalog`] reads the table definitions, [`rules`] resolves the workflow's rules against those,
-//! and [`queries`] generates the SQL.
+//! transactions. The child modules do the rest:
+//!
+//! - [`erase`], [`probe`], [`export`]: the three operations
+//! - `erasure_journal`: records each erasure, so that a restore can repeat it
+//! - `replayable_rules`: selects the rules that a restore can safely run again
+//! - `coverage_scan`: checks periodically for personal data that the rules miss
+//! - `finding_kinds`: the kinds of scan findings that can explain a failed erasure
+//! - `missing_indexes`: reports large tables that an erasure would scan in full
+//! - [`catalog`], `keys`: read table definitions, and primary and foreign keys
+//! - `table_columns`: reads the column names of exported tables
+//! - `tenants`: expands schema patterns such as `tenant_*.orders`
+//! - [`rules`]: validates the rules against the table definitions
+//! - [`queries`]: generates the SQL on the application's tables
+//! - `comparison`, `table_joins`, `clear_columns`: the SQL that matches, joins and anonymizes rows
+//! - `column_types`, `parameters`: convert identifiers into statement parameters
+//! - `statement_groups`: splits an erasure with many rules into several statements
+//! - `statements`: the fixed SQL for transactions and for the server's state
+//! - `connection`: one session and its prepared statements
+//! - `error`: classifies errors by SQLSTATE
 //!
 //! A table that the worker's role cannot fully read is never treated as empty. A connection in an
 //! unknown state is never reused, and every wait has a timeout.
@@ -27,7 +43,7 @@ mod missing_indexes;
 mod parameters;
 mod probe;
 mod queries;
-mod replay;
+mod replayable_rules;
 mod rules;
 mod statement_groups;
 mod statements;
@@ -50,7 +66,7 @@ use tokio_postgres::types::Type;
 use self::catalog::{Catalog, split_tables};
 use self::connection::{Parameter, TargetConnection};
 use self::error::ConnectorError;
-pub use self::replay::ReplayableRules;
+pub use self::replayable_rules::ReplayableRules;
 use self::rules::{ResolvedRule, resolve_rules};
 use self::statement_groups::statement_groups;
 use crate::bisection::{BatchItem, PendingResults, finalize_results, validate_subjects};

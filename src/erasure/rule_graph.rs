@@ -11,7 +11,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use crate::key_names::is_named_after;
+use crate::table_name_matching::is_named_after;
 use domicile_api::rights_targets::TableErasure;
 use domicile_api::table_name::split_or;
 

@@ -1,5 +1,6 @@
-//! Expands erasure rules (the configured entries that select a data subject's rows in a table) with
-//! a schema pattern, such as `tenant_*.contact`, into one ordinary rule per tenant schema.
+//! Expands each erasure rule that has a schema pattern, such as `tenant_*.contact`, into one
+//! ordinary rule per tenant schema. Erasure rules are the configured entries that select a data
+//! subject's rows in a table.
 //!
 //! Every tenant gets every rule of its pattern, whether or not it has the table. A table that was
 //! renamed in one tenant therefore fails as missing, and is not mistaken for empty. Performs no

@@ -1,20 +1,20 @@
-//! Rejects erasure rules (the configured entries that select a data subject's rows in a table)
-//! whose joins compare the keys of two different entities, such as an address ID with a customer
-//! ID. A join is either explicit (`follow`), or implied by two rules whose `where` compares columns
-//! with the same identifier of the request.
+//! Rejects erasure rules whose joins compare the keys of two different entities, such as an address
+//! ID with a customer ID. Erasure rules are the configured entries that select a data subject's
+//! rows in a table. A join is either explicit (`follow`), or implied by two rules whose `where`
+//! compares columns with the same identifier of the request.
 //!
-//! The ranges of surrogate keys overlap, so such a join finds rows of other data subjects. A join
-//! without a declared foreign key is accepted unless the keys contradict it, because many schemas
+//! Comparing such keys finds rows of other data subjects, because address 12 need not belong to
+//! customer 12. A missing foreign key alone is no reason to reject a join, because many schemas
 //! declare few foreign keys or none. Performs no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::JoinError;
-use crate::key_names::{
-    NameMatch, entity_name, is_generic, is_named_after, is_variant_of, match_name,
-};
 use crate::polymorphic_columns::normalize_name;
 use crate::rule_graph::{ForeignKey, RuleGraph, reachable};
+use crate::table_name_matching::{
+    NameMatch, entity_name, is_generic, is_named_after, is_variant_of, match_name,
+};
 
 /// A column of a table in the rule graph.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -1,11 +1,19 @@
 //! Runs the PostgreSQL coverage scan: a periodic check for personal data that the erasure rules
-//! (the configured entries that select a data subject's rows in a table) miss, and for rules that
-//! will fail, before a privacy request depends on them. A "listed" table is one that an erasure
-//! rule names.
+//! miss, and for rules that will fail. Erasure rules are the configured entries that select a data
+//! subject's rows in a table. A "listed" table is one that an erasure rule names.
 //!
 //! This module queries the catalog as the worker's role, in one read-only transaction with a
-//! timeout. The `findings` module evaluates the results without I/O, and [`cache`] keeps what
-//! erasures and probes (the read-backs that verify them) need from the last scan.
+//! timeout. The child modules are:
+//!
+//! - [`cache`]: starts scans, and keeps the last result for error messages and evidence
+//! - `queries`, `snapshot`: the catalog queries and their result types
+//! - `findings`: runs the next four checks on those results, without I/O
+//! - `tables`: checks foreign keys and constraints
+//! - `triggers`: checks for triggers that fail, skip deletions or copy personal data
+//! - `data_copies`: checks for copies that an erasure does not reach
+//! - `rule_scope`: checks for rules that match the wrong rows
+//! - `function_source`: guesses which tables a trigger function reads and writes
+//! - `report`: collects and deduplicates the findings
 //!
 //! The scan reads object names and counts, and looks up the values of `only` filters in the planner
 //! statistics. It never reads the application's rows or calls its functions.

@@ -1,7 +1,8 @@
-//! Names the kinds of findings of the PostgreSQL coverage scan (a periodic check of a database for
-//! personal data that the configured erasure rules miss) that can explain a failed erasure. The
-//! connector looks up a finding by its kind to name the trigger, table or column at fault, which
-//! the SQLSTATE does not.
+//! Names the kinds of findings that can explain a failed erasure. Findings come from the coverage
+//! scan, a periodic check of a PostgreSQL database against its erasure rules.
+//!
+//! A SQLSTATE does not name the trigger, table or column at fault. The connector therefore looks up
+//! a finding of the matching kind, which does.
 
 /// Triggers that fail under the worker's role.
 pub const FAILING_TRIGGERS: &str = "triggers";

@@ -119,9 +119,10 @@ pub fn are_needed(rules: &[TableErasure]) -> bool {
 /// Returns whether the joins also depend on the keys of unlisted tables that refer to the listed
 /// ones.
 ///
-/// They do if a table's rules clear nothing but the columns that they match. Those keys then help
-/// to decide whose rows the rules find: see [`crate::rule_graph::RuleGraph::alternative_key`].
-fn need_descendants(rules: &[TableErasure]) -> bool {
+/// That is the case if all rules of some table clear only the columns that they match. Such rules
+/// could find the data subject's own rows or other people's, and the additional keys help to decide
+/// which: see [`crate::rule_graph::RuleGraph::alternative_key`].
+fn needs_descendant_keys(rules: &[TableErasure]) -> bool {
     let erases_more = rules
         .iter()
         .filter(|rule| !clears_only_matched_columns(rule));
@@ -178,7 +179,7 @@ impl PostgreSqlConnector {
             return Ok(keys);
         }
         let keys = self
-            .read_keys(connection, rules, need_descendants(rules))
+            .read_keys(connection, rules, needs_descendant_keys(rules))
             .await?;
         self.key_cache.set(version, &keys);
         Ok(keys)

@@ -1,6 +1,7 @@
-//! Resolves erasure rules (the configured entries that select a data subject's rows in a table)
-//! against the PostgreSQL catalog into the form from which SQL is generated. Validates the tables
-//! and columns that they name, and the privileges of the worker that erases.
+//! Validates erasure rules against the PostgreSQL catalog, and resolves them into the form from
+//! which SQL is generated. Erasure rules are the configured entries that select a data subject's
+//! rows in a table. The checks cover the tables and columns that a rule names, and the privileges
+//! of the worker that erases.
 //!
 //! A rule is rejected if it could erase rows of another data subject, or miss rows that the
 //! worker's role cannot see. Performs no I/O.

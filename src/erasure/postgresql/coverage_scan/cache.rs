@@ -1,6 +1,6 @@
-//! Starts the PostgreSQL coverage scan (a periodic check of a database for personal data that the
-//! configured erasure rules miss), and caches its last result. The cache adds detail to the errors
-//! of erasures, and to the evidence of probes (the read-backs that verify erasures).
+//! Starts the PostgreSQL coverage scan and caches its last result. The scan is a periodic check of
+//! a database for personal data that the configured erasure rules miss. The cache adds detail to
+//! the errors of erasures, and to the evidence of probes (the read-backs that verify erasures).
 //!
 //! Only one scan runs at a time. An erasure rarely waits for one, because the worker scans every
 //! minute. A failed scan never fails an erasure or a probe.

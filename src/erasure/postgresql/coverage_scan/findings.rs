@@ -1,6 +1,6 @@
-//! Derives the findings of the PostgreSQL coverage scan (a periodic check of a database for
-//! personal data that the configured erasure rules miss) from a snapshot of the catalog, without
-//! I/O.
+//! Derives the findings of the PostgreSQL coverage scan from a snapshot of the catalog, without
+//! I/O. The scan is a periodic check of a database for personal data that the configured erasure
+//! rules miss.
 //!
 //! The order of the checks matters. Only the first omission (finding of uncovered data) for a table
 //! or other database object is kept, so the most informative check runs first. [`super::tables`]

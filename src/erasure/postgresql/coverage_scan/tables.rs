@@ -68,9 +68,9 @@ pub fn check(snapshot: &CatalogSnapshot, covered: &CoveredTables<'_>, report: &m
 /// Returns whether an erasure can delete a parent row while a child row still refers to it by
 /// `key`.
 ///
-/// That is possible unless all deleting rules of the parent use `referencedBy`. Those skip rows
-/// that other people's rows refer to. The only risk is then a child row of the data subject that is
-/// kept.
+/// Usually it can. The exception is a parent table whose deleting rules all use `referencedBy`,
+/// because such rules skip rows that other people's rows refer to. The result is then true only if
+/// the erasure keeps the data subject's own child rows.
 ///
 /// Unlike [`crate::rule_graph::RuleGraph::is_shared_parent`], this considers only the rules that
 /// delete, and applies to partitions.

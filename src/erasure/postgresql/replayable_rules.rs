@@ -2,9 +2,12 @@
 //! Domicile replays later erasures from the erasure journal, whose entries hold the data subjects'
 //! identifiers and the rules that selected their rows.
 //!
-//! An earlier release accepted joins that contradict the keys, and the erasure journal still holds
-//! such rules. Replaying one would erase other data subjects' rows again; failing on it would make
-//! the backup impossible to restore.
+//! A rule is unsafe if it contradicts the database's primary and foreign keys. For example, it
+//! compares `addresses.id` with a customer ID, and so finds address 12 instead of the address of
+//! customer 12. An earlier release accepted such rules, so the journal can still hold them.
+//!
+//! Unsafe rules are skipped. Running one would erase other data subjects' rows again, and failing
+//! on it would make the backup impossible to restore.
 
 use tokio_postgres::types::Type;
 
@@ -57,8 +60,8 @@ impl PostgreSqlConnector {
     }
 }
 
-/// Removes the rules that contradict `keys`, and then those that join to a table that is left
-/// without a rule. `oids` holds the table of each rule.
+/// Removes the rules that contradict `keys`. If that leaves a table without a rule, also removes
+/// the rules that join to that table. `oids` holds the table OID of each rule.
 fn without_contradictions(
     mut rules: Vec<TableErasure>,
     mut oids: Vec<u32>,

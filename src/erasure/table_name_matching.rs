@@ -1,6 +1,8 @@
-//! Guesses from its name which table a key column or a request's identifier refers to:
-//! `customer_id` refers to `customers`. The checks of erasure rules use this where foreign keys
-//! alone do not show whose rows a column selects.
+//! Matches names such as `customer_id` with table names such as `customers`, to guess which table a
+//! column or a request's identifier refers to.
+//!
+//! The checks of erasure rules use these guesses where foreign keys alone do not show whose rows a
+//! column selects.
 
 use crate::polymorphic_columns::normalize_name;
 use domicile_api::table_name;
