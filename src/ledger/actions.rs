@@ -44,7 +44,8 @@ const BULK_ACTION_QUERY: Query = Query {
     timeout: Duration::from_secs(10),
 };
 
-/// An action that a user performs on a request.
+/// An action that a user performs on a request. "Too late" below means that the request's state
+/// does not allow the action, which then returns `ActionOutcome::TooLate`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "act", content = "details", rename_all = "kebab-case")]
 pub enum RequestAction {
@@ -57,8 +58,9 @@ pub enum RequestAction {
     /// data, awaits the second verification of its erasure, or is claimed by a worker: an erasure
     /// cannot be undone, and the audit log must not suggest otherwise.
     Withdraw,
-    /// Extends the legal deadline. Allowed once. Fails with `DR002` if the new deadline is not
-    /// later, and with `23514` if the reason is malformed.
+    /// Extends the legal deadline. Allowed once. The ledger rejects a new deadline that is not
+    /// later than the original (SQLSTATE `DR002`), and a malformed reason (`23514`, a check
+    /// violation).
     Extend {
         /// The new deadline.
         to: Timestamp,
@@ -74,8 +76,8 @@ pub enum RequestAction {
     /// export was delivered, or a correction or opt-out was executed. Too late if no manual task is
     /// pending, or if a required outcome is missing.
     Close {
-        /// The outcome of a correction or opt-out: `done`, `refused` or `nobody-found`. Any other
-        /// value fails with `DR006`.
+        /// The outcome of a correction or opt-out: `done`, `refused` or `nobody-found`. The ledger
+        /// rejects any other value as an invalid outcome (SQLSTATE `DR006`).
         #[serde(default, skip_serializing_if = "Option::is_none")]
         outcome: Option<String>,
     },

@@ -2,7 +2,7 @@
 //!
 //! A rule selects a data subject's data by one or more identifiers, such as a customer ID and an
 //! email address. A request can have several values for each, and the rule must search for every
-//! combination of them.
+//! combination of them: two customer IDs and three email addresses make six searches.
 
 use domicile_shared::target_error::{FailureReason, TargetError};
 

@@ -191,16 +191,16 @@ impl Ledger {
     }
 
     /// Returns the index and ciphertext of the next few chunks of one part of an export, starting
-    /// at `first_index` and using the desk's database role. `queue` is the ID of the work queue
-    /// that identifies the exported system (`ArchivePart::queue`). The result is empty if there are
-    /// no more chunks or the export was deleted.
+    /// at `first_index` and using the desk's database role. A part is the data from one exported
+    /// system, and `part_id` is its `ArchivePart::queue`. The result is empty if there are no more
+    /// chunks or the export was deleted.
     pub async fn read_chunks_for_desk(
         &self,
         id: Uuid,
-        queue: i32,
+        part_id: i32,
         first_index: i32,
     ) -> Result<Vec<(i32, Vec<u8>)>, LedgerError> {
-        self.query_chunks(&READ_CHUNKS_QUERY, id, queue, first_index)
+        self.query_chunks(&READ_CHUNKS_QUERY, id, part_id, first_index)
             .await
     }
 

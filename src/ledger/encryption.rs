@@ -4,12 +4,15 @@
 //!
 //! This is envelope encryption. Each request has its own key, which encrypts its identifiers, its
 //! message and its export. The request key is stored next to the ciphertext, wrapped by the key of
-//! the day of submission (the epoch key). Both ciphertexts are bound to the request ID, and are
-//! deleted when the request closes. Remnants in the WAL, on standbys and in backups become
-//! unreadable when the epoch key is destroyed.
+//! the day of submission (the epoch key). The wrapped key and the ciphertext are bound to the
+//! request ID, and are deleted when the request closes. Remnants in the WAL, on standbys and in
+//! backups become unreadable when the epoch key is destroyed.
 //!
 //! Errors and `Debug` output never contain a key or an identifier. This module zeroizes its own
 //! buffers, but `ring` does not zeroize the keys that it holds.
+//!
+//! - `chunks`: encrypts the chunks of an export with the request key
+//! - `tokens`: encrypts tokens, such as the web console's cookies, with an epoch key
 
 mod chunks;
 mod tokens;

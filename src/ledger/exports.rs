@@ -1,6 +1,7 @@
 //! Stores and reads exports, the personal data that is collected for access requests. A worker
 //! claims an export step (the export from one target system for one request) and writes its data to
 //! the ledger database in chunks. The API gateway reads the chunks back to build the ZIP download.
+//! The data from one target is called a part of the export.
 //!
 //! This module handles only ciphertext. Callers [encrypt](crate::encryption::ChunkKey::encrypt) and
 //! [decrypt](crate::encryption::ChunkKey::decrypt) the chunks.
@@ -183,30 +184,30 @@ impl Ledger {
 
     /// Returns up to [`CHUNKS_PER_READ`] chunks of one part of an export, starting at
     /// `first_index`. The result is empty if there are no more chunks or the export was deleted.
-    /// `queue` is the ID of the work queue that identifies the exported system
-    /// (`ArchivePart::queue`). Each item is a chunk's index and its ciphertext.
+    /// `part_id` is the part's `ArchivePart::queue`. Each item is a chunk's index and its
+    /// ciphertext.
     pub async fn read_chunks(
         &self,
         id: Uuid,
-        queue: i32,
+        part_id: i32,
         first_index: i32,
     ) -> Result<Vec<(i32, Vec<u8>)>, LedgerError> {
-        self.query_chunks(&READ_CHUNKS_QUERY, id, queue, first_index)
+        self.query_chunks(&READ_CHUNKS_QUERY, id, part_id, first_index)
             .await
     }
 
-    /// Runs a query for the chunks of the exported system whose work queue has the ID `queue`.
+    /// Runs a query for the chunks of one part of an export.
     pub(super) async fn query_chunks(
         &self,
         query: &Query,
         id: Uuid,
-        queue: i32,
+        part_id: i32,
         first_index: i32,
     ) -> Result<Vec<(i32, Vec<u8>)>, LedgerError> {
         let limit = i32::try_from(CHUNKS_PER_READ).unwrap_or(1);
         let rows = self
             .pool
-            .query(query, &[&id, &queue, &first_index, &limit])
+            .query(query, &[&id, &part_id, &first_index, &limit])
             .await?;
         let chunks = rows
             .iter()

@@ -1,6 +1,6 @@
-//! Reads and lists privacy requests in the ledger database, for the API gateway. Also cancels the
-//! steps that wait for a target that was removed from the configuration. A step is the work for one
-//! privacy request at one target, a system that holds personal data.
+//! Reads and lists privacy requests in the ledger database, for the API gateway. Also retires
+//! (cancels) the steps that wait for a target that was removed from the configuration. A step is
+//! the work for one privacy request at one target, a system that holds personal data.
 //!
 //! This module only encodes parameters and decodes rows. The logic is in `functions/gateway.sql`,
 //! where it runs in one transaction.

@@ -79,8 +79,9 @@ impl Ledger {
     /// Submits requests in one transaction, each with a step for every target. On return, they are
     /// replicated to the quorum. Returns one result per submission, in order.
     ///
-    /// After an error, retry with the same submissions: those that were stored after all return
-    /// [`SubmitResult::Duplicate`]. Fails with `DR001` if `targets` is empty.
+    /// After an error, retry with the same submissions: any that the failed call did store return
+    /// [`SubmitResult::Duplicate`]. A request needs at least one target, so the ledger rejects
+    /// empty `targets` (SQLSTATE `DR001`).
     pub async fn submit(
         &self,
         submissions: &[EncryptedSubmission],

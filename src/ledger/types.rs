@@ -205,7 +205,8 @@ impl fmt::Debug for ExportArchive {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct ArchivePart {
     pub target: String,
-    /// The [queue](StepId::queue) of the export step.
+    /// Identifies the part within its export, as the `part_id` for reading and decrypting chunks.
+    /// It is the [queue](StepId::queue) of the step that exported the part.
     #[serde(rename = "lane")]
     pub queue: i32,
     #[serde(rename = "pieces")]

@@ -7,6 +7,9 @@
 //! in it. A finding is a problem with those rules, such as an omission (data that no rule covers).
 //!
 //! A step is never marked as done without evidence (the record of what was erased and verified).
+//!
+//! Each `…_QUERY` constant calls SQL functions in `functions/*.sql`, which hold the logic. Their
+//! names must stay the same across releases, and often differ from those of the methods here.
 
 use std::borrow::Borrow;
 use std::time::Duration;
@@ -43,7 +46,7 @@ const RENEW_LEASES_QUERY: Query = Query {
     ],
     timeout: Duration::from_secs(3),
 };
-/// `worker.conclude` records the results of a batch of steps.
+/// Records the results of a batch of steps.
 const FINISH_STEPS_QUERY: Query = Query {
     sql: "SELECT worker.conclude($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12)",
     types: &[
@@ -62,13 +65,13 @@ const FINISH_STEPS_QUERY: Query = Query {
     ],
     timeout: Duration::from_secs(5),
 };
-/// `worker.tell` records or clears a failure of a whole target.
+/// Records or clears a failure of a whole target.
 const TARGET_HEALTH_QUERY: Query = Query {
     sql: "SELECT worker.tell($1, $2, $3, $4, $5)",
     types: &[Type::TEXT, Type::TEXT, Type::TEXT, Type::TEXT, Type::FLOAT8],
     timeout: Duration::from_secs(3),
 };
-/// `worker.pace` records how long steps take.
+/// Records how long steps take.
 const BATCH_STATS_QUERY: Query = Query {
     sql: "SELECT worker.pace($1, $2, $3, $4, $5, $6)",
     types: &[
@@ -81,7 +84,7 @@ const BATCH_STATS_QUERY: Query = Query {
     ],
     timeout: Duration::from_secs(3),
 };
-/// `worker.adopt` stores the workflow's list of targets.
+/// Stores the workflow's list of targets.
 const PUBLISH_TARGETS_QUERY: Query = Query {
     sql: "SELECT worker.adopt($1, $2, $3, $4)",
     types: &[
@@ -97,7 +100,7 @@ const PUBLISH_ACCEPTANCES_QUERY: Query = Query {
     types: &[Type::INT8, Type::JSONB],
     timeout: Duration::from_secs(5),
 };
-/// `worker.survey` stores the findings for a target.
+/// Stores the findings for a target.
 const REPORT_FINDINGS_QUERY: Query = Query {
     sql: "SELECT worker.survey($1, $2, $3, $4)",
     types: &[Type::TEXT, Type::TEXT, Type::TEXT, Type::JSONB],
@@ -108,25 +111,26 @@ const RESUME_HELD_QUERY: Query = Query {
     types: &[Type::INT4],
     timeout: Duration::from_secs(20),
 };
-/// `worker.hurry` makes failed steps due immediately.
+/// Makes failed steps due immediately.
 const RETRY_FAILED_QUERY: Query = Query {
     sql: "SELECT worker.hurry($1, $2)",
     types: &[Type::TEXT, Type::INT4],
     timeout: Duration::from_secs(5),
 };
-/// `worker.give_up` closes requests whose encryption key is lost.
+/// Closes requests whose encryption key is lost.
 const CLOSE_UNREADABLE_QUERY: Query = Query {
     sql: "SELECT worker.give_up($1, $2, $3)",
     types: &[Type::DATE, Type::TIMESTAMPTZ, Type::INT4],
     timeout: Duration::from_secs(20),
 };
-/// `worker.forget` deletes closed requests after their retention period.
+/// Deletes closed requests after their retention period.
 const PURGE_QUERY: Query = Query {
     sql: "SELECT worker.forget($1, $2)",
     types: &[Type::INT4, Type::INT4],
     timeout: Duration::from_secs(20),
 };
-/// `observer.census` counts requests and steps. `observer` is the schema of the operator's role.
+/// Counts requests and steps, and merges in the data on omissions. `observer` is the schema of the
+/// operator's role.
 const COUNTS_QUERY: Query = Query {
     sql: "SELECT observer.census() || observer.omissions()",
     types: &[],
@@ -202,8 +206,8 @@ impl Ledger {
     /// if its lease was lost or it was already recorded.
     ///
     /// Finishing a request's last step closes the request: its key and encrypted identifiers are
-    /// deleted, and their keyed hashes are added to `ledger.erased`. After an error the outcome is
-    /// unknown, and the call can be retried.
+    /// deleted, and their keyed hashes are added to the table of erased identifiers
+    /// (`ledger.erased`). After an error the outcome is unknown, and the call can be retried.
     pub async fn finish_steps<F: Borrow<FinishedStep>>(
         &self,
         results: &[F],
@@ -288,9 +292,11 @@ impl Ledger {
         Ok(())
     }
 
-    /// Publishes the workflow's targets as of `revision`. The ledger ignores a revision that is
-    /// older than its own. It accepts one again after five minutes in which no worker has published
-    /// the newer revision.
+    /// Publishes the workflow's targets as of `revision`.
+    ///
+    /// The ledger ignores the call if it has stored a newer revision, and a worker has published
+    /// that revision within the last five minutes. The time limit lets revisions go back after the
+    /// Kubernetes API server is restored from a backup.
     ///
     /// Open requests get steps for new targets, and for targets with changed rules, when they are
     /// approved or are about to close.
@@ -362,9 +368,11 @@ impl Ledger {
     }
 
     /// Deletes one batch of requests that closed more than `months` months ago, and returns their
-    /// number. Call it again until that is 0. The hashes in `ledger.erased` are kept.
+    /// number. Call it again until that is 0. The keyed hashes of erased identifiers (the table
+    /// `ledger.erased`) are kept.
     ///
-    /// Fails with `DR003` if `months` is 0.
+    /// The retention period must be at least one month, so the ledger rejects a `months` of 0
+    /// (SQLSTATE `DR003`).
     pub async fn purge_closed_requests(&self, months: u32) -> Result<u64, LedgerError> {
         let months = i32::try_from(months).unwrap_or(i32::MAX);
         self.query_count(&PURGE_QUERY, &[&months, &PURGE_BATCH_SIZE])
@@ -396,7 +404,7 @@ pub(super) fn update_batch_size() -> i32 {
     i32::try_from(UPDATE_BATCH_SIZE).unwrap_or(i32::MAX)
 }
 
-/// A step result, encoded as arguments for `worker.conclude`.
+/// A step result, encoded as parameters of `FINISH_STEPS_QUERY`.
 struct StepResultParams<'a> {
     code: &'static str,
     /// The delay until the step is retried or verified again.

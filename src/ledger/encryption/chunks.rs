@@ -1,10 +1,11 @@
-//! Encrypts and decrypts the chunks of an export (the personal data that is collected for an access
-//! request) with that request's own key. The request key is stored wrapped by an epoch key (the key
+//! Encrypts and decrypts the chunks of an export with the request's own key. An export is the
+//! personal data that is collected for an access request. It has one part for each exported system,
+//! and each part is split into chunks. The request key is stored wrapped by an epoch key (the key
 //! of the day of submission).
 //!
-//! Each chunk is bound to its request, its queue (the ID of the work queue, which identifies the
-//! exported system) and its index, so that chunks cannot be swapped or reordered. The request key
-//! is never exposed to callers.
+//! Each chunk is bound to its request, its part and its index, so that chunks cannot be swapped or
+//! reordered. A part's ID is the `queue` field of its `ArchivePart` or `StepId`. The request key is
+//! never exposed to callers.
 
 use jiff::civil::Date;
 use ring::aead::LessSafeKey;
@@ -40,26 +41,24 @@ impl Keyring {
 }
 
 impl ChunkKey {
-    /// Encrypts chunk `index` of one part of an export. `queue` is the ID of the work queue that
-    /// identifies the exported system.
-    pub fn encrypt(&self, queue: i32, index: i32, chunk: &[u8]) -> Result<Vec<u8>, CryptoError> {
-        encrypt(&self.key, chunk, &self.chunk_aad(queue, index))
+    /// Encrypts chunk `index` of one part of an export.
+    pub fn encrypt(&self, part_id: i32, index: i32, chunk: &[u8]) -> Result<Vec<u8>, CryptoError> {
+        encrypt(&self.key, chunk, &self.chunk_aad(part_id, index))
     }
 
-    /// Decrypts chunk `index` of one part of an export. `queue` is the ID of the work queue that
-    /// identifies the exported system. Fails if the chunk was modified, or was encrypted for
-    /// another request or position.
+    /// Decrypts chunk `index` of one part of an export. Fails if the chunk was modified, or was
+    /// encrypted for another request or position.
     pub fn decrypt(
         &self,
-        queue: i32,
+        part_id: i32,
         index: i32,
         ciphertext: &[u8],
     ) -> Result<Zeroizing<Vec<u8>>, CryptoError> {
-        decrypt(&self.key, ciphertext, &self.chunk_aad(queue, index))
+        decrypt(&self.key, ciphertext, &self.chunk_aad(part_id, index))
     }
 
-    /// Binds a chunk to its request, its exported system (the work queue ID `queue`) and its index.
-    fn chunk_aad(&self, queue: i32, index: i32) -> Vec<u8> {
-        associated_data(&format!("piece/{queue}/{index}"), self.request, None)
+    /// Binds a chunk to its request, its part and its index.
+    fn chunk_aad(&self, part_id: i32, index: i32) -> Vec<u8> {
+        associated_data(&format!("piece/{part_id}/{index}"), self.request, None)
     }
 }
