@@ -50,6 +50,7 @@ async fn start_and_reload_times(scope: &TestNamespace) -> Result<Vec<String>> {
 }
 
 #[tokio::test]
+#[ignore = "make soak: applies a store with two tools and runs every diagnostic command"]
 async fn repeated_applies_change_nothing_and_diagnostics_leak_no_data() -> Result<()> {
     let harness = Harness::attach().await?;
     let scope = harness.fresh_namespace("e2e-declared").await?;

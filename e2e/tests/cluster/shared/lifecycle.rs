@@ -409,6 +409,7 @@ async fn store_recreated_right_after_deletion_starts_empty() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "make soak: creates two stores of the same name"]
 async fn reports_name_conflict_and_isolates_same_named_stores() -> Result<()> {
     let harness = Harness::attach().await?;
     let scope = harness.fresh_namespace("e2e-name-conflict").await?;
