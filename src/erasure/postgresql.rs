@@ -352,7 +352,7 @@ impl PostgreSqlConnector {
             (&columns, Type::TEXT_ARRAY),
         ];
         let constraints = async {
-            match keys::are_needed(listed) {
+            match keys::needs_key_constraints(listed) {
                 true => connection
                     .query_one(keys::CONSTRAINTS_VERSION_SQL, &[])
                     .await?

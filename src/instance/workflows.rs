@@ -3,8 +3,8 @@
 //! workflow is a `RightsWorkflow`, which processes erasure and access requests.
 //!
 //! A workflow keeps its requests in a database called the ledger, and its workers erase rows from
-//! the application's tables. `status.rights` (`RightsAccess`) lists what each workflow needs, and
-//! `rightsTroubles` (`RightsTrouble`) reports the problems.
+//! the application's tables. This module reads the access that each workflow needs from the store's
+//! `status.rights`, and reports failures in this instance's `rightsTroubles`.
 //!
 //! The SQL for the ledger databases and roles comes from `domicile_ledger`. The child modules
 //! handle the workers' privileges on the application's tables:
@@ -18,7 +18,7 @@
 //! runs when the desired state changes, and periodically because tables can be created later. If
 //! nothing has changed, it costs a few queries.
 //!
-//! The sessions commit locally and never wait for a standby. A ledger is never dropped, and
+//! Provisioning transactions do not wait for a standby. A ledger is never dropped, and
 //! messages never contain row content.
 
 pub mod grants;

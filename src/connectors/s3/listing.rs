@@ -67,9 +67,9 @@ impl<'p> VersionLister<'p> {
         }
     }
 
-    /// Stops listing for each data subject whose entry in `results` is an `Err`. A probe records
-    /// one after a failure, and also as soon as it finds a remaining object.
-    pub fn skip_finished<T, E>(&mut self, results: &[Result<T, E>]) {
+    /// Skips the data subjects whose entry in `results` is an `Err`: their listing has failed, or
+    /// their verification has already found a remaining object.
+    pub fn skip_failed_subjects<T, E>(&mut self, results: &[Result<T, E>]) {
         let is_undecided =
             |cursor: &Cursor<'_>| results.get(cursor.owner).is_some_and(Result::is_ok);
         self.cursors.retain(is_undecided);

@@ -91,7 +91,7 @@ pub async fn probe_objects(
             }
             !hides_locked && is_incomplete
         });
-        lister.skip_finished(&results);
+        lister.skip_failed_subjects(&results);
     }
     if results.iter().all(Result::is_err) {
         return Ok(results);

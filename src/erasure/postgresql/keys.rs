@@ -1,6 +1,6 @@
 //! Reads and caches primary and foreign keys from the PostgreSQL system catalog. The connector
-//! needs them to build and check the joins between erasure rules (the configured entries that
-//! select a data subject's rows in a table). A "listed" table is one that an erasure rule names.
+//! needs them to build and check the joins that lead from a data subject's rows to related tables.
+//! A "listed" table is one that an erasure rule of the workflow names.
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;
@@ -109,7 +109,7 @@ impl KeyCache {
 
 /// Returns whether the rules imply a join that must be checked against the keys.
 #[must_use]
-pub fn are_needed(rules: &[TableErasure]) -> bool {
+pub fn needs_key_constraints(rules: &[TableErasure]) -> bool {
     rules.len() > 1
         || rules
             .iter()
