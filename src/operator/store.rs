@@ -3,8 +3,8 @@
 //!
 //! Each reconciliation runs these stages:
 //!
-//! - [`observe_store`] reads the store and the objects that it depends on.
-//! - [`plan_store`] checks the spec with [`validate`] and computes the steps (API writes).
+//! - `observe_store` reads the store and the objects that it depends on.
+//! - `plan_store` checks the spec with [`validate`] and computes the steps (API writes).
 //! - [`apply`] executes the steps.
 //! - [`attest`] signs a statement of the regions in which the data was observed, for auditors.
 //! - [`report`] writes the status.

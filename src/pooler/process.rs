@@ -166,7 +166,7 @@ pub fn write_auth_file(
     Ok(true)
 }
 
-/// Stops PgBouncer once its transactions have finished, or kills it after [`SHUTDOWN_TIMEOUT`].
+/// Stops PgBouncer once its transactions have finished, or kills it after `SHUTDOWN_TIMEOUT`.
 pub async fn shut_down(mut child: Child) {
     let pid = child.id().and_then(|pid| i32::try_from(pid).ok());
     if let Some(pid) = pid {

@@ -77,7 +77,7 @@ pub struct CheckerSignals {
 /// a request could finish despite an unreported omission.
 pub type RulesChecked = watch::Receiver<bool>;
 
-/// Waits for the first rule check, for at most [`FIRST_CHECK_WAIT`].
+/// Waits for the first rule check, for at most `FIRST_CHECK_WAIT`.
 pub async fn wait_for_first_check(mut checked: RulesChecked, stop: &CancellationToken) {
     tokio::select! {
         () = stop.cancelled() => {}

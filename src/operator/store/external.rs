@@ -201,7 +201,7 @@ pub struct ExternalAccessIssue {
 
 impl ExternalAccessIssue {
     /// Returns whether a Service has been waiting for an address for longer than
-    /// [`LOAD_BALANCER_TIMEOUT`].
+    /// `LOAD_BALANCER_TIMEOUT`.
     #[must_use]
     pub fn needs_user_action(&self, now: Timestamp) -> bool {
         self.waiting_since

@@ -141,7 +141,7 @@ fn is_unscheduled_too_long(pod: &Pod, now: Timestamp) -> bool {
 }
 
 /// Returns whether a bound PVC has lost its volume and its pod has been unscheduled for
-/// [`LOST_VOLUME_TIMEOUT`].
+/// `LOST_VOLUME_TIMEOUT`.
 #[must_use]
 pub fn is_volume_lost(
     volumes: &BTreeMap<String, VolumeInfo>,

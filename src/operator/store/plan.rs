@@ -6,7 +6,7 @@
 //! no further steps.
 //!
 //! - `basis`: the decisions that all phases share: residency violations, placement and the primary
-//! - `phases`: the phases that [`plan_phases`] runs in order
+//! - `phases`: the phases that `plan_phases` runs in order
 //! - `children`: the phase that plans Services, RBAC objects, poolers and Secrets
 //!
 //! The order of steps matters. The first primary is recorded before any pod exists, the objects

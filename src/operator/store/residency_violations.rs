@@ -11,7 +11,7 @@
 //!    from there.
 //! 4. The old volume is deleted, if the policy requires that.
 //!
-//! Step 1 may take at most [`QUORUM_EXIT_TIMEOUT`]. Fencing here is unrelated to the
+//! Step 1 may take at most `QUORUM_EXIT_TIMEOUT`. Fencing here is unrelated to the
 //! `domicile.dev/fence` annotation.
 //!
 //! If a change to a policy, Region or namespace label caused the violation, enforcement may first
@@ -144,7 +144,7 @@ impl ResidencyViolations {
     }
 
     /// Plans the fencing of each violating instance that has left the quorum or whose
-    /// [`QUORUM_EXIT_TIMEOUT`] has expired. Returns the time until the next instance's timeout.
+    /// `QUORUM_EXIT_TIMEOUT` has expired. Returns the time until the next instance's timeout.
     pub fn plan_fencing(
         &self,
         store: &PrivacyDataStore,

@@ -34,7 +34,7 @@ impl StopLimiter {
     /// Returns whether a store may be stopped now, and if so counts it against the limit. A store
     /// that was already granted a stop within the window is always permitted.
     ///
-    /// Within [`WINDOW`], at most `percent` of `store_count` stores (but at least one) are stopped,
+    /// Within `WINDOW`, at most `percent` of `store_count` stores (but at least one) are stopped,
     /// and the stops are spaced evenly across the window. A `percent` of 100 disables the limit.
     pub fn try_acquire(
         &mut self,

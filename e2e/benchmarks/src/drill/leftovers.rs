@@ -44,7 +44,7 @@ pub async fn inventory(scope: &TestNamespace, store: &str) -> Result<BTreeSet<St
     Ok(items)
 }
 
-/// Returns the resources that are not in the inventory `before`, after waiting up to [`GC_TIMEOUT`]
+/// Returns the resources that are not in the inventory `before`, after waiting up to `GC_TIMEOUT`
 /// for them to be deleted.
 pub async fn find(
     scope: &TestNamespace,

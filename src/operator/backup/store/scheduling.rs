@@ -103,7 +103,7 @@ fn eligible_instances<'a>(
     })
 }
 
-/// Returns whether the instance failed a base backup within [`FAILURE_PENALTY_PERIOD`].
+/// Returns whether the instance failed a base backup within `FAILURE_PENALTY_PERIOD`.
 #[must_use]
 pub fn failed_recently(instance: &InstanceStatus, now: Timestamp) -> bool {
     let failed = instance.failed_backup.as_ref();
