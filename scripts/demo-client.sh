@@ -1,7 +1,7 @@
 # Sourced by the demo scripts. Provides a client pod that connects to the store consumers as an application would.
 # shellcheck shell=bash
 
-# start_client REGION: starts the client on a node in that region, with the Secret mounted at the path that its URI refers to.
+# start_client REGION: starts the client on a node with that region label, with the Secret mounted at the path in its URI.
 start_client() {
   kubectl delete pod client --namespace records --ignore-not-found --wait >/dev/null
   kubectl apply -f - >/dev/null <<YAML
