@@ -15,7 +15,7 @@ export CLUSTER
 .DEFAULT_GOAL := help
 .PHONY: help setup demo down test soak image plugin release generate docs screenshots fmt lint bench-backup bench-clients bench-clusters \
         bench-connectors bench-create bench-commit bench-desk bench-drill bench-failover bench-failover-patroni bench-idle \
-        bench-residency bench-rights bench-scaling break status
+        bench-operator bench-residency bench-rights bench-scaling break status
 
 help: ## Show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  %-23s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -85,6 +85,9 @@ bench-failover: setup ## Measure failover downtime and data loss; resumes an int
 
 bench-idle: setup ## Measure the resource usage of an idle instance manager (RUNS=n)
 	@scripts/bench idle
+
+bench-operator: setup ## Measure the operator's memory, CPU and reaction time with many stores (STORES=n)
+	@scripts/bench operator
 
 bench-residency: setup ## Measure the time to detect and stop residency violations; resumes an interrupted run (RUNS=n, CASES=…, FAILOVERS=n, FRESH=1)
 	@scripts/bench residency

@@ -84,8 +84,9 @@ OPTIMISED=$CARGO_TARGET_DIR/$TARGET/release
 workspace_flags=(--locked --workspace --all-features)
 build() { cargo build "${workspace_flags[@]}" "$@"; }
 
-# Builds with the release profile.
-optimised() { cargo build --locked --release "$@"; }
+# Builds with the release profile. The image and the benchmarks select the same packages, so that they share their compiled dependencies.
+release_flags=(--locked --release --package domicile --package domicile-image --package domicile-benchmarks --package domicile-testbed)
+optimised() { cargo build "${release_flags[@]}" "$@"; }
 
 # architecture NAME: prints amd64 or arm64.
 architecture() {
@@ -179,10 +180,12 @@ compile() {
     CARGO_BUILD_TARGET=$target
     link_statically "$target"
     [[ $target == "$TARGET" ]] || use_cross_compiler "$target"
-    if [[ $profile == release ]]; then
+    if [[ $profile == release && $2 == kubectl-domicile ]]; then
       # The plugin runs on workstations, whose name service modules (mDNS, systemd-resolved) do not work with a statically linked glibc.
-      [[ $2 != kubectl-domicile ]] || link_dynamically "$target"
-      optimised --package "$2" --bin "$2"
+      link_dynamically "$target"
+      cargo build --locked --release --package "$2" --bin "$2"
+    elif [[ $profile == release ]]; then
+      optimised --bin "$2"
     elif [[ $target == "$TARGET" ]]; then
       build --bins
     else

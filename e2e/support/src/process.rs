@@ -35,14 +35,16 @@ impl TestProcess {
 
     /// Returns a path to the `domicile` binary. The path refers to an open file descriptor, so it
     /// still works after the process has dropped root and lost access to the build directory.
+    ///
+    /// Benchmarks set `DOMICILE_BINARY` to run the binary that is shipped in the image.
     pub fn domicile_binary(&self) -> PathBuf {
         let file = DOMICILE_BINARY.get_or_init(|| {
-            File::open(self.binary_path).unwrap_or_else(|error| {
+            let path = std::env::var("DOMICILE_BINARY").unwrap_or_else(|_| self.binary_path.into());
+            File::open(&path).unwrap_or_else(|error| {
                 let stdin = File::from(std::io::stdin().as_fd().try_clone_to_owned().unwrap());
                 assert!(
                     stdin.metadata().unwrap().is_file(),
-                    "failed to open {}: {error}",
-                    self.binary_path
+                    "failed to open {path}: {error}"
                 );
                 stdin
             })
