@@ -398,11 +398,14 @@ impl<I: VoterId> Node<I> {
             || now >= self.last_primary_contact + self.timing.detection_timeout
     }
 
-    /// Returns how much longer the primary can stay silent before this instance must act, first to
-    /// send its pre-vote and then to run for election. Returns `None` if the primary is already
-    /// considered down or is this instance.
+    /// Returns the time until this instance must act. A primary sends its next heartbeat. If the
+    /// primary stays silent, a standby first sends its pre-vote and then runs for election. Returns
+    /// `None` if the primary is already considered down.
     #[must_use]
     pub fn time_until_next_action(&self, now: Millis) -> Option<Millis> {
+        if let Role::Primary(primary) = &self.role {
+            return Some(primary.next_heartbeat_at.saturating_sub(now));
+        }
         let configuration = self.persistent.configuration.as_ref()?;
         if configuration.primary == self.me || self.is_primary_silent(now) {
             return None;

@@ -17,6 +17,7 @@ mod fault_plan;
 mod model_checker;
 mod multi_cluster;
 mod oracle;
+mod pauses;
 mod postgres;
 mod replication;
 mod rng;

@@ -3,6 +3,10 @@
 
 use super::types::Millis;
 
+/// The shortest lease that outlasts a network outage of 500 ms. The outage can begin a heartbeat
+/// interval after the last renewal, and TCP needs up to another 250 ms to retransmit.
+const MIN_LEASE_DURATION: Millis = 900;
+
 /// The protocol's timeouts and intervals, in milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Timing {
@@ -32,17 +36,27 @@ pub struct Timing {
 
 impl Timing {
     /// Derives all intervals from the detection timeout (`spec.failover.detectionSeconds`).
+    ///
+    /// The last third of that timeout is the margin in which a primary with an expired lease is
+    /// stopped. If the first two thirds are too short for a lease, the lease and the timeout are
+    /// extended by the same amount, which preserves the margin. The lease stays shorter than the
+    /// configured timeout, because voters of earlier releases do not extend theirs.
     #[must_use]
     pub fn new(detection_timeout: Millis) -> Self {
+        let nominal_lease = detection_timeout * 2 / 3;
+        let min_lease = MIN_LEASE_DURATION.min(detection_timeout * 9 / 10);
+        let extension = min_lease.saturating_sub(nominal_lease);
         Self {
             heartbeat_interval: (detection_timeout / 12).max(10),
-            detection_timeout,
-            lease_duration: detection_timeout * 2 / 3,
-            vote_grace_period: (detection_timeout / 20).clamp(20, 500),
+            detection_timeout: detection_timeout + extension,
+            lease_duration: nominal_lease + extension,
+            // A shorter detection timeout does not make a voter detach faster, so this period and
+            // the stagger are never shorter than with the default timeout.
+            vote_grace_period: (detection_timeout / 20).clamp(150, 500),
             round_timeout: (detection_timeout / 2).clamp(500, 5_000),
             promotion_timeout: (detection_timeout * 2).max(5_000),
             retry_interval: (detection_timeout / 50).clamp(20, 250),
-            candidate_stagger: (detection_timeout / 12).clamp(50, 1_000),
+            candidate_stagger: (detection_timeout / 12).clamp(250, 1_000),
             pre_vote_lead: (detection_timeout / 12).clamp(10, 500),
             min_streaming_time: 5_000,
         }
@@ -65,6 +79,16 @@ impl Timing {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn lease_expires_a_third_of_the_configured_timeout_before_any_vote() {
+        for configured in (1..=300).map(|seconds| seconds * 1_000) {
+            let timing = Timing::new(configured);
+            assert!(timing.lease_duration + configured / 3 <= timing.detection_timeout);
+            assert!(timing.lease_duration < configured);
+            assert_eq!(timing.with_shortest_detection(configured), timing);
+        }
+    }
 
     #[test]
     fn lease_follows_shortest_detection_timeout() {

@@ -7,7 +7,6 @@
 
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use tracing::{debug, info, warn};
 
@@ -206,8 +205,8 @@ impl Agent {
     /// Passes the directory's current timing to the protocol and the peer connections.
     pub(super) fn apply_timing(&mut self) {
         self.node.set_timing(self.directory.timing());
-        let detection = Duration::from_secs(self.directory.detection_seconds().into());
-        self.peers.set_detection_timeout(detection);
+        self.peers
+            .set_detection_timeout(self.directory.io_timeout());
     }
 
     /// Returns the voters and primary candidates that `store` calls for, including a witness if one

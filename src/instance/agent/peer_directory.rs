@@ -9,6 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::multi_cluster::addresses::ResolvedAddresses;
 use crate::postgres::conninfo::Upstream;
@@ -117,6 +118,13 @@ impl PeerDirectory {
     /// that uses a longer one.
     pub(super) fn detection_seconds(&self) -> u32 {
         self.all_detection_seconds().max().unwrap_or(3)
+    }
+
+    /// Returns the base of the timeouts for peer connections and status queries: the detection
+    /// timeout, but at least the default. Heartbeats detect a silent primary without them, and
+    /// shorter ones would fail a TLS handshake between regions or a query on a busy server.
+    pub(super) fn io_timeout(&self) -> Duration {
+        Duration::from_secs(self.detection_seconds().max(3).into())
     }
 
     /// Returns the timeouts of the failover protocol.

@@ -140,6 +140,6 @@ impl Agent {
 
     /// Returns how long a primary's PostgreSQL may be unresponsive before it is treated as dead.
     pub(super) fn unresponsive_timeout(&self) -> Duration {
-        Duration::from_secs(u64::from(self.directory.detection_seconds()) * 2)
+        self.directory.io_timeout() * 2
     }
 }
