@@ -5,20 +5,25 @@
 //! would try them sequentially, and a dead node does not respond, so each failover would cost a
 //! `connect_timeout`. Concurrent callers share the result of a search.
 //!
+//! A frozen or partitioned primary returns no error. While a call is overdue, the other hosts are
+//! therefore polled for a successor: a primary on a later timeline. Finding one closes every
+//! connection to the old primary. A primary that is merely slow has no successor, so its calls
+//! continue.
+//!
 //! Connections always use TLS with host name verification. Certificates are reloaded for every
 //! connection, so that renewals need no restart. Every wait has a timeout.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::Context as _;
 use futures::stream::{FuturesUnordered, StreamExt as _};
-use tokio::sync::OwnedSemaphorePermit;
+use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::time::{Instant, sleep};
-use tokio_postgres::config::{SslMode, TargetSessionAttrs};
+use tokio_postgres::config::SslMode;
 use tokio_postgres::{AsyncMessage, Client};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
@@ -32,11 +37,15 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long to search for the primary. The caller then gets the cause of the failure, and decides
 /// whether to retry.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
-/// The delay between attempts on a host that is not the primary yet. Each attempt costs the host a
+/// The delay between attempts on a host that refuses connections. Each attempt costs the host a
 /// backend process and a handshake while it is busy with a failover.
 const HOST_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_millis(200));
-/// How long sent data may remain unacknowledged before the peer counts as dead. Also the delay that
-/// an unresponsive host causes its clients.
+/// How often a search checks whether a standby has been promoted, on a connection that stays open.
+const PROMOTION_POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// How long the primary may take to respond before the search for a successor starts. Shorter than
+/// the shortest failure detection time of a store.
+const OVERDUE_AFTER: Duration = Duration::from_millis(750);
+/// How long sent data may remain unacknowledged before the peer counts as dead.
 const TCP_USER_TIMEOUT: Duration = Duration::from_secs(3);
 /// The idle time before the first TCP keepalive probe, and the interval between probes.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
@@ -49,6 +58,24 @@ const SESSION_OPTIONS: &str = "-c search_path=pg_catalog -c client_min_messages=
     -c lock_timeout=10s -c idle_in_transaction_session_timeout=10s -c default_transaction_isolation=read\\ committed \
     -c default_transaction_read_only=off -c TimeZone=UTC -c DateStyle=ISO -c jit=off";
 
+/// Returns a primary's timeline, and null on a standby.
+const TIMELINE_SQL: &str = "SELECT CASE WHEN NOT pg_is_in_recovery() \
+    THEN ('x' || left(pg_walfile_name(pg_current_wal_insert_lsn()), 8))::bit(32)::bigint END";
+
+/// A host that was found to be the primary.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Primary {
+    /// The index in the list of hosts.
+    host: usize,
+    timeline: i64,
+}
+
+impl Primary {
+    fn succeeds(self, other: Self) -> bool {
+        self.timeline > other.timeline
+    }
+}
+
 /// Opens connections to the ledger's primary, and caches which host that is.
 #[derive(Debug)]
 pub(super) struct PrimaryConnector {
@@ -57,14 +84,17 @@ pub(super) struct PrimaryConnector {
     tls_dir: PathBuf,
     /// The last error from loading the certificate, so that it is logged only once.
     last_tls_error: Mutex<Option<String>>,
-    /// The index in `hosts` of the last known primary.
-    primary: Arc<Mutex<Option<usize>>>,
+    allows_standby: bool,
+    /// The last known primary.
+    primary: watch::Sender<Option<Primary>>,
     search_lock: tokio::sync::Mutex<()>,
+    successor_search_lock: tokio::sync::Mutex<()>,
 }
 
 /// A connection to the primary.
 pub(super) struct LedgerConnection {
     pub(super) client: Client,
+    pub(super) primary: Primary,
     /// The number of warnings received so far.
     warnings: Arc<AtomicU64>,
     /// Signaled when a `NOTIFY` arrives or the connection closes.
@@ -85,6 +115,7 @@ impl LedgerConnection {
         let (drop_signal, abandoned) = tokio::sync::oneshot::channel();
         let warnings = Arc::new(AtomicU64::new(0));
         let notified = Arc::new(tokio::sync::Notify::new());
+        let primary = host.connected;
         let driver = drive_connection(
             connection,
             host,
@@ -96,6 +127,7 @@ impl LedgerConnection {
         tokio::spawn(driver);
         Self {
             client,
+            primary,
             warnings,
             notified,
             generation,
@@ -130,7 +162,6 @@ impl PrimaryConnector {
             .application_name(application_name)
             .options(SESSION_OPTIONS)
             .ssl_mode(SslMode::Require)
-            .target_session_attrs(TargetSessionAttrs::ReadWrite)
             .connect_timeout(CONNECT_TIMEOUT)
             .tcp_user_timeout(TCP_USER_TIMEOUT)
             .keepalives_idle(KEEPALIVE_INTERVAL)
@@ -141,14 +172,16 @@ impl PrimaryConnector {
             config,
             tls_dir: tls_dir.to_owned(),
             last_tls_error: Mutex::default(),
-            primary: Arc::default(),
+            allows_standby: false,
+            primary: watch::Sender::new(None),
             search_lock: tokio::sync::Mutex::default(),
+            successor_search_lock: tokio::sync::Mutex::default(),
         })
     }
 
     /// Also accepts connections to standbys.
     pub(super) fn allow_standby(mut self) -> Self {
-        self.config.target_session_attrs(TargetSessionAttrs::Any);
+        self.allows_standby = true;
         self
     }
 
@@ -172,87 +205,116 @@ impl PrimaryConnector {
             }
             LedgerError::Unavailable("failed to load the pod's client certificate")
         })?;
-        let host_handle = |host| HostHandle {
-            index: host,
-            primary: self.primary.clone(),
-        };
-        if let Some((host, connected)) = self.try_cached_primary(&tls).await {
-            return Ok(LedgerConnection::new(
-                connected,
-                host_handle(host),
-                generation,
-                permit,
-            ));
-        }
-        // Only one caller searches at a time. The others wait, and then reuse its result.
-        let search_guard = self.search_lock.lock().await;
-        if let Some((host, connected)) = self.try_cached_primary(&tls).await {
-            return Ok(LedgerConnection::new(
-                connected,
-                host_handle(host),
-                generation,
-                permit,
-            ));
-        }
-        let (host, connected) = Box::pin(self.search_primary(&tls)).await?;
-        *self.cached_primary() = Some(host);
-        drop(search_guard);
-        Ok(LedgerConnection::new(
-            connected,
-            host_handle(host),
-            generation,
-            permit,
-        ))
+        let (primary, connected) = Box::pin(self.connect_primary(&tls)).await?;
+        let host = self.host_handle(primary);
+        Ok(LedgerConnection::new(connected, host, generation, permit))
     }
 
-    /// Connects to the last known primary, and returns its index in `hosts` with the connection.
-    /// Clears the cached host if that fails.
+    /// Returns once `primary` has a successor. Run this concurrently with a call to `primary`. It
+    /// contacts no host during the first [`OVERDUE_AFTER`].
+    pub(super) async fn wait_for_successor(&self, primary: Primary) {
+        let search = async {
+            sleep(OVERDUE_AFTER).await;
+            let _guard = self.successor_search_lock.lock().await;
+            let mut backoff = Backoff::new(PROMOTION_POLL_INTERVAL, OVERDUE_AFTER);
+            loop {
+                if self.hosts.len() > 1
+                    && let Ok(tls) = self.load_tls_config()
+                    && Box::pin(self.search_primary(&tls, Some(primary)))
+                        .await
+                        .is_ok()
+                {
+                    return;
+                }
+                sleep(backoff.next_delay()).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = self.host_handle(primary).wait_until_superseded() => {}
+            () = search => {}
+        }
+    }
+
+    fn host_handle(&self, connected: Primary) -> HostHandle {
+        HostHandle {
+            connected,
+            latest: self.primary.subscribe(),
+        }
+    }
+
+    async fn connect_primary(
+        &self,
+        tls: &MakeRustlsConnect,
+    ) -> Result<(Primary, ClientAndConnection), LedgerError> {
+        if let Some(found) = self.try_cached_primary(tls).await {
+            return Ok(found);
+        }
+        // Only one caller searches at a time. The others wait, and then reuse its result.
+        let _guard = self.search_lock.lock().await;
+        match self.try_cached_primary(tls).await {
+            Some(found) => Ok(found),
+            None => self.search_primary(tls, None).await,
+        }
+    }
+
+    /// Connects to the last known primary. Clears the cached host if that fails.
     async fn try_cached_primary(
         &self,
         tls: &MakeRustlsConnect,
-    ) -> Option<(usize, ClientAndConnection)> {
-        let host = (*self.cached_primary())?;
-        let connected = Box::pin(self.connect_host(host, tls)).await.ok();
-        if connected.is_none() {
-            self.cached_primary().take_if(|cached| *cached == host);
-        }
-        Some((host, connected?))
-    }
-
-    /// Clears the cached primary after a connection failure. The primary may have moved, and the
-    /// old host may hang instead of refusing connections.
-    pub(super) fn forget_primary(&self) {
-        *self.cached_primary() = None;
-    }
-
-    fn cached_primary(&self) -> MutexGuard<'_, Option<usize>> {
-        self.primary.lock().unwrap_or_else(PoisonError::into_inner)
+    ) -> Option<(Primary, ClientAndConnection)> {
+        let cached = (*self.primary.borrow())?;
+        let attempt = tokio::select! {
+            biased;
+            () = self.wait_for_successor(cached) => return None,
+            attempt = Box::pin(self.probe_host(cached.host, tls, None)) => attempt,
+        };
+        let found = attempt
+            .ok()
+            .and_then(|(primary, connected)| Some((primary?, connected)));
+        self.primary.send_modify(|latest| {
+            if *latest == Some(cached) {
+                *latest = found.as_ref().map(|(primary, _)| *primary);
+            }
+        });
+        found
     }
 
     /// Tries all hosts concurrently and retries each one independently, so that an unresponsive
-    /// host does not delay the retries on the others. Returns the primary's index in `hosts` with
-    /// the connection.
+    /// host does not delay the retries on the others. Caches the primary that it finds. With a
+    /// `predecessor`, accepts only its successor on another host.
     async fn search_primary(
         &self,
         tls: &MakeRustlsConnect,
-    ) -> Result<(usize, ClientAndConnection), LedgerError> {
+        predecessor: Option<Primary>,
+    ) -> Result<(Primary, ClientAndConnection), LedgerError> {
         let deadline = Instant::now() + SEARCH_TIMEOUT;
-        let try_host = |host, delay, backoff: Backoff| async move {
+        let try_host = |host, delay, backoff: Backoff, open| async move {
             sleep(delay).await;
-            (host, backoff, self.connect_host(host, tls).await)
+            (host, backoff, self.probe_host(host, tls, open).await)
         };
-        let hosts = 0..self.hosts.len();
-        let mut pending: BTreeSet<usize> = hosts.clone().collect();
-        let mut attempts: FuturesUnordered<_> = hosts
-            .map(|host| try_host(host, Duration::ZERO, HOST_BACKOFF))
+        let mut pending: BTreeSet<usize> = (0..self.hosts.len()).collect();
+        if let Some(predecessor) = predecessor {
+            pending.remove(&predecessor.host);
+        }
+        let mut attempts: FuturesUnordered<_> = pending
+            .iter()
+            .map(|host| try_host(*host, Duration::ZERO, HOST_BACKOFF, None))
             .collect();
         let mut error = LedgerError::Unavailable("no primary was found");
         while let Some((host, mut backoff, attempt)) = attempts.next().await {
             pending.remove(&host);
             match attempt {
-                Ok(connected) => return Ok((host, connected)),
-                // An error from the primary is more informative than a standby's refusal of a
-                // read-write session.
+                Ok((Some(primary), connected))
+                    if predecessor.is_none_or(|old| primary.succeeds(old)) =>
+                {
+                    self.primary.send_replace(Some(primary));
+                    return Ok((primary, connected));
+                }
+                Ok((_, open)) => {
+                    attempts.push(try_host(host, PROMOTION_POLL_INTERVAL, backoff, Some(open)));
+                }
+                // An error from the primary is more informative than the absence of a primary.
                 Err(e @ (LedgerError::ResourceExhausted(_) | LedgerError::Rejected(_))) => {
                     error = e;
                 }
@@ -261,7 +323,7 @@ impl PrimaryConnector {
                         error = LedgerError::Unavailable(cause);
                     }
                     let delay = backoff.next_delay();
-                    attempts.push(try_host(host, delay, backoff));
+                    attempts.push(try_host(host, delay, backoff, None));
                 }
             }
             let is_conclusive = !matches!(error, LedgerError::Unavailable(_)) && pending.is_empty();
@@ -272,18 +334,36 @@ impl PrimaryConnector {
         Err(error)
     }
 
-    async fn connect_host(
+    /// Checks whether a host is the primary, on the connection `open` or else on a new one.
+    async fn probe_host(
         &self,
         host: usize,
         tls: &MakeRustlsConnect,
-    ) -> Result<ClientAndConnection, LedgerError> {
-        let mut config = self.config.clone();
-        config.host(self.hosts.get(host).map_or("", String::as_str));
-        match tokio::time::timeout(CONNECT_TIMEOUT, config.connect(tls.clone())).await {
-            Ok(Ok(connected)) => Ok(connected),
-            Ok(Err(e)) => Err(LedgerError::from(&e)),
-            Err(_) => Err(LedgerError::Unavailable(CONNECTION_FAILED)),
-        }
+        open: Option<ClientAndConnection>,
+    ) -> Result<(Option<Primary>, ClientAndConnection), LedgerError> {
+        let probe = async {
+            let (client, mut connection) = match open {
+                Some(open) => open,
+                None => {
+                    let mut config = self.config.clone();
+                    config.host(self.hosts.get(host).map_or("", String::as_str));
+                    config.connect(tls.clone()).await?
+                }
+            };
+            let timeline = if self.allows_standby {
+                Some(0)
+            } else {
+                let rows = tokio::select! {
+                    rows = client.query_typed(TIMELINE_SQL, &[]) => rows?,
+                    _ = &mut connection => return Err(LedgerError::Unavailable(CONNECTION_FAILED)),
+                };
+                rows.first().map_or(Ok(None), |row| row.try_get(0))?
+            };
+            let primary = timeline.map(|timeline| Primary { host, timeline });
+            Ok((primary, (client, connection)))
+        };
+        let result = tokio::time::timeout(CONNECT_TIMEOUT, probe).await;
+        result.unwrap_or(Err(LedgerError::Unavailable(CONNECTION_FAILED)))
     }
 
     fn load_tls_config(&self) -> anyhow::Result<MakeRustlsConnect> {
@@ -312,20 +392,31 @@ type Connection = tokio_postgres::Connection<
 type ClientAndConnection = (Client, Connection);
 
 /// The host of a connection, with a handle to the cached primary.
+#[derive(Clone)]
 struct HostHandle {
-    index: usize,
-    primary: Arc<Mutex<Option<usize>>>,
+    connected: Primary,
+    latest: watch::Receiver<Option<Primary>>,
 }
 
 impl HostHandle {
-    /// Returns whether another host is now known to be the primary.
+    /// Returns whether another host is now known to be the primary, on any timeline.
     fn is_former_primary(&self) -> bool {
-        let primary = self.primary.lock().unwrap_or_else(PoisonError::into_inner);
-        primary.is_some_and(|primary| primary != self.index)
+        self.latest
+            .borrow()
+            .is_some_and(|latest| latest.host != self.connected.host)
+    }
+
+    /// Returns once any caller has found a successor.
+    async fn wait_until_superseded(mut self) {
+        let is_successor =
+            |latest: &Option<Primary>| latest.is_some_and(|latest| latest.succeeds(self.connected));
+        if self.latest.wait_for(is_successor).await.is_err() {
+            std::future::pending::<()>().await;
+        }
     }
 }
 
-/// Drives a connection until it closes.
+/// Drives a connection until it closes or its primary has a successor.
 ///
 /// After the client is dropped, this still waits for the response to the last statement. Closing
 /// the socket would not terminate a backend that is waiting for the quorum, so such backends would
@@ -346,7 +437,8 @@ async fn drive_connection(
             sleep(KEEPALIVE_INTERVAL).await;
         }
     };
-    tokio::pin!(linger);
+    let superseded = host.clone().wait_until_superseded();
+    tokio::pin!(linger, superseded);
     loop {
         let message = std::future::poll_fn(|cx| connection.poll_message(cx));
         tokio::select! {
@@ -360,6 +452,7 @@ async fn drive_connection(
                 Some(Err(_)) | None => break,
             },
             () = &mut linger => break,
+            () = &mut superseded => break,
         }
     }
     drop(connection);

@@ -7,6 +7,7 @@
 //! so all submissions would be serialized.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use tokio::sync::Notify;
@@ -14,8 +15,11 @@ use tokio::task::JoinHandle;
 
 use super::connect::PrimaryConnector;
 
-/// The minimum time between two notifications.
-const MIN_NOTIFY_INTERVAL: Duration = Duration::from_millis(5);
+/// The pause after a notification, for each call that it covered. Each notification costs a commit
+/// and a claim by every worker. Under a steady stream of submissions the pause therefore grows,
+/// while an occasional submission wakes the workers immediately.
+const PAUSE_PER_CALL: Duration = Duration::from_millis(15);
+const MAX_PAUSE: Duration = Duration::from_millis(200);
 /// The delay between connection attempts.
 const RECONNECT_DELAY: Duration = Duration::from_millis(250);
 /// The timeout of one statement.
@@ -24,6 +28,8 @@ const STATEMENT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Notifies workers over a dedicated connection. Dropping it stops its background task.
 pub struct WorkNotifier {
     signal: Arc<Notify>,
+    /// The number of calls since the last notification.
+    calls: Arc<AtomicU32>,
     task: JoinHandle<()>,
 }
 
@@ -36,20 +42,27 @@ impl Drop for WorkNotifier {
 impl WorkNotifier {
     pub(super) fn new(connector: Arc<PrimaryConnector>) -> Self {
         let signal = Arc::new(Notify::new());
-        let task = tokio::spawn(notify_loop(connector, signal.clone()));
-        Self { signal, task }
+        let calls = Arc::new(AtomicU32::new(0));
+        let task = tokio::spawn(notify_loop(connector, signal.clone(), calls.clone()));
+        Self {
+            signal,
+            calls,
+            task,
+        }
     }
 
     /// Schedules a notification and returns immediately. Calls in quick succession are coalesced.
     pub fn notify(&self) {
+        self.calls.fetch_add(1, Ordering::Relaxed);
         self.signal.notify_one();
     }
 }
 
-async fn notify_loop(connector: Arc<PrimaryConnector>, signal: Arc<Notify>) {
+async fn notify_loop(connector: Arc<PrimaryConnector>, signal: Arc<Notify>, calls: Arc<AtomicU32>) {
     let mut connection = None;
     loop {
         signal.notified().await;
+        let pause = (PAUSE_PER_CALL * calls.swap(0, Ordering::Relaxed)).min(MAX_PAUSE);
         if connection.is_none() {
             connection = match connector.connect(0, None).await {
                 Ok(connection) => Some(connection),
@@ -68,13 +81,12 @@ async fn notify_loop(connector: Arc<PrimaryConnector>, signal: Arc<Notify>) {
                 tokio::time::timeout(STATEMENT_TIMEOUT, connected.client.batch_execute(sql)).await;
             if !matches!(result, Ok(Ok(()))) {
                 connection = None;
-                connector.forget_primary();
                 // Retry on a new connection.
                 signal.notify_one();
                 tokio::time::sleep(RECONNECT_DELAY).await;
             }
         }
-        tokio::time::sleep(MIN_NOTIFY_INTERVAL).await;
+        tokio::time::sleep(pause).await;
     }
 }
 
@@ -119,7 +131,6 @@ async fn listen_loop(connector: Arc<PrimaryConnector>, signal: Arc<Notify>) {
                     signal.notify_one();
                 }
             }
-            connector.forget_primary();
         }
         tokio::time::sleep(RECONNECT_DELAY).await;
     }

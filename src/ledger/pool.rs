@@ -12,13 +12,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use deadpool::managed::{self, Metrics, Object, PoolError, RecycleError, RecycleResult};
+use futures::FutureExt as _;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{Row, Statement};
 
 use super::connect::{LedgerConnection, PrimaryConnector};
-use super::error::{COMMIT_UNCONFIRMED, LedgerError, RESPONSE_TIMED_OUT};
+use super::error::{COMMIT_UNCONFIRMED, LedgerError, NOT_PRIMARY, RESPONSE_TIMED_OUT};
 
 /// How long a query may wait for a connection. Covers a failover with some margin.
 const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(4);
@@ -46,17 +47,9 @@ pub(super) struct ConnectionManager {
 }
 
 impl ConnectionManager {
-    /// Invalidates all connections of this generation, and forces a new search for the primary.
+    /// Invalidates all connections of this generation.
     fn retire_generation(&self, generation: u64) {
-        let exchanged = self.generation.compare_exchange(
-            generation,
-            generation + 1,
-            Ordering::AcqRel,
-            Ordering::Acquire,
-        );
-        if exchanged.is_ok() {
-            self.connector.forget_primary();
-        }
+        self.generation.fetch_max(generation + 1, Ordering::AcqRel);
     }
 }
 
@@ -146,9 +139,12 @@ impl Pool {
         let warnings_before = pooled.connection.warning_count();
         // If this future is dropped before the response arrives, the connection must not be reused.
         pooled.poisoned = true;
-        let result = match tokio::time::timeout(query.timeout, pooled.query(query, params)).await {
-            Ok(result) => result,
-            Err(_) => Err(LedgerError::Unavailable(RESPONSE_TIMED_OUT)),
+        let connector = &self.0.manager().connector;
+        let result = tokio::select! {
+            biased;
+            result = pooled.query(query, params) => result,
+            () = tokio::time::sleep(query.timeout) => Err(LedgerError::Unavailable(RESPONSE_TIMED_OUT)),
+            () = connector.wait_for_successor(pooled.connection.primary).boxed() => Err(LedgerError::Unavailable(NOT_PRIMARY)),
         };
         let result = match result {
             // A warning means that the wait for the quorum was interrupted. The commit is visible

@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use domicile::api::names::rights::{Role, role};
 use domicile::ledger::{Ledger, LedgerError};
+use nix::sys::signal::Signal;
 use uuid::Uuid;
 
 use super::fixture::*;
-use crate::postgres_server::PORT;
+use crate::postgres_server::{PORT, connect};
 use crate::servers::{TestCa, wait_until};
 use crate::with_timeout;
 
@@ -217,6 +218,61 @@ async fn listener_receives_notifications_after_server_restart() {
             notifier.notify();
         }
         assert!(is_notified().await);
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn abandons_silent_primary_only_once_it_has_a_successor() {
+    with_timeout(async {
+        let fixture = PostgresFixture::start(&[]).await;
+        fixture.create_ledger("w").await;
+        let standby = fixture.start_standby().await;
+        let successor = connect(&standby.superuser_config("postgres"))
+            .await
+            .unwrap();
+        let standby_has_session = async |query: &str| {
+            let sql =
+                "SELECT FROM pg_stat_activity WHERE application_name = 'test' AND query LIKE $1";
+            !successor.query(sql, &[&query]).await.unwrap().is_empty()
+        };
+        let mut database = fixture.database("w");
+        database.hosts.push(standby.address.clone());
+        let name = role("w", Role::Gateway);
+        let ledger = Ledger::new(&database, &name, &fixture.path(&name), 4, "test").unwrap();
+        let listener = ledger.work_listener();
+        listener.notified().await;
+        assert_eq!(ledger.get_request(Uuid::nil()).await, Ok(None));
+        wait_until("the first search has ended", async || {
+            !standby_has_session("%").await
+        })
+        .await;
+
+        fixture.signal(Signal::SIGSTOP);
+        let resume = async {
+            wait_until("the client polls the standby", async || {
+                standby_has_session("%").await
+            })
+            .await;
+            fixture.signal(Signal::SIGCONT);
+        };
+        let (slow_call, ()) = tokio::join!(ledger.get_request(Uuid::nil()), resume);
+        assert_eq!(slow_call, Ok(None));
+
+        fixture.signal(Signal::SIGSTOP);
+        successor
+            .batch_execute("SELECT pg_promote()")
+            .await
+            .unwrap();
+        let error = ledger.get_request(Uuid::nil()).await.unwrap_err();
+        assert!(!error.to_string().contains("timed out"), "{error}");
+        assert_eq!(ledger.get_request(Uuid::nil()).await, Ok(None));
+        // An idle connection to a frozen server has no timeout.
+        wait_until("the listener has moved", async || {
+            standby_has_session("LISTEN%").await
+        })
+        .await;
+        fixture.kill();
     })
     .await;
 }
