@@ -188,10 +188,16 @@ const MIGRATIONS: &[Migration] = &[
         compatible_since: 4,
         sql: "",
     },
+    Migration {
+        version: 27,
+        name: "deadline index",
+        compatible_since: 4,
+        sql: include_str!("migrations/0027_deadline_index.sql"),
+    },
 ];
 
 /// The schema version that this release installs. The release cannot use an older schema.
-pub const SCHEMA_VERSION: i32 = 26;
+pub const SCHEMA_VERSION: i32 = 27;
 
 /// The advisory lock that serializes migrations. The value is arbitrary, but must be the same in
 /// all releases.

@@ -237,9 +237,10 @@ SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off SET j
         'due_soon', ledger.count_open(a.states, now(), now() + interval '7 days', enough),
         'awaiting_approval', ledger.count_open('{awaiting-approval}', '-infinity', 'infinity', enough),
         -- As in desk.open, most requests are assumed to be deletions, and the other types have
-        -- their own index.
+        -- their own index. The index request_by_deadline requires a condition on the state.
         'open_by_kind', jsonb_build_object('deletion', (
-            SELECT count(*) FROM (SELECT FROM ledger.request r WHERE r.kind = 'deletion' ORDER BY r.state, r.deadline LIMIT enough) x)) || (
+            SELECT count(*) FROM (
+                SELECT FROM ledger.request r WHERE r.kind = 'deletion' AND r.state <> '' ORDER BY r.state, r.deadline LIMIT enough) x)) || (
             SELECT jsonb_object_agg(k.kind, (
                 SELECT count(*) FROM (
                     SELECT FROM ledger.request r WHERE r.kind <> 'deletion' AND r.kind = k.kind ORDER BY r.state, r.deadline LIMIT enough) x))

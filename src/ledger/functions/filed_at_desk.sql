@@ -11,17 +11,16 @@ CREATE OR REPLACE FUNCTION gateway.take_in_audited(
 RETURNS TABLE (number integer, how text, request uuid)
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    FOR number, how, request IN
-        SELECT t.number, t.how, t.request FROM gateway.take_in(
+    -- One statement plans ledger.write_down once, whereas a loop would plan it for each request.
+    -- The function is volatile, so it runs although its result is unused.
+    RETURN QUERY
+    WITH audited AS MATERIALIZED (
+        SELECT t.*, CASE WHEN t.how = 'new' THEN ledger.write_down(t.request, who, CASE WHEN t.request = ANY (self_approvable)
+            THEN '{"act": "file", "details": {"selfApproval": true}}'::jsonb ELSE '{"act": "file"}' END) END
+        FROM gateway.take_in(
             ids, kinds, regimes, channels, approvals, received, acknowledge, answer, subjects, idempotencies, contents, epochs,
-            wrapped_keys, sealeds, names, hashes, reviews, messages, targets, target_regions) t
-    LOOP
-        IF how = 'new' THEN
-            PERFORM ledger.write_down(request, who, CASE WHEN request = ANY (self_approvable)
-                THEN '{"act": "file", "details": {"selfApproval": true}}' ELSE '{"act": "file"}' END::jsonb);
-        END IF;
-        RETURN NEXT;
-    END LOOP;
+            wrapped_keys, sealeds, names, hashes, reviews, messages, targets, target_regions) t)
+    SELECT a.number, a.how, a.request FROM audited a;
 END
 $$;
 

@@ -10,6 +10,9 @@
 -- followed by a 16-byte search hash for each (which gateways of earlier releases omit). `reviews`
 -- tells whether a request without a match goes to review. `messages` holds the data subjects'
 -- encrypted messages, if any.
+--
+-- Planning the statements anew would almost double the cost of a small batch, so they use generic
+-- plans. Each plan must remain efficient even if it was made while the tables were empty.
 CREATE OR REPLACE FUNCTION gateway.take_in(
     ids uuid[], kinds text[], regimes text[], channels text[], approvals boolean[], received timestamptz[],
     acknowledge timestamptz[], answer timestamptz[], subjects bytea[], idempotencies bytea[], contents bytea[],
@@ -17,7 +20,8 @@ CREATE OR REPLACE FUNCTION gateway.take_in(
     messages bytea[], targets text[], target_regions text[])
 RETURNS TABLE (number integer, how text, request uuid)
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
-SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off SET enable_mergejoin = off AS $$
+SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off SET enable_mergejoin = off
+SET plan_cache_mode = force_generic_plan AS $$
 #variable_conflict use_column
 DECLARE
     lanes integer[];
@@ -50,11 +54,12 @@ BEGIN
 
     -- Closed requests are in another table. Check it only now, with a new snapshot: a transaction
     -- that was moving a duplicate there must have committed before the insert above could succeed.
+    -- Unlike EXISTS, these subqueries cannot be planned as a scan of all closed requests.
     SELECT array_agg(r.id) INTO again FROM ledger.request r
     WHERE r.id = ANY (fresh)
-      AND (EXISTS (SELECT FROM ledger.closed c WHERE c.id = r.id)
-           OR r.idempotency IS NOT NULL
-              AND EXISTS (SELECT FROM ledger.closed c WHERE c.idempotency = r.idempotency));
+      AND (r.id = (SELECT c.id FROM ledger.closed c WHERE c.id >= r.id ORDER BY c.id LIMIT 1)
+           OR r.idempotency = (SELECT c.idempotency FROM ledger.closed c WHERE c.idempotency >= r.idempotency
+                               ORDER BY c.idempotency LIMIT 1));
     IF again IS NOT NULL THEN
         DELETE FROM ledger.request WHERE id = ANY (again);
         fresh := ARRAY(SELECT f FROM unnest(fresh) f WHERE f <> ALL (again));
@@ -70,7 +75,7 @@ BEGIN
                                ELSE substring(g.hashes FROM 32 * i - 31 FOR 16) END
     FROM unnest(ids, names, hashes) AS g (id, names, hashes)
     CROSS JOIN LATERAL (SELECT cardinality(string_to_array(g.names, ','))) n (n) CROSS JOIN LATERAL generate_series(1, n.n) i
-    WHERE g.id = ANY (fresh);
+    WHERE cardinality(fresh) = cardinality(ids) OR g.id = ANY (fresh);
 
     IF cardinality(array_remove(messages, NULL)) > 0 THEN
         INSERT INTO ledger.message (request, sealed)
@@ -83,6 +88,8 @@ BEGIN
         RETURN QUERY SELECT g.n::integer, 'new', g.id FROM unnest(ids) WITH ORDINALITY AS g (id, n);
         RETURN;
     END IF;
+    -- Duplicates are rare, so plan this lookup for the current table sizes.
+    SET LOCAL plan_cache_mode = force_custom_plan;
     RETURN QUERY
     SELECT g.n::integer,
            CASE WHEN g.id = ANY (fresh) AND g.n = array_position(ids, g.id) THEN 'new'
