@@ -38,8 +38,9 @@ use crate::primary_finder::PrimaryFinder;
 
 /// Maximum number of concurrent gateway connections. They are opened on demand.
 const MAX_CONNECTIONS: u32 = 64;
-/// Longer than the 10 seconds for which a gateway waits for its ledger.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
+/// Longer than the 20 seconds for which a gateway waits for its ledger.
+const SUBMISSION_TIMEOUT: Duration = Duration::from_secs(25);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(15);
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Interval at which open requests are counted.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -141,7 +142,7 @@ impl RequestSubmitter {
             "insert into {PEOPLE} select generate_series(0, {} - 1) on conflict do nothing",
             self.requests
         );
-        let result = timeout(RESPONSE_TIMEOUT, session.client.batch_execute(&sql)).await;
+        let result = timeout(QUERY_TIMEOUT, session.client.batch_execute(&sql)).await;
         let result =
             result.context("timed out after 15 s inserting the synthetic data subjects")?;
         result.map_err(|e| {
@@ -223,8 +224,8 @@ impl RequestSubmitter {
         connection: &mut Option<GatewayConnection>,
         arrival: Arrival,
     ) -> anyhow::Result<()> {
-        let result = timeout(RESPONSE_TIMEOUT, self.send(connection, arrival.number)).await;
-        let id = result.context("timed out after 15 s waiting for the gateway")??;
+        let result = timeout(SUBMISSION_TIMEOUT, self.send(connection, arrival.number)).await;
+        let id = result.context("timed out after 25 s waiting for the gateway")??;
         let mut stats = lock(&self.stats);
         stats.accepted.insert(id, arrival.number);
         stats.max_latency = stats.max_latency.max(arrival.scheduled_at.elapsed());
@@ -371,11 +372,11 @@ async fn count_open_requests(session: &Session) -> anyhow::Result<i64> {
     let query = session
         .client
         .query_one("select count(*) from ledger.request", &[]);
-    Ok(timeout(RESPONSE_TIMEOUT, query).await??.try_get(0)?)
+    Ok(timeout(QUERY_TIMEOUT, query).await??.try_get(0)?)
 }
 
 async fn query_strings(session: &Session, sql: &str) -> anyhow::Result<Vec<String>> {
-    let rows = timeout(RESPONSE_TIMEOUT * 4, session.client.query(sql, &[])).await;
+    let rows = timeout(QUERY_TIMEOUT * 4, session.client.query(sql, &[])).await;
     let rows =
         rows.context("timed out after 60 s reading the results of the synthetic requests")?;
     let rows = rows.map_err(|e| anyhow!(redact_error(&e)))?;

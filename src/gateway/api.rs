@@ -55,8 +55,11 @@ use domicile_ledger::{ActionOutcome, Ledger, LedgerError, RequestAction};
 /// How long an HTTP request waits for the ledger. A partitioned region makes the ledger unavailable
 /// for six seconds, and a request that arrives at the start of that outage should still succeed.
 pub const LEDGER_TIMEOUT: Duration = Duration::from_secs(10);
-/// Timeout for a whole HTTP request. Covers reading the body, the API server reviews and the ledger
-/// call, plus a margin.
+/// How long a submission waits for the ledger. A client may never retry it, so it also waits out a
+/// slow failover. Load balancers commonly time out after 30 seconds.
+pub const SUBMISSION_TIMEOUT: Duration = Duration::from_secs(20);
+/// Timeout for a whole HTTP request, which includes reading the body, the API server reviews and
+/// the ledger call.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(25);
 /// `Retry-After` when the ledger was unreachable for [`LEDGER_TIMEOUT`].
 const UNAVAILABLE_RETRY_AFTER: Duration = Duration::from_secs(2);
@@ -133,14 +136,18 @@ where
 {
     let result =
         domicile_ledger::retry_while_unavailable(LEDGER_TIMEOUT, || operation(settings.ledger()));
-    result.await.map_err(|e| match e {
+    result.await.map_err(|e| ledger_problem(&e))
+}
+
+fn ledger_problem(e: &LedgerError) -> Problem {
+    match e {
         LedgerError::Unavailable(_) => ledger_unavailable(),
         LedgerError::ResourceExhausted(resource) => ledger_full(resource),
         LedgerError::Rejected(_) => {
             tracing::error!(error = %e, "ledger query failed");
             ledger_rejected()
         }
-    })
+    }
 }
 
 /// Applies a user action, such as an approval, to the privacy request `id` on behalf of `caller`.

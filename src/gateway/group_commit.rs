@@ -5,10 +5,13 @@
 //! throughput. Submissions that arrive during a transaction form the next batch. That batch starts
 //! when the previous transaction ends or has run for [`OVERLAP_AFTER`]. Transactions are therefore
 //! few and large, and a stuck one delays others only briefly. The alternative, always running four
-//! transactions at once, was 25% slower with 32 sequential clients.
+//! transactions at once, was 25% slower with 32 sequential clients. `linger` enlarges the batches of
+//! high-volume callers.
 //!
 //! A submission is acknowledged only after its commit returns. The queue is bounded. Retries keep
 //! the request ID, so a commit whose response was lost is detected instead of duplicated.
+
+mod linger;
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -20,6 +23,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::{error, info};
 
+use self::linger::{LINGER, LingerPolicy};
 use super::metrics::Metrics;
 use domicile_ledger::log_fields::RequestIds;
 use domicile_ledger::{EncryptedSubmission, LedgerError, SubmitResult};
@@ -61,6 +65,7 @@ pub enum SubmitError {
 }
 
 struct QueuedSubmission {
+    caller: Arc<str>,
     submission: EncryptedSubmission,
     deadline: Instant,
     result_tx: oneshot::Sender<Result<SubmitResult, SubmitError>>,
@@ -90,7 +95,10 @@ impl GroupCommit {
         capacity: usize,
     ) -> (Self, JoinSet<()>) {
         let (queue, queue_rx) = mpsc::channel(capacity);
-        let queue_rx = Arc::new(Mutex::new(queue_rx));
+        let queue_rx = Arc::new(Mutex::new(BatchReceiver {
+            queue_rx,
+            linger: LingerPolicy::new(Instant::now()),
+        }));
         let mut tasks = JoinSet::new();
         for _ in 0..MAX_CONCURRENT_BATCHES {
             tasks.spawn(run_batch_loop(
@@ -110,11 +118,13 @@ impl GroupCommit {
     /// Queues one submission for the next batch, and waits for its result until `deadline`.
     pub async fn submit(
         &self,
+        caller: Arc<str>,
         submission: EncryptedSubmission,
         deadline: Instant,
     ) -> Result<SubmitResult, SubmitError> {
         let (result_tx, result_rx) = oneshot::channel();
         let item = QueuedSubmission {
+            caller,
             submission,
             deadline,
             result_tx,
@@ -147,16 +157,46 @@ impl GroupCommit {
     }
 }
 
+struct BatchReceiver {
+    queue_rx: mpsc::Receiver<QueuedSubmission>,
+    linger: LingerPolicy,
+}
+
+impl BatchReceiver {
+    /// Waits for the next batch, which is empty once the queue has closed.
+    async fn next_batch(&mut self) -> Vec<QueuedSubmission> {
+        let mut items = Vec::new();
+        let mut arrived = self.queue_rx.recv_many(&mut items, MAX_BATCH_SIZE).await;
+        let linger_until = Instant::now() + LINGER;
+        loop {
+            let (size, now) = (items.len(), Instant::now());
+            let mut may_linger = arrived > 0;
+            for item in items.iter().skip(size - arrived) {
+                may_linger &= self.linger.record_arrival(&item.caller, size, now);
+            }
+            if !may_linger {
+                return items;
+            }
+            let more = self.queue_rx.recv_many(&mut items, MAX_BATCH_SIZE - size);
+            let Ok(count) = timeout_at(linger_until, more).await else {
+                self.linger.record_timeout(linger_until);
+                return items;
+            };
+            arrived = count;
+        }
+    }
+}
+
 /// Takes batches from the queue, commits them and sends the results, until the queue closes.
 async fn run_batch_loop(
-    queue_rx: Arc<Mutex<mpsc::Receiver<QueuedSubmission>>>,
+    queue_rx: Arc<Mutex<BatchReceiver>>,
     ledger: Arc<dyn SubmissionStore>,
     metrics: Arc<Metrics>,
 ) {
     loop {
-        let mut items = Vec::with_capacity(MAX_BATCH_SIZE);
         let mut receiver = queue_rx.lock().await;
-        if receiver.recv_many(&mut items, MAX_BATCH_SIZE).await == 0 {
+        let mut items = receiver.next_batch().await;
+        if items.is_empty() {
             return;
         }
         // Skip submissions whose callers have disconnected, or have timed out and been told to

@@ -3,8 +3,8 @@
 //!
 //! The limits keep a flood from exhausting the gateway's memory, and one client from using all of
 //! its capacity. A request over a limit is rejected with 429 before it has any effect, so it can be
-//! retried safely. The limiter never queues, because that would hide the overload from clients that
-//! could use another replica.
+//! retried safely. Queueing would hide the overload from clients that could use another replica, so
+//! only bulk submissions queue, which leaves CPU and ledger connections for interactive calls.
 
 use std::num::NonZeroU32;
 use std::sync::Arc;
@@ -16,8 +16,8 @@ use axum::http::{HeaderMap, header};
 use governor::clock::{Clock as _, DefaultClock};
 use governor::{DefaultKeyedRateLimiter, Quota};
 use serde_json::Value;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::timeout;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::auth::Caller;
 use super::problem::{Problem, ProblemKind};
@@ -30,6 +30,12 @@ pub const MAX_BULK_BODY_BYTES: usize = 4 << 20;
 pub const BODY_READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// The number of body bytes that one semaphore permit represents.
 const BYTES_PER_PERMIT: usize = 1 << 10;
+/// A larger body is parsed on a blocking thread, so that it does not delay other requests.
+const MAX_INLINE_PARSE_BYTES: usize = 32 << 10;
+/// How many items of bulk submissions are encrypted and stored at a time.
+const MAX_BULK_ITEMS_IN_PROGRESS: u32 = 1000;
+/// How many small bulk submissions are stored at a time. Each takes a ledger connection.
+const MAX_BULKS_IN_PROGRESS: u32 = 3;
 
 #[derive(Clone, Copy, Debug)]
 pub struct LimiterConfig {
@@ -47,6 +53,7 @@ pub struct LimiterConfig {
 pub struct RequestLimiter {
     in_flight: Arc<Semaphore>,
     body_memory: Arc<Semaphore>,
+    bulk_items: Semaphore,
     rate_limiter: DefaultKeyedRateLimiter<Arc<str>>,
     clock: DefaultClock,
 }
@@ -75,6 +82,7 @@ impl RequestLimiter {
             body_memory: Arc::new(Semaphore::new(
                 config.max_total_body_bytes.max(MAX_BULK_BODY_BYTES) / BYTES_PER_PERMIT,
             )),
+            bulk_items: Semaphore::new(MAX_BULK_ITEMS_IN_PROGRESS as usize),
             rate_limiter: DefaultKeyedRateLimiter::keyed(quota),
             clock: DefaultClock::default(),
         }
@@ -86,6 +94,21 @@ impl RequestLimiter {
             .clone()
             .try_acquire_owned()
             .map_err(|_| overloaded())
+    }
+
+    /// Waits, in order of arrival, until a bulk submission of `items` requests may be processed.
+    /// Returns 429 at `deadline`.
+    pub async fn acquire_bulk(
+        &self,
+        items: usize,
+        deadline: Instant,
+    ) -> Result<SemaphorePermit<'_>, Problem> {
+        let permits = u32::try_from(items).unwrap_or(u32::MAX).clamp(
+            MAX_BULK_ITEMS_IN_PROGRESS / MAX_BULKS_IN_PROGRESS,
+            MAX_BULK_ITEMS_IN_PROGRESS,
+        );
+        let permit = timeout_at(deadline, self.bulk_items.acquire_many(permits)).await;
+        permit.ok().and_then(Result::ok).ok_or_else(overloaded)
     }
 
     /// Charges `requests` to the caller's rate limit. Returns 429 if the rate is exceeded, and 422
@@ -167,7 +190,14 @@ impl RequestLimiter {
                 ));
             }
         };
-        Ok((strict_json::parse(&bytes)?, permit))
+        let is_small = bytes.len() <= MAX_INLINE_PARSE_BYTES;
+        let parse = move || -> Result<_, Problem> { Ok((strict_json::parse(&bytes)?, permit)) };
+        if is_small {
+            return parse();
+        }
+        tokio::task::spawn_blocking(parse).await.map_err(|_| {
+            Problem::new(ProblemKind::Internal, "failed to parse the request body because of an internal error; no changes were made")
+        })?
     }
 
     /// Returns 413 if a request to an endpoint that takes no body declares a large one, so that the

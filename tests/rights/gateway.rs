@@ -2,6 +2,7 @@
 
 mod auth;
 mod exports;
+mod failover;
 mod fake_api_server;
 pub mod fixture;
 mod forward_compatibility;

@@ -21,6 +21,7 @@ use axum::extract::rejection::QueryRejection;
 use axum::extract::{Path, Query, RawForm, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
+use domicile_gateway::api::SUBMISSION_TIMEOUT;
 use domicile_gateway::preparation::{
     PreparedSubmission, prepare_submission, scoped_idempotency_key,
 };
@@ -43,7 +44,7 @@ use super::form_values::to_wire_name;
 use super::notice::Notice;
 use super::subject_data::load_keyring;
 use super::{
-    FormOption, Freshness, LEDGER_TIMEOUT, Page, Tab, UserExtension, forbidden, ledger_unavailable,
+    FormOption, Freshness, Page, Tab, UserExtension, forbidden, ledger_unavailable,
     request_not_found,
 };
 use crate::audit_events;
@@ -247,7 +248,7 @@ pub(super) async fn submit_batch(
 ) -> Result<Vec<SubmitResult>, LedgerError> {
     let actor = audit_events::actor_id(&user.name);
     let (ledger, targets, actor) = (&desk.writer, &*desk.workflow.targets, &*actor);
-    let results = retry_while_unavailable(LEDGER_TIMEOUT, || {
+    let results = retry_while_unavailable(SUBMISSION_TIMEOUT, || {
         ledger.submit_from_desk(encrypted, targets, actor)
     })
     .await?;

@@ -13,7 +13,7 @@ use serde_json::Value;
 use std::num::NonZeroU32;
 use tokio::time::Instant;
 
-use super::{LEDGER_TIMEOUT, SharedGateway, single_header, with_ledger};
+use super::{SUBMISSION_TIMEOUT, SharedGateway, ledger_problem, single_header, with_ledger};
 use crate::api_types::{self, BULK_ITEM_FIELDS, BulkResult, ItemResult};
 use crate::auth::Caller;
 use crate::group_commit::log_accepted;
@@ -26,7 +26,7 @@ use crate::validate::{self, SubmissionMode};
 use domicile_ledger::encryption::Keyring;
 use domicile_ledger::log_fields::record_request_id;
 use domicile_ledger::workflow_file::Workflow;
-use domicile_ledger::{EncryptedSubmission, SubmitResult};
+use domicile_ledger::{EncryptedSubmission, SubmitResult, retry_while_unavailable};
 
 /// Maximum number of requests in a bulk submission.
 pub const MAX_BULK_REQUESTS: usize = 1000;
@@ -74,13 +74,13 @@ async fn submit_all(
     gateway: &SharedGateway,
     caller: &Caller,
     requests: &[&PendingSubmission],
+    deadline: Instant,
 ) -> Result<Vec<SubmitResult>, Problem> {
     let encrypted: Vec<EncryptedSubmission> = requests
         .iter()
         .map(|r| r.prepared.encrypted.clone())
         .collect();
     if caller.staff.is_none() {
-        let deadline = Instant::now() + LEDGER_TIMEOUT;
         return Ok(gateway
             .group_commit
             .submit_batch(encrypted, deadline)
@@ -90,12 +90,15 @@ async fn submit_all(
     let self_approvable: Vec<_> = self_approvable.map(|r| r.prepared.submission.id).collect();
     let workflow = gateway.settings.workflow();
     let (encrypted, targets, self_approvable) = (&encrypted, &workflow.targets, &self_approvable);
-    let results = with_ledger(&gateway.settings, |ledger| async move {
+    let max_wait = deadline.saturating_duration_since(Instant::now());
+    let results = retry_while_unavailable(max_wait, || async move {
+        let ledger = gateway.settings.ledger();
         ledger
             .submit_audited(encrypted, targets, &caller.name, self_approvable)
             .await
     })
-    .await?;
+    .await
+    .map_err(|e| ledger_problem(&e))?;
     log_accepted(encrypted, &results);
     Ok(results)
 }
@@ -155,14 +158,15 @@ pub async fn submit_request(
         &gateway.settings.keyring(),
     )?;
     drop(body_permit);
+    let deadline = Instant::now() + SUBMISSION_TIMEOUT;
     // A group commit mixes callers, so it cannot name the submitter in the audit log.
     let result = if caller.staff.is_some() {
-        let result = submit_all(&gateway, &caller, &[&pending]).await;
+        let result = submit_all(&gateway, &caller, &[&pending], deadline).await;
         result.and_then(|mut result| result.pop().ok_or_else(super::ledger_rejected))
     } else {
         let result = gateway
             .group_commit
-            .submit(pending.prepared.encrypted, Instant::now() + LEDGER_TIMEOUT);
+            .submit(caller.name, pending.prepared.encrypted, deadline);
         result.await.map_err(Problem::from)
     };
     let PreparedSubmission {
@@ -247,6 +251,8 @@ pub async fn submit_bulk(
     if let Some(extra_requests) = NonZeroU32::new(extra_requests) {
         gateway.limiter.check_rate(&caller, extra_requests)?;
     }
+    let deadline = Instant::now() + SUBMISSION_TIMEOUT;
+    let _bulk_permit = gateway.limiter.acquire_bulk(items.len(), deadline).await?;
     let (workflow, keyring) = (gateway.settings.workflow(), gateway.settings.keyring());
     let submitter = caller.clone();
     let prepare_all = move || -> Vec<Result<PendingSubmission, Problem>> {
@@ -274,7 +280,7 @@ pub async fn submit_bulk(
     let results = if valid.is_empty() {
         Vec::new()
     } else {
-        submit_all(&gateway, &submitter, &valid)
+        submit_all(&gateway, &submitter, &valid, deadline)
             .await
             .inspect_err(|_| {
                 for p in &valid {

@@ -120,7 +120,11 @@ async fn batches_concurrent_submissions() {
     let (ledger, group_commit, _tasks) = start(FakeLedger::default(), 2000);
     let calls = (0..1000).map(|n| {
         let group_commit = group_commit.clone();
-        async move { group_commit.submit(submission(n), deadline()).await }
+        async move {
+            group_commit
+                .submit("a".into(), submission(n), deadline())
+                .await
+        }
     });
     for result in futures::future::join_all(calls).await {
         assert_eq!(result, Ok(SubmitResult::Created));
@@ -140,7 +144,9 @@ async fn submissions_during_a_commit_join_the_next_batch() {
             sleep(Duration::from_millis(n)).await;
             let started_at = Instant::now();
             assert_eq!(
-                group_commit.submit(submission(n.into()), deadline()).await,
+                group_commit
+                    .submit(n.to_string().into(), submission(n.into()), deadline())
+                    .await,
                 Ok(SubmitResult::Created)
             );
             started_at.elapsed()
@@ -165,11 +171,17 @@ async fn slow_commit_does_not_block_next_batch() {
     let started_at = Instant::now();
     let first = tokio::spawn({
         let group_commit = group_commit.clone();
-        async move { group_commit.submit(submission(1), deadline()).await }
+        async move {
+            group_commit
+                .submit("a".into(), submission(1), deadline())
+                .await
+        }
     });
     sleep(Duration::from_millis(6)).await;
     assert_eq!(
-        group_commit.submit(submission(2), deadline()).await,
+        group_commit
+            .submit("a".into(), submission(2), deadline())
+            .await,
         Ok(SubmitResult::Created)
     );
     assert!(
@@ -190,7 +202,9 @@ async fn retry_detects_commit_whose_response_was_lost() {
         Behavior::CommitAndLoseResponse,
     ];
     let (ledger, group_commit, _tasks) = start(ledger, 10);
-    let result = group_commit.submit(submission(7), deadline()).await;
+    let result = group_commit
+        .submit("a".into(), submission(7), deadline())
+        .await;
     assert_eq!(result, Ok(SubmitResult::Duplicate(Uuid::from_u128(7))));
     assert_eq!(ledger.rows.lock().unwrap().len(), 1);
 }
@@ -202,7 +216,9 @@ async fn returns_unavailable_by_the_deadline() {
     let (_fake, group_commit, _tasks) = start(ledger, 10);
     let started_at = Instant::now();
     assert_eq!(
-        group_commit.submit(submission(1), deadline()).await,
+        group_commit
+            .submit("a".into(), submission(1), deadline())
+            .await,
         Err(SubmitError::Unavailable)
     );
     let batch = group_commit.submit_batch(vec![submission(2), submission(3)], deadline());
@@ -216,7 +232,12 @@ async fn does_not_retry_when_ledger_is_full() {
     *ledger.script.lock().unwrap() = vec![Behavior::DiskFull];
     let (ledger, group_commit, _tasks) = start(ledger, 10);
     let full = Err(SubmitError::ResourceExhausted("its disk is full"));
-    assert_eq!(group_commit.submit(submission(1), deadline()).await, full);
+    assert_eq!(
+        group_commit
+            .submit("a".into(), submission(1), deadline())
+            .await,
+        full
+    );
     assert_eq!(ledger.batch_sizes.lock().unwrap().len(), 1);
 }
 
@@ -229,7 +250,14 @@ async fn rejected_submission_does_not_fail_its_batch() {
     let (ledger, group_commit, _tasks) = start(ledger, 100);
     let calls = (0..50).map(|n| {
         let group_commit = group_commit.clone();
-        async move { (n, group_commit.submit(submission(n), deadline()).await) }
+        async move {
+            (
+                n,
+                group_commit
+                    .submit("a".into(), submission(n), deadline())
+                    .await,
+            )
+        }
     });
     for (n, result) in futures::future::join_all(calls).await {
         let expected = if n == 3 {
@@ -249,7 +277,11 @@ async fn rejects_submissions_when_queue_is_full() {
     let (ledger, group_commit, _tasks) = start(ledger, 4);
     let calls = (0..2000).map(|n| {
         let group_commit = group_commit.clone();
-        async move { group_commit.submit(submission(n), deadline()).await }
+        async move {
+            group_commit
+                .submit("a".into(), submission(n), deadline())
+                .await
+        }
     });
     let results = futures::future::join_all(calls).await;
     let busy = results
@@ -287,7 +319,9 @@ async fn results_match_ledger_state_under_random_faults() {
                 sleep(wait).await;
                 (
                     Uuid::from_u128(n),
-                    group_commit.submit(submission(n), deadline()).await,
+                    group_commit
+                        .submit("a".into(), submission(n), deadline())
+                        .await,
                 )
             }
         });
@@ -306,4 +340,47 @@ async fn results_match_ledger_state_under_random_faults() {
             }
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn high_volume_caller_shares_commits_without_delaying_others() {
+    let (ledger, group_commit, _tasks) = start(FakeLedger::default(), 100);
+    let submit_at = async |caller: &str, millis: u64| {
+        sleep(Duration::from_millis(millis)).await;
+        let started_at = Instant::now();
+        let result = group_commit.submit(caller.into(), submission(millis.into()), deadline());
+        assert_eq!(result.await, Ok(SubmitResult::Created));
+        started_at.elapsed()
+    };
+    let (spike, interactive) = tokio::join!(
+        futures::future::join_all((0..1000).map(|n| submit_at("spike", n * 8))),
+        futures::future::join_all((0..20).map(|n| submit_at("form", n * 402 + 1))),
+    );
+    let transactions = ledger.batch_sizes.lock().unwrap().len();
+    assert!(transactions < 350, "{transactions}");
+    let two_commits = Duration::from_millis(14);
+    assert!(
+        interactive.iter().all(|t| *t <= two_commits),
+        "{interactive:?}"
+    );
+    assert!(spike.iter().all(|t| *t <= LINGER + two_commits));
+    assert!(
+        submit_at("spike", 10_000).await <= two_commits,
+        "the spike is over"
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn lingering_does_not_throttle_sequential_caller() {
+    let (_fake, group_commit, _tasks) = start(FakeLedger::default(), 100);
+    let mut lingered = 0;
+    for n in 0..2000 {
+        let started_at = Instant::now();
+        group_commit
+            .submit("a".into(), submission(n), deadline())
+            .await
+            .unwrap();
+        lingered += u32::from(started_at.elapsed() >= LINGER);
+    }
+    assert!(lingered <= 30, "{lingered}");
 }

@@ -40,7 +40,7 @@ impl GatewayFixture {
         // Log every statement and parameter, so that tests can search the server log for leaks.
         let settings = "shared_buffers = 16MB\nmax_connections = 60\nfsync = off\n\
             log_min_duration_statement = 0\nlog_parameter_max_length = -1\nlog_parameter_max_length_on_error = -1\n";
-        let hba = "local all postgres trust\nhostssl all +domicile_rights all cert\n";
+        let hba = "local all,replication postgres trust\nhostssl all +domicile_rights all cert\n";
         let postgres = PostgresServer::start(&TEST_PROCESS, &ca, settings, hba).await;
         let client = connect(&postgres.superuser_config("postgres"))
             .await

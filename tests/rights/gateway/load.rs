@@ -6,6 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use serde_json::json;
+
 use super::fixture::GatewayFixture;
 use super::{assert_no_leak, canary_request, count_open_requests};
 use crate::gateway_client::post_request;
@@ -104,6 +106,46 @@ async fn sheds_excess_load_and_drains_in_flight_requests_on_shutdown() {
         (&mut gateway.task).await.unwrap().unwrap();
         assert_eq!(count_open_requests(&fixture).await, 12);
         assert_no_leak(&fixture);
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn bulk_submissions_leave_connections_for_single_submissions() {
+    with_timeout(async {
+        let fixture = GatewayFixture::new().await;
+        let gateway = fixture.start_gateway(&[]).await;
+        let mut client = gateway.client("forms-token");
+        // The first submission creates rows for the targets, on which others would wait.
+        assert_eq!(client.submit(None, &canary_request(0)).await.status, 201);
+        // The lock blocks only the submissions that have a message.
+        let superuser = fixture.superuser().await;
+        superuser
+            .batch_execute("BEGIN; LOCK TABLE ledger.message IN SHARE MODE")
+            .await
+            .unwrap();
+        let blocked = async || -> i64 {
+            let sql = "SELECT count(*) FROM pg_locks WHERE NOT granted";
+            superuser.query_one(sql, &[]).await.unwrap().get(0)
+        };
+        let mut bulks = tokio::task::JoinSet::new();
+        for n in 1..=12 {
+            let (mut client, mut request) = (gateway.client("forms-token"), canary_request(n));
+            request["message"] = "Please delete my data.".into();
+            let body = json!({"requests": [{"request": request}]});
+            bulks.spawn(async move { client.post("/v1/requests/bulk", &body).await });
+        }
+        wait_until("all bulk submissions are waiting", async || {
+            gateway.metric("rights_requests_in_flight ").await == Some(12.0) && blocked().await >= 3
+        })
+        .await;
+        assert_eq!(client.submit(None, &canary_request(13)).await.status, 201);
+        assert!(blocked().await < 8, "bulk submissions took the whole pool");
+        superuser.batch_execute("COMMIT").await.unwrap();
+        for response in bulks.join_all().await {
+            assert_eq!(response.body["accepted"], 1, "{response:?}");
+        }
+        assert_eq!(count_open_requests(&fixture).await, 14);
     })
     .await;
 }

@@ -25,7 +25,7 @@ use uuid::Uuid;
 
 use crate::TEST_PROCESS;
 use crate::clusters;
-use crate::postgres_server::{PORT, PostgresServer};
+use crate::postgres_server::{PORT, PostgresServer, connect};
 use crate::servers::{TestCa, postgres_bin_dir, temp_dir, wait_until};
 
 /// The released schema versions. Each file holds the changes since the previous one.
@@ -250,7 +250,13 @@ impl PostgresFixture {
     /// Requires a synchronous standby that does not exist (`ghost`), and returns once commits block
     /// on it.
     pub async fn require_missing_standby(&self) {
-        let superuser = self.superuser("postgres").await;
+        Self::require_missing_standby_on(self).await;
+    }
+
+    /// Like [`Self::require_missing_standby`], for any server.
+    pub async fn require_missing_standby_on(server: &PostgresServer) {
+        let config = server.superuser_config("postgres");
+        let superuser = connect(&config).await.unwrap();
         for sql in [
             "ALTER SYSTEM SET synchronous_standby_names = 'ghost'",
             "SELECT pg_reload_conf()",
@@ -259,7 +265,7 @@ impl PostgresFixture {
         }
         // A new session inherits the setting only after the postmaster has signaled its children.
         wait_until("the configuration is reloaded", async || {
-            let session = self.superuser("postgres").await;
+            let session = connect(&config).await.unwrap();
             let row = session
                 .query_one("SHOW synchronous_standby_names", &[])
                 .await;
