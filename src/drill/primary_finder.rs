@@ -3,13 +3,14 @@
 //! `target_session_attrs=read-write`.
 //!
 //! All hosts are tried concurrently, so a hung host causes no delay: the drill measures how long no
-//! host served, not a driver's timeout. While there is no primary, the sessions' connection
-//! attempts are staggered.
+//! host served, not a driver's timeout. The sessions' connection attempts are staggered, because a
+//! burst of TLS handshakes would delay the standbys' reconnection to a new primary.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use tokio::sync::{Mutex, watch};
-use tokio::time::{Interval, MissedTickBehavior, interval};
+use tokio::sync::Mutex;
+use tokio::time::{Instant, sleep_until, timeout_at};
 use tracing::info;
 
 use domicile_api::names::drills::CONNECTIONS;
@@ -26,10 +27,10 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Opens sessions to the current primary of a store.
 pub struct PrimaryFinder {
     connector: PgConnector,
-    /// Whether the last attempt found a primary. If so, attempts are not rate-limited.
-    primary_found: watch::Sender<bool>,
-    /// Spaces out the connection attempts while no primary is known.
-    attempt_interval: Mutex<Interval>,
+    /// Whether the last attempt found a primary.
+    primary_found: AtomicBool,
+    /// Held by an attempt until it succeeds or the next one is due.
+    attempt_lock: Mutex<()>,
 }
 
 impl PrimaryFinder {
@@ -47,8 +48,6 @@ impl PrimaryFinder {
             name: run.to_owned(),
             kept_volumes: Vec::new(),
         };
-        let mut attempt_interval = interval(CONNECT_TIMEOUT / MAX_SESSIONS);
-        attempt_interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
         Ok(Self {
             connector: PgConnector::for_store_with_identity(
                 &database,
@@ -56,8 +55,8 @@ impl PrimaryFinder {
                 identity,
                 "domicile-drill",
             )?,
-            primary_found: watch::Sender::new(false),
-            attempt_interval: Mutex::new(attempt_interval),
+            primary_found: AtomicBool::new(false),
+            attempt_lock: Mutex::default(),
         })
     }
 
@@ -72,14 +71,19 @@ impl PrimaryFinder {
 
     /// Makes one attempt to connect. Fails if no host is currently the primary.
     pub async fn try_connect(&self) -> Result<Session, ConnectError> {
-        let mut found = self.primary_found.subscribe();
-        tokio::select! {
-            biased;
-            () = async { drop(found.wait_for(|found| *found).await) } => {}
-            _ = async { self.attempt_interval.lock().await.tick().await } => {}
+        let guard = self.attempt_lock.lock().await;
+        let next_attempt_at = Instant::now() + CONNECT_TIMEOUT / MAX_SESSIONS;
+        let mut attempt = Box::pin(self.connector.connect_primary(CONNECT_TIMEOUT));
+        let early_result = timeout_at(next_attempt_at, &mut attempt).await;
+        if matches!(early_result, Ok(Err(_))) {
+            sleep_until(next_attempt_at).await;
         }
-        let session = self.connector.connect_primary(CONNECT_TIMEOUT).await;
-        let previously_found = self.primary_found.send_replace(session.is_ok());
+        drop(guard);
+        let session = match early_result {
+            Ok(session) => session,
+            Err(_) => attempt.await,
+        };
+        let previously_found = self.primary_found.swap(session.is_ok(), Ordering::Relaxed);
         if let Ok(session) = &session
             && !previously_found
         {
