@@ -3,7 +3,7 @@
 //! The monitor reads the host's process list, and does not rely on reports from the instances or
 //! the operator.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -21,7 +21,10 @@ use tokio::time::{MissedTickBehavior, interval};
 
 /// The annotation that tells instances to freeze.
 const FREEZE_ANNOTATION: &str = "domicile.dev/stand-still";
-/// How often the process list is scanned.
+/// How often the process list is scanned for postmasters. A scan reads hundreds of files, which
+/// would distort the latencies that the benchmark measures if it ran at every poll.
+const SCAN_INTERVAL: Duration = Duration::from_secs(3);
+/// How often the state of each postmaster is read.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Watches for frozen PostgreSQL processes in a background task, until it is dropped.
@@ -56,6 +59,8 @@ impl FreezeMonitor {
             let mut events = std::pin::pin!(events);
             let mut ticker = interval(POLL_INTERVAL);
             ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
+            let mut scans = interval(SCAN_INTERVAL);
+            let mut postmasters = Vec::new();
             loop {
                 let update = |change: &dyn Fn(&mut FreezeObservations)| {
                     change(&mut shared.lock().unwrap_or_else(PoisonError::into_inner));
@@ -67,7 +72,10 @@ impl FreezeMonitor {
                         Some(_) => {}
                         None => return,
                     },
-                    _ = ticker.tick() => if is_any_postmaster_frozen() {
+                    _ = scans.tick() => if let Ok(found) = tokio::task::spawn_blocking(list_postmasters).await {
+                        postmasters = found;
+                    },
+                    _ = ticker.tick() => if postmasters.iter().any(|p: &PathBuf| is_stopped_postgres(&read_file(p, "stat"))) {
                         update(&|s| s.last_frozen_at = Some(Timestamp::now()));
                     },
                 }
@@ -108,17 +116,24 @@ fn parse_freeze_end(store: &DynamicObject) -> Option<Timestamp> {
     annotation["until"].as_str()?.parse().ok()
 }
 
-/// Returns whether any postmaster on the test bed is suspended.
-fn is_any_postmaster_frozen() -> bool {
-    let mut processes = std::fs::read_dir("/proc").into_iter().flatten().flatten();
-    processes.any(|process| is_frozen_postmaster(&process.path()))
+/// Returns the `/proc` directory of each postmaster on the test bed.
+fn list_postmasters() -> Vec<PathBuf> {
+    let processes = std::fs::read_dir("/proc").into_iter().flatten().flatten();
+    processes
+        .map(|process| process.path())
+        .filter(|process| is_postmaster(process))
+        .collect()
 }
 
-fn is_frozen_postmaster(process: &Path) -> bool {
-    let read = |file: &str| std::fs::read_to_string(process.join(file)).unwrap_or_default();
+fn read_file(process: &Path, name: &str) -> String {
+    std::fs::read_to_string(process.join(name)).unwrap_or_default()
+}
+
+fn is_postmaster(process: &Path) -> bool {
+    let read = |name: &str| read_file(process, name);
     // Only the postmaster counts, because a child process can hang on its own. Unlike its children,
     // it has no "postgres: " title. The cgroup check excludes servers of other tests.
-    is_stopped_postgres(&read("stat"))
+    read("comm").trim_end() == "postgres"
         && !read("cmdline").starts_with("postgres: ")
         && read("cgroup").contains(CGROUP)
 }

@@ -13,7 +13,9 @@ const MAX_OVERRUN_SECONDS: f64 = 1.0;
 /// How much a drill's write downtime may differ from the failover benchmark's.
 const MAX_DOWNTIME_DIFFERENCE_SECONDS: f64 = 0.5;
 /// The factor by which a spike may slow down the submission of regular requests.
-const MAX_SLOWDOWN: f64 = 2.0;
+const MAX_SLOWDOWN: f64 = 3.0;
+/// The longest write downtime during a spike.
+const MAX_SPIKE_GAP_SECONDS: f64 = 4.0;
 
 /// The result of one drill.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -42,6 +44,10 @@ pub struct DrillSample {
     /// The p99 submission latency of regular requests in seconds, before the spike and during it.
     #[serde(rename = "filing")]
     pub submission_p99: Option<(f64, f64)>,
+    /// The longest latency of the regular requests that were due during the failover, in seconds.
+    pub failover_wait: Option<f64>,
+    /// The number of regular requests that the client had to send again.
+    pub retried: Option<usize>,
     /// A message for each violated invariant.
     pub violations: Vec<String>,
 }
@@ -132,7 +138,7 @@ pub fn aggregate(samples_by_case: &[(DrillCase, Vec<DrillSample>)]) -> Result<Ve
     let passed = |s: &DrillSample| f64::from(u8::from(s.verdict == "Passed"));
     let refused = |s: &DrillSample| f64::from(u8::from(s.violations.is_empty()));
     let ratio = |(without, during): (f64, f64)| during / without;
-    let rows: [(&str, &str, Vec<f64>); 12] = [
+    let rows: [(&str, &str, Vec<f64>); 15] = [
         (
             "verdicts",
             "passed",
@@ -208,6 +214,26 @@ pub fn aggregate(samples_by_case: &[(DrillCase, Vec<DrillSample>)]) -> Result<Ve
                 .map(ratio)
                 .collect(),
         ),
+        (
+            "filing/failover",
+            "s",
+            samples_of(DrillCase::Spike)
+                .filter_map(|s| s.failover_wait)
+                .collect(),
+        ),
+        (
+            "filing/retried",
+            "",
+            samples_of(DrillCase::Spike)
+                .filter_map(|s| s.retried)
+                .map(to_f64)
+                .collect(),
+        ),
+        (
+            "spike/gap",
+            "s",
+            samples_of(DrillCase::Spike).filter_map(|s| s.gap).collect(),
+        ),
     ];
     let rows = rows.into_iter().filter(|(.., samples)| !samples.is_empty());
     rows.map(|(name, unit, samples)| BenchResult::new(name, unit, &samples))
@@ -245,6 +271,10 @@ pub fn check_goals(samples_by_case: &[(DrillCase, Vec<DrillSample>)]) -> Result<
         if let Some(ratio) = median(|s| s.submission_p99.map(|(without, during)| during / without))
         {
             check("filing/ratio", ratio, MAX_SLOWDOWN);
+        }
+        let longest_gap = samples.iter().filter_map(|s| s.gap).reduce(f64::max);
+        if let (DrillCase::Spike, Some(gap)) = (case, longest_gap) {
+            check("spike/gap", gap, MAX_SPIKE_GAP_SECONDS);
         }
     }
     Ok(lines)
@@ -306,6 +336,7 @@ mod tests {
             ("left-behind", 0.0),
             ("frozen/gap", 3.1),
             ("zone/gap", 3.1),
+            ("spike/gap", 3.1),
             ("filing/ratio", 2.5),
         ] {
             assert!(

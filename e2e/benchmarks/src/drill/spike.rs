@@ -31,12 +31,13 @@ const CLIENT_POD: &str = "app";
 /// than a minute.
 const SYNTHETIC_REQUESTS_PER_SECOND: usize = 200;
 const REGULAR_REQUESTS_PER_SECOND: f64 = 10.0;
-/// How long regular requests are submitted before the drill, as a baseline.
-const BASELINE_DURATION: Duration = Duration::from_secs(120);
+/// Requests in this first period are not measured. They open connections and start workers, which
+/// would inflate the baseline.
+const WARM_UP_DURATION: Duration = Duration::from_secs(10);
 const ZONE_OUTAGE_SECONDS: u32 = 60;
 /// How long sessions may take to reconnect after commits resume. Requests that are due before then
 /// are slowed by the fault, not by the spike.
-const RECONNECT_SECONDS: f64 = 5.0;
+const RECONNECT_SECONDS: f64 = 1.0;
 /// Includes the drill's wait for a suitable start time and for its last request to complete.
 const DRILL_TIMEOUT: Duration = Duration::from_secs(4500);
 
@@ -78,8 +79,10 @@ fn spike_seconds(requests: usize) -> usize {
 /// during it. Fails if a regular request is not accepted or is lost.
 pub async fn run(fixture: &StoreFixture, requests: usize) -> Result<DrillSample> {
     let gateway = GatewayEndpoint::for_workflow(&fixture.scope, &fixture.store).await?;
-    let baseline = submit_regular_requests(&gateway, BASELINE_DURATION).await?;
     let duration_secs = spike_seconds(requests);
+    let duration = Duration::from_secs(duration_secs as u64);
+    submit_regular_requests(&gateway, WARM_UP_DURATION).await?;
+    let baseline = submit_regular_requests(&gateway, duration / 2).await?;
     let drill = DrillRunner {
         fixture,
         prefix: "spike",
@@ -95,8 +98,7 @@ pub async fn run(fixture: &StoreFixture, requests: usize) -> Result<DrillSample>
         let is_loading = |s: &DrillStatus| s.has_reached("Loading");
         drill.wait_until(DRILL_TIMEOUT, is_loading).await?;
         let started_at = Timestamp::now();
-        let submissions =
-            submit_regular_requests(&gateway, Duration::from_secs(duration_secs as u64)).await?;
+        let submissions = submit_regular_requests(&gateway, duration).await?;
         Ok((started_at, submissions))
     };
     let (sample, status, (started_at, submissions)) = Box::pin(drill.run(during)).await?;
@@ -112,17 +114,38 @@ pub async fn run(fixture: &StoreFixture, requests: usize) -> Result<DrillSample>
         let violation = format!("{accepted} of {requests} requests were accepted");
         sample.violations.push(violation);
     }
-    let undisturbed =
-        |submission: &&RequestSample| !is_during_failover(&status, started_at, submission);
-    let during = p99(submissions.iter().filter(undisturbed))?;
-    sample.submission_p99 = Some((p99(baseline.iter())?, during));
+    let (in_failover, during): (Vec<_>, Vec<_>) = submissions
+        .iter()
+        .cloned()
+        .partition(|submission| is_during_failover(&status, started_at, submission));
+    for (period, samples) in [
+        ("before the spike", &baseline),
+        ("during the spike", &during),
+        ("during the failover", &in_failover),
+    ] {
+        let latencies =
+            [50, 90, 99, 100].map(|p| percentile(&latencies(samples), p).unwrap_or_default() * 1e3);
+        println!(
+            "{} regular requests {period}: p50, p90, p99 and maximum {latencies:.1?} ms",
+            samples.len()
+        );
+    }
+    let p99 = |samples: &[RequestSample]| percentile(&latencies(samples), 99);
+    sample.submission_p99 = Some((p99(&baseline)?, p99(&during)?));
+    sample.failover_wait = latencies(&in_failover).into_iter().reduce(f64::max);
+    let retried = submissions
+        .iter()
+        .filter(|s| s.throttled + s.unanswered > 0);
+    sample.retried = Some(retried.count());
     Ok(sample)
 }
 
-/// Returns the p99 latency in seconds.
-fn p99<'a>(submissions: impl Iterator<Item = &'a RequestSample>) -> Result<f64> {
-    let latencies: Vec<f64> = submissions.map(|s| s.latency.as_secs_f64()).collect();
-    percentile(&latencies, 99)
+/// Returns the latencies in seconds.
+fn latencies(submissions: &[RequestSample]) -> Vec<f64> {
+    submissions
+        .iter()
+        .map(|s| s.latency.as_secs_f64())
+        .collect()
 }
 
 /// Submits regular requests at a fixed rate for `duration`, without waiting for earlier responses.
@@ -184,7 +207,7 @@ mod tests {
             id: String::new(),
         };
         let in_failover = |seconds| is_during_failover(&status, at(1000), &due(seconds));
-        assert_eq!([9, 10, 17, 18].map(in_failover), [false, true, true, false]);
+        assert_eq!([9, 10, 13, 14].map(in_failover), [false, true, true, false]);
         assert!(!is_during_failover(
             &DrillStatus::default(),
             at(1000),
