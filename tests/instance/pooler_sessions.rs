@@ -9,7 +9,6 @@ use axum::extract::Query;
 use axum::routing::get;
 use axum::{Json, Router};
 use domicile::api::pooling::{PRIMARY, PrimaryStatus};
-use domicile::pooler::Args;
 use futures::future::join_all;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
@@ -51,17 +50,15 @@ impl PoolerFixture {
         }
     }
 
-    /// Starts a pooler whose pools have one connection, unless `adjust` changes that. Returns its address.
-    fn add_pooler(&mut self, host: u8, binary: &str, adjust: impl FnOnce(&mut Args)) -> IpAddr {
+    /// Starts a pooler whose pools have one connection. Returns its address.
+    fn add_pooler(&mut self, host: u8, binary: &str, options: &[(&str, &str)]) -> IpAddr {
         assert!(
             Path::new(binary).exists(),
             "{binary} is missing: run scripts/setup"
         );
+        let options = [&[("--pgbouncer", binary)], options].concat();
         self.poolers
-            .push(Pooler::start_with(&self.store, 1, host, |args| {
-                args.pgbouncer = Some(binary.into());
-                adjust(args);
-            }));
+            .push(Pooler::start_with(&self.store, 1, host, &options));
         self.store.address(host)
     }
 
@@ -162,7 +159,7 @@ async fn session_state_does_not_leak_even_if_reset_fails() {
         let mut fixture = PoolerFixture::start().await;
         fixture.node.app_sql("ALTER ROLE app SET search_path = shop").await.unwrap();
         for (host, binary) in [(20, SYSTEM_PGBOUNCER), (21, RECENT_PGBOUNCER)] {
-            let pooler = fixture.add_pooler(host, binary, |_| {});
+            let pooler = fixture.add_pooler(host, binary, &[]);
             let (first, second) = (fixture.connect(pooler).await, fixture.connect(pooler).await);
             let backend = select(&first, BACKEND_PID_SQL).await;
             let dirty = format!(
@@ -186,10 +183,23 @@ async fn session_state_does_not_leak_even_if_reset_fails() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn messages_larger_than_socket_buffers_arrive_intact() {
+    with_timeout(async {
+        let mut fixture = PoolerFixture::start().await;
+        let pooler = fixture.add_pooler(20, SYSTEM_PGBOUNCER, &[]);
+        let client = fixture.connect(pooler).await;
+        let text = "0123456789a".repeat(1 << 20);
+        assert!(select(&client, &format!("SELECT '{text}'")).await == text);
+        fixture.node.kill().await;
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn prepared_statements_work_after_a_migration() {
     with_timeout(async {
         let mut fixture = PoolerFixture::start().await;
-        let pooler = fixture.add_pooler(20, RECENT_PGBOUNCER, |_| {});
+        let pooler = fixture.add_pooler(20, RECENT_PGBOUNCER, &[]);
         for (migration, types) in [
             ("CREATE TABLE plan AS SELECT 1 AS id", vec!["int4"]),
             ("ALTER TABLE plan ADD note text", vec!["int4", "text"]),
@@ -220,7 +230,7 @@ async fn cancel_request_works_through_any_pooler() {
         let hosts = [20, 21, 22];
         let peers = hosts.map(|host| fixture.store.address(host).to_string());
         let poolers = hosts.map(|host| {
-            fixture.add_pooler(host, RECENT_PGBOUNCER, |args| args.peers = peers.to_vec())
+            fixture.add_pooler(host, RECENT_PGBOUNCER, &[("--peers", &peers.join(","))])
         });
         for pooler in poolers {
             wait_until("the pooler is ready", async || {
@@ -243,10 +253,11 @@ async fn cancel_request_works_through_any_pooler() {
 async fn startup_parameters_are_applied_ignored_or_rejected_as_configured() {
     with_timeout(async {
         let mut fixture = PoolerFixture::start().await;
-        let pooler = fixture.add_pooler(20, RECENT_PGBOUNCER, |args| {
-            args.ignore_startup_parameters = vec!["statement_timeout".into()];
-            args.track_extra_parameters = vec!["default_transaction_read_only".into()];
-        });
+        let options = [
+            ("--ignore-startup-parameters", "statement_timeout"),
+            ("--track-extra-parameters", "default_transaction_read_only"),
+        ];
+        let pooler = fixture.add_pooler(20, RECENT_PGBOUNCER, &options);
         fixture.connect(pooler).await;
         let show = async |name: &str, value: &str| {
             let conninfo = format!("host={pooler} port={PORT} user=app dbname=app sslmode=require options='-c {name}={value}'");
@@ -304,9 +315,8 @@ async fn switchover_keeps_pending_logins_and_forwards_cancel_requests() {
         for (host, binary) in [(20, SYSTEM_PGBOUNCER), (21, RECENT_PGBOUNCER)] {
             let port = STATUS_PORT + u16::from(host);
             let mut switchover = SwitchoverControl::serve(fixture.store.address(1), port).await;
-            let pooler = fixture.add_pooler(host, binary, |args| {
-                args.instances_http = port;
-            });
+            let pooler =
+                fixture.add_pooler(host, binary, &[("--instances-http", &port.to_string())]);
             let limit_connections = async |limit: i32| {
                 let sql = format!("ALTER ROLE app CONNECTION LIMIT {limit}");
                 fixture.node.sql(&sql).await.unwrap();
