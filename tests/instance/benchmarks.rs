@@ -49,8 +49,6 @@ pub const BULK_LOAD_SQL: &str = "CREATE TABLE big AS SELECT g AS id, md5(g::text
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "make bench-backup"]
 async fn backup() {
-    let cases = std::env::var("CASES").unwrap_or_default();
-    let is_selected = |case: &str| cases.is_empty() || cases.split([',', ' ']).any(|c| c == case);
     let runs = std::env::var("RUNS").map_or(3, |n| n.parse().expect("a number"));
     let mut results: Vec<BenchResult> = Vec::new();
     if is_selected("archive") {
@@ -75,6 +73,12 @@ async fn backup() {
     );
     print!("\n{}", format_table(&results));
     write_results(&results);
+}
+
+/// Returns whether `CASES` is empty or lists `case`.
+fn is_selected(case: &str) -> bool {
+    let cases = std::env::var("CASES").unwrap_or_default();
+    cases.is_empty() || cases.split([',', ' ']).any(|c| c == case)
 }
 
 /// Writes the results as JSON for scripts/bench.

@@ -1,5 +1,5 @@
-//! Benchmarks errors and latency of clients behind a pooler during switchovers and failovers
-//! (`make bench-clients`), described in docs/dev/benchmark-methods.md.
+//! Benchmarks the pooler's throughput, and its clients' errors and latency during switchovers and
+//! failovers (`make bench-clients`), described in docs/dev/benchmark-methods.md.
 
 use std::time::{Duration, Instant};
 
@@ -9,7 +9,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tokio::process::Command;
 
-use super::write_results;
+use super::{is_selected, write_results};
 use crate::failover;
 use crate::fixture::pooler::{
     FailedStatement, PLAIN_PGBOUNCER_HOST, POOLER_HOST, Pooler, PoolerClients,
@@ -28,12 +28,13 @@ const STATEMENT_INTERVAL: Duration = Duration::from_millis(40);
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "make bench-clients"]
 async fn clients() {
-    let runs = std::env::var("RUNS").map_or(200, |n| n.parse().expect("a number"));
+    let option = |name, default: usize| {
+        std::env::var(name).map_or(default, |n| n.parse().expect("a number"))
+    };
     let (fixture, mut nodes) = failover::start_instances(
         Fixture::new(3, "Required").with_detection_seconds(DEFAULT_DETECTION_SECONDS),
     )
     .await;
-    let mut primary = failover::wait_for_primary(&nodes, 2).await;
     let pooler = Pooler::start(&fixture, 3, 20);
     let ca = std::fs::read(fixture.path(1, "tls/ca.crt")).unwrap();
     wait_until("the pooler accepts clients", async || {
@@ -42,24 +43,56 @@ async fn clients() {
             .is_some()
     })
     .await;
-    let mut results = measure_throughput(&fixture, nodes[primary].as_ref().unwrap())
-        .await
-        .to_vec();
+    let mut results = Vec::new();
+    for (case, workload, suffix) in [
+        ("throughput", "--skip-some-updates", ""),
+        ("reads", "--select-only", "/reads"),
+    ] {
+        if is_selected(case) {
+            for mut row in measure_throughput(&fixture, &nodes, workload, option("PAIRS", 20)).await
+            {
+                row.name.push_str(suffix);
+                results.push(row);
+            }
+        }
+    }
+    if is_selected("errors") {
+        results.extend(measure_errors(&fixture, &mut nodes, option("RUNS", 200)).await);
+    }
+    if is_selected("frozen") {
+        results.push(measure_frozen_primary(&fixture, &nodes).await);
+    }
+    pooler.shut_down().await;
+    kill_all(nodes.into_iter().flatten()).await;
+    assert!(
+        !results.is_empty(),
+        "CASES are throughput, reads, errors, frozen"
+    );
+    print!("\n{}", format_table(&results));
+    write_results(&results);
+}
 
+/// Measures failed statements and the longest wait in alternating switchovers and crashes.
+async fn measure_errors(
+    fixture: &Fixture,
+    nodes: &mut [Option<Node>],
+    runs: usize,
+) -> [BenchResult; 2] {
+    let mut primary = failover::wait_for_primary(nodes, 2).await;
     let (mut errors, mut waits) = (Vec::new(), Vec::new());
     for run in 0..runs {
-        failover::reset_table(&nodes, primary).await;
-        let clients = PoolerClients::start(&fixture, STATEMENT_INTERVAL);
+        failover::reset_table(nodes, primary).await;
+        let clients = PoolerClients::start(fixture, STATEMENT_INTERVAL);
         clients.wait_for_statements(50).await;
         let mut primary_lost_at = Instant::now();
         let next = if run % 2 == 0 {
-            switch_over(&fixture, &nodes, primary).await
+            switch_over(fixture, nodes, primary).await
         } else {
             nodes[primary].take().unwrap().kill().await;
             primary_lost_at = Instant::now();
-            let next = failover::wait_for_primary(&nodes, 1).await;
+            let next = failover::wait_for_primary(nodes, 1).await;
             nodes[primary] = Some(fixture.start(u32::try_from(primary).unwrap() + 1));
-            failover::wait_for_rejoin(&fixture, &nodes, primary).await;
+            failover::wait_for_rejoin(fixture, nodes, primary).await;
             next
         };
         clients.wait_for_statements(50).await;
@@ -87,21 +120,15 @@ async fn clients() {
         waits.push(max_latency.as_secs_f64());
         primary = next;
     }
-    results.push(BenchResult::new("errors", "statements", &errors).unwrap());
-    results.push(BenchResult::new("wait", "s", &waits).unwrap());
-    results.push(measure_frozen_primary(&fixture, &nodes, primary).await);
-    pooler.shut_down().await;
-    kill_all(nodes.into_iter().flatten()).await;
-    print!("\n{}", format_table(&results));
-    write_results(&results);
+    [
+        BenchResult::new("errors", "statements", &errors).unwrap(),
+        BenchResult::new("wait", "s", &waits).unwrap(),
+    ]
 }
 
 /// Measures how long a session waits for an error when its primary is frozen.
-async fn measure_frozen_primary(
-    fixture: &Fixture,
-    nodes: &[Option<Node>],
-    mut primary: usize,
-) -> BenchResult {
+async fn measure_frozen_primary(fixture: &Fixture, nodes: &[Option<Node>]) -> BenchResult {
+    let mut primary = failover::wait_for_primary(nodes, 2).await;
     let mut samples = Vec::new();
     for _ in 0..5 {
         failover::reset_table(nodes, primary).await;
@@ -133,9 +160,15 @@ async fn measure_frozen_primary(
     BenchResult::new("frozen", "s", &samples).unwrap()
 }
 
-/// Measures throughput through the pooler and through plain PgBouncer, relative to direct
-/// connections. The three alternate.
-async fn measure_throughput(fixture: &Fixture, node: &Node) -> [BenchResult; 2] {
+/// Compares the throughput of the pooler, plain PgBouncer and direct connections.
+async fn measure_throughput(
+    fixture: &Fixture,
+    nodes: &[Option<Node>],
+    workload: &str,
+    pairs: usize,
+) -> [BenchResult; 3] {
+    let primary = failover::wait_for_primary(nodes, 2).await;
+    let node = nodes[primary].as_ref().unwrap();
     let direct = node.config.address.to_string();
     pgbench(&direct, &["--initialize", "--quiet"]).await;
     let _pgbouncer = start_plain_pgbouncer(fixture, node);
@@ -146,25 +179,34 @@ async fn measure_throughput(fixture: &Fixture, node: &Node) -> [BenchResult; 2] 
             .is_some()
     })
     .await;
-    let load = [
-        "--no-vacuum",
-        "--skip-some-updates",
-        "--client=8",
-        "--time=10",
-    ];
-    let (mut pooler_ratios, mut pgbouncer_ratios) = (Vec::new(), Vec::new());
-    for _ in 0..3 {
+    let load = ["--no-vacuum", workload, "--client=8", "--time=3"];
+    let [pooler, pgbouncer] =
+        [POOLER_HOST, PLAIN_PGBOUNCER_HOST].map(|host| fixture.address(host).to_string());
+    // Fill both pools, so that no sample includes the logins to PostgreSQL.
+    tokio::join!(pgbench(&pooler, &load), pgbench(&pgbouncer, &load));
+    let (mut own_ratios, mut pooler_ratios, mut pgbouncer_ratios) =
+        (Vec::new(), Vec::new(), Vec::new());
+    for pair in 0..pairs {
         let direct_tps = pgbench(&direct, &load).await;
-        let pooler_tps = pgbench(&fixture.address(POOLER_HOST).to_string(), &load).await;
-        let pgbouncer_tps =
-            pgbench(&fixture.address(PLAIN_PGBOUNCER_HOST).to_string(), &load).await;
+        // Alternate the order, so that a drift in the machine's speed favors neither side.
+        let mut rates = [0.0; 2];
+        for side in [pair % 2, 1 - pair % 2] {
+            rates[side] = pgbench([&pooler, &pgbouncer][side], &load).await;
+        }
+        let [pooler_tps, pgbouncer_tps] = rates;
+        assert!(
+            direct_tps * pooler_tps * pgbouncer_tps > 0.0,
+            "pgbench reported no rate"
+        );
         println!(
             "transactions per second: {pooler_tps:.0} through the pooler, {pgbouncer_tps:.0} through plain PgBouncer, {direct_tps:.0} direct"
         );
+        own_ratios.push(pooler_tps / pgbouncer_tps);
         pooler_ratios.push(pooler_tps / direct_tps);
         pgbouncer_ratios.push(pgbouncer_tps / direct_tps);
     }
     [
+        ("pooler/own", own_ratios),
         ("pooler/ratio", pooler_ratios),
         ("pgbouncer/ratio", pgbouncer_ratios),
     ]
