@@ -11,14 +11,18 @@
 //! - `manifests`: hashes and compares manifests, and builds common pod settings
 //! - `mounted_files`: makes the kubelet refresh mounted Secrets and ConfigMaps
 //! - `network_env`: passes the proxy and CA variables on to pods
+//! - `node_list`: shares the properties of all nodes among reconciliations
+//! - `object_cache`: watches and caches pods, volumes and other objects
 //! - `owned_objects`: creates, updates and deletes the objects that a custom resource owns
 //! - `pod_http`: fetches JSON from a pod
 //! - `pods`: determines whether a pod is ready, and why not
 //! - `progress`: builds the Ready, Reconciling and Stalled conditions
+//! - `reader`: reads objects from the caches or from the API server
 //! - `selectors`: converts node selectors for the data residency checks
 //! - `service_accounts`: gives pods a cloud identity
 //! - `settings`: the installation-wide settings
 //! - `unparsable`: reports custom resources that fail to deserialize
+//! - `work_queue`: schedules reconciliations by priority
 
 pub mod allowed_buckets;
 pub mod certificates;
@@ -31,11 +35,15 @@ pub mod keyring;
 pub mod manifests;
 pub mod mounted_files;
 pub mod network_env;
+pub mod node_list;
+pub mod object_cache;
 pub mod owned_objects;
 pub mod pod_http;
 pub mod pods;
 pub mod progress;
+pub mod reader;
 pub mod selectors;
 pub mod service_accounts;
 pub mod settings;
 pub mod unparsable;
+pub mod work_queue;

@@ -35,11 +35,11 @@ use backup::location::LocationController;
 use backup::metrics::{BackupMetrics, SharedStoreCache};
 use backup::store::BackupController;
 use common::allowed_buckets::AllowedBucket;
-use common::context::{Context, Metrics, ReconcileTrigger, call_api};
+use common::context::{Caches, Context, Metrics, call_api};
 use common::network_env::NetworkEnv;
 use common::settings::{EnforcementLimits, Settings};
 use domicile_api::secrets::SecretRef;
-use drills::metrics::DrillMetrics;
+use drills::metrics::{DrillMetrics, SharedDrillCache};
 use store::attest::Attestor;
 use store::controller_state::StoreControllerState;
 use store::metrics::StoreMetrics;
@@ -118,56 +118,54 @@ async fn is_openshift(client: &Client) -> anyhow::Result<bool> {
         .any(|g| g.name == "security.openshift.io"))
 }
 
-/// Runs the operator until `stop` is canceled.
-///
-/// Fails if the API server is unreachable at startup or if leadership is lost. The process then
-/// exits, so that its replacement starts with fresh state.
-pub async fn run(args: Args, stop: CancellationToken) -> anyhow::Result<()> {
-    let network_env = NetworkEnv::from_env()?;
-    // The in-cluster configuration ignores the proxy variables.
-    let mut config = Config::infer()
-        .await
-        .context("failed to load the Kubernetes client configuration (kubeconfig or in-cluster)")?;
-    config.connect_timeout = Some(Duration::from_secs(5));
-    let client = Client::try_from(config)?;
-    let scaling_state = Arc::<ScalingCache>::default();
-    let store_cache = SharedStoreCache::default();
-    let drill_cache = drills::metrics::SharedDrillCache::default();
-    let metrics = Metrics::with_collectors([
-        Box::new(WorkerMetrics(scaling_state.clone())) as Box<dyn Collector>,
-        Box::new(BackupMetrics(store_cache.clone())),
-        Box::new(DrillMetrics(drill_cache.clone())),
-        Box::new(StoreMetrics(store_cache.clone())),
-    ]);
-    let health = health::HealthState::new(metrics.clone());
-    let server = health::serve(args.http, health.clone()).await?;
+/// The controllers and their metrics, without leader election or the health server.
+pub struct Operator {
+    args: Args,
+    identity: String,
+    network_env: NetworkEnv,
+    metrics: Metrics,
+    scaling: Arc<ScalingCache>,
+    store_cache: SharedStoreCache,
+    drill_cache: SharedDrillCache,
+}
 
-    let (placement_changed, references_changed) =
-        (ReconcileTrigger::default(), ReconcileTrigger::default());
-    let identity = args
-        .identity
-        .clone()
-        .or_else(|| std::env::var("HOSTNAME").ok())
-        .context("failed to determine the leader election identity: set --identity or the HOSTNAME environment variable")?;
-    let service_host = std::env::var("KUBERNETES_SERVICE_HOST").unwrap_or_default();
-    let work = async {
-        let caches = topology::start_watches(
-            &client,
-            &args.cluster,
-            &placement_changed,
-            &references_changed,
-        )
-        .await?;
-        let references = Arc::new(topology::ReferenceCaches {
-            stores: caches.stores,
-            workflows: caches.workflows,
-            namespaces: caches.namespaces,
-            admission_policies: caches.admission_policies,
-            bindings: caches.bindings,
-        });
+impl Operator {
+    pub fn new(args: Args) -> anyhow::Result<Self> {
+        let identity = args
+            .identity
+            .clone()
+            .or_else(|| std::env::var("HOSTNAME").ok())
+            .context("failed to determine the leader election identity: set --identity or the HOSTNAME environment variable")?;
+        let scaling = Arc::<ScalingCache>::default();
+        let store_cache = SharedStoreCache::default();
+        let drill_cache = SharedDrillCache::default();
+        let metrics = Metrics::with_collectors([
+            Box::new(WorkerMetrics(scaling.clone())) as Box<dyn Collector>,
+            Box::new(BackupMetrics(store_cache.clone())),
+            Box::new(DrillMetrics(drill_cache.clone())),
+            Box::new(StoreMetrics(store_cache.clone())),
+        ]);
+        Ok(Self {
+            args,
+            identity,
+            network_env: NetworkEnv::from_env()?,
+            metrics,
+            scaling,
+            store_cache,
+            drill_cache,
+        })
+    }
+
+    /// Fills the caches that every replica keeps, and returns a future that runs the controllers.
+    /// Only the leader may poll it.
+    pub async fn start(self, client: Client) -> anyhow::Result<impl Future<Output = ()>> {
+        let (args, triggers) = (&self.args, topology::Triggers::default());
+        let caches = topology::start_watches(&client, &args.cluster, &triggers).await?;
+        let references = Arc::new(caches.references);
+        let service_host = std::env::var("KUBERNETES_SERVICE_HOST").unwrap_or_default();
         let reporter = Reporter {
             controller: common::owned_objects::EVENT_REPORTER.into(),
-            instance: Some(identity.clone()),
+            instance: Some(self.identity.clone()),
         };
         let ctx = Arc::new(Context {
             recorder: Recorder::new(client.clone(), reporter),
@@ -175,6 +173,7 @@ pub async fn run(args: Args, stop: CancellationToken) -> anyhow::Result<()> {
             regions: caches.regions,
             policies: caches.policies,
             nodes: caches.nodes,
+            caches: Caches::default(),
             settings: Settings {
                 image: args.image.clone(),
                 ipv6: service_host.contains(':'),
@@ -189,16 +188,16 @@ pub async fn run(args: Args, stop: CancellationToken) -> anyhow::Result<()> {
                     .collect(),
                 cluster: args.cluster.clone(),
                 allowed_buckets: args.allowed_buckets.clone(),
-                network_env,
+                network_env: self.network_env,
                 restricted_endpoints: is_openshift(&client).await?,
                 enforcement_limits: EnforcementLimits {
                     grace: args.residency_grace,
                     max_stopped_percent: args.residency_most_stopped,
                 },
             },
-            metrics: metrics.clone(),
+            metrics: self.metrics,
             reconcile_permits: tokio::sync::Semaphore::new(store::MAX_CONCURRENT_RECONCILES),
-            identity: identity.clone(),
+            identity: self.identity,
             namespace: args.lease_namespace.clone(),
         });
         let stores = Arc::new(StoreControllerState::new(
@@ -210,9 +209,41 @@ pub async fn run(args: Args, stop: CancellationToken) -> anyhow::Result<()> {
         let workflows = Arc::new(WorkflowControllerState {
             ctx: ctx.clone(),
             backlogs: BacklogCache::default(),
-            scaling: scaling_state.clone(),
+            scaling: self.scaling,
         });
         let backups = Arc::new(BackupController::new(references.clone(), workflows.clone()));
+        Ok(Box::pin(async move {
+            ctx.metrics.set_leader();
+            self.store_cache.get_or_init(|| references.stores.clone());
+            tokio::join!(
+                topology::run(ctx.clone(), references.clone(), triggers.references.clone()),
+                store::run(stores, references.clone(), &triggers),
+                workflow::run(workflows, references.clone(), &triggers),
+                backup::location::run(locations, triggers.placement.clone()),
+                backup::store::run(backups, triggers.backups.clone()),
+                drills::run(ctx.clone(), references.clone(), self.drill_cache),
+            );
+        }))
+    }
+}
+
+/// Runs the operator until `stop` is canceled.
+///
+/// Fails if the API server is unreachable at startup or if leadership is lost. The process then
+/// exits, so that its replacement starts with fresh state.
+pub async fn run(args: Args, stop: CancellationToken) -> anyhow::Result<()> {
+    let operator = Operator::new(args.clone())?;
+    // The in-cluster configuration ignores the proxy variables.
+    let mut config = Config::infer()
+        .await
+        .context("failed to load the Kubernetes client configuration (kubeconfig or in-cluster)")?;
+    config.connect_timeout = Some(Duration::from_secs(5));
+    let client = Client::try_from(config)?;
+    let health = health::HealthState::new(operator.metrics.clone());
+    let server = health::serve(args.http, health.clone()).await?;
+    let work = async {
+        let identity = operator.identity.clone();
+        let controllers = operator.start(client.clone()).await?;
         health.set_ready();
         tracing::info!(%identity, "waiting to acquire the leader lease");
         let election = k8s_controller::LeaderElection::new(
@@ -226,24 +257,7 @@ pub async fn run(args: Args, stop: CancellationToken) -> anyhow::Result<()> {
         .with_retry_period(RETRY_PERIOD);
         let run_controllers = async {
             tracing::info!(%identity, "acquired the leader lease; starting the controllers");
-            metrics.set_leader();
-            store_cache.get_or_init(|| references.stores.clone());
-            tokio::join!(
-                topology::run(ctx.clone(), references.clone(), references_changed.clone()),
-                store::run(
-                    stores.clone(),
-                    references.clone(),
-                    placement_changed.clone()
-                ),
-                workflow::run(
-                    workflows.clone(),
-                    references.clone(),
-                    placement_changed.clone()
-                ),
-                backup::location::run(locations.clone(), placement_changed.clone()),
-                backup::store::run(backups.clone()),
-                drills::run(ctx.clone(), references.clone(), drill_cache.clone()),
-            );
+            controllers.await;
         };
         tokio::select! {
             outcome = election.with_lease(run_controllers) => match outcome {

@@ -3,11 +3,14 @@
 //!
 //! Each reconciliation runs these stages:
 //!
-//! - `observe_store` reads the store and the objects that it depends on.
+//! - [`observe`] reads the store and the objects that it depends on.
 //! - `plan_store` checks the spec with [`validate`] and computes the steps (API writes).
 //! - [`apply`] executes the steps.
 //! - [`attest`] signs a statement of the regions in which the data was observed, for auditors.
 //! - [`report`] writes the status.
+//!
+//! The first two stages run on the caches first. Only if they find work (see `cached_check`) do all
+//! stages run on live reads.
 //!
 //! Planning is pure, and the other stages call the API server. The controller never decides a
 //! failover, and stores keep serving without it.
@@ -32,7 +35,7 @@
 //!   of the tie-breaking voter), `ca_rotation`.
 //! - Data in forbidden regions: `residency_violations` (detection and eviction),
 //!   `tolerated_violations` (grace period), `violation_mark` (PVC annotations), `stop_limiter`
-//!   (rate limit).
+//!   (rate limit), `evidence_retries` (how long a deletion waits for its record).
 //! - Status: `assess` (main conditions), `declared` (databases, roles and extensions),
 //!   `pool_capacity` (connection limits), `failover_events`, `metrics`.
 //! - Accessors: `pod`, `pvc`, `recorded_status`.
@@ -44,11 +47,13 @@ pub mod assess;
 pub mod attest;
 pub mod build;
 pub mod ca_rotation;
+mod cached_check;
 pub mod child_kinds;
 pub mod connection_variants;
 pub mod controller_state;
 pub mod declared;
 pub mod effective_store;
+pub mod evidence_retries;
 pub mod external;
 pub mod failover_events;
 pub mod first_primary;
@@ -89,39 +94,43 @@ pub mod violation_mark;
 mod volume_size;
 pub mod witness_secret;
 
-use futures::StreamExt;
 use jiff::Timestamp;
-use k8s_openapi::api::apps::v1::Deployment;
-use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, Secret, Service};
-use k8s_openapi::api::discovery::v1::EndpointSlice;
-use kube::core::{DeserializeGuard, PartialObjectMeta};
-use kube::runtime::controller::{Action, Config};
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod, Secret};
+use k8s_openapi::api::storage::v1::StorageClass;
+use kube::core::{ApiResource, DeserializeGuard};
 use kube::runtime::reflector::ObjectRef;
-use kube::runtime::{Controller, watcher};
 use kube::{Api, ResourceExt};
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::backup::condition;
-use super::common::context::{Metrics, ReconcileTrigger, with_reconcile_span};
+use super::common::context::{Context, Metrics, backoff, call_api};
 use super::common::owned_objects::report_apply_error;
 use super::common::unparsable;
-use super::topology::{ReferenceCaches, affected};
+use super::common::work_queue::{Job, ObjectKey, Priority, QueueConfig, Requeue};
+use super::topology::{ReferenceCaches, Triggers, affected};
 use apply::ApplyError;
 use assess::StatusDraft;
+use cached_check::{PendingWork, pending_work};
+use child_kinds::ChildKind;
 use controller_state::StoreControllerState;
 use domicile_api::conditions::{ConditionDraft, reasons};
 use domicile_api::{PrivacyDataStore, labels};
+use observe::Freshness;
 use observed_state::ObservedState;
 use plan::Plan;
 use step::Step;
 
-/// A store that may have failed to deserialize.
-type GuardedStore = DeserializeGuard<PrivacyDataStore>;
+const QUEUE: QueueConfig = QueueConfig {
+    controller: "store",
+    name_field: "store",
+    debounce: Duration::from_millis(50),
+    // Certificates age, and changes to volumes and referenced Secrets trigger nothing.
+    resync_interval: Duration::from_secs(60),
+    limits: [64, 32, 16],
+};
 
-/// How often each store is reconciled without a watch event, because certificates age and not all
-/// namespace labels are watched. A resync that finds no change only reads.
-const RESYNC_INTERVAL: Duration = Duration::from_secs(60);
+/// The limit for reconciliations that read from the API server.
 pub const MAX_CONCURRENT_RECONCILES: usize = 8;
 /// The minimum interval between checks for stores that a topology change affects. The topology is
 /// the nodes, Regions and residency policies.
@@ -142,91 +151,140 @@ pub enum StoreReconcileError {
 pub async fn run(
     stores: Arc<StoreControllerState>,
     references: Arc<ReferenceCaches>,
-    triggers: ReconcileTrigger,
+    triggers: &Triggers,
 ) {
-    let affected_stores = affected::changed_objects(
-        stores.ctx.clone(),
-        references,
-        triggers.throttled(TOPOLOGY_CHECK_INTERVAL),
-        |topology, references| affected::store_fingerprints(topology, &references.stores.state()),
+    let (ctx, queue) = (&*stores.ctx, &triggers.stores);
+    let cache = &ctx.caches.objects;
+    let owned = [
+        ApiResource::erase::<Pod>(&()),
+        ApiResource::erase::<PersistentVolumeClaim>(&()),
+        ApiResource::erase::<Secret>(&()),
+    ];
+    for resource in owned.iter().chain(&ChildKind::ALL.map(ChildKind::resource)) {
+        cache.watch_owned(&ctx.client, resource, labels::STORE, queue);
+    }
+    cache.watch_all(&ctx.client, &ApiResource::erase::<PersistentVolume>(&()));
+    cache.watch_all(&ctx.client, &ApiResource::erase::<StorageClass>(&()));
+    cache.wait_for_sync().await;
+    let changes = || triggers.placement.throttled(TOPOLOGY_CHECK_INTERVAL);
+    tokio::join!(
+        affected::queue_stores_on_changed_nodes(ctx, &references, changes(), queue),
+        affected::queue_changed(ctx, &references, changes(), queue, |topology| {
+            affected::store_fingerprints(topology, &references.stores.state())
+        }),
+        queue.run(QUEUE, |job| reconcile(
+            stores.clone(),
+            references.clone(),
+            job
+        )),
     );
-    let client = stores.ctx.client.clone();
-    let managed = watcher::Config::default()
-        .labels(&format!(
-            "{}={}",
-            labels::MANAGED_BY,
-            labels::MANAGED_BY_VALUE
-        ))
-        .timeout(60);
-    let store_api = Api::<GuardedStore>::all(client.clone());
-    let store_of_pvc = |object: PartialObjectMeta<PersistentVolumeClaim>| {
-        let name = object.labels().get(labels::STORE).cloned();
-        name.zip(object.namespace())
-            .map(|(name, ns)| ObjectRef::<GuardedStore>::new(&name).within(&ns))
-    };
-    Controller::new(store_api, watcher::Config::default().timeout(60))
-        .owns(
-            Api::<PartialObjectMeta<Pod>>::all(client.clone()),
-            managed.clone(),
-        )
-        .owns(
-            Api::<PartialObjectMeta<Service>>::all(client.clone()),
-            managed.clone(),
-        )
-        .owns(
-            Api::<PartialObjectMeta<Secret>>::all(client.clone()),
-            managed.clone(),
-        )
-        .owns(
-            Api::<PartialObjectMeta<EndpointSlice>>::all(client.clone()),
-            managed.clone(),
-        )
-        .owns(
-            Api::<PartialObjectMeta<Deployment>>::all(client.clone()),
-            managed.clone(),
-        )
-        .watches(
-            Api::<PartialObjectMeta<PersistentVolumeClaim>>::all(client),
-            managed.clone(),
-            store_of_pvc,
-        )
-        .reconcile_on(affected_stores)
-        // Concurrency is limited by the semaphore in the operator's `Context`, not here.
-        .with_config(Config::default().debounce(Duration::from_millis(50)))
-        .run(
-            with_reconcile_span("store", reconcile),
-            error_policy,
-            stores,
-        )
-        .for_each(|outcome| async move {
-            // Failures are logged where they occur, and an object that was deleted in the meantime
-            // is not a failure.
-            drop(outcome);
-        })
-        .await;
 }
 
-/// Reconciles one store: observes, plans, applies, attests and writes the status.
 async fn reconcile(
-    object: Arc<GuardedStore>,
     stores: Arc<StoreControllerState>,
-) -> Result<Action, StoreReconcileError> {
+    references: Arc<ReferenceCaches>,
+    job: Job,
+) -> Requeue {
+    // Boxed because the futures hold all of the observed state.
+    let result = match Box::pin(reconcile_cached(&stores, &references, &job)).await {
+        Ok(Some(requeue)) => Ok(requeue),
+        Ok(None) => Box::pin(reconcile_live(&stores, &references, &job.key)).await,
+        Err(error) => Err(error.into()),
+    };
+    result.unwrap_or_else(|error| {
+        let (namespace, name) = &job.key;
+        let failures = stores.ctx.metrics.count_failure(namespace, name);
+        tracing::warn!(store = %name, %namespace, failures, %error, "reconcile failed");
+        Requeue::After(backoff(failures))
+    })
+}
+
+/// Plans from the caches. Returns `None` if the store must be reconciled from live reads.
+///
+/// Only an urgent job writes. Its store was settled, so the caches include the operator's own
+/// earlier writes.
+async fn reconcile_cached(
+    stores: &StoreControllerState,
+    references: &ReferenceCaches,
+    job: &Job,
+) -> anyhow::Result<Option<Requeue>> {
+    let (ctx, (namespace, name)) = (&*stores.ctx, &job.key);
+    let is_urgent = job.priority == Priority::Urgent;
+    let (store, freshness) = if is_urgent {
+        (get_store(ctx, &job.key).await?, Freshness::CachedChildren)
+    } else {
+        let cached = references
+            .stores
+            .get(&ObjectRef::new(name).within(namespace));
+        (cached.map(Arc::unwrap_or_clone), Freshness::Cached)
+    };
+    let Some(store) = store else {
+        return Ok(None);
+    };
+    let observed = Box::pin(observe::observe(stores, references, store, freshness)).await?;
+    let (store, now) = (&*observed.store, Timestamp::now());
+    let plan = plan::plan(&observed, &ctx.settings, now);
+    let draft = status_after_apply(&plan, &observed, &Ok(()), None);
+    let requeue = match pending_work(store, &plan, &draft, now) {
+        PendingWork::Nothing if attest::is_current(ctx, &stores.attestor, &observed, now).await => {
+            next_reconcile(&plan, Requeue::Settled)
+        }
+        PendingWork::MissingPods if is_urgent => {
+            if Box::pin(apply::apply(stores, store, &plan.steps))
+                .await
+                .is_err()
+            {
+                return Ok(None);
+            }
+            Requeue::After(QUEUE.debounce)
+        }
+        PendingWork::Health if is_urgent => {
+            report::update_status(ctx, store, &draft, now).await?;
+            Requeue::After(QUEUE.debounce)
+        }
+        _ => return Ok(None),
+    };
+    ctx.metrics
+        .record_residency(namespace, name, plan.residency);
+    ctx.metrics.count_success(namespace, name);
+    Ok(Some(requeue))
+}
+
+/// Reconciles one store from live reads: observes, plans, applies, attests and writes the status.
+async fn reconcile_live(
+    stores: &StoreControllerState,
+    references: &ReferenceCaches,
+    key: &ObjectKey,
+) -> Result<Requeue, StoreReconcileError> {
     let semaphore = &stores.ctx.reconcile_permits;
     let permit = semaphore.acquire().await.map_err(anyhow::Error::from)?;
-    let Some(mut observed) = observe_store(&stores, &object).await? else {
-        return Ok(Action::await_change());
+    let Some(store) = get_store(&stores.ctx, key).await? else {
+        return Ok(Requeue::Never);
     };
+    let mut observed =
+        Box::pin(observe::observe(stores, references, store, Freshness::Live)).await?;
     let now = Timestamp::now();
-    let plan = plan_store(&stores, &mut observed, now);
+    let plan = plan_store(stores, &mut observed, now);
     let (steps, final_steps) = plan.split_final_steps();
-    let mut applied = apply::apply(&stores, &observed.store, steps).await;
+    let mut applied = apply::apply(stores, &observed.store, steps).await;
     // Release the permit, so that unresponsive instances do not delay other stores during
     // attestation.
     drop(permit);
     // Attest the observed state even if a step failed.
     let attested = attest::attest(&stores.ctx, &stores.attestor, &observed, now).await;
+    if !final_steps.is_empty()
+        && let Some(failure) = attested
+            .as_ref()
+            .filter(|c| c.reason == reasons::NOT_ATTESTED)
+        && stores
+            .evidence_retries
+            .should_retry(&observed.store.uid().unwrap_or_default(), now)
+    {
+        let cause = anyhow::anyhow!(failure.message.clone());
+        applied = Err(ApplyError::new("attest the deletion".to_owned(), cause));
+    }
     if applied.is_ok() {
-        applied = apply::apply(&stores, &observed.store, final_steps).await;
+        applied = apply::apply(stores, &observed.store, final_steps).await;
     }
     let finalizer_removed = applied.is_ok() && !final_steps.is_empty();
     if !finalizer_removed {
@@ -240,39 +298,44 @@ async fn reconcile(
         &plan.steps,
         finalizer_removed,
     );
-    let requeue_after = plan
-        .requeue_after
-        .map_or(RESYNC_INTERVAL, |delay| delay.min(RESYNC_INTERVAL));
-    Ok(Action::requeue(requeue_after))
+    Ok(next_reconcile(&plan, Requeue::Resync))
 }
 
-/// Reads the state of a store. Returns `None` if the store is gone, or if it cannot be parsed,
-/// which is reported on the object.
-async fn observe_store(
-    stores: &StoreControllerState,
-    object: &GuardedStore,
-) -> anyhow::Result<Option<ObservedState>> {
-    let (name, namespace) = (object.name_any(), object.namespace().unwrap_or_default());
-    if let Err(error) = &object.0 {
-        // The finalizer of an unparsable store would block namespace deletion forever. Its volumes
-        // are retained regardless of its deletion policy.
-        unparsable::report_parse_error::<PrivacyDataStore>(
-            &stores.ctx,
-            &namespace,
-            &name,
-            &error.to_string(),
-            labels::STORE_FINALIZER,
-            |_| true,
-        )
-        .await?;
-        return Ok(None);
-    }
-    // Boxed because the future holds all of the observed state.
-    let observed = Box::pin(observe::observe(stores, &namespace, &name)).await?;
-    if observed.is_none() {
-        stores.ctx.metrics.remove_store(&namespace, &name);
-    }
-    Ok(observed)
+fn next_reconcile(plan: &Plan, otherwise: Requeue) -> Requeue {
+    let delay = plan
+        .requeue_after
+        .filter(|delay| *delay < QUEUE.resync_interval);
+    delay.map_or(otherwise, Requeue::After)
+}
+
+/// Reads a store from the API server. Returns `None` if the store is gone, or if it cannot be
+/// parsed, which is reported on the object.
+async fn get_store(
+    ctx: &Context,
+    (namespace, name): &ObjectKey,
+) -> anyhow::Result<Option<PrivacyDataStore>> {
+    let api: Api<DeserializeGuard<PrivacyDataStore>> =
+        Api::namespaced(ctx.client.clone(), namespace);
+    let error = match call_api("get the store", api.get_opt(name)).await? {
+        Some(DeserializeGuard(Ok(store))) => return Ok(Some(store)),
+        Some(DeserializeGuard(Err(error))) => error.to_string(),
+        None => {
+            ctx.metrics.remove_store(namespace, name);
+            return Ok(None);
+        }
+    };
+    // The finalizer of an unparsable store would block namespace deletion forever. Its volumes are
+    // retained regardless of its deletion policy.
+    unparsable::report_parse_error::<PrivacyDataStore>(
+        ctx,
+        namespace,
+        name,
+        &error,
+        labels::STORE_FINALIZER,
+        |_| true,
+    )
+    .await?;
+    Ok(None)
 }
 
 /// Plans the reconciliation and records the residency metrics.
@@ -343,19 +406,6 @@ fn record_success(
         metrics.remove_store(&namespace, &name);
     }
     metrics.count_success(&namespace, &name);
-}
-
-// The kube-rs controller passes these arguments by value.
-#[allow(clippy::needless_pass_by_value)]
-fn error_policy(
-    object: Arc<GuardedStore>,
-    error: &StoreReconcileError,
-    stores: Arc<StoreControllerState>,
-) -> Action {
-    let (name, namespace) = (object.name_any(), object.namespace().unwrap_or_default());
-    let failures = stores.ctx.metrics.count_failure(&namespace, &name);
-    tracing::warn!(store = %name, %namespace, failures, %error, "reconcile failed");
-    Action::requeue(super::common::context::backoff(failures))
 }
 
 #[cfg(test)]

@@ -12,294 +12,227 @@
 //!
 //! - `plan`: computes the controller's writes
 //! - `affected`: finds the stores and workflows to reconcile after a change
+//! - `reflector`: keeps one cache current
 
 pub mod affected;
 pub mod plan;
+mod reflector;
 
-use futures::{Stream, StreamExt, pin_mut};
+use futures::{StreamExt, pin_mut};
 use k8s_openapi::api::admissionregistration::v1::{
     ValidatingAdmissionPolicy, ValidatingAdmissionPolicyBinding,
 };
 use k8s_openapi::api::core::v1::{Namespace, Node};
 use kube::api::{DeleteParams, Patch, PatchParams, Preconditions};
-use kube::core::{DeserializeGuard, PartialObjectMeta};
-use kube::runtime::reflector::{self, Store};
-use kube::runtime::watcher::{self, Event, watcher};
-use kube::runtime::{WatchStreamExt, reflector::store::Writer};
+use kube::core::PartialObjectMeta;
+use kube::runtime::reflector::{ObjectRef, Store};
 use kube::{Api, Client, Resource, ResourceExt};
-use serde::de::DeserializeOwned;
 use serde_json::json;
-use std::collections::{BTreeMap, HashMap};
-use std::fmt::Debug;
-use std::hash::Hash;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use self::plan::admission_bindings;
-use super::common::context::{Context, ReconcileTrigger, call_api, node_facts};
+use self::reflector::{Change, strip_metadata};
+use super::common::context::{Context, ReconcileTrigger, call_api, node_facts, watch_config};
+use super::common::work_queue::{Priority, WorkQueue};
 use super::store::remote_clusters::select_local_cluster;
 use domicile_api::{
-    GROUP, PrivacyDataStore, Region, ResidencyPolicy, RightsWorkflow, VERSION, labels, names,
+    GROUP, PrivacyDataStore, Region, ResidencyPolicy, RightsWorkflow, VERSION, conditions, labels,
+    names,
 };
 
-/// Watches are reopened after this time, which detects dead connections.
-const WATCH_TIMEOUT_SECS: u32 = 60;
 /// The delay that batches a burst of changes into one reconciliation.
 const DEBOUNCE: Duration = Duration::from_millis(100);
+
+/// The pause after planning, as a multiple of its duration. A plan covers all stores, so this
+/// bounds its share of the CPU time while many of them change.
+const PLANNING_PAUSE_FACTOR: u32 = 10;
+const MAX_PLANNING_PAUSE: Duration = Duration::from_secs(1);
 
 /// The reflector caches that all controllers share.
 pub struct TopologyCaches {
     pub regions: Store<Region>,
     pub policies: Store<ResidencyPolicy>,
     pub nodes: Store<Node>,
-    /// All stores, for counting references.
-    pub stores: Store<PrivacyDataStore>,
-    /// All workflows, for counting references.
-    pub workflows: Store<RightsWorkflow>,
-    /// The namespaces that have a namespace policy, which is the upper bound for policies used in
-    /// them.
-    pub namespaces: Store<PartialObjectMeta<Namespace>>,
-    /// Domicile's admission policies.
-    pub admission_policies: Store<ValidatingAdmissionPolicy>,
-    /// The bindings of `admission_policies`.
-    pub bindings: Store<ValidatingAdmissionPolicyBinding>,
+    pub references: ReferenceCaches,
 }
 
-/// Starts the watches and waits for their initial sync.
-///
-/// `placement_changed` fires when an input to placement or the set of stores changes.
-/// `references_changed` fires when a reference to a policy may have changed. `cluster` is the name
-/// of this cluster in `spec.clusters`.
+/// The channels through which the watches notify the controllers.
+#[derive(Clone, Default)]
+pub struct Triggers {
+    /// Fires when an input to placement changes.
+    pub placement: ReconcileTrigger,
+    /// Fires when an input to [`plan::plan`] changes.
+    pub references: ReconcileTrigger,
+    /// Fires when a store changes in a way that affects workflows.
+    pub referenced_stores: ReconcileTrigger,
+    pub stores: WorkQueue,
+    pub backups: WorkQueue,
+    pub workflows: WorkQueue,
+}
+
+impl Triggers {
+    /// Returns a change handler that fires `references`, and also `placement` if `part` changed.
+    fn on_change<K, P: PartialEq>(&self, part: fn(&K) -> P) -> impl Fn(&Change<'_, K>) + use<K, P> {
+        let triggers = self.clone();
+        move |change| {
+            triggers.references.notify();
+            if change.affects(part) {
+                triggers.placement.notify();
+            }
+        }
+    }
+
+    /// Like [`Self::on_change`], but ignores all other changes.
+    fn on_change_of<K, P: PartialEq>(
+        &self,
+        part: fn(&K) -> P,
+    ) -> impl Fn(&Change<'_, K>) + use<K, P> {
+        let notify = self.on_change(part);
+        move |change| {
+            if change.affects(part) {
+                notify(change);
+            }
+        }
+    }
+}
+
+fn enqueue<K>(queue: &WorkQueue, change: &Change<'_, K>) {
+    if change.deleted {
+        queue.add_deleted(change.key.clone());
+    } else {
+        queue.add(change.key.clone(), Priority::Urgent);
+    }
+}
+
+fn strip<K: Resource>(object: &mut K) {
+    strip_metadata(object.meta_mut());
+}
+
+/// Starts the watches and waits for their initial sync. `cluster` is the name of this cluster in
+/// `spec.clusters`.
 ///
 /// Fails if a watch ends before it has synced, which happens only at shutdown.
 pub async fn start_watches(
     client: &Client,
     cluster: &str,
-    placement_changed: &ReconcileTrigger,
-    references_changed: &ReconcileTrigger,
+    triggers: &Triggers,
 ) -> anyhow::Result<TopologyCaches> {
-    let config = || watcher::Config::default().timeout(WATCH_TIMEOUT_SECS);
-    let regions = spawn_projected_reflector(
-        watch_guarded(Api::all(client.clone()), config()),
-        spec_version::<Region>,
-        &[placement_changed],
-        &[references_changed],
+    let regions = reflector::spawn(
+        client,
+        watch_config(),
+        strip,
+        triggers.on_change(spec_version::<Region>),
     );
-    let policies = spawn_projected_reflector(
-        watch_guarded(Api::all(client.clone()), config()),
-        spec_version::<ResidencyPolicy>,
-        &[placement_changed],
-        &[references_changed],
+    let policies = reflector::spawn(
+        client,
+        watch_config(),
+        strip,
+        triggers.on_change(spec_version::<ResidencyPolicy>),
     );
-    let local_cluster = cluster.to_owned();
-    let stores = watch_guarded(
-        Api::<DeserializeGuard<PrivacyDataStore>>::all(client.clone()),
-        config(),
-    );
-    let stores = stores.modify(move |store| {
-        // The store's own reconciliation reports an invalid cluster list.
-        let _ = select_local_cluster(&mut store.spec, &local_cluster);
-    });
-    let stores = spawn_reflector(stores, [placement_changed, references_changed]);
-    let workflows = spawn_reflector(
-        watch_guarded(Api::all(client.clone()), config()),
-        [references_changed],
-    );
+    let strip_node = |node: &mut Node| {
+        strip(node);
+        if let Some(status) = &mut node.status {
+            status.images = None;
+        }
+    };
     // Nodes change constantly (heartbeats, images, capacity), so only placement-related changes
     // fire the triggers.
-    let node_events = watcher(Api::<Node>::all(client.clone()), config())
-        .default_backoff()
-        .modify(|node| {
-            node.metadata.managed_fields = None;
-            if let Some(status) = &mut node.status {
-                status.images = None;
-            }
-        });
-    let nodes = spawn_projected_reflector(
-        node_events,
-        node_facts,
-        &[placement_changed, references_changed],
-        &[],
+    let nodes = reflector::spawn(
+        client,
+        watch_config(),
+        strip_node,
+        triggers.on_change_of(node_facts),
     );
-    let namespace_events = watcher(
-        Api::<PartialObjectMeta<Namespace>>::all(client.clone()),
-        config().labels(labels::RESIDENCY),
+    let namespaces = reflector::spawn(
+        client,
+        watch_config(),
+        strip,
+        triggers.on_change_of(|n: &PartialObjectMeta<Namespace>| n.labels().clone()),
     );
-    let namespaces = spawn_reflector(
-        namespace_events.default_backoff(),
-        [placement_changed, references_changed],
-    );
-    let domicile_only = || config().labels(&format!("{}={}", labels::NAME, labels::NAME_VALUE));
-    let admission_policies = watcher(
-        Api::<ValidatingAdmissionPolicy>::all(client.clone()),
-        domicile_only(),
-    );
-    let admission_policies =
-        spawn_reflector(admission_policies.default_backoff(), [references_changed]);
-    let bindings = watcher(
-        Api::<ValidatingAdmissionPolicyBinding>::all(client.clone()),
-        domicile_only(),
-    );
-    let bindings = spawn_reflector(bindings.default_backoff(), [references_changed]);
+    let domicile_only =
+        || watch_config().labels(&format!("{}={}", labels::NAME, labels::NAME_VALUE));
+    let references = ReferenceCaches {
+        stores: watch_stores(client, cluster.to_owned(), triggers.clone()),
+        workflows: watch_workflows(client, triggers.clone()),
+        namespaces,
+        admission_policies: reflector::spawn(
+            client,
+            domicile_only(),
+            strip,
+            triggers.on_change(|_| ()),
+        ),
+        bindings: reflector::spawn(client, domicile_only(), strip, triggers.on_change(|_| ())),
+    };
     regions.wait_until_ready().await?;
     policies.wait_until_ready().await?;
-    stores.wait_until_ready().await?;
-    workflows.wait_until_ready().await?;
     nodes.wait_until_ready().await?;
-    namespaces.wait_until_ready().await?;
+    references.stores.wait_until_ready().await?;
+    references.workflows.wait_until_ready().await?;
+    references.namespaces.wait_until_ready().await?;
     // Do not wait for the admission caches: the operator must also work on API servers that lack
     // these kinds.
     Ok(TopologyCaches {
         regions,
         policies,
         nodes,
-        stores,
-        workflows,
-        namespaces,
-        admission_policies,
-        bindings,
+        references,
     })
 }
 
-/// Watches a kind and treats objects that fail to parse as deleted, so that one bad object cannot
-/// stop the watch.
-fn watch_guarded<K>(
-    api: Api<DeserializeGuard<K>>,
-    config: watcher::Config,
-) -> impl Stream<Item = watcher::Result<Event<K>>> + Send
-where
-    K: Resource + Clone + Debug + DeserializeOwned + Send + Sync + 'static,
-    K::DynamicType: Default + Eq + Hash + Clone + Send + Sync,
-    DeserializeGuard<K>:
-        Resource<DynamicType = K::DynamicType> + Clone + Debug + DeserializeOwned + Send + 'static,
-{
-    // Keep the last parsable version of each object in order to emit a delete event for it.
-    // Otherwise the cache would retain a version that may permit more than the current one.
-    let mut last_parsed: HashMap<Option<String>, K> = HashMap::new();
-    watcher(api, config)
-        .default_backoff()
-        .filter_map(move |event| {
-            let event = match event {
-                Err(error) => Some(Err(error)),
-                Ok(Event::Init) => {
-                    last_parsed.clear();
-                    Some(Ok(Event::Init))
-                }
-                Ok(Event::InitDone) => Some(Ok(Event::InitDone)),
-                Ok(Event::InitApply(guard)) => match unwrap_guard(guard, &mut last_parsed) {
-                    Ok(object) => Some(Ok(Event::InitApply(object))),
-                    // Omit the object from the list that is being rebuilt.
-                    Err(_) => None,
-                },
-                Ok(Event::Apply(guard)) => match unwrap_guard(guard, &mut last_parsed) {
-                    Ok(object) => Some(Ok(Event::Apply(object))),
-                    Err(last) => last.map(|last| Ok(Event::Delete(last))),
-                },
-                Ok(Event::Delete(guard)) => {
-                    let last = last_parsed.remove(&guard.meta().name);
-                    guard
-                        .0
-                        .ok()
-                        .or(last)
-                        .map(|object| Ok(Event::Delete(object)))
-                }
-            };
-            std::future::ready(event)
-        })
-}
-
-/// Returns the parsed object, and saves it in `last_parsed`. If parsing failed, the error holds the
-/// object's last parsable version, if any, so that the caller can treat it as deleted.
-fn unwrap_guard<K: Resource + Clone>(
-    guard: DeserializeGuard<K>,
-    last_parsed: &mut HashMap<Option<String>, K>,
-) -> Result<K, Option<K>>
-where
-    K::DynamicType: Default,
-{
-    match guard.0 {
-        Ok(object) => {
-            last_parsed.insert(object.meta().name.clone(), object.clone());
-            Ok(object)
+fn watch_stores(client: &Client, cluster: String, triggers: Triggers) -> Store<PrivacyDataStore> {
+    let prepare = move |store: &mut PrivacyDataStore| {
+        // The store's own reconciliation reports an invalid cluster list.
+        let _ = select_local_cluster(&mut store.spec, &cluster);
+        // The managed fields show when a request was made, and which drill made it.
+        let has_request = store.annotations().keys().any(|key| key.starts_with(GROUP))
+            || store.status.as_ref().is_some_and(|s| !s.drills.is_empty());
+        if !has_request {
+            strip(store);
         }
-        Err(error) => {
-            let dynamic_type = K::DynamicType::default();
-            tracing::error!(
-                kind = %K::kind(&dynamic_type),
-                object = error.metadata.name.as_deref().unwrap_or_default(),
-                error = %error.error,
-                "failed to parse a Kubernetes object; treating it as deleted"
-            );
-            Err(last_parsed.remove(&error.metadata.name))
+    };
+    reflector::spawn(client, watch_config(), prepare, move |change| {
+        enqueue(&triggers.stores, change);
+        enqueue(&triggers.backups, change);
+        if change.affects(store_placement) {
+            triggers.references.notify();
         }
-    }
-}
-
-fn spawn_reflector<K, const N: usize>(
-    events: impl Stream<Item = watcher::Result<Event<K>>> + Send + 'static,
-    triggers: [&ReconcileTrigger; N],
-) -> Store<K>
-where
-    K: Resource + Clone + Send + Sync + 'static,
-    K::DynamicType: Default + Eq + Hash + Clone + Send + Sync,
-{
-    spawn_projected_reflector(events, |_| (), &[], &triggers)
-}
-
-async fn run_reflector<K>(
-    events: impl Stream<Item = watcher::Result<Event<K>>> + Send,
-    writer: Writer<K>,
-    mut on_event: impl FnMut(&Event<K>) + Send,
-) where
-    K: Resource + Clone + Send + Sync + 'static,
-    K::DynamicType: Default + Eq + Hash + Clone + Send + Sync,
-{
-    let events = events.reflect(writer);
-    pin_mut!(events);
-    while let Some(event) = events.next().await {
-        match event {
-            Ok(event) => on_event(&event),
-            Err(error) => tracing::warn!(%error, "watch failed; restarting it"),
+        if change.affects(affected::hash_store_for_workflows) {
+            triggers.referenced_stores.notify();
         }
-    }
+    })
 }
 
-/// Spawns a reflector that fires `on_change` only when the projection of an object changes, and
-/// `on_any_event` for every event outside the initial list.
-fn spawn_projected_reflector<K, F>(
-    events: impl Stream<Item = watcher::Result<Event<K>>> + Send + 'static,
-    project: impl Fn(&K) -> F + Send + 'static,
-    on_change: &[&ReconcileTrigger],
-    on_any_event: &[&ReconcileTrigger],
-) -> Store<K>
-where
-    K: Resource + Clone + Send + Sync + 'static,
-    K::DynamicType: Default + Eq + Hash + Clone + Send + Sync,
-    F: PartialEq + Clone + Send + 'static,
-{
-    let cloned =
-        |triggers: &[&ReconcileTrigger]| triggers.iter().map(|t| (*t).clone()).collect::<Vec<_>>();
-    let (on_change, on_any_event) = (cloned(on_change), cloned(on_any_event));
-    let (store, writer) = reflector::store();
-    let mut projections: HashMap<String, F> = HashMap::new();
-    tokio::spawn(run_reflector(events, writer, move |event: &Event<K>| {
-        let changed = match event {
-            Event::Apply(object) | Event::InitApply(object) => {
-                let project = project(object);
-                projections.insert(object.name_any(), project.clone()) != Some(project)
+fn watch_workflows(client: &Client, triggers: Triggers) -> Store<RightsWorkflow> {
+    reflector::spawn(
+        client,
+        watch_config(),
+        strip::<RightsWorkflow>,
+        move |change| {
+            enqueue(&triggers.workflows, change);
+            if change.affects(spec_version) {
+                triggers.references.notify();
             }
-            Event::Delete(object) => projections.remove(&object.name_any()).is_some(),
-            Event::InitDone => true,
-            Event::Init => false,
-        };
-        if changed {
-            on_change.iter().for_each(ReconcileTrigger::notify);
-        }
-        if !matches!(event, Event::Init | Event::InitApply(_)) {
-            on_any_event.iter().for_each(ReconcileTrigger::notify);
-        }
-    }));
-    store
+        },
+    )
+}
+
+/// Returns the parts of a store that [`plan::plan`] reads.
+fn store_placement(store: &PrivacyDataStore) -> impl PartialEq {
+    let status = store.status.as_ref().map(|status| {
+        let instances: Vec<_> = status
+            .instances
+            .iter()
+            .map(|i| (&i.name, &i.region, &i.node))
+            .collect();
+        let resident = status
+            .conditions
+            .iter()
+            .find(|c| c.type_ == conditions::RESIDENT);
+        (&status.primary, instances, resident)
+    });
+    (spec_version(store), status)
 }
 
 /// Returns the metadata that identifies a version of an object's spec: its UID, its generation, and
@@ -318,7 +251,6 @@ fn spec_version<K: Resource>(object: &K) -> (Option<String>, Option<i64>, bool) 
 pub struct ReferenceCaches {
     pub stores: Store<PrivacyDataStore>,
     pub workflows: Store<RightsWorkflow>,
-    /// The namespaces that have a namespace policy.
     pub namespaces: Store<PartialObjectMeta<Namespace>>,
     /// Domicile's admission policies.
     pub admission_policies: Store<ValidatingAdmissionPolicy>,
@@ -330,10 +262,8 @@ impl ReferenceCaches {
     /// Returns the store that holds a workflow's ledger (its database of privacy requests).
     #[must_use]
     pub fn ledger_store(&self, workflow: &RightsWorkflow) -> Option<Arc<PrivacyDataStore>> {
-        self.stores.find(|store| {
-            store.name_any() == workflow.spec.ledger_ref.name
-                && store.namespace() == workflow.namespace()
-        })
+        self.stores
+            .get(&ObjectRef::new(&workflow.spec.ledger_ref.name).within(&workflow.namespace()?))
     }
 
     /// Returns the admission features of the API server, or `None` if they cannot be determined. An
@@ -402,7 +332,7 @@ pub async fn run(ctx: Arc<Context>, references: Arc<ReferenceCaches>, triggers: 
         let snapshot = plan::ClusterSnapshot {
             regions: ctx.regions.state(),
             policies: ctx.policies.state(),
-            nodes: ctx.node_facts(),
+            nodes: ctx.node_facts().to_vec(),
             stores: references.stores.state(),
             workflows: references.workflows.state(),
             namespace_policies: references.namespace_policies(),
@@ -411,7 +341,13 @@ pub async fn run(ctx: Arc<Context>, references: Arc<ReferenceCaches>, triggers: 
             without_node_labels: ctx.settings.without_node_labels,
         };
         let (mut failed, mut labeling_forbidden) = (false, false);
-        for write in plan::plan(&snapshot, jiff::Timestamp::now()) {
+        let started_at = tokio::time::Instant::now();
+        let writes = plan::plan(&snapshot, jiff::Timestamp::now());
+        let pause =
+            (started_at.elapsed() * PLANNING_PAUSE_FACTOR).clamp(DEBOUNCE, MAX_PLANNING_PAUSE);
+        // Otherwise the snapshot keeps the replaced versions of all stores in memory.
+        drop(snapshot);
+        for write in writes {
             let sets_label = matches!(
                 write,
                 plan::TopologyWrite::LabelNode {
@@ -444,7 +380,7 @@ pub async fn run(ctx: Arc<Context>, references: Arc<ReferenceCaches>, triggers: 
         if let Ok(None) = next_change {
             return;
         }
-        tokio::time::sleep(DEBOUNCE).await;
+        tokio::time::sleep(pause).await;
     }
 }
 

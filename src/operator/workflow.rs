@@ -7,12 +7,15 @@
 //! [`backlog`] polls the ledgers, [`scaling`] scales the workers, and [`audit_log`] signs the audit
 //! logs.
 //!
+//! The first two phases run on the caches first, and all phases run on live reads only if there is
+//! something to write.
+//!
 //! The other modules support these phases and tasks:
 //!
 //! - `step`: one write in a plan
 //! - `build`: the desired Deployments, Services and supporting objects
 //! - `child_kinds` and `components`: the kinds of those objects, and their component labels
-//! - `watches`: detects edits to those objects
+//! - `watches`: watches and caches those objects
 //! - `keys`: plans when encryption keys are created and destroyed
 //! - `lost_keys`: reports lost keys and plans their replacement
 //! - `key_material`: generates and removes the keys in a Secret
@@ -56,37 +59,42 @@ pub mod validate;
 pub mod watches;
 pub mod worker_status;
 
-use futures::StreamExt;
-use futures::channel::mpsc;
 use jiff::Timestamp;
-use k8s_openapi::api::apps::v1::Deployment;
-use k8s_openapi::api::core::v1::{Pod, Secret};
-use kube::core::{DeserializeGuard, PartialObjectMeta};
-use kube::runtime::controller::{Action, Config};
+use kube::core::DeserializeGuard;
 use kube::runtime::reflector::ObjectRef;
-use kube::runtime::{Controller, watcher};
-use kube::{Api, Resource, ResourceExt};
+use kube::{Api, ResourceExt};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::Instant;
 
-use super::common::context::{ReconcileTrigger, format_error, with_reconcile_span};
+use super::common::context::{Context, backoff, call_api, format_error};
 use super::common::owned_objects::{ApplyError, report_apply_error};
+use super::common::reader::Reader;
 use super::common::unparsable;
-use super::topology::{ReferenceCaches, affected};
+use super::common::work_queue::{Job, ObjectKey, QueueConfig, Requeue};
+use super::topology::{ReferenceCaches, Triggers, affected};
 use assess::StatusDraft;
 use controller_state::WorkflowControllerState;
 use domicile_api::conditions::reasons;
 use domicile_api::{RightsWorkflow, labels};
-use observe::ObservedState;
+use ledger_summary::LedgerState;
 use plan::Plan;
 use step::Step;
 
-/// A workflow that may have failed to deserialize.
-type GuardedWorkflow = DeserializeGuard<RightsWorkflow>;
+const QUEUE: QueueConfig = QueueConfig {
+    controller: "workflow",
+    name_field: "workflow",
+    debounce: Duration::from_millis(200),
+    // Certificates must be renewed, and daily encryption keys added, in time.
+    resync_interval: Duration::from_secs(60),
+    limits: [16, 8, 4],
+};
 
-/// How often a workflow is reconciled without a trigger, so that certificates are renewed and daily
-/// encryption keys are added in time. A resync that finds nothing to change only reads.
-const RESYNC_INTERVAL: Duration = Duration::from_secs(60);
+/// How long after startup a status write waits for the first read of the workflow's ledger.
+/// Otherwise each restart would briefly report every backlog as unknown.
+const FIRST_READ_TIMEOUT: Duration = Duration::from_secs(20);
+const FIRST_READ_POLL_INTERVAL: Duration = Duration::from_secs(1);
+
 /// The requeue interval while a referenced Secret is missing. Such Secrets are not watched.
 const MISSING_SECRET_INTERVAL: Duration = Duration::from_secs(10);
 /// The minimum interval between checks for workflows affected by a change to related objects.
@@ -107,89 +115,126 @@ pub enum ReconcileError {
 pub async fn run(
     controller_state: Arc<WorkflowControllerState>,
     references: Arc<ReferenceCaches>,
-    triggers: ReconcileTrigger,
+    triggers: &Triggers,
 ) {
-    let affected_workflows = affected::changed_objects(
-        controller_state.ctx.clone(),
-        references.clone(),
-        triggers.throttled(TRIGGER_INTERVAL),
-        |topology, references| {
-            let (workflows, stores) = (references.workflows.state(), references.stores.state());
-            affected::workflow_fingerprints(topology, &workflows, &stores)
-        },
-    );
-    let (reconcile_tx, reconcile_rx) = mpsc::unbounded();
-    let client = controller_state.ctx.client.clone();
-    let owned_config = watcher::Config::default()
-        .labels(labels::WORKFLOW)
-        .timeout(60);
-    let changed_children = watches::child_changes(&client, &owned_config);
-    let controller = Controller::new(
-        Api::<GuardedWorkflow>::all(client.clone()),
-        watcher::Config::default().timeout(60),
-    )
-    .owns(
-        Api::<PartialObjectMeta<Deployment>>::all(client.clone()),
-        owned_config.clone(),
-    )
-    .watches(
-        Api::<PartialObjectMeta<Pod>>::all(client.clone()),
-        owned_config.clone(),
-        |object| workflow_from_label(&object),
-    )
-    .watches(
-        Api::<PartialObjectMeta<Secret>>::all(client.clone()),
-        owned_config,
-        |object| workflow_from_label(&object),
-    )
-    .reconcile_on(affected_workflows)
-    .reconcile_on(reconcile_rx)
-    .reconcile_on(changed_children)
-    .with_config(Config::default().debounce(Duration::from_millis(200)))
-    .run(
-        with_reconcile_span("workflow", reconcile),
-        on_error,
-        controller_state.clone(),
-    )
-    .for_each(|outcome| async move {
-        // Errors are logged where they occur, and an object that was deleted in the meantime is not
-        // an error.
-        drop(outcome);
-    });
-    let (deployments, reflector_task) = watches::worker_deployment_reflector(&client);
+    let (ctx, queue, started_at) = (&*controller_state.ctx, &triggers.workflows, Instant::now());
+    watches::watch_children(ctx, queue);
+    let controller = async {
+        ctx.caches.objects.wait_for_sync().await;
+        let changes = futures::stream::select(
+            triggers.placement.throttled(TRIGGER_INTERVAL),
+            triggers.referenced_stores.throttled(TRIGGER_INTERVAL),
+        );
+        tokio::join!(
+            affected::queue_changed(ctx, &references, changes, queue, |topology| {
+                let (workflows, stores) = (references.workflows.state(), references.stores.state());
+                affected::workflow_fingerprints(topology, &workflows, &stores)
+            }),
+            queue.run(QUEUE, |mut job| {
+                job.is_initial &= started_at.elapsed() < FIRST_READ_TIMEOUT;
+                reconcile(controller_state.clone(), references.clone(), job)
+            }),
+        );
+    };
+    let (deployments, reflector_task) = watches::worker_deployment_reflector(&ctx.client);
     tokio::join!(
         controller,
         reflector_task,
-        backlog::run(
+        backlog::run(controller_state.clone(), references.clone(), queue),
+        audit_log::run(controller_state.clone(), references.clone()),
+        scaling::run(
             controller_state.clone(),
             references.clone(),
-            reconcile_tx.clone()
+            deployments,
+            queue
         ),
-        audit_log::run(controller_state.clone(), references.clone()),
-        scaling::run(controller_state, references, deployments, reconcile_tx),
     );
 }
 
-fn workflow_from_label<K: Resource>(
-    object: &PartialObjectMeta<K>,
-) -> Option<ObjectRef<GuardedWorkflow>> {
-    let name = object.labels().get(labels::WORKFLOW)?;
-    Some(ObjectRef::new(name).within(&object.namespace()?))
+async fn reconcile(
+    controller_state: Arc<WorkflowControllerState>,
+    references: Arc<ReferenceCaches>,
+    job: Job,
+) -> Requeue {
+    // Boxed because the futures hold the whole observed state.
+    let result = match Box::pin(check_cached(&controller_state, &references, &job)).await {
+        Ok(Some(requeue)) => Ok(requeue),
+        Ok(None) => Box::pin(reconcile_live(&controller_state, &references, &job.key)).await,
+        Err(error) => Err(error.into()),
+    };
+    let (metrics, (namespace, name)) = (&controller_state.ctx.metrics, &job.key);
+    match result {
+        Ok(requeue) => {
+            metrics.count_success(namespace, &failure_key(name));
+            requeue
+        }
+        Err(error) => {
+            let failures = metrics.count_failure(namespace, &failure_key(name));
+            tracing::warn!(workflow = %name, %namespace, failures, %error, "reconcile failed");
+            Requeue::After(backoff(failures))
+        }
+    }
 }
 
-async fn reconcile(
-    object: Arc<GuardedWorkflow>,
-    controller_state: Arc<WorkflowControllerState>,
-) -> Result<Action, ReconcileError> {
+/// Plans from the caches. Returns `None` if there is something to write.
+async fn check_cached(
+    controller_state: &WorkflowControllerState,
+    references: &ReferenceCaches,
+    job: &Job,
+) -> anyhow::Result<Option<Requeue>> {
+    let (ctx, (namespace, name)) = (&*controller_state.ctx, &job.key);
+    let cached = references
+        .workflows
+        .get(&ObjectRef::new(name).within(namespace));
+    let Some(workflow) = cached.filter(|workflow| !observe::needs_fresh_ledger(workflow)) else {
+        return Ok(None);
+    };
+    let observed = Box::pin(observe::observe(
+        controller_state,
+        references,
+        workflow,
+        Reader::cached(ctx),
+    ))
+    .await?;
+    let now = Timestamp::now();
+    let Plan { steps, draft } = plan::plan(&observed, &ctx.settings, now);
+    if !steps.is_empty() {
+        return Ok(None);
+    }
+    if job.is_initial
+        && !scaling::is_paused(&observed.workflow)
+        && (matches!(observed.ledger, LedgerState::Unread) || observed.scaling.is_none())
+    {
+        return Ok(Some(Requeue::Deferred(FIRST_READ_POLL_INTERVAL)));
+    }
+    let pending =
+        report::pending_status(&controller_state.backlogs, &observed.workflow, &draft, now);
+    Ok(pending
+        .is_none()
+        .then(|| next_reconcile(&draft, Requeue::Settled)))
+}
+
+async fn reconcile_live(
+    controller_state: &WorkflowControllerState,
+    references: &ReferenceCaches,
+    key: &ObjectKey,
+) -> Result<Requeue, ReconcileError> {
     let ctx = &controller_state.ctx;
     let permit = ctx
         .reconcile_permits
         .acquire()
         .await
         .map_err(anyhow::Error::from)?;
-    let Some(observed) = observe(&controller_state, &object).await? else {
-        return Ok(Action::await_change());
+    let Some(workflow) = get_workflow(ctx, key).await? else {
+        return Ok(Requeue::Never);
     };
+    let observed = Box::pin(observe::observe(
+        controller_state,
+        references,
+        workflow,
+        Reader::live(ctx),
+    ))
+    .await?;
     let workflow = &observed.workflow;
     let now = Timestamp::now();
     let Plan { steps, mut draft } = plan::plan(&observed, &ctx.settings, now);
@@ -200,51 +245,47 @@ async fn reconcile(
     }
     let removes_finalizer = steps.iter().any(|s| matches!(s, Step::RemoveFinalizer));
     if !(removes_finalizer && applied.is_ok()) {
-        report::report(&controller_state, workflow, &draft, now).await?;
+        report::report(controller_state, workflow, &draft, now).await?;
     }
     applied?;
-    let namespace = workflow.namespace().unwrap_or_default();
-    ctx.metrics
-        .count_success(&namespace, &failure_key(&workflow.name_any()));
-    Ok(Action::requeue(requeue_interval(&draft)))
+    Ok(next_reconcile(&draft, Requeue::Resync))
 }
 
-/// Reads the observed state. Returns `None` if the workflow no longer exists or cannot be
+/// Reads a workflow from the API server. Returns `None` if it no longer exists or cannot be
 /// deserialized. The latter is reported on the object.
-async fn observe(
-    controller_state: &WorkflowControllerState,
-    object: &GuardedWorkflow,
-) -> anyhow::Result<Option<ObservedState>> {
-    let (name, namespace) = (object.name_any(), object.namespace().unwrap_or_default());
-    if let Err(error) = &object.0 {
-        // Whether requests are open is unknown, so only the abandon annotation releases the
-        // finalizer.
-        let is_abandoned = |object: &kube::api::DynamicObject| {
-            let annotation = object.annotations().get(labels::ABANDON_REQUESTS);
-            annotation.is_some_and(|v| v == "true")
-        };
-        unparsable::report_parse_error::<RightsWorkflow>(
-            &controller_state.ctx,
-            &namespace,
-            &name,
-            &error.to_string(),
-            labels::RIGHTS_FINALIZER,
-            is_abandoned,
-        )
-        .await?;
-        return Ok(None);
-    }
-    // Boxed because the future holds the whole observed state.
-    Box::pin(observe::observe(controller_state, &namespace, &name)).await
+async fn get_workflow(
+    ctx: &Context,
+    (namespace, name): &ObjectKey,
+) -> anyhow::Result<Option<Arc<RightsWorkflow>>> {
+    let api: Api<DeserializeGuard<RightsWorkflow>> = Api::namespaced(ctx.client.clone(), namespace);
+    let error = match call_api("get the workflow", api.get_opt(name)).await? {
+        Some(DeserializeGuard(Ok(workflow))) => return Ok(Some(Arc::new(workflow))),
+        Some(DeserializeGuard(Err(error))) => error.to_string(),
+        None => return Ok(None),
+    };
+    // Whether requests are open is unknown, so only the abandon annotation releases the finalizer.
+    let is_abandoned = |object: &kube::api::DynamicObject| {
+        let annotation = object.annotations().get(labels::ABANDON_REQUESTS);
+        annotation.is_some_and(|v| v == "true")
+    };
+    unparsable::report_parse_error::<RightsWorkflow>(
+        ctx,
+        namespace,
+        name,
+        &error,
+        labels::RIGHTS_FINALIZER,
+        is_abandoned,
+    )
+    .await?;
+    Ok(None)
 }
 
-/// Returns the delay until the next reconciliation if nothing triggers one earlier.
-fn requeue_interval(draft: &StatusDraft) -> Duration {
+fn next_reconcile(draft: &StatusDraft, otherwise: Requeue) -> Requeue {
     let mut condition_reasons = draft.conditions.iter().map(|v| v.reason);
     if condition_reasons.any(|r| r == reasons::CREDENTIALS_MISSING) {
-        MISSING_SECRET_INTERVAL
+        Requeue::After(MISSING_SECRET_INTERVAL)
     } else {
-        RESYNC_INTERVAL
+        otherwise
     }
 }
 
@@ -252,22 +293,6 @@ fn requeue_interval(draft: &StatusDraft) -> Duration {
 /// store of the same name.
 fn failure_key(name: &str) -> String {
     format!("workflow/{name}")
-}
-
-// `Controller::run` requires this signature.
-#[allow(clippy::needless_pass_by_value)]
-fn on_error(
-    object: Arc<GuardedWorkflow>,
-    error: &ReconcileError,
-    controller_state: Arc<WorkflowControllerState>,
-) -> Action {
-    let (name, namespace) = (object.name_any(), object.namespace().unwrap_or_default());
-    let failures = controller_state
-        .ctx
-        .metrics
-        .count_failure(&namespace, &failure_key(&name));
-    tracing::warn!(workflow = %name, %namespace, failures, %error, "reconcile failed");
-    Action::requeue(super::common::context::backoff(failures))
 }
 
 #[cfg(test)]

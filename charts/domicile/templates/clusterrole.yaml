@@ -50,9 +50,8 @@ rules:
 # Check whether Karpenter is waiting to replace a node that runs an instance. The rule has no effect in a cluster without Karpenter.
 - apiGroups: [karpenter.sh]
   resources: [nodeclaims]
-  verbs: [get]
-# Read namespace labels, which determine the policies that a store may use. The operator also watches namespaces that have the
-# domicile.dev/residency label, because they count as users of a policy.
+  verbs: [get, list, watch]
+# Read namespace labels, which determine the policies that a store may use.
 - apiGroups: [""]
   resources: [namespaces]
   verbs: [get, list, watch]
@@ -60,7 +59,7 @@ rules:
 # default StorageClass.
 - apiGroups: [storage.k8s.io]
   resources: [storageclasses]
-  verbs: [get, list]
+  verbs: [get, list, watch]
 # Check whether the admission policies that enforce residency for pods are installed.
 - apiGroups: [admissionregistration.k8s.io]
   resources: [validatingadmissionpolicies]
@@ -82,11 +81,11 @@ rules:
   resources: [persistentvolumeclaims]
   verbs: [get, list, watch, create, patch, delete]
 # Read the node affinity of volumes for attestations, and check whether the volume of an unschedulable pod was lost with its node. The
-# operator reads only volumes that are bound to a store's PVCs. patch sets the reclaim policy of a restore test's volume to Delete,
+# operator watches all volumes, because they lack its labels. patch sets the reclaim policy of a restore test's volume to Delete,
 # regardless of its StorageClass.
 - apiGroups: [""]
   resources: [persistentvolumes]
-  verbs: [get, patch]
+  verbs: [get, list, watch, patch]
 # Manage certificates, application credentials, workflow keys, and the attestation signing key, which is created once in the operator's
 # namespace and never changed. RBAC cannot limit this rule by label. The operator requests only Secrets with its own labels, the signing
 # key, the password Secrets that stores refer to, and the key names in Secrets that workflow targets refer to. It never adopts a Secret that
@@ -123,7 +122,7 @@ rules:
 # endpointslices get, patch, update; endpointslices/restricted create; configmaps get, update).
 - apiGroups: [rbac.authorization.k8s.io]
   resources: [roles, rolebindings]
-  verbs: [get, list, create, patch]
+  verbs: [get, list, watch, create, patch]
 # Limit evictions to one instance per store, one gateway, and one worker per region at a time. delete removes the budget of a worker pool
 # that is no longer in the spec.
 - apiGroups: [policy]
@@ -147,7 +146,7 @@ rules:
   resources: [networkpolicies]
   verbs: [get, list, watch, create, patch, delete]
 # Allow each workflow's gateway and desk to create TokenReviews and SubjectAccessReviews. These are cluster-scoped, so only a
-# ClusterRoleBinding can grant them. The binding is deleted with the workflow. The operator watches only the metadata of bindings that have
+# ClusterRoleBinding can grant them. The binding is deleted with the workflow. The operator watches only the bindings that have
 # a workflow label.
 - apiGroups: [rbac.authorization.k8s.io]
   resources: [clusterrolebindings]

@@ -48,6 +48,7 @@ fn operator_context(fixture: &ApiFixture) -> Context {
         nodes: reflector::store().0,
         settings: Settings::default(),
         metrics: Metrics::default(),
+        caches: Default::default(),
         reconcile_permits: tokio::sync::Semaphore::new(1),
         identity: "one".into(),
         namespace: "default".into(),

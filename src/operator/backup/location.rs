@@ -22,13 +22,15 @@ use kube::runtime::controller::{Action, Config};
 use kube::runtime::{Controller, watcher};
 use kube::{Api, Resource, ResourceExt};
 use serde_json::json;
+use tracing::Instrument as _;
 
 use super::BackupReconcileError;
 use crate::common::context::{
-    Context, ReconcileTrigger, backoff, call_api, format_error, with_reconcile_span,
+    Context, ReconcileTrigger, backoff, call_api, format_error, reconcile_span,
 };
 use crate::common::events::readiness_event;
 use crate::common::unparsable;
+use crate::common::work_queue::object_key;
 use domicile_api::backup_location::BackupLocationStatus;
 use domicile_api::{BackupLocation, conditions, names};
 
@@ -85,7 +87,10 @@ pub async fn run(controller: Arc<LocationController>, triggers: ReconcileTrigger
         // No concurrency limit: a reconcile spends most of its time waiting for the bucket.
         .with_config(Config::default().debounce(Duration::from_millis(200)))
         .run(
-            with_reconcile_span("location", reconcile),
+            |location, controller| {
+                let span = reconcile_span("location", &object_key(&*location));
+                reconcile(location, controller).instrument(span)
+            },
             on_error,
             controller,
         )

@@ -42,19 +42,16 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::anyhow;
-use futures::StreamExt;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Pod;
-use kube::core::DeserializeGuard;
-use kube::runtime::controller::{Action, Config};
-use kube::runtime::{Controller, watcher};
+use kube::runtime::reflector::ObjectRef;
 use kube::{Api, ResourceExt};
 
-use super::BackupReconcileError;
-use crate::common::context::{Context, backoff, call_api, format_error, with_reconcile_span};
+use crate::common::context::{Context, backoff, call_api, format_error};
 use crate::common::effective_policy::Problem;
 use crate::common::mounted_files::refresh_mounted_files;
 use crate::common::owned_objects::{OwnedObjects, is_conflict};
+use crate::common::work_queue::{ObjectKey, QueueConfig, Requeue, WorkQueue};
 use crate::topology::ReferenceCaches;
 use crate::workflow::controller_state::WorkflowControllerState;
 use backup_status::BackupStatusFields;
@@ -73,8 +70,14 @@ use keys::{BackupKeys, PrivateKeys};
 use restore::RestoreProgress;
 use target::BackupTarget;
 
-/// A watched store that may have failed to deserialize.
-type GuardedStore = DeserializeGuard<PrivacyDataStore>;
+const QUEUE: QueueConfig = QueueConfig {
+    controller: "backup",
+    name_field: "store",
+    debounce: Duration::from_secs(1),
+    resync_interval: RESYNC_INTERVAL,
+    // No limit: a reconcile spends most of its time waiting for the bucket.
+    limits: [usize::MAX; 3],
+};
 
 const RESYNC_INTERVAL: Duration = Duration::from_secs(30);
 /// Interval between reconciles during a restore.
@@ -147,20 +150,14 @@ impl BackupController {
 }
 
 /// Runs the controller until the process exits.
-pub async fn run(controller: Arc<BackupController>) {
-    let api = Api::<GuardedStore>::all(controller.ctx.client.clone());
-    Controller::new(api, watcher::Config::default().timeout(60))
-        // No concurrency limit: a reconcile spends most of its time waiting for the bucket.
-        .with_config(Config::default().debounce(Duration::from_secs(1)))
-        .run(
-            with_reconcile_span("store", reconcile),
-            on_error,
-            controller,
-        )
-        .for_each(|outcome| async move {
-            // `on_error` has already logged any failure, and an object that was deleted meanwhile
-            // is not an error.
-            drop(outcome);
+pub async fn run(controller: Arc<BackupController>, queue: WorkQueue) {
+    queue
+        .run(QUEUE, |job| {
+            let controller = controller.clone();
+            async move {
+                let result = Box::pin(reconcile(&controller, &job.key)).await;
+                result.unwrap_or_else(|error| on_error(&controller.ctx, &job.key, &error))
+            }
         })
         .await;
 }
@@ -178,26 +175,33 @@ fn needs_reconcile(store: &PrivacyDataStore) -> bool {
 }
 
 async fn reconcile(
-    object: Arc<GuardedStore>,
-    controller: Arc<BackupController>,
-) -> Result<Action, BackupReconcileError> {
+    controller: &BackupController,
+    (namespace, name): &ObjectKey,
+) -> anyhow::Result<Requeue> {
     // The store controller reports stores that fail to deserialize.
-    if !object.0.as_ref().is_ok_and(needs_reconcile) {
-        return Ok(Action::await_change());
+    let cached = controller
+        .references
+        .stores
+        .get(&ObjectRef::new(name).within(namespace));
+    if !cached.is_some_and(|store| needs_reconcile(&store)) {
+        return Ok(Requeue::Never);
     }
-    let (name, namespace) = (object.name_any(), object.namespace().unwrap_or_default());
     let ctx = &controller.ctx;
     // Bypass the cache: with a stale status, a base backup that was just requested would be
     // requested again.
-    let api: Api<PrivacyDataStore> = Api::namespaced(ctx.client.clone(), &namespace);
-    let store = call_api("get the store", api.get_opt(&name)).await?;
+    let api: Api<PrivacyDataStore> = Api::namespaced(ctx.client.clone(), namespace);
+    let store = call_api("get the store", api.get_opt(name)).await?;
     let Some(store) = store.filter(needs_reconcile) else {
-        controller.evict_keys(&namespace, &name);
-        return Ok(Action::await_change());
+        controller.evict_keys(namespace, name);
+        return Ok(Requeue::Never);
     };
-    let requeue_after = Box::pin(reconcile_backups(&controller, &store)).await?;
-    ctx.metrics.count_success(&namespace, &failure_key(&name));
-    Ok(Action::requeue(requeue_after))
+    let requeue_after = Box::pin(reconcile_backups(controller, &store)).await?;
+    ctx.metrics.count_success(namespace, &failure_key(name));
+    Ok(if requeue_after < RESYNC_INTERVAL {
+        Requeue::After(requeue_after)
+    } else {
+        Requeue::Resync
+    })
 }
 
 /// Reconciles the backups or the restore of one store. Returns the delay until the next reconcile.
@@ -220,7 +224,7 @@ pub async fn reconcile_backups(
             backup_status::write(ctx, store, &status_update).await?;
             return Ok(RESTORE_POLL_INTERVAL);
         }
-        if status_update.restored.is_none() {
+        if restore::needs_follow_up(status_update.restored.as_ref(), Timestamp::now()) {
             let pods = restore::list_instance_pods(&owned).await?;
             if let RestoreProgress::Completed(record) =
                 restore::restore_progress(&pods, Timestamp::now())
@@ -665,16 +669,8 @@ fn failure_key(name: &str) -> String {
     format!("backup/{name}")
 }
 
-// kube's `Controller` passes these arguments by value.
-#[allow(clippy::needless_pass_by_value)]
-fn on_error(
-    object: Arc<GuardedStore>,
-    error: &BackupReconcileError,
-    controller: Arc<BackupController>,
-) -> Action {
-    let (name, namespace) = (object.name_any(), object.namespace().unwrap_or_default());
-    let metrics = &controller.ctx.metrics;
-    let failures = metrics.count_failure(&namespace, &failure_key(&name));
-    tracing::warn!(store = %name, %namespace, failures, %error, "failed to reconcile backups");
-    Action::requeue(backoff(failures))
+fn on_error(ctx: &Context, (namespace, name): &ObjectKey, error: &anyhow::Error) -> Requeue {
+    let failures = ctx.metrics.count_failure(namespace, &failure_key(name));
+    tracing::warn!(store = %name, %namespace, failures, error = format_error(error), "failed to reconcile backups");
+    Requeue::After(backoff(failures))
 }

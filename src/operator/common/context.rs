@@ -7,17 +7,20 @@
 use futures::Stream;
 use k8s_openapi::api::core::v1::Node;
 use kube::runtime::events::Recorder;
-use kube::runtime::reflector::Store;
+use kube::runtime::reflector::{ObjectRef, Store};
+use kube::runtime::watcher;
 use kube::{Client, ResourceExt};
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Semaphore, watch};
 use tracing::field::Empty;
-use tracing::instrument::Instrumented;
-use tracing::{Instrument as _, error_span};
+use tracing::{Span, error_span};
 
+use super::node_list::{NodeList, NodeListCache};
+use super::object_cache::ObjectCache;
 use super::settings::Settings;
+use super::work_queue::ObjectKey;
 pub use crate::metrics::Metrics;
 use domicile_api::scheduling::Toleration;
 use domicile_api::{Region, ResidencyPolicy};
@@ -31,6 +34,11 @@ use domicile_shared::backoff::Backoff;
 const API_CALL_TIMEOUT: Duration = Duration::from_secs(15);
 /// The retry delay after a failed reconcile. It grows, which keeps permanent failures cheap.
 const RECONCILE_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(64));
+
+/// Watches are reopened after this time, which detects dead connections.
+const WATCH_TIMEOUT_SECS: u32 = 60;
+/// All kinds are listed at once at startup, and each holds one page in memory.
+const LIST_PAGE_SIZE: u32 = 100;
 
 /// Runs a Kubernetes API call with a timeout. `action` is a verb phrase that follows "failed to" in
 /// the error.
@@ -54,27 +62,26 @@ pub fn backoff(failures: u32) -> Duration {
     RECONCILE_BACKOFF.delay_after(failures)
 }
 
-/// Wraps a reconcile function in a tracing span that records the object's namespace, and its name
-/// in the span field `field`.
-pub fn with_reconcile_span<K, C, P>(
-    field: &'static str,
-    reconcile: impl Fn(Arc<K>, Arc<C>) -> P,
-) -> impl Fn(Arc<K>, Arc<C>) -> Instrumented<P>
-where
-    K: ResourceExt,
-    P: Future,
-{
-    move |object, context| {
-        let span = error_span!(
-            "reconcile",
-            namespace = object.namespace(),
-            location = Empty,
-            store = Empty,
-            workflow = Empty
-        );
-        span.record(field, object.name_any());
-        reconcile(object, context).instrument(span)
-    }
+/// Returns the tracing span of a reconciliation, with the object's name in the span field `field`.
+#[must_use]
+pub fn reconcile_span(field: &'static str, (namespace, name): &ObjectKey) -> Span {
+    let span = error_span!(
+        "reconcile",
+        namespace,
+        location = Empty,
+        store = Empty,
+        workflow = Empty
+    );
+    span.record(field, name);
+    span
+}
+
+/// Returns the configuration for all watches.
+#[must_use]
+pub fn watch_config() -> watcher::Config {
+    watcher::Config::default()
+        .timeout(WATCH_TIMEOUT_SECS)
+        .page_size(LIST_PAGE_SIZE)
 }
 
 /// Formats an error chain for users. For an API server error, includes only its message, not the
@@ -91,6 +98,13 @@ pub fn format_error(error: &anyhow::Error) -> String {
         .join(": ")
 }
 
+/// The caches that fill while the controllers run.
+#[derive(Default)]
+pub struct Caches {
+    pub objects: ObjectCache,
+    node_lists: NodeListCache,
+}
+
 /// The state that all controllers of one operator process share.
 pub struct Context {
     pub client: Client,
@@ -102,11 +116,10 @@ pub struct Context {
     pub policies: Store<ResidencyPolicy>,
     /// Cache of all nodes.
     pub nodes: Store<Node>,
+    pub caches: Caches,
     pub settings: Settings,
     pub metrics: Metrics,
-    /// Limits the concurrent reconciles of stores and workflows, in FIFO order. kube's own
-    /// concurrency limit picks an arbitrary waiting object, which can starve some objects under
-    /// sustained load.
+    /// Limits the concurrent reconciles of stores and workflows that read from the API server.
     pub reconcile_permits: Semaphore,
     /// The name of this process in events.
     pub identity: String,
@@ -119,18 +132,22 @@ impl Context {
     /// Returns the placement-relevant properties of all nodes. They are sorted by name, because the
     /// cache iterates in random order.
     #[must_use]
-    pub fn node_facts(&self) -> Vec<NodeFacts> {
+    pub fn node_facts(&self) -> NodeList {
         self.node_facts_for(&[])
     }
 
     /// Like [`Self::node_facts`], but for pods with these tolerations, which may make more nodes
     /// usable.
     #[must_use]
-    pub fn node_facts_for(&self, tolerations: &[Toleration]) -> Vec<NodeFacts> {
-        let facts = |n: &Arc<Node>| node_facts_for(n, tolerations);
-        let mut facts: Vec<NodeFacts> = self.nodes.state().iter().map(facts).collect();
-        facts.sort();
-        facts
+    pub fn node_facts_for(&self, tolerations: &[Toleration]) -> NodeList {
+        self.caches
+            .node_lists
+            .get(self.nodes.state(), tolerations, node_facts_for)
+    }
+
+    #[must_use]
+    pub fn policy(&self, name: &str) -> Option<Arc<ResidencyPolicy>> {
+        self.policies.get(&ObjectRef::new(name))
     }
 }
 

@@ -461,7 +461,15 @@ async fn delete_with_grace(
         ..DeleteParams::default()
     };
     match call_api("delete the object", api.delete(name, &params)).await {
-        Err(error) if is_not_found(&error) || is_conflict(&error) => Ok(false),
+        Err(error) if is_not_found(&error) => Ok(false),
+        // A conflict does not prove that the UID differs: an admission webhook can also return one.
+        // The caller may be about to remove a finalizer, after which nothing repeats the deletion.
+        Err(error) if is_conflict(&error) => {
+            match call_api("read the object", api.get_opt(name)).await? {
+                Some(current) if current.uid().as_deref() == Some(uid) => Err(error),
+                _ => Ok(false),
+            }
+        }
         Err(error) => Err(error),
         Ok(_) => Ok(true),
     }

@@ -22,6 +22,7 @@ use super::failover_events::FailoverEvent;
 use super::step::{ObjectKind, Step};
 use super::violation_mark::ViolationMark;
 use crate::common::context::{Context, call_api, format_error};
+use crate::common::manifests::hash;
 use crate::common::owned_objects::{
     EVENT_ACTION, EVENT_REPORTER, OwnedObjects, is_already_exists, is_conflict, is_invalid,
     is_not_found, truncate_note,
@@ -164,6 +165,11 @@ impl StepExecutor<'_> {
                 self.annotate_pvc(name, uid, &BTreeMap::from([(labels::SPARE, None)]))
                     .await
             }
+            Step::EmitEvent {
+                reason: reasons::ERASED,
+                note,
+                ..
+            } => self.record_erasure(note).await,
             Step::EmitEvent {
                 reason,
                 warning,
@@ -353,25 +359,65 @@ impl StepExecutor<'_> {
         }
     }
 
-    /// Creates the failover event. Its name is deterministic, so that another replica or a
-    /// restarted operator does not create a duplicate.
-    async fn emit_failover_event(&self, failover: &FailoverEvent) -> anyhow::Result<()> {
+    /// Creates an event of its own. The recorder would merge it with an earlier event that has the
+    /// same reason, and drop the note.
+    async fn create_event(
+        &self,
+        metadata: Value,
+        reason: &str,
+        warning: bool,
+        note: &str,
+    ) -> anyhow::Result<Event> {
         let event = json!({
-            "apiVersion": "events.k8s.io/v1", "kind": "Event",
-            "metadata": { "name": failover.name, "namespace": self.namespace },
-            "type": if failover.warning { "Warning" } else { "Normal" },
-            "reason": event_reasons::FAILOVER, "action": EVENT_ACTION, "note": truncate_note(&failover.note),
+            "apiVersion": "events.k8s.io/v1", "kind": "Event", "metadata": metadata,
+            "type": if warning { "Warning" } else { "Normal" },
+            "reason": reason, "action": EVENT_ACTION, "note": truncate_note(note),
             "eventTime": MicroTime(jiff::Timestamp::now()),
             "reportingController": EVENT_REPORTER, "reportingInstance": self.ctx.identity,
             "regarding": self.store.object_ref(&()),
         });
         let events: Api<Event> = Api::namespaced(self.ctx.client.clone(), &self.namespace);
         let event: Event = serde_json::from_value(event)?;
-        match call_api(
+        call_api(
             "create the event",
             events.create(&PostParams::default(), &event),
         )
         .await
+    }
+
+    /// Records the decision to delete a PVC. An error postpones the deletion.
+    async fn record_erasure(&self, note: &str) -> anyhow::Result<()> {
+        let name = format!(
+            "{}-erased-{}",
+            self.name,
+            hash(&json!([self.store.uid(), note]))
+        );
+        let created = self.create_event(json!({ "name": name }), reasons::ERASED, true, note);
+        if let Err(error) = created.await
+            && !is_already_exists(&error)
+        {
+            if self
+                .stores
+                .evidence_retries
+                .should_retry(&name, jiff::Timestamp::now())
+            {
+                return Err(error);
+            }
+            tracing::warn!(
+                error = format_error(&error),
+                "failed to record a Kubernetes event"
+            );
+        }
+        Ok(())
+    }
+
+    /// Creates the failover event. Its name is deterministic, so that another replica or a
+    /// restarted operator does not create a duplicate.
+    async fn emit_failover_event(&self, failover: &FailoverEvent) -> anyhow::Result<()> {
+        let (metadata, reason) = (json!({ "name": failover.name }), event_reasons::FAILOVER);
+        match self
+            .create_event(metadata, reason, failover.warning, &failover.note)
+            .await
         {
             Err(error) if !is_already_exists(&error) => {
                 tracing::warn!(store = %self.name, namespace = %self.namespace, error = format_error(&error), "failed to record a \

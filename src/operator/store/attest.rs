@@ -9,7 +9,7 @@
 //! `stored_chain` verifies and extends the chain.
 //!
 //! - A failure never blocks or fails reconciliation. It is reported in the `Attested` condition and
-//!   retried in the next reconciliation.
+//!   retried in the next reconciliation. Only the deletion of a store waits briefly for that retry.
 //! - Every write is conditional on the resource version, so another operator's write is never
 //!   overwritten.
 //! - If the stored chain was modified externally, its entries are discarded and the next
@@ -25,6 +25,7 @@ use std::sync::{Mutex, PoisonError};
 use jiff::Timestamp;
 use kube::runtime::events::{Event, EventType};
 use kube::{Api, Resource, ResourceExt};
+use tokio::sync::OnceCell;
 
 use super::observed_state::ObservedState;
 use crate::common::context::{Context, call_api, format_error};
@@ -45,12 +46,39 @@ use stored_chain::{ResumePoint, append_patch, find_resume_point};
 pub struct Attestor {
     /// The last known entry of each chain, by (namespace, store name).
     tails: Mutex<HashMap<(String, String), ChainTail>>,
+    /// The keys that verify the stored chains after a restart. They never sign.
+    startup_keyring: OnceCell<Keyring>,
 }
 
 impl Attestor {
     fn with_tails<T>(&self, f: impl FnOnce(&mut HashMap<(String, String), ChainTail>) -> T) -> T {
         f(&mut self.tails.lock().unwrap_or_else(PoisonError::into_inner))
     }
+}
+
+/// Returns whether no attestation is due. `observed` may come from the caches, because this signs
+/// nothing. Any failure gives false, so that [`attest`] reports it.
+pub async fn is_current(
+    ctx: &Context,
+    attestor: &Attestor,
+    observed: &ObservedState,
+    now: Timestamp,
+) -> bool {
+    let Some(tail) = AttestationWriter::new(ctx, attestor, observed)
+        .load_tail()
+        .await
+    else {
+        return false;
+    };
+    if chain::is_entry_due(Some(&tail), &tail.content, now) {
+        return false;
+    }
+    let reports = evidence::fetch_reports(&observed.workload.pods).await;
+    !chain::is_entry_due(
+        Some(&tail),
+        &evidence::attestation_content(observed, reports),
+        now,
+    )
 }
 
 /// Writes an attestation if one is due, and returns the `Attested` condition. Returns `None` in a
@@ -119,6 +147,30 @@ impl<'a> AttestationWriter<'a> {
 
     fn key(&self) -> (String, String) {
         (self.namespace.clone(), self.name.clone())
+    }
+
+    /// Returns the last entry of the chain. Reads and verifies it if this process has not seen it.
+    async fn load_tail(&self) -> Option<ChainTail> {
+        if let Some(tail) = self.attestor.with_tails(|t| t.get(&self.key()).cloned()) {
+            return Some(tail);
+        }
+        let load = || {
+            Box::pin(keyring::load_or_create(
+                &self.ctx.client,
+                &self.ctx.namespace,
+            ))
+        };
+        let keyring = self
+            .attestor
+            .startup_keyring
+            .get_or_try_init(load)
+            .await
+            .ok()?;
+        let stored = self.config_map.read("store").await.ok()?;
+        let tail = find_resume_point(stored.as_ref(), None, keyring).tail?;
+        self.attestor
+            .with_tails(|t| t.insert(self.key(), tail.clone()));
+        Some(tail)
     }
 
     /// Collects the evidence and appends an attestation if one is due. Retries once after a

@@ -12,6 +12,7 @@ use kube::ResourceExt;
 use kube::runtime::reflector::Store;
 
 use super::attest::Attestor;
+use super::evidence_retries::EvidenceRetries;
 use super::residency_violations;
 use super::stop_limiter::{StopLimiter, StopMode};
 use crate::common::context::Context;
@@ -23,6 +24,7 @@ pub struct StoreControllerState {
     pub ctx: Arc<Context>,
     /// The last known attestation (signed statement of where the data is located) of each store.
     pub attestor: Attestor,
+    pub evidence_retries: EvidenceRetries,
     /// The reflector cache of all stores.
     cache: Store<PrivacyDataStore>,
     /// Rate-limits stopping stores for residency violations (running in a forbidden region).
@@ -38,6 +40,7 @@ impl StoreControllerState {
         Self {
             ctx,
             attestor,
+            evidence_retries: EvidenceRetries::default(),
             cache,
             stop_limiter: Mutex::default(),
             reported_failovers: Mutex::default(),

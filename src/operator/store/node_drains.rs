@@ -5,20 +5,21 @@
 //! taint or delete it. Karpenter does not even taint a drifted (outdated) node while a PDB blocks
 //! an eviction from it, so the operator also reads the node's NodeClaim.
 //!
-//! A NodeClaim is read only if a node names it as its owner. A cluster without Karpenter therefore
-//! gets no requests for this kind.
+//! NodeClaims are watched only once a node names one as its owner. A cluster without Karpenter
+//! therefore gets no requests for this kind.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Node;
+use kube::ResourceExt;
 use kube::api::{ApiResource, DynamicObject, GroupVersionKind};
-use kube::{Api, ResourceExt};
 
 use super::build::needs_drain_notice;
 use super::observed_state::Workload;
-use crate::common::context::{Context, call_api, format_error};
+use crate::common::context::format_error;
 use crate::common::owned_objects::is_forbidden;
+use crate::common::reader::Reader;
 use domicile_api::{PrivacyDataStore, labels};
 use domicile_rules::residency::NodeFacts;
 
@@ -33,7 +34,7 @@ const DO_NOT_DISRUPT_ANNOTATION: &str = "karpenter.sh/do-not-disrupt";
 /// Returns the names of those `nodes` that run a pod of the store and are being drained, or are
 /// waiting for the store's PDB to allow that.
 pub async fn find_draining_nodes(
-    ctx: &Context,
+    reader: Reader<'_>,
     store: &PrivacyDataStore,
     workload: &Workload,
     nodes: &[Arc<Node>],
@@ -45,7 +46,7 @@ pub async fn find_draining_nodes(
             continue;
         }
         if is_being_drained(node)
-            || (needs_drain_notice(store) && is_drifted(ctx, node, workload).await)
+            || (needs_drain_notice(store) && is_drifted(reader, node, workload).await)
         {
             draining.insert(name);
         }
@@ -70,13 +71,23 @@ fn is_being_drained(node: &Node) -> bool {
 /// Returns whether Karpenter is waiting to replace the node because it has drifted.
 ///
 /// A failure to read the NodeClaim does not fail the reconciliation, which also enforces residency.
-async fn is_drifted(ctx: &Context, node: &Node, workload: &Workload) -> bool {
+async fn is_drifted(reader: Reader<'_>, node: &Node, workload: &Workload) -> bool {
     let Some(name) = replaceable_node_claim(node) else {
         return false;
     };
     let kind = GroupVersionKind::gvk(KARPENTER_GROUP, "v1", NODE_CLAIM_KIND);
-    let api: Api<DynamicObject> = Api::all_with(ctx.client.clone(), &ApiResource::from_gvk(&kind));
-    match call_api("get the Karpenter NodeClaim", api.get_opt(name)).await {
+    let resource = ApiResource::from_gvk(&kind);
+    if !reader.is_live() {
+        reader
+            .ctx
+            .caches
+            .objects
+            .watch_all(&reader.ctx.client, &resource);
+    }
+    match reader
+        .get("get the Karpenter NodeClaim", &resource, name)
+        .await
+    {
         Ok(claim) => claim.as_ref().is_some_and(has_drifted_condition),
         Err(error) => {
             tracing::warn!(

@@ -1,16 +1,17 @@
 //! Reads everything that the operator needs to plan one reconciliation of a store (a
 //! `PrivacyDataStore`: one replicated PostgreSQL cluster) into a plain struct.
 //!
-//! Nodes, Regions and policies come from the watch caches. The store's own objects are listed from
-//! the API server each time, because a stale view of them could lead to wrong deletions.
+//! Nodes, Regions and policies always come from the watch caches. [`Freshness`] selects the source
+//! of the other objects. Secrets that the spec references are not watched, and are always read live.
 //!
 //! This module only reads. Keys and passwords stay here and in `apply`: [`ObservedState`] records
 //! only whether they exist and when they expire.
 
-use k8s_openapi::api::core::v1::{Namespace, PersistentVolume, PersistentVolumeClaim, Pod, Secret};
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod, Secret};
 use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use kube::api::{DynamicObject, ListParams};
+use kube::api::ListParams;
+use kube::runtime::reflector::ObjectRef;
 use kube::{Api, ResourceExt};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -35,39 +36,52 @@ use super::volume_size::desired_size;
 use super::witness_secret;
 use crate::common::certificates;
 use crate::common::context::{Context, call_api};
+use crate::common::object_cache::Owner;
+use crate::common::reader::Reader;
+use crate::topology::ReferenceCaches;
 use domicile_api::privacy_data_store::DeclaredRole;
 use domicile_api::secrets::PasswordRef;
 use domicile_api::{PrivacyDataStore, Region, RightsWorkflow, labels, names};
 use domicile_rules::residency::storage_class::StorageClassFacts;
 
-/// Reads the state of a store. Returns `None` if the store no longer exists, and fails if any read
-/// fails or times out.
+/// Which objects are read from the API server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Freshness {
+    Cached,
+    /// The namespace and the PVCs, which decide whether and where a pod may be created.
+    CachedChildren,
+    /// All of them, because a stale view could lead to wrong deletions.
+    Live,
+}
+
+/// Reads the state of a store. Fails if any read fails or times out.
 pub async fn observe(
     stores: &StoreControllerState,
-    namespace: &str,
-    name: &str,
-) -> anyhow::Result<Option<ObservedState>> {
+    references: &ReferenceCaches,
+    mut store: PrivacyDataStore,
+    freshness: Freshness,
+) -> anyhow::Result<ObservedState> {
     let ctx = &*stores.ctx;
-    let api: Api<PrivacyDataStore> = Api::namespaced(ctx.client.clone(), namespace);
-    let Some(mut store) = call_api("get the store", api.get_opt(name)).await? else {
-        return Ok(None);
+    let (namespace, name) = (&store.namespace().unwrap_or_default(), &store.name_any());
+    let (reader, placement_reader) = match freshness {
+        Freshness::Cached => (Reader::cached(ctx), Reader::cached(ctx)),
+        Freshness::CachedChildren => (Reader::cached(ctx), Reader::live(ctx)),
+        Freshness::Live => (Reader::live(ctx), Reader::live(ctx)),
     };
     let cluster_mismatch = select_local_cluster(&mut store.spec, &ctx.settings.cluster)
         .err()
         .map(|error| error.to_string());
-    let selector = ListParams::default().labels(&format!("{}={name}", labels::STORE));
-
-    let namespaces: Api<Namespace> = Api::all(ctx.client.clone());
-    let pods: Api<Pod> = Api::namespaced(ctx.client.clone(), namespace);
-    let pvcs: Api<PersistentVolumeClaim> = Api::namespaced(ctx.client.clone(), namespace);
-    let secrets: Api<Secret> = Api::namespaced(ctx.client.clone(), namespace);
+    let owner = Owner {
+        label: labels::STORE,
+        namespace,
+        name,
+    };
     let (namespace_object, pods, pvcs, secrets) = tokio::try_join!(
-        call_api("get the namespace", namespaces.get_opt(namespace)),
-        call_api("list pods", pods.list(&selector)),
-        call_api("list PVCs", pvcs.list(&selector)),
-        call_api("list Secrets", secrets.list(&selector)),
+        placement_reader.get_namespace(&references.namespaces, namespace),
+        reader.list::<Pod>("list pods", owner),
+        placement_reader.list::<PersistentVolumeClaim>("list PVCs", owner),
+        reader.list::<Secret>("list Secrets", owner),
     )?;
-
     let password = referenced_password(ctx, &store).await?;
     let shared_facts = match &store.spec.shared_secret_ref {
         Some(reference) => {
@@ -80,15 +94,12 @@ pub async fn observe(
         None => None,
     };
 
-    let kinds = ChildKind::ALL.into_iter().map(|kind| {
-        let api: Api<DynamicObject> =
-            Api::namespaced_with(ctx.client.clone(), namespace, &kind.resource());
-        let selector = &selector;
-        async move {
-            let items =
-                call_api("list the objects that the store owns", api.list(selector)).await?;
-            anyhow::Ok((kind, items.items))
-        }
+    let kinds = ChildKind::ALL.into_iter().map(|kind| async move {
+        let action = "list the objects that the store owns";
+        anyhow::Ok((
+            kind,
+            reader.list_dynamic(action, &kind.resource(), owner).await?,
+        ))
     });
     let lists = futures::future::try_join_all(kinds).await?;
     let children: ChildObjects = lists
@@ -96,28 +107,31 @@ pub async fn observe(
         .flat_map(|(kind, items)| items.into_iter().map(move |o| ((kind, o.name_any()), o)))
         .collect();
 
-    let policy = |name: &str| {
-        ctx.policies
-            .state()
-            .into_iter()
-            .find(|p| p.name_any() == name)
-    };
     let namespace_labels = namespace_object
         .as_ref()
         .map(|n| n.labels().clone())
         .unwrap_or_default();
     let workload = Workload {
-        volumes: get_volumes(ctx, &pvcs.items).await?,
-        pods: pods.items,
-        pvcs: pvcs.items,
+        volumes: get_volumes(reader, &pvcs).await?,
+        pods,
+        pvcs,
     };
-    let draining_nodes = find_draining_nodes(ctx, &store, &workload, &ctx.nodes.state()).await;
-    let witness = witness_secret::observe(ctx, &store, &secrets.items).await?;
+    let node_names: BTreeSet<&str> = workload
+        .pods
+        .iter()
+        .filter_map(|pod| pod.spec.as_ref()?.node_name.as_deref())
+        .collect();
+    let nodes: Vec<_> = node_names
+        .into_iter()
+        .filter_map(|name| ctx.nodes.get(&ObjectRef::new(name)))
+        .collect();
+    let draining_nodes = find_draining_nodes(reader, &store, &workload, &nodes).await;
+    let witness = witness_secret::observe(ctx, &store, &secrets).await?;
     let residency = ResidencyInputs {
-        policy: policy(&store.spec.residency_policy_ref.name),
+        policy: ctx.policy(&store.spec.residency_policy_ref.name),
         namespace_policy: namespace_labels
             .get(labels::RESIDENCY)
-            .and_then(|name| policy(name)),
+            .and_then(|name| ctx.policy(name)),
         namespace_labels,
         enforcement_limits: ctx.settings.enforcement_limits,
         stop_deferred: false,
@@ -141,16 +155,16 @@ pub async fn observe(
         namespace_terminating: namespace_object
             .as_ref()
             .is_none_or(|n| n.metadata.deletion_timestamp.is_some()),
-        predecessor_objects: predecessor_objects(&store, &workload.pods, &children, &secrets.items),
+        predecessor_objects: predecessor_objects(&store, &workload.pods, &children, &secrets),
         workflows: blocking_workflows(ctx, &store).await?,
     };
     let secrets = ObservedSecrets {
         shared: shared_facts,
         witness,
-        roles: RoleSecrets::from_secrets(&store, &secrets.items, &role_passwords),
-        ..inspect_secrets(name, &secrets.items, password.as_ref())
+        roles: RoleSecrets::from_secrets(&store, &secrets, &role_passwords),
+        ..inspect_secrets(name, &secrets, password.as_ref())
     };
-    Ok(Some(ObservedState {
+    Ok(ObservedState {
         store: Arc::new(store),
         workload,
         children,
@@ -160,7 +174,7 @@ pub async fn observe(
         storage_classes,
         blockers,
         reported_failover_term,
-    }))
+    })
 }
 
 /// Reads the application password from the Secret that the spec references. Returns `None` if the
@@ -298,32 +312,29 @@ async fn blocking_workflows(
     Ok(workflows)
 }
 
-/// Fetches the PersistentVolumes bound to the store's PVCs. Volumes are cluster-scoped, so they are
-/// read by name and never listed.
+/// Fetches the PersistentVolumes bound to the store's PVCs.
 async fn get_volumes(
-    ctx: &Context,
+    reader: Reader<'_>,
     pvcs: &[PersistentVolumeClaim],
 ) -> anyhow::Result<BTreeMap<String, VolumeInfo>> {
-    let api: Api<PersistentVolume> = Api::all(ctx.client.clone());
     let bound_volumes = pvcs.iter().filter_map(|pvc| {
         let volume = pvc.spec.as_ref()?.volume_name.clone()?;
         (!volume.is_empty()).then(|| (pvc.name_any(), volume))
     });
-    let requests = bound_volumes.map(|(pvc, volume)| {
-        let api = &api;
-        async move {
-            let found = call_api("get the PersistentVolume", api.get_opt(&volume)).await?;
-            let missing = VolumeInfo {
-                missing: true,
-                ..VolumeInfo::default()
-            };
-            let mut info = found.as_ref().map_or(missing, VolumeInfo::from_volume);
-            if info.affinity.is_none() && !info.missing {
-                let class = found.and_then(|v| v.spec?.storage_class_name);
-                info.stays_in_region = class_stays_in_region(ctx, class.as_deref()).await?;
-            }
-            Ok((pvc, info))
+    let requests = bound_volumes.map(|(pvc, volume)| async move {
+        let found = reader
+            .get::<PersistentVolume>("get the PersistentVolume", &(), &volume)
+            .await?;
+        let missing = VolumeInfo {
+            missing: true,
+            ..VolumeInfo::default()
+        };
+        let mut info = found.as_ref().map_or(missing, VolumeInfo::from_volume);
+        if info.affinity.is_none() && !info.missing {
+            let class = found.and_then(|v| v.spec?.storage_class_name);
+            info.stays_in_region = class_stays_in_region(reader, class.as_deref()).await?;
         }
+        Ok((pvc, info))
     });
     futures::future::join_all(requests)
         .await
@@ -332,12 +343,13 @@ async fn get_volumes(
 }
 
 /// Returns whether a StorageClass is annotated as keeping its volumes in their region.
-async fn class_stays_in_region(ctx: &Context, class: Option<&str>) -> anyhow::Result<bool> {
+async fn class_stays_in_region(reader: Reader<'_>, class: Option<&str>) -> anyhow::Result<bool> {
     let Some(class) = class.filter(|c| !c.is_empty()) else {
         return Ok(false);
     };
-    let api: Api<StorageClass> = Api::all(ctx.client.clone());
-    let class = call_api("get the StorageClass", api.get_opt(class)).await?;
+    let class = reader
+        .get::<StorageClass>("get the StorageClass", &(), class)
+        .await?;
     Ok(class.is_some_and(|c| {
         let annotation = c.annotations().get(labels::STAYS_IN_REGION);
         annotation.is_some_and(|w| w == "true")

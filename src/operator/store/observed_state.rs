@@ -19,15 +19,15 @@ use super::role_secrets::RoleSecrets;
 use super::shared_secret::{SharedSecretError, SharedSecretInfo};
 use crate::common::certificates::{CaSet, CertificateInfo};
 use crate::common::effective_policy::Problem;
+use crate::common::node_list::NodeList;
 use crate::common::settings::EnforcementLimits;
 use domicile_api::{PrivacyDataStore, Region, ResidencyPolicy};
+use domicile_rules::residency::is_identified_by_labels;
 use domicile_rules::residency::storage_class::StorageClassFacts;
-use domicile_rules::residency::{NodeFacts, is_identified_by_labels};
 
 /// The state of a store and its environment at the start of a reconciliation.
 #[derive(Clone, Debug)]
 pub struct ObservedState {
-    /// The store, read from the API server rather than the cache.
     pub store: Arc<PrivacyDataStore>,
     pub workload: Workload,
     pub children: ChildObjects,
@@ -122,7 +122,7 @@ impl ObservedSecrets {
 pub struct NodeTopology {
     /// All Regions, sorted by name.
     pub regions: Vec<Arc<Region>>,
-    pub nodes: Vec<NodeFacts>,
+    pub nodes: NodeList,
     /// The names of the store's nodes that are being drained, or are waiting to be.
     pub draining_nodes: BTreeSet<String>,
 }

@@ -66,7 +66,7 @@ pub fn build_status(
 }
 
 /// Extracts the fields that the store controller owns, in a form that can be compared.
-fn owned_fields(status: &PrivacyDataStoreStatus) -> PrivacyDataStoreStatus {
+pub(super) fn owned_fields(status: &PrivacyDataStoreStatus) -> PrivacyDataStoreStatus {
     let owned_instance_fields = |i: &InstanceStatus| InstanceStatus {
         name: i.name.clone(),
         region: i.region.clone(),
@@ -96,6 +96,7 @@ fn owned_fields(status: &PrivacyDataStoreStatus) -> PrivacyDataStoreStatus {
     };
     // The API server keeps entries in insertion order, which is not significant.
     owned.instances.sort_by(|a, b| a.name.cmp(&b.name));
+    owned.conditions.sort_by(|a, b| a.type_.cmp(&b.type_));
     owned
 }
 

@@ -3,6 +3,7 @@
 
 mod attest;
 mod ca_rotation;
+mod cached_check;
 mod clusters;
 mod corpus;
 mod declared;
@@ -185,7 +186,7 @@ fn require_provider_id(world: &mut World) {
         new.spec.nodes.provider_id_prefix = Some("cloud://".into());
         *region = Arc::new(new);
     }
-    for node in &mut world.observed.topology.nodes {
+    for node in world.observed.topology.nodes.iter_mut() {
         node.provider_id = Some(format!("cloud://{}", node.name));
     }
 }
@@ -195,7 +196,7 @@ fn require_provider_id(world: &mut World) {
 #[test]
 fn region_label_is_optional_if_region_matches_on_labels_only() {
     let mut world = sample_world();
-    for node in &mut world.observed.topology.nodes {
+    for node in world.observed.topology.nodes.iter_mut() {
         node.labels.remove(labels::NODE_REGION);
     }
     world.settle();
@@ -206,7 +207,7 @@ fn region_label_is_optional_if_region_matches_on_labels_only() {
 fn region_label_is_required_if_region_matches_on_provider_id() {
     let mut world = sample_world();
     require_provider_id(&mut world);
-    for node in &mut world.observed.topology.nodes {
+    for node in world.observed.topology.nodes.iter_mut() {
         node.labels.remove(labels::NODE_REGION);
     }
     let plan = world.plan();
@@ -641,7 +642,7 @@ proptest! {
             let placement: Vec<(&str, i32)> = placement.into_iter().collect();
             let spec = store(&placement).spec;
             world.update_store(|s| s.spec = spec);
-            for node in &mut world.observed.topology.nodes {
+            for node in world.observed.topology.nodes.iter_mut() {
                 node.usable = usable.iter().any(|r| node.labels[labels::NODE_REGION] == *r);
             }
             let total: i32 = placement.iter().map(|(_, n)| n).sum();

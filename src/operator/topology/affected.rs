@@ -4,7 +4,7 @@
 //!
 //! Each object has a fingerprint (a hash) of the topology that affects it, so a node change
 //! triggers reconciliation only for the stores in its region. This is an optimization: every object
-//! is also resynced once a minute. Everything except [`changed_objects`] is pure.
+//! is also resynced once a minute. Everything except [`queue_changed`] is pure.
 
 use std::collections::hash_map::DefaultHasher;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -12,12 +12,11 @@ use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
 use futures::{Stream, StreamExt};
-use kube::core::DeserializeGuard;
-use kube::runtime::reflector::ObjectRef;
-use kube::{Resource, ResourceExt};
+use kube::ResourceExt;
 
 use super::{ReferenceCaches, spec_version};
 use crate::common::context::Context;
+use crate::common::work_queue::{ObjectKey, Priority, WorkQueue};
 use domicile_api::{PrivacyDataStore, Region, ResidencyPolicy, RightsWorkflow, labels};
 use domicile_rules::residency::{NodeFacts, RegionMatch, is_identified_by_labels, locate_node};
 
@@ -26,13 +25,10 @@ pub struct Topology<'a> {
     pub regions: &'a [Arc<Region>],
     pub policies: &'a [Arc<ResidencyPolicy>],
     pub nodes: &'a [NodeFacts],
-    /// The labels of each namespace that has a namespace policy. They name that policy and
-    /// determine which policies the namespace may use.
+    /// The labels of each namespace. They name its namespace policy and determine which policies it
+    /// may use.
     pub namespaces: &'a BTreeMap<String, BTreeMap<String, String>>,
 }
-
-/// The namespace and name of a store or workflow.
-pub type ObjectKey = (String, String);
 
 fn hash(value: impl Hash) -> u64 {
     let mut hasher = DefaultHasher::new();
@@ -194,7 +190,7 @@ pub fn workflow_fingerprints(
 }
 
 /// Hashes the parts of a store that affect the workflows that reference it.
-fn hash_store_for_workflows(store: &PrivacyDataStore) -> u64 {
+pub(super) fn hash_store_for_workflows(store: &PrivacyDataStore) -> u64 {
     let status = store.status.as_ref();
     let mut instances: Vec<_> = status
         .iter()
@@ -220,36 +216,69 @@ pub fn changed_keys(
         .collect()
 }
 
-/// Returns a stream that yields, for each item of `changes`, the objects whose fingerprint has
-/// changed. The first item yields all objects.
-pub fn changed_objects<K>(
-    ctx: Arc<Context>,
-    references: Arc<ReferenceCaches>,
-    changes: impl Stream<Item = ()> + Send + 'static,
-    fingerprints: impl Fn(&Topology<'_>, &ReferenceCaches) -> HashMap<ObjectKey, u64> + Send + 'static,
-) -> impl Stream<Item = ObjectRef<DeserializeGuard<K>>> + Send + 'static
-where
-    K: Resource<DynamicType = ()> + Send + 'static,
-{
-    let mut previous = HashMap::new();
-    changes.flat_map(move |()| {
-        let current = fingerprints(
-            &Topology {
-                regions: &ctx.regions.state(),
-                policies: &ctx.policies.state(),
-                nodes: &ctx.node_facts(),
-                namespaces: &references.namespace_labels(),
-            },
-            &references,
-        );
-        let changed = changed_keys(&previous, &current);
+/// Returns the stores that have an instance on a node that has changed or was deleted. The nodes
+/// must be sorted.
+fn stores_on_changed_nodes(
+    previous: &[NodeFacts],
+    current: &[NodeFacts],
+    stores: &[Arc<PrivacyDataStore>],
+) -> Vec<ObjectKey> {
+    let changed = previous
+        .iter()
+        .filter(|node| current.binary_search(node).is_err());
+    let changed: BTreeSet<&String> = changed.map(|node| &node.name).collect();
+    let affected = stores.iter().filter(|store| {
+        let instances = store.status.iter().flat_map(|s| &s.instances);
+        instances
+            .filter_map(|i| i.node.as_ref())
+            .any(|node| changed.contains(node))
+    });
+    affected.filter_map(|store| object_key(&**store)).collect()
+}
+
+/// Queues the stores on changed nodes ahead of the other stores in the region, for each item of
+/// `changes`.
+pub async fn queue_stores_on_changed_nodes(
+    ctx: &Context,
+    references: &ReferenceCaches,
+    changes: impl Stream<Item = ()>,
+    queue: &WorkQueue,
+) {
+    let (mut changes, mut previous) = (std::pin::pin!(changes), ctx.node_facts());
+    while changes.next().await.is_some() {
+        let current = ctx.node_facts();
+        for key in stores_on_changed_nodes(&previous, &current, &references.stores.state()) {
+            queue.add(key, Priority::Urgent);
+        }
         previous = current;
-        futures::stream::iter(
-            changed
-                .into_iter()
-                .map(|(ns, name)| ObjectRef::new(&name).within(&ns)),
-        )
-    })
+    }
+}
+
+/// Queues the objects whose fingerprint has changed, for each item of `changes`.
+pub async fn queue_changed(
+    ctx: &Context,
+    references: &ReferenceCaches,
+    changes: impl Stream<Item = ()>,
+    queue: &WorkQueue,
+    fingerprints: impl Fn(&Topology<'_>) -> HashMap<ObjectKey, u64>,
+) {
+    let compute = || {
+        fingerprints(&Topology {
+            regions: &ctx.regions.state(),
+            policies: &ctx.policies.state(),
+            nodes: &ctx.node_facts(),
+            namespaces: &references.namespace_labels(),
+        })
+    };
+    let (mut changes, mut previous) = (std::pin::pin!(changes), compute());
+    while changes.next().await.is_some() {
+        let current = compute();
+        for key in changed_keys(&previous, &current) {
+            // The change may be a residency violation, which must not wait behind resyncs.
+            queue.add(key, Priority::Converging);
+        }
+        previous = current;
+    }
 }
 
 #[cfg(test)]
@@ -407,6 +436,18 @@ mod tests {
         assert_eq!(changed_keys(&plain, &listed).len(), 1);
         let with_node = fingerprints(&[Arc::new(west)], &[node("w1", "west")]);
         assert_eq!(changed_keys(&listed, &with_node).len(), 1);
+    }
+
+    #[test]
+    fn relabeled_or_deleted_node_is_urgent_only_for_its_own_stores() {
+        let stores = ["w1", "w2", "w3"].map(|name| store(name, "west", name));
+        let before = ["w1", "w2", "w3"].map(|name| node(name, "west"));
+        let after = [node("w1", "east"), node("w2", "west"), node("w4", "west")];
+        let urgent = stores_on_changed_nodes(&before, &after, &stores);
+        assert_eq!(
+            urgent.iter().map(|(_, name)| name).collect::<Vec<_>>(),
+            ["w1", "w3"]
+        );
     }
 
     #[test]

@@ -17,11 +17,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use futures::StreamExt as _;
-use futures::channel::mpsc;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Secret;
-use kube::core::DeserializeGuard;
-use kube::runtime::reflector::ObjectRef;
 use kube::{Api, ResourceExt};
 
 pub use self::cache::BacklogCache;
@@ -30,6 +27,7 @@ use super::ledger_summary::{LedgerReadError, LedgerSummary};
 use super::store_database::store_database;
 use crate::common::certificates::{self, CertificateUsage};
 use crate::common::context::{Context, call_api};
+use crate::common::work_queue::{Priority, WorkQueue, object_key};
 use crate::topology::ReferenceCaches;
 use domicile_api::names::rights::{Role, role};
 use domicile_api::{PrivacyDataStore, RightsWorkflow, names};
@@ -63,14 +61,11 @@ const BACKLOG_QUERIES: [&str; 3] = [
 const SESSION_OPTIONS: &str = "-c search_path=pg_catalog -c statement_timeout=4s -c lock_timeout=1s \
     -c client_min_messages=warning";
 
-/// A reference to a workflow to reconcile.
-pub type WorkflowRef = ObjectRef<DeserializeGuard<RightsWorkflow>>;
-
-/// Polls all ledgers until the process exits, and triggers reconciliations through `reconcile_tx`.
+/// Polls all ledgers until the process exits, and triggers reconciliations through `queue`.
 pub async fn run(
     controller_state: Arc<WorkflowControllerState>,
     references: Arc<ReferenceCaches>,
-    reconcile_tx: mpsc::UnboundedSender<WorkflowRef>,
+    queue: &WorkQueue,
 ) {
     loop {
         let workflows = references.workflows.state();
@@ -91,14 +86,11 @@ pub async fn run(
         });
         futures::stream::iter(due)
             .for_each_concurrent(MAX_CONCURRENT_READS, |workflow| {
-                let (controller_state, references, reconcile_tx) =
-                    (&controller_state, &references, &reconcile_tx);
+                let (controller_state, references) = (&controller_state, &references);
                 async move {
-                    let namespace = workflow.namespace().unwrap_or_default();
                     let store = references.ledger_store(&workflow);
                     if read_backlog(controller_state, &workflow, store.as_deref()).await {
-                        let reference = ObjectRef::new(&workflow.name_any()).within(&namespace);
-                        let _ = reconcile_tx.unbounded_send(reference);
+                        queue.add(object_key(&*workflow), Priority::Converging);
                     }
                 }
             })

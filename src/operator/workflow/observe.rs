@@ -4,13 +4,13 @@
 //! ledger is the database of requests.
 //!
 //! Nodes, Regions and policies come from reflector caches, and the ledger state comes from
-//! `backlog`. The workflow's own objects are listed from the API server on every reconciliation.
+//! `backlog`. The caller's `Reader` is the source of the workflow's own objects.
 //!
 //! This module never writes. From a user's Secret it keeps only the key names, never the values.
 //! The credentials of targets (the systems to erase from) go directly from their Secret to the
 //! worker pods.
 
-use k8s_openapi::api::core::v1::{Namespace, Pod, Secret};
+use k8s_openapi::api::core::v1::{Pod, Secret};
 use k8s_openapi::api::rbac::v1::ClusterRoleBinding;
 use kube::api::{DynamicObject, GetParams, ListParams, Request};
 use kube::{Api, Resource, ResourceExt};
@@ -29,14 +29,16 @@ use super::scaling::state::ScalingReport;
 use super::step::Frontend;
 use crate::common::certificates::{self, CaSet, CertificateInfo};
 use crate::common::context::{Context, call_api};
+use crate::common::node_list::NodeList;
+use crate::common::object_cache::Owner;
 use crate::common::owned_objects::{is_forbidden, is_not_found};
+use crate::common::reader::Reader;
+use crate::topology::ReferenceCaches;
 use domicile_api::{PrivacyDataStore, Region, ResidencyPolicy, RightsWorkflow, labels, names};
-use domicile_rules::residency::NodeFacts;
 
 /// The state that a reconciliation plans from.
 #[derive(Clone, Debug)]
 pub struct ObservedState {
-    /// The workflow, read from the API server and not from the cache.
     pub workflow: Arc<RightsWorkflow>,
     pub namespace_labels: BTreeMap<String, String>,
     /// Whether the namespace is being deleted, in which case no objects can be created in it.
@@ -49,7 +51,7 @@ pub struct ObservedState {
     /// All Regions, sorted by name.
     pub regions: Vec<Arc<Region>>,
     /// All nodes.
-    pub nodes: Vec<NodeFacts>,
+    pub nodes: NodeList,
     /// The stores in the namespace, by name.
     pub stores: BTreeMap<String, Arc<PrivacyDataStore>>,
     /// The CAs of the referenced stores, by store name.
@@ -110,48 +112,69 @@ pub fn referenced_stores(workflow: &RightsWorkflow) -> BTreeSet<&str> {
         .collect()
 }
 
-/// Reads the observed state, or returns `None` if the workflow no longer exists.
+/// Returns whether the plan depends on every submitted request, as deletion and key replacement do.
+#[must_use]
+pub fn needs_fresh_ledger(workflow: &RightsWorkflow) -> bool {
+    workflow.metadata.deletion_timestamp.is_some()
+        || workflow
+            .annotations()
+            .contains_key(labels::ACCEPT_LOST_KEYS)
+}
+
+async fn list_stores(
+    reader: Reader<'_>,
+    references: &ReferenceCaches,
+    namespace: &str,
+) -> anyhow::Result<Vec<Arc<PrivacyDataStore>>> {
+    if !reader.is_live() {
+        return Ok(references
+            .stores
+            .state_filter(|store| store.metadata.namespace.as_deref() == Some(namespace)));
+    }
+    let api: Api<PrivacyDataStore> = Api::namespaced(reader.ctx.client.clone(), namespace);
+    let stores = call_api("list stores", api.list(&ListParams::default())).await?;
+    Ok(stores.into_iter().map(Arc::new).collect())
+}
+
+/// Reads the observed state of a workflow.
 pub async fn observe(
     controller_state: &WorkflowControllerState,
-    namespace: &str,
-    name: &str,
-) -> anyhow::Result<Option<ObservedState>> {
+    references: &ReferenceCaches,
+    workflow: Arc<RightsWorkflow>,
+    reader: Reader<'_>,
+) -> anyhow::Result<ObservedState> {
     let ctx = &*controller_state.ctx;
-    let client = || ctx.client.clone();
-    let api: Api<RightsWorkflow> = Api::namespaced(client(), namespace);
-    let Some(workflow) = call_api("get the workflow", api.get_opt(name)).await? else {
-        return Ok(None);
+    let (namespace, name) = (
+        &workflow.namespace().unwrap_or_default(),
+        &workflow.name_any(),
+    );
+    let owner = Owner {
+        label: labels::WORKFLOW,
+        namespace,
+        name,
     };
-    let owned_params = ListParams::default().labels(&format!("{}={name}", labels::WORKFLOW));
-    let params = ListParams::default();
-    let namespaces: Api<Namespace> = Api::all(client());
-    let stores: Api<PrivacyDataStore> = Api::namespaced(client(), namespace);
-    let pods: Api<Pod> = Api::namespaced(client(), namespace);
-    let secrets: Api<Secret> = Api::namespaced(client(), namespace);
-    let bindings: Api<ClusterRoleBinding> = Api::all(client());
-    let get_binding = |component: Frontend| {
-        let (bindings, name) = (bindings.clone(), component.binding_name(namespace, name));
-        async move { call_api("get a ClusterRoleBinding", bindings.get_opt(&name)).await }
+    let secrets: Api<Secret> = Api::namespaced(ctx.client.clone(), namespace);
+    let bindings = &Api::<ClusterRoleBinding>::all(ctx.client.clone());
+    let get_binding = |component: Frontend| async move {
+        let name = component.binding_name(namespace, name);
+        reader
+            .get_owned("get a ClusterRoleBinding", bindings, owner, &name)
+            .await
     };
     let (namespace_object, stores, pods, own_secrets, gateway_binding, desk_binding) = tokio::try_join!(
-        call_api("get the namespace", namespaces.get_opt(namespace)),
-        call_api("list stores", stores.list(&params)),
-        call_api("list pods", pods.list(&owned_params)),
-        call_api("list Secrets", secrets.list(&owned_params)),
+        reader.get_namespace(&references.namespaces, namespace),
+        list_stores(reader, references, namespace),
+        reader.list::<Pod>("list pods", owner),
+        reader.list::<Secret>("list Secrets", owner),
         get_binding(Frontend::Gateway),
         get_binding(Frontend::Desk),
     )?;
-    let kinds = ChildKind::ALL.into_iter().map(|kind| {
-        let api: Api<DynamicObject> = Api::namespaced_with(client(), namespace, &kind.resource());
-        let owned_params = &owned_params;
-        async move {
-            let list = call_api(
-                "list the workflow's child resources",
-                api.list(owned_params),
-            )
-            .await?;
-            anyhow::Ok((kind, list.items))
-        }
+    let kinds = ChildKind::ALL.into_iter().map(|kind| async move {
+        let action = "list the workflow's child resources";
+        anyhow::Ok((
+            kind,
+            reader.list_dynamic(action, &kind.resource(), owner).await?,
+        ))
     });
     let lists = futures::future::try_join_all(kinds).await?;
     let children = lists
@@ -168,7 +191,14 @@ pub async fn observe(
     let mut store_cas = BTreeMap::new();
     for store in referenced_stores(&workflow) {
         let secret = names::ca_secret(store);
-        let secret = call_api("get a store's CA Secret", secrets.get_opt(&secret)).await?;
+        let owner = Owner {
+            label: labels::STORE,
+            namespace,
+            name: store,
+        };
+        let secret = reader
+            .get_owned("get a store's CA Secret", &secrets, owner, &secret)
+            .await?;
         if let Some(secret) = secret.filter(|s| has_owner_labels(s.labels(), labels::STORE, store))
             && let Some(info) = certificates::parse_ca_set(&secret)
         {
@@ -176,12 +206,6 @@ pub async fn observe(
             store_cas.insert(store.to_owned(), StoreCa { info, bundle });
         }
     }
-    let find_policy = |name: &str| {
-        ctx.policies
-            .state()
-            .into_iter()
-            .find(|p| p.name_any() == name)
-    };
     let namespace_labels = namespace_object
         .as_ref()
         .map(|n| n.labels().clone())
@@ -193,19 +217,16 @@ pub async fn observe(
         namespace_terminating: namespace_object
             .as_ref()
             .is_none_or(|n| n.metadata.deletion_timestamp.is_some()),
-        policy: find_policy(&workflow.spec.residency_policy_ref.name),
+        policy: ctx.policy(&workflow.spec.residency_policy_ref.name),
         namespace_policy: namespace_labels
             .get(labels::RESIDENCY)
-            .and_then(|name| find_policy(name)),
+            .and_then(|name| ctx.policy(name)),
         namespace_labels,
         regions,
         nodes: ctx.node_facts(),
-        stores: stores
-            .into_iter()
-            .map(|s| (s.name_any(), Arc::new(s)))
-            .collect(),
+        stores: stores.into_iter().map(|s| (s.name_any(), s)).collect(),
         store_cas,
-        pods: pods.items,
+        pods,
         children,
         keys: None,
         keys_unlabeled: false,
@@ -220,7 +241,7 @@ pub async fn observe(
             .backlogs
             .ledger_state(workflow.uid().as_deref()),
         scaling: controller_state.scaling.get(workflow.uid().as_deref()),
-        workflow: Arc::new(workflow),
+        workflow,
     };
     for secret in own_secrets {
         observed.record_secret(&secret);
@@ -235,12 +256,10 @@ pub async fn observe(
         observed.keys_unlabeled =
             found.is_some_and(|s| !has_owner_labels(s.labels(), labels::WORKFLOW, name));
     }
-    let workflow = &observed.workflow;
-    let needs_fresh_ledger = workflow.metadata.deletion_timestamp.is_some()
-        || workflow
-            .annotations()
-            .contains_key(labels::ACCEPT_LOST_KEYS);
-    if needs_fresh_ledger && observed.frontend_pod_count() == 0 && !observed.namespace_terminating {
+    if needs_fresh_ledger(&observed.workflow)
+        && observed.frontend_pod_count() == 0
+        && !observed.namespace_terminating
+    {
         // Deletion and key replacement must account for every submitted request, so the ledger has
         // to be read after the last gateway or desk pod has terminated.
         let workflow = observed.workflow.clone();
@@ -250,7 +269,7 @@ pub async fn observe(
             .backlogs
             .strict_ledger_state(workflow.uid().as_deref());
     }
-    Ok(Some(observed))
+    Ok(observed)
 }
 
 /// Returns the key names of a user's Secret, skipping the values during deserialization. Returns

@@ -13,6 +13,7 @@ use kube::{Api, Resource, ResourceExt};
 use serde_json::json;
 
 use super::assess::StatusDraft;
+use super::backlog::BacklogCache;
 use super::controller_state::WorkflowControllerState;
 use crate::common::context::{call_api, format_error};
 use crate::common::events::readiness_event;
@@ -92,6 +93,25 @@ pub fn warning_events(old: &[Condition], new: &[Condition]) -> Vec<Event> {
         .collect()
 }
 
+/// Returns the status to write, if a write is needed.
+pub fn pending_status(
+    backlogs: &BacklogCache,
+    workflow: &RightsWorkflow,
+    draft: &StatusDraft,
+    now: Timestamp,
+) -> Option<RightsWorkflowStatus> {
+    let new = build_status(workflow, draft, now);
+    let old = workflow.status.clone().unwrap_or_default();
+    let uid = workflow.uid().unwrap_or_default();
+    if needs_write(&old, &new, backlogs.is_report_due(&uid)) {
+        return Some(new);
+    }
+    if old.backlog == new.backlog {
+        backlogs.mark_reported(&uid, new.backlog.as_ref());
+    }
+    None
+}
+
 /// Writes the status if needed, and records events for the changes.
 pub async fn report(
     controller_state: &WorkflowControllerState,
@@ -100,15 +120,11 @@ pub async fn report(
     now: Timestamp,
 ) -> anyhow::Result<()> {
     let (ctx, backlogs) = (&controller_state.ctx, &controller_state.backlogs);
-    let new = build_status(workflow, draft, now);
+    let Some(new) = pending_status(backlogs, workflow, draft, now) else {
+        return Ok(());
+    };
     let old = workflow.status.clone().unwrap_or_default();
     let uid = workflow.uid().unwrap_or_default();
-    if !needs_write(&old, &new, backlogs.is_report_due(&uid)) {
-        if old.backlog == new.backlog {
-            backlogs.mark_reported(&uid, new.backlog.as_ref());
-        }
-        return Ok(());
-    }
     let namespace = workflow.namespace().unwrap_or_default();
     let api: Api<RightsWorkflow> = Api::namespaced(ctx.client.clone(), &namespace);
     let patch = json!({

@@ -25,7 +25,6 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use futures::channel::mpsc;
 use k8s_openapi::api::apps::v1::Deployment;
 use kube::ResourceExt;
 use kube::runtime::reflector::{ObjectRef, Store};
@@ -35,11 +34,11 @@ use self::ledger_client::LedgerClient;
 use self::pools::ObservedPool;
 use self::scale::ScaleOutcome;
 use self::state::{PoolScalingState, WorkflowScalingState};
-use super::backlog::WorkflowRef;
+use crate::common::work_queue::{Priority, WorkQueue, object_key};
 use crate::topology::ReferenceCaches;
 use crate::workflow::controller_state::WorkflowControllerState;
 use domicile_api::rights_workflow::Scaling;
-use domicile_api::{RightsWorkflow, labels};
+use domicile_api::{RightsWorkflow, labels, names};
 use domicile_ledger::demand::STATEMENT_TIMED_OUT;
 use domicile_rules::scaling::{
     Autoscaler, BacklogError, BacklogSample, DesiredWorkers, ScalingDecision, ScalingDriver,
@@ -49,6 +48,8 @@ use domicile_shared::backoff::Backoff;
 
 /// How often the supervisor checks for created and deleted workflows.
 const TICK_INTERVAL: Duration = Duration::from_secs(1);
+/// The time between the starts of two loops, so that not all of them connect and poll at once.
+const START_SPACING: Duration = Duration::from_millis(10);
 /// How often a ledger is read if it sends no notification.
 const POLL_INTERVAL: Duration = Duration::from_secs(3);
 /// The minimum cooldown after a read. A burst sends thousands of notifications.
@@ -69,12 +70,12 @@ const LEDGER_CONNECTIONS: u32 = 7;
 const CONNECTIONS_PER_TARGET: u32 = 3;
 
 /// Runs a scaling loop for each workflow until the process exits. Status updates are requested
-/// through `reconcile_tx`.
+/// through `queue`.
 pub async fn run(
     controller_state: Arc<WorkflowControllerState>,
     references: Arc<ReferenceCaches>,
     deployments: Store<Deployment>,
-    reconcile_tx: mpsc::UnboundedSender<WorkflowRef>,
+    queue: &WorkQueue,
 ) {
     let mut running: HashMap<String, AbortHandle> = HashMap::new();
     // Until the cache is synced, every workflow would appear to have no workers. This fails only at
@@ -97,13 +98,14 @@ pub async fn run(
             }
             exists && !task.is_finished()
         });
+        let mut delay = Duration::ZERO;
         for (uid, reference) in existing {
             running.entry(uid.clone()).or_insert_with(|| {
                 let scaler = WorkflowScaler {
                     controller_state: controller_state.clone(),
                     references: references.clone(),
                     deployments: deployments.clone(),
-                    reconcile_tx: reconcile_tx.clone(),
+                    queue: queue.clone(),
                     reference,
                     uid,
                     started_at: Instant::now(),
@@ -114,7 +116,8 @@ pub async fn run(
                     last_recommended: HashMap::new(),
                     consecutive_failures: 0,
                 };
-                tokio::spawn(scaler.run()).abort_handle()
+                delay += START_SPACING;
+                tokio::spawn(scaler.run(delay)).abort_handle()
             });
         }
         tokio::time::sleep(TICK_INTERVAL).await;
@@ -126,7 +129,7 @@ struct WorkflowScaler {
     controller_state: Arc<WorkflowControllerState>,
     references: Arc<ReferenceCaches>,
     deployments: Store<Deployment>,
-    reconcile_tx: mpsc::UnboundedSender<WorkflowRef>,
+    queue: WorkQueue,
     reference: ObjectRef<RightsWorkflow>,
     uid: String,
     started_at: Instant,
@@ -142,7 +145,8 @@ struct WorkflowScaler {
 }
 
 impl WorkflowScaler {
-    async fn run(mut self) {
+    async fn run(mut self, delay: Duration) {
+        tokio::time::sleep(delay).await;
         loop {
             let Some(workflow) = self.workflow() else {
                 return;
@@ -151,9 +155,9 @@ impl WorkflowScaler {
             if is_paused(&workflow) {
                 self.controller_state.scaling.remove(&self.uid);
             } else {
-                let sample = self.read(&workflow).await;
+                let sample = Box::pin(self.read(&workflow)).await;
                 cooldown = self.next_cooldown(self.ledger.last_latency(), sample.as_ref().err());
-                self.scale_pools(&workflow, sample).await;
+                Box::pin(self.scale_pools(&workflow, sample)).await;
             }
             tokio::time::sleep(cooldown).await;
             // Poll sooner after a failure, because no notifications arrive without a connection.
@@ -189,6 +193,22 @@ impl WorkflowScaler {
         (cached.uid().as_deref() == Some(&self.uid)).then_some(cached)
     }
 
+    fn deployments_of(&self, workflow: &RightsWorkflow) -> Vec<Arc<Deployment>> {
+        let (namespace, name) = object_key(workflow);
+        let deployments = workflow
+            .spec
+            .workers
+            .pools
+            .iter()
+            .map(|pool| names::rights::worker(&name, &pool.region));
+        deployments
+            .filter_map(|name| {
+                self.deployments
+                    .get(&ObjectRef::new(&name).within(&namespace))
+            })
+            .collect()
+    }
+
     async fn read(&mut self, workflow: &RightsWorkflow) -> Result<BacklogSample, BacklogError> {
         let store = self.references.ledger_store(workflow);
         let store = store.ok_or(BacklogError::Unavailable("the store does not exist"))?;
@@ -205,7 +225,7 @@ impl WorkflowScaler {
     ) {
         let busy = sample.as_ref().map(|r| r.busy_workers.clone());
         let busy = busy.unwrap_or_default();
-        let observed = pools::observe_pools(workflow, &self.deployments.state(), &busy);
+        let observed = pools::observe_pools(workflow, &self.deployments_of(workflow), &busy);
         self.record_startup_times(&observed);
         let recommend_only = workflow.spec.workers.scaling == Scaling::Recommend;
         let backlog = self.controller_state.backlogs.ledger_state(Some(&self.uid));
@@ -268,9 +288,7 @@ impl WorkflowScaler {
             .scaling
             .update(&self.uid, workflow, state)
         {
-            let reference = ObjectRef::new(&workflow.name_any())
-                .within(&workflow.namespace().unwrap_or_default());
-            let _ = self.reconcile_tx.unbounded_send(reference);
+            self.queue.add(object_key(workflow), Priority::Converging);
         }
     }
 
@@ -348,7 +366,7 @@ fn connections_per_worker(workflow: &RightsWorkflow) -> u32 {
                 .unwrap_or(u32::MAX / CONNECTIONS_PER_TARGET / 2)
 }
 
-fn is_paused(workflow: &RightsWorkflow) -> bool {
+pub(super) fn is_paused(workflow: &RightsWorkflow) -> bool {
     let paused = workflow.annotations().get(labels::PAUSE_RECONCILIATION);
     paused.is_some_and(|v| v == "true")
 }

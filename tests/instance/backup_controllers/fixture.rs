@@ -216,6 +216,7 @@ impl OperatorFixture {
             nodes: reflector_store(Vec::new()),
             settings: Settings::default(),
             metrics: Metrics::default(),
+            caches: Default::default(),
             reconcile_permits: tokio::sync::Semaphore::new(1),
             identity: "t".into(),
             namespace: "system".into(),

@@ -32,7 +32,8 @@ fn store_is_permitted_on_unlabeled_node_with_immediate_binding() {
     observed.topology.nodes = vec![NodeFacts {
         labels: [("kubernetes.io/os".to_owned(), "linux".to_owned())].into(),
         ..NodeFacts::default()
-    }];
+    }]
+    .into();
     observed.storage_classes.for_new_pvcs = ObservedStorageClass::Found(StorageClassFacts {
         immediate: true,
         ..StorageClassFacts::default()

@@ -105,7 +105,12 @@ const USED_PERMISSIONS: [(&str, &str, &str, &str); 41] = [
         "list watch patch",
         "topology::start_watches, topology::execute_write (verified region label)",
     ),
-    ("karpenter.sh", "nodeclaims", "get", "store/node_drains"),
+    (
+        "karpenter.sh",
+        "nodeclaims",
+        "get list watch",
+        "store/node_drains",
+    ),
     (
         "",
         "namespaces",
@@ -115,7 +120,7 @@ const USED_PERMISSIONS: [(&str, &str, &str, &str); 41] = [
     (
         "storage.k8s.io",
         "storageclasses",
-        "get list",
+        "get list watch",
         "store/observe",
     ),
     (
@@ -145,7 +150,7 @@ const USED_PERMISSIONS: [(&str, &str, &str, &str); 41] = [
     (
         "",
         "persistentvolumes",
-        "get patch",
+        "get list watch patch",
         "store/observe, store/attest; patch: backup/store/restore_test_volume",
     ),
     (
@@ -187,13 +192,13 @@ const USED_PERMISSIONS: [(&str, &str, &str, &str); 41] = [
     (
         "rbac.authorization.k8s.io",
         "roles",
-        "get list create patch",
+        "get list watch create patch",
         "store/observe, store/apply",
     ),
     (
         "rbac.authorization.k8s.io",
         "rolebindings",
-        "get list create patch",
+        "get list watch create patch",
         "store/observe, store/apply",
     ),
     (

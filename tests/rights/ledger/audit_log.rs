@@ -120,6 +120,7 @@ impl AuditLogSigner {
                 nodes: reflector::store().0,
                 settings: Settings::default(),
                 metrics: Metrics::default(),
+                caches: Default::default(),
                 reconcile_permits: tokio::sync::Semaphore::new(1),
                 identity: "one".into(),
                 namespace: "system".into(),

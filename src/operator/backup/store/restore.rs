@@ -41,6 +41,10 @@ const LOCATION_KEY: &str = "location";
 /// immediate failure.
 const RETRY_STABLE_AFTER: SignedDuration = SignedDuration::from_secs(60);
 
+/// How long after a restore the operator retries the removal of the eviction protection. Later,
+/// such annotations are assumed to be the user's.
+const FOLLOW_UP_PERIOD: SignedDuration = SignedDuration::from_mins(15);
+
 /// The state of the restore container.
 #[derive(Clone, Debug, PartialEq)]
 pub enum RestoreProgress {
@@ -244,8 +248,15 @@ pub async fn prepare(
     Ok(Ok(()))
 }
 
-/// Removes the eviction protection from restored pods. If that fails, a pod only stays protected
-/// for longer.
+/// Returns whether the pods of a running store may still hold an unrecorded result or the eviction
+/// protection of its restore.
+#[must_use]
+pub fn needs_follow_up(recorded: Option<&RestoreRecord>, now: Timestamp) -> bool {
+    recorded.is_none_or(|record| now.duration_since(record.finished_at.0) < FOLLOW_UP_PERIOD)
+}
+
+/// Removes the eviction protection from restored pods. A failure must not delay the record of the
+/// restore, so it is left to a later reconcile.
 pub async fn allow_eviction(owned: &OwnedObjects<'_>, pods: &[Pod]) {
     let api: Api<Pod> = Api::namespaced(owned.ctx.client.clone(), owned.namespace());
     let removals = NO_EVICTION_ANNOTATIONS.map(|(name, _)| (name, serde_json::Value::Null));

@@ -214,6 +214,7 @@ pub(super) fn new_operator(server: &FakeApiServer) -> StoreControllerState {
         regions: reflector::store().0,
         policies: reflector::store().0,
         nodes: reflector::store().0,
+        caches: Default::default(),
         settings: settings(),
         metrics: Metrics::default(),
         reconcile_permits: tokio::sync::Semaphore::new(1),

@@ -136,7 +136,7 @@ impl CorpusFixture {
     fn sync_observed(&mut self) {
         let nodes: Vec<Node> = self.list("Node");
         let observed = &mut self.world.observed;
-        observed.topology.nodes = nodes.iter().map(node_facts).collect();
+        *observed.topology.nodes = nodes.iter().map(node_facts).collect();
         observed.topology.nodes.sort();
         self.world.observed.topology.regions =
             self.list("Region").into_iter().map(Arc::new).collect();
@@ -169,7 +169,7 @@ impl CorpusFixture {
     fn sync_region_labels(&mut self) {
         let topology = topology_plan::ClusterSnapshot {
             regions: self.world.observed.topology.regions.clone(),
-            nodes: self.world.observed.topology.nodes.clone(),
+            nodes: self.world.observed.topology.nodes.to_vec(),
             ..topology_plan::ClusterSnapshot::default()
         };
         for write in topology_plan::plan(&topology, self.world.now) {

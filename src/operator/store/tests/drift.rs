@@ -66,7 +66,7 @@ fn set_topology_label(world: &mut World, name: &str, region_name: &str) {
 
 /// Updates the nodes' verified region labels, as the topology controller does.
 pub(super) fn sync_region_labels(world: &mut World) {
-    for node in &mut world.observed.topology.nodes {
+    for node in world.observed.topology.nodes.iter_mut() {
         let location = locate_node(
             node,
             world.observed.topology.regions.iter().map(AsRef::as_ref),
@@ -643,7 +643,7 @@ proptest! {
                 }
             }
         }
-        for node in &mut world.observed.topology.nodes {
+        for node in world.observed.topology.nodes.iter_mut() {
             node.usable = true;
         }
         advance_time(&mut world, QUORUM_EXIT_TIMEOUT);

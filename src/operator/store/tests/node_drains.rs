@@ -13,6 +13,7 @@ use super::attest::{FakeApiServer, new_operator};
 use super::temporary_standby::{evict, node_of, pvc_names, two_instance_world};
 use super::world::{World, node, set_size};
 use crate::common::context::node_facts;
+use crate::common::reader::Reader;
 use domicile_api::conditions::{DURABLE, READY};
 
 const NODE_CLAIM_PATH: &str = "/apis/karpenter.sh/v1/nodeclaims/claim-w2";
@@ -50,9 +51,14 @@ async fn reconcile(world: &mut World, server: &FakeApiServer, nodes: &[Value]) {
     let parse = |node: &Value| Arc::new(serde_json::from_value::<Node>(node.clone()).unwrap());
     let nodes: Vec<Arc<Node>> = nodes.iter().map(parse).collect();
     let (operator, state) = (new_operator(server), &mut world.observed);
-    state.topology.nodes = nodes.iter().map(|node| node_facts(node)).collect();
-    state.topology.draining_nodes =
-        find_draining_nodes(&operator.ctx, &state.store, &state.workload, &nodes).await;
+    *state.topology.nodes = nodes.iter().map(|node| node_facts(node)).collect();
+    state.topology.draining_nodes = find_draining_nodes(
+        Reader::live(&operator.ctx),
+        &state.store,
+        &state.workload,
+        &nodes,
+    )
+    .await;
     world.settle();
 }
 

@@ -159,7 +159,7 @@ fn store_becomes_ready_on_one_node_without_topology_labels_and_with_immediate_bi
     only_node.labels = [("kubernetes.io/os".to_owned(), "linux".to_owned())].into();
     let mut only_region = (*region("us-west")).clone();
     only_region.spec.nodes.labels.clone_from(&only_node.labels);
-    world.observed.topology.nodes = vec![only_node];
+    *world.observed.topology.nodes = vec![only_node];
     world.observed.topology.regions = vec![Arc::new(only_region)];
     world.observed.residency.policy = Some(policy(&["us-west"], &["us-west"]));
     world.observed.storage_classes.for_new_pvcs = storage_class(true);

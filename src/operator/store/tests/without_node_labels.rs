@@ -16,7 +16,7 @@ use domicile_rules::residency::violations::matching_nodes;
 fn stop_labeling_nodes(world: &mut World) {
     world.settings.without_node_labels = true;
     world.observed.residency.without_node_labels = true;
-    for node in &mut world.observed.topology.nodes {
+    for node in world.observed.topology.nodes.iter_mut() {
         node.labels.remove(labels::NODE_REGION);
     }
 }

@@ -122,7 +122,7 @@ impl World {
         let mut state = ObservedState::new(store(placement));
         state.residency.policy = Some(policy(&["us-west"], &["us-west", "us-east"]));
         state.topology.regions = ["eu-central", "us-east", "us-west"].map(region).into();
-        state.topology.nodes = nodes;
+        *state.topology.nodes = nodes;
         state.secrets.roles.passwords_synced = true;
         Self {
             observed: state,

@@ -168,7 +168,8 @@ impl FakeCluster {
                     node("c1", "eu-central"),
                     node("e1", "us-east"),
                     node("w1", "us-west"),
-                ],
+                ]
+                .into(),
                 stores: stores.map(|s| (s.name_any(), Arc::new(s))).into(),
                 store_cas: [("main".to_owned(), store_ca())].into(),
                 pods: vec![],

@@ -77,7 +77,7 @@ fn policy_change_fences_only_violating_pods_after_grace_period() {
 fn fences_pods_on_node_that_changes_region() {
     let mut cluster = settled_cluster();
     cluster.observed.nodes.push(node("w2", "us-west"));
-    for node in &mut cluster.observed.nodes {
+    for node in cluster.observed.nodes.iter_mut() {
         if node.name == "w1" {
             *node = fake_cluster::node("w1", "eu-central");
         }

@@ -87,7 +87,7 @@ fn require_provider_id(world: &mut World) {
         new.spec.nodes.provider_id_prefix = Some(format!("cloud://{}/", region.name_any()));
         *region = Arc::new(new);
     }
-    for node in &mut world.observed.topology.nodes {
+    for node in world.observed.topology.nodes.iter_mut() {
         let region = node.labels[labels::NODE_TOPOLOGY_REGION].clone();
         node.provider_id = Some(format!("cloud://{region}/{}", node.name));
     }
@@ -95,7 +95,7 @@ fn require_provider_id(world: &mut World) {
 
 /// Updates the nodes' verified region labels, as the topology controller does.
 fn sync_region_labels(world: &mut World) {
-    for node in &mut world.observed.topology.nodes {
+    for node in world.observed.topology.nodes.iter_mut() {
         let location = locate_node(
             node,
             world.observed.topology.regions.iter().map(AsRef::as_ref),
