@@ -110,16 +110,21 @@ rbac:
   # `domicile-desk-lead`, `domicile-auditor`, `domicile-status` and `domicile-policies-view`.
   userRoles: true
 
+flowControl:
+  # Create FlowSchemas and a priority level for the operator's requests (API Priority and Fairness).
+  create: true
+  # The priority level's share of the API server's concurrency. The built-in levels have 245 shares in total.
+  shares: 30
+
 resources:
   requests:
     # CPU request of the operator container.
-    cpu: 50m
-    # Memory request of the operator container. Memory use grows with the number of nodes and stores, because the operator caches all of
-    # them.
-    memory: 64Mi
+    cpu: 100m
+    # Memory request of the operator container. Memory use grows with the number of stores, workflows and nodes.
+    memory: 160Mi
   limits:
     # Memory limit of the operator container. There is no CPU limit by default, because throttling would only delay reconciliation.
-    memory: 256Mi
+    memory: 512Mi
 
 podDisruptionBudget:
   # Create a PodDisruptionBudget so that evictions leave at least one operator replica running. With a single replica, the default budget

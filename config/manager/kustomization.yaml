@@ -6,6 +6,7 @@ resources:
 - service.yaml
 - poddisruptionbudget.yaml
 - networkpolicy.yaml
+- flowcontrol.yaml
 # Set your registry here. The replacement below copies the image into the DOMICILE_IMAGE environment variable. An overlay that sets the
 # image itself must repeat that replacement.
 images:

@@ -141,6 +141,10 @@ fn toggles_add_and_remove_their_objects() {
             "podDisruptionBudget.create=false",
             &["PodDisruptionBudget"][..],
         ),
+        (
+            "flowControl.create=false",
+            &["FlowSchema", "PriorityLevelConfiguration"][..],
+        ),
         ("networkPolicy.enabled=false", &["NetworkPolicy"][..]),
     ] {
         for kind in removed_kinds {
