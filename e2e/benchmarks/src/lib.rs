@@ -8,6 +8,7 @@ pub mod drill;
 pub mod failover;
 pub mod idle;
 pub mod multi_cluster;
+pub mod operator;
 pub mod patroni;
 pub mod processes;
 pub mod residency;
