@@ -5,7 +5,7 @@
 //!   [`log`], [`gateway_client`] and `identity_provider` start and query the servers.
 //! - Tests that need their own environment variables: [`environment`].
 //! - Tests of object storage by workload identity: `cloud_storage`.
-//! - Tests on Kubernetes: [`harness`] and [`object_store`].
+//! - Tests on Kubernetes: [`harness`], [`object_store`] and [`instance_simulator`].
 //! - The cases in `tests/corpus/`: [`corpus`] (admission), [`drift`] and [`objects`].
 //! - Benchmark results: [`bench_results`].
 //!
@@ -33,6 +33,7 @@ pub mod gateway_client;
 pub mod harness;
 #[cfg(feature = "identity-provider")]
 pub mod identity_provider;
+pub mod instance_simulator;
 pub mod log;
 pub mod object_store;
 pub mod objects;
