@@ -3,7 +3,7 @@
 //!
 //! - [`process`], [`configuration`]: the PgBouncer process, from any image, and its files
 //! - [`status_poller`], [`routing`]: finding the primary
-//! - [`proxy`], [`login`], [`termination_filter`]: connecting PgBouncer to the primary
+//! - [`proxy`], [`login`], [`socket`], [`termination_filter`]: connecting PgBouncer to the primary
 //! - [`console`]: draining the pools during a switchover
 //! - [`peers`]: discovering the other poolers, for cancel requests
 //! - [`health`]: probes and metrics
@@ -20,6 +20,7 @@ pub mod peers;
 pub mod process;
 pub mod proxy;
 pub mod routing;
+pub mod socket;
 pub mod status_poller;
 pub mod termination_filter;
 

@@ -22,6 +22,7 @@ use crate::login::{
     Authenticator, LoginError, ServerSession, StartupRequest, read_startup_request,
 };
 use crate::routing::Route;
+use crate::socket::{self, SocketWriter};
 use crate::termination_filter::TerminationFilter;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -115,10 +116,16 @@ async fn proxy_connection(
         stream,
         startup_response,
     } = &mut session;
-    if client.write_all(startup_response).await.is_err() {
+    let (mut client_reader, mut client_writer) = match socket::split(client) {
+        Ok(halves) => halves,
+        Err(e) => {
+            warn!(error = %e, "failed to set up a connection from PgBouncer");
+            return;
+        }
+    };
+    if client_writer.write_all(startup_response).await.is_err() {
         return;
     }
-    let (mut client_reader, mut client_writer) = client.split();
     let (mut server_reader, mut server_writer) = split(stream);
     let pending = PendingRequests::default();
     tokio::select! {
@@ -215,7 +222,7 @@ async fn forward_requests(
 /// treat the client that got the response as still waiting, and disconnect it.
 async fn forward_responses(
     from: &mut (impl AsyncRead + Unpin),
-    to: &mut (impl AsyncWrite + Unpin),
+    to: &mut SocketWriter,
     pending: &PendingRequests,
 ) {
     let (mut buffer, mut filter) = (vec![0; BUFFER_BYTES], TerminationFilter::default());
@@ -312,7 +319,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn closes_idle_session_without_delay() {
         let (postgres, mut server_reader) = tokio::io::duplex(64);
-        let (mut client_writer, pending) = (tokio::io::sink(), PendingRequests::default());
+        let (_pgbouncer, client) = UnixStream::pair().unwrap();
+        let (_, mut client_writer) = socket::split(client).unwrap();
+        let pending = PendingRequests::default();
         let mut forwarding = std::pin::pin!(forward_responses(
             &mut server_reader,
             &mut client_writer,
