@@ -38,7 +38,7 @@ const PROBE_LIMITS: ConnectionLimits = ConnectionLimits {
     max_age: Duration::from_secs(60),
 };
 /// How long shutdown waits for in-flight requests.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(25);
 
 /// Runs until `stop` is canceled and in-flight requests have finished. Fails if the configuration,
 /// the certificates or a listen address is unavailable.

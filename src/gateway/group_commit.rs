@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use tokio::sync::{Mutex, mpsc, oneshot};
+use tokio::sync::{Mutex, OwnedSemaphorePermit, mpsc, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::{error, info};
@@ -139,15 +139,18 @@ impl GroupCommit {
         }
     }
 
-    /// Stores the submissions atomically in a transaction of their own.
+    /// Stores the submissions atomically in a transaction of their own. Holds `permit` until the
+    /// transaction ends, even if the caller is gone by then.
     pub async fn submit_batch(
         &self,
         submissions: Vec<EncryptedSubmission>,
         deadline: Instant,
+        permit: Option<OwnedSemaphorePermit>,
     ) -> Result<Vec<SubmitResult>, SubmitError> {
         let (ledger, metrics) = (self.ledger.clone(), self.metrics.clone());
         // Use a separate task, so that a client disconnect does not cancel a running transaction.
         let task = tokio::spawn(async move {
+            let _permit = permit;
             commit_with_retry(&*ledger, &metrics, &submissions, deadline).await
         });
         match timeout_at(deadline, task).await {

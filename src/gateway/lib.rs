@@ -67,7 +67,7 @@ use metrics::Metrics;
 use server::{HttpServer, ServerPhase};
 
 /// How long to wait for in-flight requests at shutdown.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(15);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(25);
 const PROBE_CONNECTION_LIMITS: server::ConnectionLimits = server::ConnectionLimits {
     max_connections: 32,
     max_age: Duration::from_secs(60),

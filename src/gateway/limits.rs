@@ -16,7 +16,7 @@ use axum::http::{HeaderMap, header};
 use governor::clock::{Clock as _, DefaultClock};
 use governor::{DefaultKeyedRateLimiter, Quota};
 use serde_json::Value;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::auth::Caller;
@@ -30,6 +30,9 @@ pub const MAX_BULK_BODY_BYTES: usize = 4 << 20;
 pub const BODY_READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// The number of body bytes that one semaphore permit represents.
 const BYTES_PER_PERMIT: usize = 1 << 10;
+/// Body memory that bulk submissions leave free for other calls, because they hold theirs in the
+/// queue.
+const NON_BULK_RESERVE_BYTES: usize = 1 << 20;
 /// A larger body is parsed on a blocking thread, so that it does not delay other requests.
 const MAX_INLINE_PARSE_BYTES: usize = 32 << 10;
 /// How many items of bulk submissions are encrypted and stored at a time.
@@ -53,7 +56,7 @@ pub struct LimiterConfig {
 pub struct RequestLimiter {
     in_flight: Arc<Semaphore>,
     body_memory: Arc<Semaphore>,
-    bulk_items: Semaphore,
+    bulk_items: Arc<Semaphore>,
     rate_limiter: DefaultKeyedRateLimiter<Arc<str>>,
     clock: DefaultClock,
 }
@@ -80,9 +83,12 @@ impl RequestLimiter {
             in_flight: Arc::new(Semaphore::new(config.max_in_flight)),
             // The largest body must fit.
             body_memory: Arc::new(Semaphore::new(
-                config.max_total_body_bytes.max(MAX_BULK_BODY_BYTES) / BYTES_PER_PERMIT,
+                config
+                    .max_total_body_bytes
+                    .max(MAX_BULK_BODY_BYTES + NON_BULK_RESERVE_BYTES)
+                    / BYTES_PER_PERMIT,
             )),
-            bulk_items: Semaphore::new(MAX_BULK_ITEMS_IN_PROGRESS as usize),
+            bulk_items: Arc::new(Semaphore::new(MAX_BULK_ITEMS_IN_PROGRESS as usize)),
             rate_limiter: DefaultKeyedRateLimiter::keyed(quota),
             clock: DefaultClock::default(),
         }
@@ -102,12 +108,16 @@ impl RequestLimiter {
         &self,
         items: usize,
         deadline: Instant,
-    ) -> Result<SemaphorePermit<'_>, Problem> {
+    ) -> Result<OwnedSemaphorePermit, Problem> {
         let permits = u32::try_from(items).unwrap_or(u32::MAX).clamp(
             MAX_BULK_ITEMS_IN_PROGRESS / MAX_BULKS_IN_PROGRESS,
             MAX_BULK_ITEMS_IN_PROGRESS,
         );
-        let permit = timeout_at(deadline, self.bulk_items.acquire_many(permits)).await;
+        let permit = timeout_at(
+            deadline,
+            self.bulk_items.clone().acquire_many_owned(permits),
+        )
+        .await;
         permit.ok().and_then(Result::ok).ok_or_else(overloaded)
     }
 
@@ -166,6 +176,10 @@ impl RequestLimiter {
             None => max_bytes,
         };
         let permits = u32::try_from(reserved_bytes.div_ceil(BYTES_PER_PERMIT)).unwrap_or(u32::MAX);
+        let free_bytes = self.body_memory.available_permits() * BYTES_PER_PERMIT;
+        if max_bytes > MAX_BODY_BYTES && free_bytes < reserved_bytes + NON_BULK_RESERVE_BYTES {
+            return Err(overloaded());
+        }
         let permit = self
             .body_memory
             .clone()
@@ -314,21 +328,20 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn memory_limit_is_shared_by_all_bodies() {
+    async fn bulk_bodies_share_memory_limit_and_leave_a_reserve() {
         let limiter = test_limiter();
         let (_, permit) = limiter
             .read_json(post("{}".into(), None), MAX_BULK_BODY_BYTES)
             .await
             .unwrap();
+        let read = |max_bytes| read_error_kind(&limiter, post("{}".into(), Some(2)), max_bytes);
         assert_eq!(
-            read_error_kind(&limiter, post("{}".into(), Some(2)), MAX_BODY_BYTES).await,
+            read(MAX_BULK_BODY_BYTES).await,
             Some(ProblemKind::Overloaded)
         );
+        assert_eq!(read(MAX_BODY_BYTES).await, None);
         drop(permit);
-        assert_eq!(
-            read_error_kind(&limiter, post("{}".into(), Some(2)), MAX_BODY_BYTES).await,
-            None
-        );
+        assert_eq!(read(MAX_BULK_BODY_BYTES).await, None);
     }
 
     #[test]

@@ -282,7 +282,8 @@ impl PrimaryConnector {
 
     /// Tries all hosts concurrently and retries each one independently, so that an unresponsive
     /// host does not delay the retries on the others. Caches the primary that it finds. With a
-    /// `predecessor`, accepts only its successor on another host.
+    /// `predecessor`, accepts only its successor on another host, and leaves the timeout to the
+    /// caller.
     async fn search_primary(
         &self,
         tls: &MakeRustlsConnect,
@@ -308,7 +309,10 @@ impl PrimaryConnector {
                 Ok((Some(primary), connected))
                     if predecessor.is_none_or(|old| primary.succeeds(old)) =>
                 {
-                    self.primary.send_replace(Some(primary));
+                    // A concurrent search may already have found this primary's successor.
+                    self.primary.send_modify(|latest| {
+                        *latest = latest.filter(|l| l.succeeds(primary)).or(Some(primary));
+                    });
                     return Ok((primary, connected));
                 }
                 Ok((_, open)) => {
@@ -327,7 +331,7 @@ impl PrimaryConnector {
                 }
             }
             let is_conclusive = !matches!(error, LedgerError::Unavailable(_)) && pending.is_empty();
-            if is_conclusive || Instant::now() >= deadline {
+            if is_conclusive || (predecessor.is_none() && Instant::now() >= deadline) {
                 break;
             }
         }

@@ -11,6 +11,8 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use serde_json::Value;
 use std::num::NonZeroU32;
+use std::time::Duration;
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
 use super::{SUBMISSION_TIMEOUT, SharedGateway, ledger_problem, single_header, with_ledger};
@@ -30,6 +32,9 @@ use domicile_ledger::{EncryptedSubmission, SubmitResult, retry_while_unavailable
 
 /// Maximum number of requests in a bulk submission.
 pub const MAX_BULK_REQUESTS: usize = 1000;
+/// A queued bulk submission with less time left is rejected, because a timeout during its commit
+/// would leave the outcome unknown.
+const MIN_BULK_COMMIT_TIME: Duration = Duration::from_secs(5);
 
 /// A validated and encrypted submission that is not stored yet, with its metric labels.
 struct PendingSubmission {
@@ -75,6 +80,7 @@ async fn submit_all(
     caller: &Caller,
     requests: &[&PendingSubmission],
     deadline: Instant,
+    bulk_permit: Option<OwnedSemaphorePermit>,
 ) -> Result<Vec<SubmitResult>, Problem> {
     let encrypted: Vec<EncryptedSubmission> = requests
         .iter()
@@ -83,7 +89,7 @@ async fn submit_all(
     if caller.staff.is_none() {
         return Ok(gateway
             .group_commit
-            .submit_batch(encrypted, deadline)
+            .submit_batch(encrypted, deadline, bulk_permit)
             .await?);
     }
     let self_approvable = requests.iter().filter(|r| r.self_approvable);
@@ -161,7 +167,7 @@ pub async fn submit_request(
     let deadline = Instant::now() + SUBMISSION_TIMEOUT;
     // A group commit mixes callers, so it cannot name the submitter in the audit log.
     let result = if caller.staff.is_some() {
-        let result = submit_all(&gateway, &caller, &[&pending], deadline).await;
+        let result = submit_all(&gateway, &caller, &[&pending], deadline, None).await;
         result.and_then(|mut result| result.pop().ok_or_else(super::ledger_rejected))
     } else {
         let result = gateway
@@ -252,7 +258,10 @@ pub async fn submit_bulk(
         gateway.limiter.check_rate(&caller, extra_requests)?;
     }
     let deadline = Instant::now() + SUBMISSION_TIMEOUT;
-    let _bulk_permit = gateway.limiter.acquire_bulk(items.len(), deadline).await?;
+    let bulk_permit = gateway
+        .limiter
+        .acquire_bulk(items.len(), deadline - MIN_BULK_COMMIT_TIME)
+        .await?;
     let (workflow, keyring) = (gateway.settings.workflow(), gateway.settings.keyring());
     let submitter = caller.clone();
     let prepare_all = move || -> Vec<Result<PendingSubmission, Problem>> {
@@ -280,7 +289,7 @@ pub async fn submit_bulk(
     let results = if valid.is_empty() {
         Vec::new()
     } else {
-        submit_all(&gateway, &submitter, &valid, deadline)
+        submit_all(&gateway, &submitter, &valid, deadline, Some(bulk_permit))
             .await
             .inspect_err(|_| {
                 for p in &valid {

@@ -221,7 +221,7 @@ async fn returns_unavailable_by_the_deadline() {
             .await,
         Err(SubmitError::Unavailable)
     );
-    let batch = group_commit.submit_batch(vec![submission(2), submission(3)], deadline());
+    let batch = group_commit.submit_batch(vec![submission(2), submission(3)], deadline(), None);
     assert_eq!(batch.await, Err(SubmitError::Unavailable));
     assert!(started_at.elapsed() <= Duration::from_secs(10));
 }
