@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lease_expires_a_third_of_the_configured_timeout_before_any_vote() {
+    fn lease_expires_a_third_of_the_configured_timeout_before_detection() {
         for configured in (1..=300).map(|seconds| seconds * 1_000) {
             let timing = Timing::new(configured);
             assert!(timing.lease_duration + configured / 3 <= timing.detection_timeout);

@@ -8,7 +8,7 @@ use crate::{Durability, Millis, Timing};
 
 const SEED_COUNT: u64 = 12;
 const PAUSES_PER_SEED: usize = 10;
-const PAUSE: Millis = 500;
+const PAUSE_DURATION: Millis = 500;
 /// How long a TCP connection can stay silent after the network has recovered.
 const RETRANSMISSION_DELAY: Millis = 200;
 
@@ -32,13 +32,16 @@ fn count_promotions(seed: u64, timing: Timing) -> usize {
         let paused = rng.range(0, instances as u64) as usize;
         if rng.one_in(2) {
             world.slots[paused].frozen = true;
-            run_for(&mut world, PAUSE);
+            run_for(&mut world, PAUSE_DURATION);
             world.thaw(paused);
         } else {
             for other in (0..instances).chain([WITNESS_SLOT]) {
                 world.blocked.extend([(paused, other), (other, paused)]);
             }
-            run_for(&mut world, PAUSE + rng.range(0, RETRANSMISSION_DELAY));
+            run_for(
+                &mut world,
+                PAUSE_DURATION + rng.range(0, RETRANSMISSION_DELAY),
+            );
             world.blocked.clear();
         }
     }
