@@ -62,6 +62,7 @@ async fn driver_compatibility_matches_documentation() {
         fixture.address(1).to_string(),
     );
     let secret = AppSecret {
+        detection_seconds: Some(3),
         username: "app".into(),
         database: "app".into(),
         hosts: vec![first, second.clone()],

@@ -28,6 +28,9 @@ pub struct AppSecret {
     /// The path at which applications are expected to mount the Secret. The URIs refer to `ca.crt`
     /// in it.
     pub mount_path: String,
+    /// The store's `spec.failover.detectionSeconds`, which shortens the clients' timeouts. `None`
+    /// selects the longest timeouts.
+    pub detection_seconds: Option<i32>,
 }
 
 pub const PASSWORD_KEY: &str = "password";
@@ -172,23 +175,22 @@ pub(super) fn percent_encode(text: &str) -> String {
     utf8_percent_encode(text, URI_ENCODE_SET).to_string()
 }
 
-/// Timeouts for libpq.
-///
-/// `connect_timeout` (seconds per host; 2 is libpq's minimum) bounds the delay that an unresponsive
-/// host causes before the next is tried. `tcp_user_timeout` (milliseconds) closes a connection
-/// whose peer stops acknowledging. `load_balance_hosts` is omitted because libpq before 16 rejects
-/// it.
-const URI_OPTIONS: &str = "connect_timeout=2&tcp_user_timeout=3000";
+/// The time limit per host in libpq, in seconds. It includes the login, which can take a second on
+/// a busy or distant server, and libpq before 17 accepts no lower value. `load_balance_hosts` is
+/// omitted because libpq before 16 rejects it.
+const URI_OPTIONS: &str = "connect_timeout=2";
+/// Linux never abandons a TCP handshake sooner than this.
+const MIN_TCP_TIMEOUT_MS: i32 = 1000;
+const MAX_TCP_TIMEOUT_MS: i32 = 3000;
 /// Selects the primary in libpq, which uses the last occurrence of the option and supports
 /// `primary` only since version 14.
 const TARGET_READ_WRITE: &str = "target_session_attrs=read-write";
 /// Selects the primary in postgres.js, which uses the first occurrence of the option. Its version 3
 /// accepts a standby as `read-write`.
 const TARGET_PRIMARY: &str = "target_session_attrs=primary";
-/// Primary selection and timeouts for pgJDBC. The driver caches each host's role for
+/// Primary selection and keepalives for pgJDBC. The driver caches each host's role for
 /// `hostRecheckSeconds` (10 by default) and does not try other hosts as primary during that time.
-const JDBC_OPTIONS: &str =
-    "targetServerType=primary&connectTimeout=2&tcpKeepAlive=true&hostRecheckSeconds=1";
+const JDBC_OPTIONS: &str = "targetServerType=primary&tcpKeepAlive=true&hostRecheckSeconds=1";
 
 impl AppSecret {
     /// Returns the desired content for the instances in `placed`. `may_be_primary` returns whether
@@ -213,7 +215,21 @@ impl AppSecret {
                 .collect(),
             service: format!("{}.{namespace}.svc", names::rw(&name)),
             mount_path: format!("/etc/domicile/{name}"),
+            detection_seconds: Some(store.spec.failover.detection_seconds),
         }
+    }
+
+    /// Returns how long a client waits for a host that acknowledges no packets, in milliseconds.
+    ///
+    /// If the primary's node is lost, a client waits twice: on its open connection, and when it
+    /// tries that host again. With half of the detection timeout each, both waits overlap with the
+    /// failover. A client with a single host gains nothing by giving up early.
+    fn tcp_timeout_ms(&self) -> i32 {
+        let Some(seconds) = self.detection_seconds.filter(|_| self.hosts.len() > 1) else {
+            return MAX_TCP_TIMEOUT_MS;
+        };
+        let half_detection = seconds.saturating_mul(500);
+        half_detection.clamp(MIN_TCP_TIMEOUT_MS, MAX_TCP_TIMEOUT_MS)
     }
 
     /// Hashes the content without the password, together with the fingerprint of the CA bundle.
@@ -241,6 +257,9 @@ impl AppSecret {
         } else {
             TARGET_READ_WRITE.to_owned()
         };
+        let tcp_timeout_ms = self.tcp_timeout_ms();
+        // pgJDBC takes whole seconds. Unlike libpq's timeout, this one excludes the login.
+        let jdbc_timeout = (tcp_timeout_ms / 1000).min(2);
         let pairs = [
             ("username", user.clone()),
             (PASSWORD_KEY, password.to_owned()),
@@ -250,7 +269,7 @@ impl AppSecret {
             (
                 "uri",
                 format!(
-                    "postgresql://{user}:{encoded_password}@{hosts}/{database}?{target}&{URI_OPTIONS}&{tls_options}"
+                    "postgresql://{user}:{encoded_password}@{hosts}/{database}?{target}&{URI_OPTIONS}&tcp_user_timeout={tcp_timeout_ms}&{tls_options}"
                 ),
             ),
             (
@@ -262,7 +281,7 @@ impl AppSecret {
             (
                 "jdbc-uri",
                 format!(
-                    "jdbc:postgresql://{hosts}/{database}?user={user}&password={encoded_password}&{JDBC_OPTIONS}&{tls_options}"
+                    "jdbc:postgresql://{hosts}/{database}?user={user}&password={encoded_password}&{JDBC_OPTIONS}&connectTimeout={jdbc_timeout}&{tls_options}"
                 ),
             ),
             ("hosts", hosts),
@@ -286,6 +305,7 @@ mod tests {
             hosts: hosts.iter().map(|h| (*h).to_owned()).collect(),
             service: "s-rw.ns.svc".into(),
             mount_path: "/etc/domicile/s".into(),
+            detection_seconds: Some(3),
         }
     }
 
@@ -316,7 +336,7 @@ mod tests {
             data["uri"],
             format!(
                 "postgresql://app:S3cure%2Fp%40ss%231@s-1.ns.svc:5432,s-2.ns.svc:5432/app?target_session_attrs=primary\
-                 &target_session_attrs=read-write&connect_timeout=2&tcp_user_timeout=3000&{tls}"
+                 &target_session_attrs=read-write&connect_timeout=2&tcp_user_timeout=1500&{tls}"
             )
         );
         assert_eq!(
@@ -327,7 +347,7 @@ mod tests {
             data["jdbc-uri"],
             format!(
                 "jdbc:postgresql://s-1.ns.svc:5432,s-2.ns.svc:5432/app?user=app&password=S3cure%2Fp%40ss%231\
-                 &targetServerType=primary&connectTimeout=2&tcpKeepAlive=true&hostRecheckSeconds=1&{tls}"
+                 &targetServerType=primary&tcpKeepAlive=true&hostRecheckSeconds=1&connectTimeout=1&{tls}"
             )
         );
         assert_eq!(data["password"], "S3cure/p@ss#1");
@@ -336,6 +356,24 @@ mod tests {
             single_host["uri"].contains("/app?target_session_attrs=read-write&connect_timeout")
         );
         assert_eq!(data.len(), REQUIRED_KEYS.len());
+    }
+
+    #[test]
+    fn client_timeouts_follow_detection_timeout_if_there_is_another_host() {
+        for (hosts, detection_seconds, libpq, jdbc) in [
+            (&["a", "b"][..], Some(1), 1000, 1),
+            (&["a", "b"], Some(300), 3000, 2),
+            (&["a", "b"], None, 3000, 2),
+            (&["a"], Some(1), 3000, 2),
+        ] {
+            let secret = AppSecret {
+                detection_seconds,
+                ..app_secret(hosts)
+            };
+            let data = secret.data("pw", "CA");
+            assert!(data["uri"].contains(&format!("&tcp_user_timeout={libpq}&")));
+            assert!(data["jdbc-uri"].contains(&format!("&connectTimeout={jdbc}&")));
+        }
     }
 
     #[test]

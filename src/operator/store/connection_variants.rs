@@ -77,6 +77,8 @@ impl VariantSecret {
                     cluster.address_of(instance)
                 };
                 app.hosts = app.hosts.iter().filter_map(address).collect();
+                // On a wide area network, a lost packet must not make a client skip the primary.
+                app.detection_seconds = None;
             }
         }
         Some(Self { variant, app })
