@@ -9,6 +9,7 @@
 //!   namespace and collects the events.
 //! - [`history`]: pure computations on the events: write downtime, lost and duplicated rows, and
 //!   commits and reads on a deposed primary.
+//! - [`libpq`]: psql and pgbench as additional clients.
 //! - [`table`]: the table that the clients write to, which is prepared before a run and read after
 //!   it.
 //!
@@ -37,6 +38,7 @@ pub mod demo;
 pub mod event;
 pub mod history;
 pub mod inject;
+pub mod libpq;
 pub mod process;
 pub mod report;
 pub mod run;

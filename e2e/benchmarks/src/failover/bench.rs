@@ -14,7 +14,7 @@ use domicile_testbed::topology::REGIONS;
 use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::cases::{self, FailoverCase, StoreTopology};
+use super::cases::{self, FailoverCase, FaultKind, StoreTopology};
 use super::client::ClientTiming;
 use super::inject;
 use super::report;
@@ -29,6 +29,8 @@ pub const NAMESPACE: &str = "bench-failover";
 const ANY_REGION_POLICY: &str = "e2e-anywhere";
 /// Size of a size-limited volume: enough for 30 seconds of WAL and the checkpoints.
 const VOLUME_SIZE_LIMIT: &str = "512m";
+/// The default of `spec.failover.detectionSeconds`.
+pub const DEFAULT_DETECTION_SECONDS: u32 = 3;
 
 /// Options of `bench failover`.
 #[derive(Clone, Debug)]
@@ -38,6 +40,10 @@ pub struct FailoverBenchOptions {
     pub latencies: Vec<u64>,
     /// Number of runs per case and latency.
     pub runs: usize,
+    /// The stores' `spec.failover.detectionSeconds`.
+    pub detection_seconds: u32,
+    /// The total duration of the runs of the case `needless`, per latency.
+    pub quiet_seconds: u64,
     /// Whether to discard the saved samples of the selected cases.
     pub fresh: bool,
     /// Path of the `bench` binary.
@@ -61,7 +67,11 @@ pub fn results_name(base_name: &str, probe: ClientTiming) -> String {
 /// Executes the runs that have no saved sample yet and publishes the results. Fails if any run
 /// failed or violated an invariant.
 pub async fn run_failover_bench(options: &FailoverBenchOptions) -> Result<()> {
-    let name = results_name(&options.output_name, options.probe);
+    let detection = options.detection_seconds;
+    let mut name = results_name(&options.output_name, options.probe);
+    if detection != DEFAULT_DETECTION_SECONDS {
+        name += &format!("-detection{detection}s");
+    }
     let dir = &Path::new(RESULTS_DIR).join(format!("{name}.d"));
     if options.fresh {
         for (case, latency) in selected_combinations(options) {
@@ -87,7 +97,7 @@ pub async fn run_failover_bench(options: &FailoverBenchOptions) -> Result<()> {
             continue;
         }
         let rows = report::aggregate(case, latency, &saved)?;
-        verdicts.extend(report::check_goals(case, latency, &rows));
+        verdicts.extend(report::check_goals(case, latency, detection, &rows));
         results.extend(rows);
         for sample in &saved {
             let FailoverSample { run, .. } = sample;
@@ -140,14 +150,26 @@ async fn run_missing(
         let name = format!("{case}@{latency}ms");
         let saved = sample::load(dir, &case.to_string(), latency)?;
         let done: BTreeSet<usize> = saved.iter().map(|s| s.run).collect();
-        for number in (1..=options.runs).filter(|n| !done.contains(n)) {
+        let runs = if case.kind == FaultKind::Pauses {
+            usize::try_from(options.quiet_seconds.div_ceil(case.duration().as_secs()))?
+        } else {
+            options.runs
+        };
+        for number in (1..=runs).filter(|n| !done.contains(n)) {
             let fixture = match reusable.take() {
                 Some((topology, fixture)) if topology == case.topology() => fixture,
                 other => {
                     if let Some((_, fixture)) = other {
                         fixture.scope.delete_store(&fixture.store).await?;
                     }
-                    ensure_fixture(harness, &options.binary, options.probe, case.topology()).await?
+                    ensure_fixture_with_detection(
+                        harness,
+                        &options.binary,
+                        options.probe,
+                        case.topology(),
+                        options.detection_seconds,
+                    )
+                    .await?
                 }
             };
             set_region_latency(harness, latency).await?;
@@ -186,6 +208,17 @@ pub async fn ensure_fixture(
     probe: ClientTiming,
     topology: StoreTopology,
 ) -> Result<StoreFixture> {
+    ensure_fixture_with_detection(harness, binary, probe, topology, DEFAULT_DETECTION_SECONDS).await
+}
+
+/// Like [`ensure_fixture`], with the given `spec.failover.detectionSeconds`.
+pub async fn ensure_fixture_with_detection(
+    harness: &Harness,
+    binary: &Path,
+    probe: ClientTiming,
+    topology: StoreTopology,
+    detection_seconds: u32,
+) -> Result<StoreFixture> {
     let scope = harness.ensure_namespace(NAMESPACE).await?;
     if topology == StoreTopology::AnyPrimaryRegion {
         let regions = REGIONS.map(|r| r.name);
@@ -216,7 +249,7 @@ pub async fn ensure_fixture(
     };
     let manifest = scope.store_manifest(topology.store_name(), topology.placement(), |s| {
         s["spec"]["residencyPolicyRef"]["name"] = json!(policy);
-        s["spec"]["failover"] = json!({ "detectionSeconds": 3 });
+        s["spec"]["failover"] = json!({ "detectionSeconds": detection_seconds });
         // Request CPU as a production database would, so that the instances are not starved.
         s["spec"]["resources"]["requests"]["cpu"] = json!("500m");
     });

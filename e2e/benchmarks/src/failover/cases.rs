@@ -45,15 +45,17 @@ pub enum FaultKind {
     StandbysLost,
     /// Like `NodePartition`, with a client in the primary's pod that cancels its blocked commits.
     CanceledCommits,
+    /// Under full load, random instances are repeatedly frozen or partitioned for half a second.
+    Pauses,
 }
 
 use FaultKind::{
     ApiDown, ApiDownOnly, CanceledCommits, DiskFull, Flapping, Graceful, InboundPartition,
-    NodePartition, OperatorDown, OutboundPartition, PgdataWiped, PodFreeze, PodKill,
+    NodePartition, OperatorDown, OutboundPartition, Pauses, PgdataWiped, PodFreeze, PodKill,
     PostmasterKill, RegionPartition, SolePrimaryRegionPartition, StandbysLost,
 };
 
-const NAMES: [(FaultKind, &str); 17] = [
+const NAMES: [(FaultKind, &str); 18] = [
     (PostmasterKill, "postmaster-kill"),
     (PodKill, "pod-kill"),
     (NodePartition, "node-cut"),
@@ -71,6 +73,7 @@ const NAMES: [(FaultKind, &str); 17] = [
     (PgdataWiped, "pgdata-wiped"),
     (StandbysLost, "standbys-lost"),
     (CanceledCommits, "cancelled"),
+    (Pauses, "needless"),
 ];
 
 /// Suffix of a case name that also stops the API server during the fault.
@@ -194,6 +197,7 @@ impl FailoverCase {
         let seconds = match self.kind {
             PostmasterKill | PodKill | Graceful | PgdataWiped if !self.api_down => 0,
             Flapping => 120,
+            Pauses => 60,
             ApiDownOnly => 10,
             _ => 8,
         };
@@ -205,7 +209,7 @@ impl FailoverCase {
     pub fn expected_failover(self, run: usize) -> FailoverExpectation {
         match self.kind {
             SolePrimaryRegionPartition => FailoverExpectation::SamePrimary,
-            ApiDownOnly => FailoverExpectation::Forbidden,
+            ApiDownOnly | Pauses => FailoverExpectation::Forbidden,
             Flapping | StandbysLost => FailoverExpectation::Allowed,
             // Wiping a standby must not affect the primary.
             PgdataWiped if self.variant(run) == "standby" => FailoverExpectation::Forbidden,
@@ -215,12 +219,15 @@ impl FailoverCase {
 
     /// Returns the goal for the p95 write downtime, in seconds.
     #[must_use]
-    pub fn downtime_goal(self) -> Option<f64> {
+    pub fn downtime_goal(self, detection_seconds: u32) -> Option<f64> {
+        let detection = f64::from(detection_seconds);
         Some(match self.kind {
-            PostmasterKill | Graceful => 1.0,
+            Graceful => 0.5,
+            PostmasterKill => 1.0,
             PodKill | OperatorDown | ApiDown => 2.0,
-            NodePartition | PodFreeze => 4.0,
-            InboundPartition | OutboundPartition | RegionPartition => 6.0,
+            NodePartition | PodFreeze if detection_seconds == 1 => 1.8,
+            NodePartition | PodFreeze => detection + 1.0,
+            InboundPartition | OutboundPartition | RegionPartition => detection + 3.0,
             _ => return None,
         })
     }
@@ -251,12 +258,16 @@ pub fn all() -> Vec<FailoverCase> {
     cases
 }
 
-/// Parses case names separated by commas or spaces. An empty list selects all cases.
+/// Parses case names separated by commas or spaces. An empty list selects all cases except
+/// `needless`, which takes an hour.
 pub fn parse_cases(list: &str) -> Result<Vec<FailoverCase>> {
     let selected: Vec<FailoverCase> = split_list(list)
         .map(FailoverCase::parse)
         .collect::<Result<_>>()?;
-    Ok(if selected.is_empty() { all() } else { selected })
+    if selected.is_empty() {
+        return Ok(all().into_iter().filter(|c| c.kind != Pauses).collect());
+    }
+    Ok(selected)
 }
 
 /// Parses a non-empty list of latencies in milliseconds, separated by commas or spaces.
@@ -312,7 +323,9 @@ mod tests {
         assert_eq!((case.kind, case.api_down), (NodePartition, true));
         assert!(FailoverCase::parse("flapping+api-down").is_err());
         assert_eq!(parse_cases("pod-kill, graceful").unwrap().len(), 2);
-        assert_eq!(parse_cases("").unwrap(), all());
+        let defaults = parse_cases("").unwrap();
+        assert_eq!(defaults.len(), all().len() - 1);
+        assert!(!defaults.contains(&FailoverCase::new(Pauses)));
         assert_eq!(parse_latencies("0 40").unwrap(), [0, 40]);
         assert!(parse_latencies("").is_err() && parse_latencies("much").is_err());
     }

@@ -79,7 +79,7 @@ impl ClientTiming {
 }
 
 /// How long the writer waits before it tries the host list again.
-const RECONNECT_BACKOFF: Duration = Duration::from_millis(100);
+pub(super) const RECONNECT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// The connector and the event channel that all clients of a process share.
 #[derive(Clone)]

@@ -21,6 +21,7 @@ pub fn aggregate(
     let mut rows = vec![
         summarize("gap", "s", &|s| Some(s.gap)),
         summarize("writer", "s", &|s| Some(s.writer_gap)),
+        summarize("libpq", "s", &|s| s.libpq_gap),
         summarize("lost", "rows", &|s| Some(to_f64(s.lost + s.duplicates))),
         summarize("dual", "rows", &|s| Some(to_f64(s.split_brain_commits))),
         summarize("stale", "s", &|s| Some(s.stale_read_window)),
@@ -36,6 +37,12 @@ pub fn aggregate(
         }
         FaultKind::Flapping => {
             rows.push(summarize("failovers", "", &|s| Some(to_f64(s.failovers))));
+        }
+        FaultKind::Pauses => {
+            let failovers = to_f64(samples.iter().map(|s| s.failovers).sum());
+            let observed = to_f64(samples.len()) * case.duration().as_secs_f64();
+            rows.push(Some(BenchResult::new(&name("failovers"), "", &[failovers])));
+            rows.push(Some(BenchResult::new(&name("observed"), "s", &[observed])));
         }
         FaultKind::CanceledCommits => {
             rows.push(summarize("cancelled", "rows", &|s| {
@@ -56,7 +63,12 @@ fn to_f64(n: usize) -> f64 {
 
 /// Returns one line per goal of the case that states whether the goal is met.
 #[must_use]
-pub fn check_goals(case: FailoverCase, latency: u64, rows: &[BenchResult]) -> Vec<String> {
+pub fn check_goals(
+    case: FailoverCase,
+    latency: u64,
+    detection_seconds: u32,
+    rows: &[BenchResult],
+) -> Vec<String> {
     let row = |metric: &str| {
         let name = format!("{metric}/{case}@{latency}ms");
         rows.iter().find(|f| f.name == name)
@@ -66,7 +78,7 @@ pub fn check_goals(case: FailoverCase, latency: u64, rows: &[BenchResult]) -> Ve
         format!("{mark} {metric}/{case}@{latency}ms: {statistic} {value:.2} s, goal {goal:.2} s")
     };
     let mut lines = Vec::new();
-    if let (Some(gap), Some(goal)) = (row("gap"), case.downtime_goal()) {
+    if let (Some(gap), Some(goal)) = (row("gap"), case.downtime_goal(detection_seconds)) {
         lines.push(check("gap", gap.p95, goal, "p95"));
     }
     let maxima = [("back", 60.0), ("longest", 0.2), ("again", 3.0)];
@@ -104,6 +116,9 @@ pub fn format_sample(sample: &FailoverSample) -> String {
         sample.commits,
         sample.unknown,
     );
+    if let Some(gap) = sample.libpq_gap {
+        text += &format!(", libpq {gap:.2} s");
+    }
     for violation in &sample.violations {
         text += &format!("\n!!!!  {case}@{latency}ms run {run}: {violation}");
     }
@@ -130,7 +145,7 @@ mod tests {
                 .map(|n| format!("{n}/node-cut+api-down@40ms"))
         );
         assert_eq!((rows[0].max, rows[0].runs, rows[5].runs), (5.0, 2, 1));
-        let lines = check_goals(case, 40, &rows);
+        let lines = check_goals(case, 40, 3, &rows);
         assert!(
             lines[0].starts_with("ABOVE gap/node-cut+api-down@40ms"),
             "{lines:?}"

@@ -3,22 +3,24 @@
 //!
 //! All faults are removed before a run returns, even if it fails.
 
+mod fault;
+
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 use domicile_test_support::harness::TestNamespace;
-use domicile_testbed::faults::Partition;
 use domicile_testbed::testbed::TestBed;
-use domicile_testbed::topology::{Node, Region};
-use tokio::time::{Instant, sleep, timeout};
+use domicile_testbed::topology::Node;
+use tokio::time::{sleep, timeout};
 
 use super::cases::{FailoverCase, FailoverExpectation, FaultKind};
 use super::client::{ClientSpec, ClientTiming};
 use super::event::{ClientEvent, ClientKind, monotonic_nanos, seconds_between};
 use super::history::{CommitHistory, Thaw};
 use super::inject::{self, TargetPod};
+use super::libpq::LibpqClients;
 use super::process::{ClientProcess, named_netns_path};
 use super::sample::FailoverSample;
 use super::store::{self, StoreSnapshot, fetch_instance_status, wait_for_healthy};
@@ -35,10 +37,6 @@ const RECOVERY_TIMEOUT: Duration = Duration::from_secs(300);
 const COOLDOWN: Duration = Duration::from_secs(1);
 /// A run waits for this many commits even on a slow machine, because fewer would prove little.
 const MIN_COMMITS: usize = 100;
-/// A thawed server may still complete statements that are sent up to this long after the thaw.
-const THAW_GRACE_NANOS: u64 = 100_000_000;
-/// How long a flapping node stays partitioned, and then connected.
-const FLAP_HALF_PERIOD: Duration = Duration::from_secs(3);
 /// Flapping may cause at most one failover per this many seconds.
 const SECONDS_PER_FAILOVER: u64 = 6;
 
@@ -175,7 +173,21 @@ impl FailoverRun<'_> {
         }
 
         let mut violations = Vec::new();
-        let fault = self.run_fault(&mut external).await;
+        let fault = Box::pin(self.run_fault(&mut external));
+        let (fault, libpq_gap) = match self.case.kind {
+            FaultKind::NodePartition => {
+                let libpq = self.libpq_clients(&target).await?;
+                let (fault, gap) = libpq.measure_gap(fault).await?;
+                (fault, Some(gap))
+            }
+            FaultKind::Pauses => {
+                let libpq = self.libpq_clients(&target).await?;
+                let (fault, load) = tokio::join!(fault, libpq.generate_load(self.case.duration()));
+                violations.extend(load.err().map(|e| format!("{e:#}")));
+                (fault, None)
+            }
+            _ => (fault.await, None),
+        };
         let window = fault.context("failed to inject the fault")?;
         let failovers_seen = self
             .wait_for_commits_to_resume(&mut external, &window)
@@ -276,6 +288,7 @@ impl FailoverRun<'_> {
             variant: self.variant().to_owned(),
             gap: history.gap(begin, end),
             writer_gap: history.writer_gap(begin, end),
+            libpq_gap,
             longest_commit: history.longest_commit(window.begin, window.removal_begin),
             baseline_longest_commit: baseline_end
                 .map(|baseline_end| history.longest_commit(begin, baseline_end)),
@@ -305,6 +318,11 @@ impl FailoverRun<'_> {
         }
     }
 
+    async fn libpq_clients(&self, target: &ConnectionTarget) -> Result<LibpqClients> {
+        let uri = store::app_uri(self.scope(), &self.fixture.store).await?;
+        LibpqClients::new(named_netns_path(&self.client_node()?.netns()), &uri, target)
+    }
+
     /// Starts the writer and the probes on a node in another region.
     async fn start_external_client(&self, target: &ConnectionTarget) -> Result<ClientProcess> {
         let mut spec = self.spec(target.clone());
@@ -329,169 +347,6 @@ impl FailoverRun<'_> {
         }
         let netns = self.primary.netns()?;
         ClientProcess::start(&self.fixture.binary, Some(&netns), &spec).await
-    }
-
-    /// Injects the fault, waits for its duration, and removes it.
-    async fn run_fault(&self, external: &mut ClientProcess) -> Result<FaultWindow> {
-        let testbed = self.testbed();
-        let operator_down = matches!(
-            self.case.kind,
-            FaultKind::ApiDownOnly | FaultKind::OperatorDown
-        );
-        if operator_down {
-            inject::scale_operator(testbed, 0).await?;
-        }
-        let api_down = self.case.api_down
-            || matches!(self.case.kind, FaultKind::ApiDown | FaultKind::ApiDownOnly);
-        if api_down {
-            inject::stop_api_server(testbed).await?;
-        }
-        let begin = monotonic_nanos()?;
-        let filler_file = Box::pin(self.inject_fault()).await?;
-        match self.case.kind {
-            FaultKind::Flapping => self.flap().await?,
-            FaultKind::OperatorDown => {
-                // A deleted pod is not recreated without the operator, so the fault lasts until the
-                // failover.
-                wait_for_new_timeline(external, FAILOVER_TIMEOUT).await;
-            }
-            FaultKind::Graceful if self.variant() == "promote" => {}
-            _ => sleep(self.case.duration()).await,
-        }
-        let removal_begin = monotonic_nanos()?;
-        let mut thaw = None;
-        match self.case.kind {
-            FaultKind::NodePartition
-            | FaultKind::InboundPartition
-            | FaultKind::OutboundPartition
-            | FaultKind::CanceledCommits => {
-                testbed.heal_node(&self.primary.node).await?;
-            }
-            FaultKind::RegionPartition | FaultKind::SolePrimaryRegionPartition => {
-                testbed.heal_region(self.primary_region()?.name).await?;
-            }
-            FaultKind::PodFreeze => {
-                let at = monotonic_nanos()?;
-                self.primary.set_frozen(false).await?;
-                let tolerated_until = monotonic_nanos()? + THAW_GRACE_NANOS;
-                thaw = Some(Thaw {
-                    at,
-                    tolerated_until,
-                });
-            }
-            FaultKind::StandbysLost if self.variant() == "freeze" => {
-                for standby in &self.standbys {
-                    standby.set_frozen(false).await?;
-                }
-            }
-            _ => {}
-        }
-        if let Some(file) = filler_file {
-            std::fs::remove_file(&file)
-                .with_context(|| format!("failed to remove {}", file.display()))?;
-        }
-        if api_down {
-            inject::start_api_server(testbed).await?;
-        }
-        if operator_down {
-            inject::scale_operator(testbed, self.operator_replicas).await?;
-        }
-        // An instantaneous fault ends when it begins.
-        let end = if self.case.duration().is_zero() && !operator_down {
-            begin
-        } else {
-            monotonic_nanos()?
-        };
-        Ok(FaultWindow {
-            begin,
-            removal_begin,
-            end,
-            thaw,
-        })
-    }
-
-    fn primary_region(&self) -> Result<Region> {
-        let node = Node::find(&self.primary.node);
-        Ok(node.context("the primary's node")?.region)
-    }
-
-    /// Injects the fault. Returns the path of the filler file if the fault fills a volume.
-    async fn inject_fault(&self) -> Result<Option<PathBuf>> {
-        let (testbed, scope, primary) = (self.testbed(), self.scope(), &self.primary);
-        match (self.case.kind, self.variant()) {
-            (FaultKind::PostmasterKill, _) => primary.kill_postmaster()?,
-            (_, "kill") if self.case.kind != FaultKind::StandbysLost => primary.kill()?,
-            (FaultKind::PodKill | FaultKind::OperatorDown, _) => {
-                primary.delete(scope, Some(0)).await?;
-            }
-            (FaultKind::Graceful, "delete") => primary.delete(scope, None).await?,
-            (FaultKind::Graceful, "drain") => primary.evict(scope).await?,
-            (FaultKind::Graceful, "terminate") => primary.terminate()?,
-            (FaultKind::Graceful, _) => {
-                let primary_region = self.primary_region()?.label;
-                let mut others = self
-                    .initial_status
-                    .instances
-                    .iter()
-                    .filter(|i| i.name != primary.pod);
-                let other = others.find(|i| {
-                    Node::find(&i.node).is_some_and(|n| n.region.label == primary_region)
-                });
-                let other = other.context("no other instance in the primary's region")?;
-                inject::request_switchover(scope, &self.fixture.store, &other.name).await?;
-            }
-            (FaultKind::NodePartition | FaultKind::CanceledCommits, _) => {
-                testbed
-                    .partition_node(&primary.node, Partition::BOTH)
-                    .await?;
-            }
-            (FaultKind::InboundPartition, _) => {
-                testbed.partition_node(&primary.node, Partition::IN).await?;
-            }
-            (FaultKind::OutboundPartition, _) => {
-                testbed
-                    .partition_node(&primary.node, Partition::OUT)
-                    .await?;
-            }
-            (FaultKind::PodFreeze, _) => primary.set_frozen(true).await?,
-            (FaultKind::RegionPartition | FaultKind::SolePrimaryRegionPartition, _) => {
-                testbed
-                    .partition_region(self.primary_region()?.name)
-                    .await?;
-            }
-            (FaultKind::DiskFull, _) => {
-                let file = primary.fill_volume(testbed).await?;
-                inject::write_wal(scope, &primary.pod).await;
-                return Ok(Some(file));
-            }
-            (FaultKind::PgdataWiped, "primary") => primary.wipe_pgdata()?,
-            (FaultKind::PgdataWiped, _) => {
-                self.standbys.first().context("no standby")?.wipe_pgdata()?;
-            }
-            (FaultKind::StandbysLost, variant) => {
-                for standby in &self.standbys {
-                    if variant == "freeze" {
-                        standby.set_frozen(true).await?;
-                    } else {
-                        standby.kill()?;
-                    }
-                }
-            }
-            (FaultKind::ApiDown | FaultKind::ApiDownOnly | FaultKind::Flapping, _) => {}
-        }
-        Ok(None)
-    }
-
-    async fn flap(&self) -> Result<()> {
-        let (testbed, node) = (self.testbed(), &self.primary.node);
-        let begin = Instant::now();
-        while begin.elapsed() < self.case.duration() {
-            testbed.partition_node(node, Partition::BOTH).await?;
-            sleep(FLAP_HALF_PERIOD).await;
-            testbed.heal_node(node).await?;
-            sleep(FLAP_HALF_PERIOD).await;
-        }
-        Ok(())
     }
 
     /// Waits for a commit on a new timeline if a failover is required, and then until commits

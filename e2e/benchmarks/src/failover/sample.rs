@@ -23,6 +23,9 @@ pub struct FailoverSample {
     /// The longest time without an acknowledged commit by the writer alone, in seconds.
     #[serde(rename = "writer")]
     pub writer_gap: f64,
+    /// The longest time without a commit by psql, in seconds, if it was measured.
+    #[serde(rename = "libpq")]
+    pub libpq_gap: Option<f64>,
     /// The longest commit latency during the fault, in seconds.
     #[serde(rename = "longest")]
     pub longest_commit: f64,

@@ -14,7 +14,7 @@ use anyhow::{Context, Result, bail};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::TcpStream;
+use tokio::net::{TcpSocket, TcpStream};
 use tokio::task::JoinHandle;
 use tokio_postgres::config::SslMode;
 use tokio_postgres::error::SqlState;
@@ -91,11 +91,16 @@ impl Connector {
     }
 
     async fn connect_tcp(&self, host: &Host) -> Result<TcpStream> {
-        let stream = TcpStream::connect((host.address, host.port)).await?;
-        stream.set_nodelay(true)?;
+        let socket = if host.address.is_ipv4() {
+            TcpSocket::new_v4()?
+        } else {
+            TcpSocket::new_v6()?
+        };
+        socket.set_nodelay(true)?;
+        // As in libpq, the timeout also applies to the handshake.
         let timeout = Duration::from_millis(self.target.tcp_user_timeout_ms);
-        socket2::SockRef::from(&stream).set_tcp_user_timeout(Some(timeout))?;
-        Ok(stream)
+        socket2::SockRef::from(&socket).set_tcp_user_timeout(Some(timeout))?;
+        Ok(socket.connect((host.address, host.port).into()).await?)
     }
 
     fn tls(&self, host: &Host) -> Result<Option<RustlsConnect>> {

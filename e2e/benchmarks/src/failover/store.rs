@@ -153,6 +153,14 @@ pub async fn app_target(scope: &TestNamespace, store: &str) -> Result<Connection
     ConnectionTarget::from_uri(&text("uri")?, &text("ca.crt")?, &addresses)
 }
 
+/// Returns the libpq URI in the application Secret.
+pub async fn app_uri(scope: &TestNamespace, store: &str) -> Result<String> {
+    let secret = scope.api::<Secret>().get(&format!("{store}-app")).await?;
+    let uri = secret.data.and_then(|mut data| data.remove("uri"));
+    let uri = uri.with_context(|| format!("the Secret {store}-app has no uri"))?;
+    Ok(String::from_utf8(uri.0)?)
+}
+
 /// Kubernetes controllers reconnect with exponential backoff after an API server outage, so a
 /// Service can take more than a minute to route to a pod's new address.
 const SERVICE_SYNC_TIMEOUT: Duration = Duration::from_secs(240);

@@ -64,7 +64,7 @@ impl ConnectionTarget {
             database: database.to_owned(),
             ca: None,
             connect_timeout_ms: 2000,
-            tcp_user_timeout_ms: 3000,
+            tcp_user_timeout_ms: 1500,
             table: default_table(),
         }
     }

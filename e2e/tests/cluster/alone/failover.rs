@@ -5,7 +5,9 @@
 //! `make bench-failover` instead, because test machines are shared.
 
 use anyhow::{Context, Result, ensure};
-use domicile_benchmarks::failover::bench::{clean_up, ensure_fixture, set_region_latency};
+use domicile_benchmarks::failover::bench::{
+    DEFAULT_DETECTION_SECONDS, clean_up, ensure_fixture_with_detection, set_region_latency,
+};
 use domicile_benchmarks::failover::cases::{FailoverCase, StoreTopology};
 use domicile_benchmarks::failover::client::ClientTiming;
 use domicile_benchmarks::failover::report::format_sample;
@@ -24,30 +26,44 @@ type FaultRun = (&'static str, usize, u64);
 
 #[tokio::test]
 async fn common_faults_cause_no_data_loss_or_split_brain() -> Result<()> {
-    run_faults(&[("graceful", 1, 0), ("node-cut", 1, 0), ("pod-kill", 2, 0)]).await
+    run_faults(
+        DEFAULT_DETECTION_SECONDS,
+        &[("graceful", 1, 0), ("node-cut", 1, 0), ("pod-kill", 2, 0)],
+    )
+    .await
 }
 
 #[tokio::test]
 #[ignore = "make soak: four more faults, which the instance tests also cover"]
 async fn other_primary_faults_cause_no_data_loss() -> Result<()> {
-    run_faults(&[
-        ("postmaster-kill", 1, 0),
-        ("pod-freeze", 1, 0),
-        ("api-down", 1, 0),
-        // With high latency, replication between regions takes a different path.
-        ("pod-kill", 1, 40),
-    ])
+    run_faults(
+        DEFAULT_DETECTION_SECONDS,
+        &[
+            ("postmaster-kill", 1, 0),
+            ("pod-freeze", 1, 0),
+            ("api-down", 1, 0),
+            // With high latency, replication between regions takes a different path.
+            ("pod-kill", 1, 40),
+        ],
+    )
     .await
 }
 
-async fn run_faults(runs: &[FaultRun]) -> Result<()> {
+#[tokio::test]
+#[ignore = "make soak: a minute of pauses under load"]
+async fn shortest_detection_tolerates_pauses_and_replaces_lost_primary() -> Result<()> {
+    run_faults(1, &[("needless", 1, 0), ("node-cut", 1, 0)]).await
+}
+
+async fn run_faults(detection_seconds: u32, runs: &[FaultRun]) -> Result<()> {
     let harness = Harness::attach().await?;
     let bench_binary = workspace_binary("bench")?;
-    let fixture = Box::pin(ensure_fixture(
+    let fixture = Box::pin(ensure_fixture_with_detection(
         &harness,
         &bench_binary,
         ClientTiming::PROBE,
         StoreTopology::OnePrimaryRegion,
+        detection_seconds,
     ))
     .await?;
     let mut failures = Vec::new();
