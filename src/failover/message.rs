@@ -128,7 +128,7 @@ pub enum Message<I: VoterId> {
     /// [`Message::SteppedDown`] arrives or the lease has expired.
     #[serde(rename = "Ending")]
     Stopping { term: Term },
-    /// The step-down notice, broadcast by a primary that can serve no client. Every commit that it
+    /// The step-down notice, broadcast by a primary that has fully stopped. Every commit that it
     /// acknowledged is on the synchronous standbys.
     #[serde(rename = "Farewell")]
     SteppedDown {

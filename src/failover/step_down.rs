@@ -3,7 +3,7 @@
 //! timeout (rule 10 in `docs/dev/protocol.md`).
 //!
 //! [`Message::SteppedDown`] is sent only after all of the primary's PostgreSQL processes have
-//! exited, or after its shutdown checkpoint, which follows the end of all client sessions.
+//! exited.
 
 use std::collections::BTreeSet;
 

@@ -319,7 +319,9 @@ impl Agent {
     fn is_busy(&self) -> bool {
         let settled = match self.node.role() {
             Role::Primary(primary) => {
-                primary.reconfiguration.is_none() && primary.renewal.is_none()
+                primary.reconfiguration.is_none()
+                    && primary.renewal.is_none()
+                    && primary.switchover.is_none()
             }
             // A voter without a configuration is only waiting for the manager or for a message from
             // a primary.

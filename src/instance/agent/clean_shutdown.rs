@@ -2,9 +2,8 @@
 //! is the standby that is to become the next primary.
 //!
 //! The shutdown waits until the final checkpoint is on disk and the successor has received it. It
-//! does not wait for other standbys, which can stream the rest from the successor, or for the
-//! remaining processes to exit: no client session outlives the start of that checkpoint. The end of
-//! the WAL is reported only if PostgreSQL itself recorded a clean shutdown.
+//! does not wait for other standbys, which can stream the rest from the successor. The end of the
+//! WAL is reported only if PostgreSQL itself recorded a clean shutdown.
 
 use std::time::{Duration, Instant};
 
@@ -14,7 +13,7 @@ use tracing::warn;
 
 use super::postgres::LocalPostgres;
 use crate::postgres::process_kind;
-use crate::postgres::process_tree::{self, ProcessTree};
+use crate::postgres::process_tree;
 use crate::postgres::procfs::ProcessId;
 use crate::postgres::session::Session;
 use crate::postgres::wal;
@@ -28,6 +27,7 @@ const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(2);
 struct WalSenders {
     /// The sender that serves the successor, until its exit has been observed.
     successor: Option<ProcessId>,
+    others: Vec<ProcessId>,
     /// The senders that serve logical replication consumers.
     logical: Vec<ProcessId>,
 }
@@ -44,9 +44,33 @@ impl WalSenders {
                 senders.logical.push(sender);
             } else if Some(row.try_get::<_, &str>(1)?) == successor {
                 senders.successor = Some(sender);
+            } else {
+                senders.others.push(sender);
             }
         }
         Ok(senders)
+    }
+
+    /// Terminates the other senders once the successor has all WAL. A distant or stalled standby
+    /// would otherwise delay the shutdown.
+    fn terminate_others_when_done(&mut self, is_wal_complete: impl FnOnce() -> bool) {
+        if self
+            .successor
+            .take_if(|successor| !successor.is_alive())
+            .is_none()
+        {
+            return;
+        }
+        if !is_wal_complete() {
+            // The successor's connection broke before the shutdown checkpoint was written, so wait
+            // for all standbys.
+            return;
+        }
+        for other in self.others.drain(..) {
+            if let Err(e) = other.signal(Signal::SIGTERM) {
+                warn!(error = %e, "failed to terminate a WAL sender");
+            }
+        }
     }
 }
 
@@ -80,7 +104,7 @@ impl LocalPostgres {
             notice
         };
         let stopped = self.server.begin_agent_stop(None);
-        let Some(process_tree) = stopped.filter(|f| f.postmaster().is_alive()) else {
+        let Some(mut process_tree) = stopped.filter(|f| f.postmaster().is_alive()) else {
             return wal::shutdown_end_lsn(&self.data_dir);
         };
         let process = process_tree.postmaster();
@@ -96,37 +120,28 @@ impl LocalPostgres {
                 let _ = self.stop_immediately().await;
                 return None;
             }
-            // If the successor's connection broke before the shutdown checkpoint was written, wait
-            // for all standbys.
-            let successor_done = senders.successor.take_if(|s| !s.is_alive()).is_some();
-            if senders.successor.is_none()
-                && let Some(end) = wal::shutdown_end_lsn(&self.data_dir)
-                && (successor_done || has_only_unauthenticated_backends(process))
+            senders.terminate_others_when_done(|| wal::shutdown_end_lsn(&self.data_dir).is_some());
+            if self.has_only_unauthenticated_backends(process)
+                && let Err(e) = process_tree::kill_all(&mut process_tree, timeout).await
             {
-                tokio::spawn(kill_remaining(process_tree, timeout));
-                return Some(end);
+                warn!(
+                    error = format!("{e:#}"),
+                    "failed to kill the remaining PostgreSQL processes"
+                );
             }
             sleep(EXIT_POLL_INTERVAL).await;
         }
         wal::shutdown_end_lsn(&self.data_dir)
     }
-}
 
-/// Returns whether the only remaining backends belong to clients that connected during the
-/// shutdown. PostgreSQL rejects such a client only after receiving its startup packet. That is slow
-/// for a distant client and takes a minute for a silent one, during which there would be no
-/// primary.
-fn has_only_unauthenticated_backends(postmaster: ProcessId) -> bool {
-    // If the processes cannot be listed, let the shutdown take its normal course.
-    process_kind::has_only_untitled_children(postmaster).unwrap_or(false)
-}
-
-async fn kill_remaining(mut processes: ProcessTree, timeout: Duration) {
-    if let Err(e) = process_tree::kill_all(&mut processes, timeout).await {
-        warn!(
-            error = format!("{e:#}"),
-            "failed to kill the remaining PostgreSQL processes"
-        );
+    /// Returns whether all WAL is on disk and on the standbys, and the only remaining backends
+    /// belong to clients that connected during the shutdown. PostgreSQL rejects such a client only
+    /// after receiving its startup packet. That is slow for a distant client and takes a minute for
+    /// a silent one, during which there would be no primary.
+    fn has_only_unauthenticated_backends(&self, postmaster: ProcessId) -> bool {
+        // If the processes cannot be listed, let the shutdown take its normal course.
+        wal::shutdown_end_lsn(&self.data_dir).is_some()
+            && process_kind::has_only_untitled_children(postmaster).unwrap_or(false)
     }
 }
 

@@ -51,7 +51,7 @@ impl LeaseGuard {
         }
     }
 
-    /// Disarms the watchdog, once no primary process can serve a client.
+    /// Disarms the watchdog, once no primary process is left to guard.
     pub(super) fn release(&mut self) {
         if let Some(watchdog) = &mut self.watchdog {
             let _ = watchdog.disarm();

@@ -102,11 +102,14 @@ impl LocalPostgres {
     async fn try_detach(&self) -> anyhow::Result<Option<Lsn>> {
         self.relay.close();
         wal_receiver::clear_upstream(&self.run_dir).context("failed to clear primary_conninfo")?;
-        let postmaster = self.server.live_postmaster();
-        let Some(process) = postmaster.filter(|_| !self.server.is_writable()) else {
+        let Some(process) = self.server.live_postmaster() else {
             self.stop_immediately().await?;
             return Ok(wal::shutdown_end_lsn(&self.data_dir));
         };
+        if self.server.is_writable() {
+            self.stop_immediately().await?;
+            return Ok(None);
+        }
         let detach_duration =
             match wal_receiver::detach(&self.run_dir, process, RECEIVER_STOP_TIMEOUT).await {
                 Ok(elapsed) => elapsed,
