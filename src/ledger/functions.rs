@@ -83,7 +83,7 @@ mod tests {
     use crate::migrate::SCHEMA_VERSION;
 
     /// The current schema version and the digest of its functions.
-    const VERSION_AND_DIGEST: (i32, &str) = (26, "ae9ff5844bd386cc");
+    const VERSION_AND_DIGEST: (i32, &str) = (27, "d55117bb58cec9cf");
 
     fn lines() -> impl Iterator<Item = &'static str> {
         let files = std::iter::once(TABLE_FUNCTIONS_SQL).chain(FUNCTION_FILES);

@@ -37,6 +37,7 @@
 //! - [`audit_log`]: reading and signing the hash-chained audit log
 //! - [`compliance_metrics`]: yearly statistics and the request register
 //! - [`demand`]: the autoscaler's inputs
+//! - [`store_load`]: the inputs of the workers' throttle
 //! - `json`: encoding of parameters and decoding of results
 //!
 //! Connections and setup:
@@ -68,6 +69,7 @@ pub mod model;
 pub mod notify;
 pub mod roles;
 pub mod standby_reads;
+pub mod store_load;
 pub mod types;
 pub mod workflow_file;
 

@@ -22,7 +22,7 @@ pub const DESIRED_BATCH_DURATION: Duration = Duration::from_millis(1_000);
 
 /// Minimum and maximum interval after a claim that drained the queue.
 const CLAIM_INTERVAL_RANGE: (Duration, Duration) =
-    (Duration::from_millis(20), Duration::from_millis(100));
+    (Duration::from_millis(20), Duration::from_millis(250));
 const CLAIM_INTERVAL_PER_STEP: Duration = Duration::from_millis(20);
 
 /// Returns the minimum interval until the next claim, after a claim that drained the queue with

@@ -30,6 +30,7 @@ use super::decrypt::decrypt_identifiers;
 use super::erase_and_verify::{BatchOutcome, ErasureStep, erase_and_verify};
 use super::evidence::merge_erasures;
 use super::lease::{self, LocalLease};
+use super::load_monitor::LoadMonitor;
 use super::metrics::{Metrics, TargetMetrics};
 use super::polling::DueTimes;
 use super::renewal;
@@ -38,6 +39,7 @@ use super::results::{
 };
 use super::rule_check::{CheckerSignals, RuleChecker, should_reschedule, wait_for_first_check};
 use super::step_outcome::{ErasureResult, StepContext, decide_outcome, estimate_database_time};
+use super::throttle::ExecutedBatch;
 use super::wakeups::WakeupReceiver;
 use domicile_connectors::{Connector, FailureReason, TargetError};
 use domicile_ledger::encryption::Keyring;
@@ -79,6 +81,7 @@ pub struct ErasureLoop {
     pub keys: Keyring,
     pub metrics: Arc<Metrics>,
     pub wakeups: WakeupReceiver,
+    pub load_monitor: Arc<LoadMonitor>,
     /// Whether the most recent claim of any loop reached the ledger.
     pub ledger_reachable: Arc<AtomicBool>,
     pub stop: CancellationToken,
@@ -166,6 +169,7 @@ impl ErasureLoop {
                         report_stats(&self.ledger, &self.target.name, &self.region, stats).await;
                     } else {
                         metrics.record_claim(claimed.len());
+                        let batch = self.describe_batch(&claimed, claim_sent_at);
                         let span = batch_span(claimed.iter().map(|c| c.step.request));
                         let execution = self.execute_batch(&mut state, claim_sent_at, claimed);
                         let results = execution.instrument(span.clone()).await;
@@ -186,6 +190,7 @@ impl ErasureLoop {
                         };
                         report_tasks.spawn(report.instrument(span));
                         self.report_target_health(&mut state).await;
+                        self.yield_to_foreground(batch, claim_sent_at).await;
                     }
                     // A partial batch means that the queue is drained.
                     if count < limit {
@@ -199,6 +204,34 @@ impl ErasureLoop {
         self.metrics
             .for_target(&self.target, &self.region)
             .remove_gauges();
+    }
+
+    /// Returns the throttle's view of a batch that was just claimed.
+    fn describe_batch(&self, claimed: &[ClaimedStep], claim_sent_at: BootInstant) -> ExecutedBatch {
+        let claimed_at = claimed.first().map(claimed_at).unwrap_or_default();
+        let deadline = claimed.iter().map(|step| step.deadline).min();
+        let secs_left = deadline.map_or(0, |at| at.duration_since(claimed_at).as_secs())
+            - i64::from(self.target.settle_seconds);
+        let claim_duration = BootInstant::now().duration_since(claim_sent_at);
+        ExecutedBatch {
+            steps: u32::try_from(claimed.len()).unwrap_or(u32::MAX),
+            claimed_at,
+            claim_duration,
+            elapsed: claim_duration,
+            time_left: Duration::from_secs(u64::try_from(secs_left).unwrap_or(0)),
+        }
+    }
+
+    /// Pauses if the throttle requires it. The pause delays no claimed step. It is not part of the
+    /// batch statistics, because the autoscaler must plan with the worker's full speed.
+    async fn yield_to_foreground(&self, mut batch: ExecutedBatch, claim_sent_at: BootInstant) {
+        batch.elapsed = BootInstant::now().duration_since(claim_sent_at);
+        let pause = self.load_monitor.pause_after(&batch).await;
+        if !pause.is_zero() {
+            let metrics = self.metrics.for_target(&self.target, &self.region);
+            metrics.record_throttling(pause);
+            self.sleep(pause).await;
+        }
     }
 
     /// Waits until there may be work, and then for the rest of the claim interval, so that steps

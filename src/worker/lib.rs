@@ -10,6 +10,7 @@
 //! - [`chunk_writer`]: storage of exported data in the ledger
 //! - [`step_outcome`], [`evidence`], [`results`]: deciding and recording the result of a step
 //! - [`wakeups`], [`polling`], [`batch_size`], [`backoff`], [`breaker`]: scheduling and retries
+//! - [`throttle`], [`load_monitor`]: yielding to the other clients of the ledger's store
 //! - [`rule_check`], [`failing_connector`]: detecting and reporting rules that cannot be applied
 //! - [`lease`], [`renewal`], [`clock`]: lease handling
 //! - [`maintenance`]: background tasks on the ledger
@@ -34,6 +35,7 @@ pub mod export_loop;
 pub mod failing_connector;
 pub mod http;
 pub mod lease;
+pub mod load_monitor;
 pub mod maintenance;
 pub mod metrics;
 pub mod polling;
@@ -42,6 +44,7 @@ pub mod results;
 pub mod rule_check;
 pub mod step_outcome;
 pub mod target_diff;
+pub mod throttle;
 pub mod wakeups;
 
 use std::collections::BTreeMap;
@@ -63,6 +66,7 @@ use self::erasure_loop::ErasureLoop;
 use self::export_loop::ExportLoop;
 use self::failing_connector::FailingConnector;
 use self::http::{HealthError, ProbeState, WorkerHealth};
+use self::load_monitor::LoadMonitor;
 use self::metrics::Metrics;
 use self::wakeups::WakeupReceiver;
 use domicile_api::names::HTTP_PORT;
@@ -157,6 +161,7 @@ struct ActiveWorkflow {
     workflow_tx: watch::Sender<Workflow>,
     ledger: Ledger,
     wakeups: WakeupReceiver,
+    load_monitor: Arc<LoadMonitor>,
     /// Whether the most recent claim reached the ledger.
     ledger_reachable: Arc<AtomicBool>,
     /// Limits concurrent chunk writes across all export loops.
@@ -303,8 +308,8 @@ impl Worker {
         active.workflow = workflow;
     }
 
-    /// Creates the ledger's connection pool, and starts the notification listener and the
-    /// maintenance tasks. The result has no running targets yet.
+    /// Creates the ledger's connection pool, and starts the notification listener, the load
+    /// monitor and the maintenance tasks. The result has no running targets yet.
     fn connect_ledger(
         &self,
         workflow: Workflow,
@@ -332,6 +337,13 @@ impl Worker {
             workflow_rx,
             stop.clone(),
         ));
+        let load_monitor = Arc::new(LoadMonitor::default());
+        tasks.spawn({
+            let (monitor, ledger, stop) = (load_monitor.clone(), ledger.clone(), stop.clone());
+            async move {
+                stop.run_until_cancelled(monitor.run(&ledger)).await;
+            }
+        });
         Ok(ActiveWorkflow {
             workflow: Workflow {
                 targets: Vec::new(),
@@ -340,6 +352,7 @@ impl Worker {
             workflow_tx,
             ledger,
             wakeups,
+            load_monitor,
             ledger_reachable: Arc::default(),
             chunk_write_permits: Arc::new(Semaphore::new(MAX_CONCURRENT_CHUNK_WRITES)),
             running: BTreeMap::new(),
@@ -380,6 +393,7 @@ impl Worker {
             keys: keys.clone(),
             metrics: self.metrics.clone(),
             wakeups: active.wakeups.clone(),
+            load_monitor: active.load_monitor.clone(),
             ledger_reachable: active.ledger_reachable.clone(),
             stop,
         }

@@ -12,6 +12,7 @@
 //! No label identifies a data subject or a request. Label values are target names, target types,
 //! the worker's region, [`FailureReason`] codes and outcomes.
 
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use prometheus_client::encoding::EncodeLabelSet;
@@ -79,6 +80,7 @@ pub struct Metrics {
     residue_bound: Family<CopyLabels, Gauge>,
     claims: Family<SinkLabels, Counter>,
     steps_claimed: Family<SinkLabels, Counter>,
+    throttled: Family<SinkLabels, Counter<f64, AtomicU64>>,
     lease_losses: Family<SinkLabels, Counter>,
     outdated_results: Family<SinkLabels, Counter>,
     breaker_state: Family<SinkLabels, Gauge>,
@@ -114,6 +116,7 @@ impl Default for Metrics {
             residue_bound: Family::default(),
             claims: Family::default(),
             steps_claimed: Family::default(),
+            throttled: Family::default(),
             lease_losses: Family::default(),
             outdated_results: Family::default(),
             breaker_state: Family::default(),
@@ -167,6 +170,12 @@ impl Default for Metrics {
             "steps_claimed",
             "Number of steps that the worker claimed from the ledger",
             metrics.steps_claimed.clone(),
+        );
+        registry.register_with_unit(
+            "throttled",
+            "Time for which erasures were paused because commits on the ledger's store were slow",
+            Unit::Seconds,
+            metrics.throttled.clone(),
         );
         registry.register(
             "lease_losses",
@@ -254,6 +263,7 @@ impl TargetMetrics<'_> {
                 .get_or_create(&self.sink_labels()),
         );
         drop(self.metrics.lease_losses.get_or_create(&self.sink_labels()));
+        self.record_throttling(Duration::ZERO);
         if let Some(residue) = residue {
             let labels = CopyLabels {
                 sink: self.target.name.clone(),
@@ -284,6 +294,13 @@ impl TargetMetrics<'_> {
             .steps_claimed
             .get_or_create(&self.sink_labels())
             .inc_by(steps);
+    }
+
+    pub fn record_throttling(&self, pause: Duration) {
+        self.metrics
+            .throttled
+            .get_or_create(&self.sink_labels())
+            .inc_by(pause.as_secs_f64());
     }
 
     /// Records the duration and the outcome of a batch.

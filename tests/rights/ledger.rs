@@ -22,6 +22,7 @@ mod responses;
 mod roles;
 mod scale;
 mod schema;
+mod store_load;
 mod uncertain_outcomes;
 mod upgrades;
 

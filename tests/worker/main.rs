@@ -21,6 +21,7 @@ mod logs;
 mod relay;
 mod scaling;
 mod subjects;
+mod throttling;
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

@@ -7,11 +7,13 @@
 -- that was retired by a resubmission does, because the new request covers the target. Workers of
 -- earlier releases do not report their rules digest, and load new rules up to two minutes late.
 CREATE OR REPLACE FUNCTION ledger.stands(s ledger.step, t ledger.target) RETURNS boolean
-LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT CASE WHEN s.state <> 'done' THEN true
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN CASE WHEN s.state <> 'done' THEN true
                 WHEN s.outcome = 'retired' THEN s.evidence ->> 'reason' = 'filed-anew'
                 WHEN s.rules IS NULL THEN s.finished_at >= t.ruled_at + interval '2 minutes'
-                ELSE s.rules = t.rules END
+                ELSE s.rules = t.rules END;
+END
 $$;
 
 -- Returns whether a request lacks a step that covers the target's current configuration.
@@ -132,13 +134,14 @@ BEGIN
            CASE WHEN incomplete THEN ledger.with_omissions(v.steps) ELSE v.steps END,
            tracked AND r.channel <> 'registry' AND NOT v.steps @> '[{"evidence": {"reason": "filed-anew"}}]'
     FROM ledger.request r CROSS JOIN LATERAL (
-        SELECT coalesce(jsonb_agg(ledger.step_view(s) ORDER BY abs(s.lane)), '[]') FROM ledger.step s WHERE s.request = r.id) v (steps)
+        SELECT coalesce(jsonb_agg(ledger.format_step(s, l) ORDER BY abs(s.lane)), '[]')
+        FROM ledger.step s JOIN ledger.lane l ON l.id = s.lane WHERE s.request = r.id) v (steps)
     WHERE r.id = ANY (ids);
     IF tracked THEN
         INSERT INTO ledger.contact (request, due_at, expires_at, epoch, wrapped_key, sealed, encrypted_at)
         SELECT r.id, least(r.deadline, now() + ledger.contact_retention()), now() + ledger.contact_retention(),
                r.epoch, r.wrapped_key, r.sealed, r.filed_at
-        FROM ledger.request r JOIN ledger.closed c ON c.id = r.id WHERE r.id = ANY (ids) AND c.response_required;
+        FROM ledger.request r JOIN ledger.closed c ON c.id = ANY (ARRAY[r.id]) WHERE r.id = ANY (ids) AND c.response_required;
     END IF;
     IF how IN ('closed', 'nobody-found') THEN
         INSERT INTO ledger.erased (name, hash, request)

@@ -2,13 +2,13 @@
 --
 -- Counts are computed on demand from indexes that cover only open requests. Maintained counters
 -- would be hot rows that every submission and step result locks until the quorum acknowledges its
--- commit.
+-- commit. The counts use no parallel workers, which would take several cores from the application.
 
 -- Counts requests and steps by state and target, and the requests that closed within a day. Also
 -- returns failure reasons and the workers' findings. If a whole target fails, all of its pending
 -- steps count as failing. Requests other than erasures, and export steps, are counted separately.
 CREATE OR REPLACE FUNCTION observer.census() RETURNS jsonb
-LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET max_parallel_workers_per_gather = 0 AS $$
     WITH RECURSIVE
     epochs AS (
         (SELECT epoch FROM ledger.request ORDER BY epoch LIMIT 1)
@@ -20,13 +20,15 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
         UNION ALL
         SELECT (SELECT c.epoch FROM ledger.contact c WHERE c.epoch > e.epoch ORDER BY c.epoch LIMIT 1)
         FROM contact_epochs e WHERE e.epoch IS NOT NULL),
+    -- The subqueries compute each time once, instead of for each row.
     requests AS (
         SELECT r.state, count(*) AS n, min(r.deadline) AS nearest,
                count(*) FILTER (WHERE r.deadline < now()) AS overdue,
-               count(*) FILTER (WHERE r.deadline < now() + interval '1 day') AS day,
-               count(*) FILTER (WHERE r.deadline < now() + interval '7 days') AS week,
-               count(*) FILTER (WHERE r.deadline < now() + interval '30 days') AS month
-        FROM ledger.request r GROUP BY r.state),
+               count(*) FILTER (WHERE r.deadline < (SELECT now() + interval '1 day')) AS day,
+               count(*) FILTER (WHERE r.deadline < (SELECT now() + interval '7 days')) AS week,
+               count(*) FILTER (WHERE r.deadline < (SELECT now() + interval '30 days')) AS month
+        -- The condition is always true, and lets the query use the index request_by_deadline.
+        FROM ledger.request r WHERE r.state <> '' GROUP BY r.state),
     steps AS (
         SELECT s.lane,
                count(*) FILTER (WHERE s.state = 'parked') AS parked,
@@ -122,7 +124,7 @@ $$;
 -- The query may scan a million steps, so it reads each only once and calls no ledger function per
 -- step. JIT is off because compiling takes three times as long as executing.
 CREATE OR REPLACE FUNCTION observer.demand() RETURNS jsonb
-LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off AS $$
+LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off SET max_parallel_workers_per_gather = 0 AS $$
     WITH
     -- Deadline buckets: overdue, due within a minute, and then buckets that each grow by 5%.
     borders AS MATERIALIZED (

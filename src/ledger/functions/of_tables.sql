@@ -5,8 +5,10 @@
 -- Returns the server's current timeline ID, which changes with every failover. Claims do not wait
 -- for the quorum, so a new primary may not know of claims from an earlier timeline.
 CREATE OR REPLACE FUNCTION ledger.timeline() RETURNS integer
-LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT ('x' || substring(pg_walfile_name(pg_current_wal_insert_lsn()) FOR 8))::bit(32)::integer
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN ('x' || substring(pg_walfile_name(pg_current_wal_insert_lsn()) FOR 8))::bit(32)::integer;
+END
 $$;
 
 -- Rebuilds ledger.omission whenever the workers' findings change.

@@ -40,7 +40,7 @@ CREATE OR REPLACE FUNCTION ledger.claim(wanted text, region text, exports boolea
 RETURNS TABLE (request uuid, lane integer, lease uuid, until timestamptz, kind text, received_at timestamptz,
                filed_at timestamptz, deadline timestamptz, attempts integer, failures integer, settling boolean,
                erasure jsonb, epoch date, wrapped_key bytea, sealed bytea)
-LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan
 SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off SET enable_mergejoin = off AS $$
 #variable_conflict use_column
 DECLARE
@@ -103,7 +103,10 @@ BEGIN
     SELECT c.request, c.lane, c.lease, c.due_at, r.kind, c.received_at, r.filed_at, c.deadline, c.attempts, c.failures,
            c.settling, c.erasure, r.epoch, r.wrapped_key, r.sealed
     -- As a safeguard, never return a step whose queue does not match its request's kind.
-    FROM claimed c JOIN ledger.request r ON r.id = c.request AND r.kind = CASE WHEN exports THEN 'access' ELSE 'deletion' END
+    -- `= ANY` leaves the planner only a lookup for each row. With `=`, a plan that was cached while
+    -- the table was almost empty scans its whole primary key, also once there is a backlog.
+    FROM claimed c JOIN ledger.request r
+        ON r.id = ANY (ARRAY[c.request]) AND r.kind = CASE WHEN exports THEN 'access' ELSE 'deletion' END
     ORDER BY c.deadline, c.received_at, c.request;
 END
 $$;
@@ -111,11 +114,13 @@ $$;
 -- Updates a step's erasure evidence after an attempt that may have erased data without reporting
 -- it.
 CREATE OR REPLACE FUNCTION ledger.doubted(erasure jsonb) RETURNS jsonb
-LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT CASE WHEN erasure IS NULL THEN '{"erased": [{"unanswered": true}]}'
+LANGUAGE plpgsql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN CASE WHEN erasure IS NULL THEN '{"erased": [{"unanswered": true}]}'
                 -- No data had been found so far, but now that is unknown.
                 WHEN erasure -> 'found' = 'false' THEN erasure - 'found'
-                ELSE erasure END
+                ELSE erasure END;
+END
 $$;
 
 -- Returns the erasure evidence of a step that is not leased, marked as uncertain if an attempt may
@@ -125,10 +130,12 @@ $$;
 -- `here` is the current timeline. With `fearful`, this also applies to a step without any recorded
 -- claim. Exports have no such evidence, because a retry exports everything again.
 CREATE OR REPLACE FUNCTION ledger.known(s ledger.step, here integer, fearful boolean) RETURNS jsonb
-LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT CASE WHEN s.lane < 0 THEN NULL
+LANGUAGE plpgsql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN CASE WHEN s.lane < 0 THEN NULL
                 WHEN s.timeline = here OR s.attempts = 0 AND (s.timeline = -here OR NOT fearful) THEN s.erasure
-                ELSE ledger.doubted(s.erasure) END
+                ELSE ledger.doubted(s.erasure) END;
+END
 $$;
 
 -- Retires steps on behalf of a user, keeping the evidence of actual or possible earlier erasures.
@@ -167,9 +174,10 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
 $$;
 
 -- Formats a step for clients, including its last failure and any failure of its whole target.
-CREATE OR REPLACE FUNCTION ledger.step_view(s ledger.step) RETURNS jsonb
-LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT jsonb_strip_nulls(jsonb_build_object(
+CREATE OR REPLACE FUNCTION ledger.format_step(s ledger.step, l ledger.lane) RETURNS jsonb
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN jsonb_strip_nulls(jsonb_build_object(
         'target', l.target,
         'regions', to_jsonb(l.regions),
         'state', s.state,
@@ -185,6 +193,12 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
             jsonb_build_object('outcome', s.outcome, 'until', s.until, 'section', s.section) END,
         'finished_at', s.finished_at))
         -- Add the evidence unchanged, including any nulls in it.
-        || CASE WHEN s.evidence IS NULL THEN '{}' ELSE jsonb_build_object('evidence', s.evidence) END
-    FROM ledger.lane l WHERE l.id = s.lane
+        || CASE WHEN s.evidence IS NULL THEN '{}' ELSE jsonb_build_object('evidence', s.evidence) END;
+END
+$$;
+
+-- Calls ledger.format_step with the step's queue.
+CREATE OR REPLACE FUNCTION ledger.step_view(s ledger.step) RETURNS jsonb
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT ledger.format_step(s, l) FROM ledger.lane l WHERE l.id = s.lane
 $$;

@@ -1,5 +1,5 @@
 -- The worker's functions: claiming and finishing steps, publishing the workflow's configuration,
--- and maintenance.
+-- and maintenance. ledger.claim explains the joins with `= ANY (ARRAY[…])`.
 
 -- Claims erasure steps only. See ledger.claim.
 CREATE OR REPLACE FUNCTION worker.claim(wanted text, region text, who text, most integer, seconds double precision)
@@ -34,7 +34,7 @@ BEGIN
     WITH renewed AS (
         UPDATE ledger.step s SET due_at = now() + make_interval(secs => seconds)
         FROM unnest(requests, lanes, leases) WITH ORDINALITY AS g (request, lane, lease, n)
-        WHERE s.request = g.request AND s.lane = g.lane AND s.lease = g.lease
+        WHERE s.request = ANY (ARRAY[g.request]) AND s.lane = g.lane AND s.lease = g.lease
         RETURNING g.n)
     SELECT array_agg(n) INTO held FROM renewed;
     RETURN ARRAY(SELECT n = ANY (coalesce(held, '{}')) FROM generate_series(1, cardinality(requests)) n ORDER BY n);
@@ -54,7 +54,7 @@ CREATE OR REPLACE FUNCTION worker.conclude(
     requests uuid[], lanes integer[], leases uuid[], hows text[], seconds double precision[], reasons text[],
     details text[], outcomes text[], untils timestamptz[], sections text[], evidences jsonb[], digests text[])
 RETURNS boolean[]
-LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan
 SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off SET enable_mergejoin = off AS $$
 DECLARE
     counted bigint[];
@@ -89,7 +89,7 @@ BEGIN
              AS g (request, lane, lease, how, seconds, reason, detail, outcome, until, section, evidence, rules, n)
         -- A matching lease implies state = 'leased'. Adding that condition would let the planner
         -- choose the index of leased steps.
-        WHERE s.request = g.request AND s.lane = g.lane AND s.lease = g.lease
+        WHERE s.request = ANY (ARRAY[g.request]) AND s.lane = g.lane AND s.lease = g.lease
         RETURNING g.n, s.request, g.how)
     SELECT array_agg(n), array_agg(DISTINCT request) FILTER (WHERE how = 'done') INTO counted, touched FROM ended;
 
@@ -396,5 +396,23 @@ BEGIN
         longest = greatest(p.longest * ledger.faded(p.said_at, 600), excluded.longest),
         fresh = p.fresh * ledger.faded(p.said_at, 42) + excluded.fresh,
         said_at = now();
+END
+$$;
+
+-- Makes a minimal replicated commit, which the caller times, and returns the other inputs of a
+-- worker's throttle:
+--   writers    the sum of the IDs of the open write transactions in all databases, except those of
+--              workers, the operator and superusers; null if there are none. Unlike a session's
+--              state, its transaction ID is visible without privileges.
+--   max_steps  an upper bound of the number of steps that needs neither a scan nor statistics,
+--              which a failover resets. A row takes more than 80 bytes.
+CREATE OR REPLACE FUNCTION worker.sample_load(OUT writers bigint, OUT max_steps bigint)
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    PERFORM ledger.durably();
+    SELECT sum(a.backend_xid::text::bigint) INTO writers
+    FROM pg_stat_get_activity(NULL) a JOIN pg_roles r ON r.oid = a.usesysid
+    WHERE a.backend_xid IS NOT NULL AND NOT r.rolsuper AND r.rolname !~ '^rights-.*-(worker|observer)$';
+    max_steps := pg_relation_size('ledger.step') / 80;
 END
 $$;

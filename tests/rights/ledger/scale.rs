@@ -77,6 +77,38 @@ fn table_stats<'a>(stats: &'a [(String, i64, i64)], table: &str) -> &'a (String,
     stats.iter().find(|t| t.0 == table).unwrap()
 }
 
+/// A ledger is usually almost empty when a spike begins, and the workers' sessions keep their plans
+/// until the next ANALYZE.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn worker_plans_from_almost_empty_ledger_do_not_scan_backlog() {
+    with_timeout(async {
+        const BATCH_SQL: &str = "SELECT worker.renew(array_agg(request), array_agg(lane), array_agg(lease), 30), \
+             worker.finish(array_agg(request), array_agg(lane), array_agg(lease), array_agg('done'::text), '{}', '{}', \
+                 array_agg('absent'::text), '{}', '{}', array_agg('{\"rows\": 1}'::jsonb)) \
+             FROM worker.claim('crm', 'here', 'w', 10, 30)";
+        const BACKLOG_SQL: &str = "WITH added AS ( \
+                 INSERT INTO ledger.request (id, kind, regimes, channel, state, received_at, answer_by, subject, content, epoch, \
+                     wrapped_key, sealed, names, hashes) \
+                 SELECT gen_random_uuid(), kind, regimes, channel, state, received_at, answer_by, subject, content, epoch, \
+                     wrapped_key, sealed, names, hashes FROM ledger.request, generate_series(1, 1000) RETURNING *) \
+             INSERT INTO ledger.step (request, lane, state, deadline, received_at) SELECT id, 1, 'ready', deadline, received_at FROM added";
+        let fixture = PostgresFixture::start(&[("autovacuum", "off")]).await;
+        let mut superuser = fixture.create_ledger("w").await;
+        seed_requests(&superuser, 0, 0, 1, 0).await;
+        superuser.batch_execute("ANALYZE ledger.request, ledger.step, ledger.closed").await.unwrap();
+        // PostgreSQL caches a plan after five executions.
+        for _ in 0..7 {
+            measure_table_access(&mut superuser.client, BATCH_SQL).await;
+        }
+        superuser.batch_execute(BACKLOG_SQL).await.unwrap();
+        let stats = measure_table_access(&mut superuser.client, BATCH_SQL).await;
+        for table in ["request", "step"] {
+            assert!((10..200).contains(&table_stats(&stats, table).2), "{stats:?}");
+        }
+    })
+    .await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn queries_do_not_scan_closed_leased_or_backed_off_rows() {
     with_timeout(async {
@@ -341,4 +373,21 @@ async fn reports_latency_with_a_million_requests() {
             percentile(99)
         );
     }
+}
+
+/// Sessions keep this plan, that of the steps' foreign key check, while a spike fills the table.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn lookup_by_id_uses_primary_key_when_planned_for_one_request() {
+    with_timeout(async {
+        let fixture = PostgresFixture::start(&[]).await;
+        let superuser = fixture.create_ledger("w").await;
+        seed_requests(&superuser, 0, 0, 1, 0).await;
+        let prepare = "ANALYZE ledger.request; SET enable_seqscan = off; SET plan_cache_mode = force_generic_plan; \
+            PREPARE lookup (uuid) AS SELECT FROM ledger.request WHERE id = $1 FOR KEY SHARE";
+        superuser.batch_execute(prepare).await.unwrap();
+        let rows = superuser.query("EXPLAIN EXECUTE lookup (NULL)", &[]).await;
+        let plan: String = rows.unwrap().iter().map(|row| row.get::<_, &str>(0)).collect();
+        assert!(plan.contains("request_pkey"), "{plan}");
+    })
+    .await;
 }

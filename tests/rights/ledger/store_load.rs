@@ -1,0 +1,44 @@
+//! Tests the load samples from which workers decide whether to pause.
+
+use domicile::api::names::rights::{Role, database, role};
+
+use super::REGION;
+use super::fixture::*;
+use crate::with_timeout;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn load_sample_shows_foreground_writers_of_other_databases_and_bounds_backlog() {
+    with_timeout(async {
+        const WRITE_SQL: &str = "BEGIN; SELECT pg_current_xact_id()";
+        let fixture = PostgresFixture::start(&[]).await;
+        let superuser = fixture.create_ledger("w").await;
+        fixture.create_ledger("other").await;
+        let worker = fixture.ledger("w", Role::Worker);
+        superuser.batch_execute(WRITE_SQL).await.unwrap();
+        for kind in Role::ALL {
+            let name = role("other", kind);
+            let session = fixture
+                .connect(&database("other"), &name, &name)
+                .await
+                .unwrap();
+            session.batch_execute(WRITE_SQL).await.unwrap();
+            let writers = worker.sample_load().await.unwrap().writers;
+            let is_foreground = matches!(kind, Role::Gateway | Role::Desk);
+            assert_eq!(writers.is_some(), is_foreground, "{name}");
+            session.batch_execute("COMMIT").await.unwrap();
+        }
+
+        let (_dir, keyring) = test_keyring();
+        let requests: Vec<_> = (0..500)
+            .map(|n| encrypt_submission(&keyring, &new_deletion(&format!("{n}@example.org")), 30))
+            .collect();
+        let gateway = fixture.ledger("w", Role::Gateway);
+        gateway
+            .submit(&requests, &[target("a", &[REGION])])
+            .await
+            .unwrap();
+        let max_steps = worker.sample_load().await.unwrap().max_steps;
+        assert!((500..1_500).contains(&max_steps), "{max_steps}");
+    })
+    .await;
+}
