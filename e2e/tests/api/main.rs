@@ -4,6 +4,7 @@
 //! report. They require the `api` feature and the API server binaries that `testbed prepare`
 //! builds.
 
+mod caches;
 mod corpus;
 mod declared;
 mod drift;
@@ -22,5 +23,6 @@ mod scaling;
 mod server;
 mod spec;
 mod store_report;
+mod sweep;
 mod without_node_labels;
 mod workflows;

@@ -8,14 +8,16 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use clap::{Parser, Subcommand};
-use domicile_benchmarks::failover::bench::{FailoverBenchOptions, run_failover_bench};
+use domicile_benchmarks::failover::bench::{
+    DEFAULT_DETECTION_SECONDS, FailoverBenchOptions, run_failover_bench,
+};
 use domicile_benchmarks::failover::client::ClientTiming;
 use domicile_benchmarks::failover::demo::{self, FailoverDemo};
 use domicile_benchmarks::failover::{cases, client, store};
 use domicile_benchmarks::idle;
 use domicile_benchmarks::patroni::{self, Patroni};
 use domicile_benchmarks::residency;
-use domicile_benchmarks::{commit, drill, multi_cluster};
+use domicile_benchmarks::{commit, drill, multi_cluster, operator};
 use domicile_test_support::bench_results::{BenchResult, publish};
 use domicile_test_support::harness::Harness;
 use domicile_testbed::testbed::TestBed;
@@ -41,9 +43,15 @@ enum BenchCommand {
         /// Number of runs per case.
         #[arg(long, default_value_t = 5)]
         runs: usize,
-        /// Cases to run, separated by commas or spaces. Defaults to all cases.
+        /// Cases to run, separated by commas or spaces. Defaults to all cases except needless.
         #[arg(long, default_value = "")]
         cases: String,
+        /// Failure detection time of the stores in seconds. Results for other values than the default are stored separately.
+        #[arg(long, default_value_t = DEFAULT_DETECTION_SECONDS, value_parser = clap::value_parser!(u32).range(1..=5))]
+        detection: u32,
+        /// Duration of the case needless in seconds, rounded up to whole minutes.
+        #[arg(long, default_value_t = 3600, value_parser = clap::value_parser!(u64).range(1..))]
+        quiet: u64,
         /// One-way latencies between regions in milliseconds, separated by commas or spaces.
         #[arg(long, default_value = "0 40")]
         latency: String,
@@ -133,6 +141,8 @@ enum BenchCommand {
         #[arg(long, default_value_t = 20)]
         seconds: u64,
     },
+    /// Measure the operator with thousands of stores. Starts its own API server, and does not use the test bed.
+    Operator(operator::OperatorBenchOptions),
     /// Measure the CPU and memory usage of an idle instance manager.
     Idle {
         /// Number of runs.
@@ -214,10 +224,13 @@ async fn main() -> ExitCode {
 
 async fn execute(bench: BenchCommand) -> Result<()> {
     match bench {
+        BenchCommand::Operator(options) => Box::pin(operator::bench(&options)).await,
         BenchCommand::Create { runs } => bench_create(runs).await,
         BenchCommand::Failover {
             runs,
             cases,
+            detection,
+            quiet,
             latency,
             probe,
             fresh,
@@ -231,6 +244,8 @@ async fn execute(bench: BenchCommand) -> Result<()> {
                 binary: std::env::current_exe()
                     .context("failed to determine the path of the current executable")?,
                 probe: probe_timing(probe),
+                detection_seconds: detection,
+                quiet_seconds: quiet,
                 output_name: into,
             };
             Box::pin(run_failover_bench(&plan)).await

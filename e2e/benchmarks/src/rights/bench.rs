@@ -4,6 +4,8 @@
 //! Erasure is verified in the tables and in Redis. Completion times and the order of steps come
 //! from the ledger. All measured components, including the clients, share the test bed's CPUs.
 
+mod drain;
+
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -14,7 +16,7 @@ use futures::future::try_join_all;
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::ListParams;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::gateway_client::GatewayEndpoint;
 use super::sessions;
@@ -23,7 +25,6 @@ use super::surge::{self, LoadProfile, SurgeStats};
 use super::workflow::{pin_workers, query_ledger, wait_for_workflow_condition};
 use crate::failover::session::{Connector, Session};
 use crate::failover::store;
-use crate::processes::domicile_processes;
 
 const NAMESPACE: &str = "bench-rights";
 const STORE: &str = "consumers";
@@ -42,7 +43,7 @@ pub enum Case {
     Accept,
     /// Latency while traffic quadruples and the primary is killed.
     Surge,
-    /// Throughput and memory usage while a bulk submission is processed.
+    /// Throughput, memory usage and the application's commit rate while a backlog is processed.
     Drain,
 }
 
@@ -103,9 +104,9 @@ async fn measure(scope: &TestNamespace, plan: &RightsBenchOptions) -> Result<Vec
     sessions::start(scope, "us-west-2").await?;
     scope.wait_for_ready(STORE).await?;
     scope.start_client(CLIENT, "us-west-2", STORE).await?;
-    // The first data subjects are for the latency case, and the rest are for the bulk submission.
+    // The first data subjects are for the latency case, and the rest are for the two backlogs.
     let latency_subjects = plan.runs * 200;
-    let subject_count = latency_subjects + plan.batch;
+    let subject_count = latency_subjects + 2 * plan.batch;
     subjects::populate(scope, CLIENT, subject_count).await?;
     let table = "CREATE TABLE IF NOT EXISTS bench_insert (id bigserial PRIMARY KEY, payload bytea, at timestamptz DEFAULT now())";
     scope.client_sql(CLIENT, table).await?;
@@ -128,7 +129,7 @@ async fn measure(scope: &TestNamespace, plan: &RightsBenchOptions) -> Result<Vec
         metrics.extend(measure_surge(scope, &gateway, plan).await?);
     }
     if plan.includes(Case::Drain) {
-        let drained = measure_drain(scope, &gateway, latency_subjects, plan.batch).await?;
+        let drained = Box::pin(drain::measure(scope, &gateway, latency_subjects, plan)).await?;
         // A gateway's peak memory is meaningful only if it has also served the other cases.
         let is_meaningful = |f: &BenchResult| plan.includes_all() || !f.name.starts_with("memory/");
         metrics.extend(drained.into_iter().filter(is_meaningful));
@@ -428,130 +429,22 @@ async fn measure_pgbench_rate(
     BenchResult::new("pgbench/rate", "1/s", &rates)
 }
 
-/// Submits a batch of requests under regimes with different deadlines. Measures the step
-/// throughput, and whether steps complete in deadline order.
-async fn measure_drain(
-    scope: &TestNamespace,
-    gateway: &GatewayEndpoint,
-    subject_offset: usize,
-    count: usize,
-) -> Result<Vec<BenchResult>> {
-    const REGIMES: [&str; 3] = ["us-ca-ccpa", "eu-gdpr", "kr-pipa"];
-    set_worker_count(scope, 0).await?;
-    let batch_start = query_ledger(scope, STORE, "SELECT now()").await?;
-    let subjects: Vec<usize> = (subject_offset + 1..=subject_offset + count).collect();
-    let start = Instant::now();
-    let mut client = gateway.client();
-    for chunk in subjects.chunks(1000) {
-        let requests: Vec<Value> = chunk
-            .iter()
-            .map(|p| {
-                let mut request = subjects::erasure_request(*p);
-                request["regimes"] = json!([REGIMES[p % REGIMES.len()]]);
-                json!({ "request": request, "idempotencyKey": format!("batch-{p}") })
-            })
-            .collect();
-        let body = json!({ "requests": requests });
-        let deadline = Instant::now() + Duration::from_secs(60);
-        loop {
-            let response = client
-                .request("POST", "/v1/requests/bulk", None, Some(&body))
-                .await?;
-            if response.status < 300 {
-                let refused = response.body["refused"].as_u64();
-                ensure!(
-                    refused == Some(0),
-                    "some requests in the batch were rejected: {}",
-                    response.body
-                );
-                break;
-            }
-            ensure!(
-                [429, 503].contains(&response.status) && Instant::now() < deadline,
-                "the batch was rejected: {} {}",
-                response.status,
-                response.body
-            );
-            tokio::time::sleep(Duration::from_secs(response.retry_after.unwrap_or(1))).await;
-        }
-    }
-    let submit_secs = start.elapsed().as_secs_f64();
-    println!(
-        "{count} requests submitted in {submit_secs:.1} s: {:.0}/s",
-        count as f64 / submit_secs
-    );
-    // The whole batch is in the ledger before a worker starts, so the queue alone determines the
-    // order.
-    let start = Instant::now();
-    set_worker_count(scope, 1).await?;
-    wait_for_empty_backlog(scope, Duration::from_secs(1800)).await?;
-    let drain_secs = start.elapsed().as_secs_f64();
-    let processes = domicile_processes()?;
-    let remaining =
-        subjects::count_remaining(scope, CLIENT, subject_offset + 1, subject_offset + count)
-            .await?;
-    ensure!(
-        remaining == [0, 0, 0],
-        "all requests are closed, but data of the batch remains (customers, purchases, sessions): {remaining:?}"
-    );
-    // Steps should complete earliest deadline first. Compute the fraction that completed more than
-    // five seconds after a step of the same target with a later deadline.
-    let out_of_order_fraction: f64 = query_ledger(
-        scope,
-        STORE,
-        &format!(
-            "WITH steps AS (
-               SELECT c.answer_by AS deadline, (s ->> 'finished_at')::timestamptz AS finished_at, s ->> 'target' AS target
-                 FROM ledger.closed c, jsonb_array_elements(c.steps) s WHERE c.filed_at > '{batch_start}'),
-             ended AS (
-               SELECT deadline, max(deadline) OVER (PARTITION BY target ORDER BY finished_at
-                        RANGE BETWEEN UNBOUNDED PRECEDING AND '5 seconds' PRECEDING) AS before
-                 FROM steps)
-             SELECT coalesce(avg((before > deadline)::int), 0) FROM ended"
-        ),
-    )
-    .await?
-    .parse()?;
-    let rate = (count * 2) as f64 / drain_secs;
-    println!(
-        "backlog processed in {drain_secs:.1} s: {rate:.0} steps/s; fraction completed out of deadline order: {out_of_order_fraction:.4}"
-    );
-    let mut metrics = vec![
-        BenchResult::new("accept/bulk/rate", "1/s", &[count as f64 / submit_secs])?,
-        BenchResult::new("drain/rate", "steps/s", &[rate])?,
-        BenchResult::new("drain/out-of-order", "", &[out_of_order_fraction])?,
-    ];
-    for name in ["gateway", "worker"] {
-        let matching = processes.iter().filter(|p| p.command == name);
-        let peak_rss: Vec<f64> = matching.map(|p| p.peak_rss_mib).collect();
-        metrics.push(BenchResult::new(
-            &format!("memory/{name}"),
-            "MiB",
-            &peak_rss,
-        )?);
-    }
-    Ok(metrics)
-}
-
 /// Waits until the ledger has no open requests.
 async fn wait_for_empty_backlog(scope: &TestNamespace, timeout: Duration) -> Result<()> {
+    // The server polls, because starting psql for each poll would take CPU from the measurement.
+    // The commit releases the snapshot, which would hold back vacuum.
+    const WAIT_SQL: &str = "DO $$ BEGIN FOR i IN 1..25 LOOP \
+        IF (SELECT min(deadline) FROM ledger.request WHERE state = 'open') IS NULL AND NOT EXISTS (SELECT FROM ledger.request) \
+        THEN RETURN; END IF; PERFORM pg_sleep(0.2); COMMIT; END LOOP; RAISE 'the backlog is not empty'; END $$";
     let deadline = Instant::now() + timeout;
-    loop {
-        let open = query_ledger(
-            scope,
-            STORE,
-            "SELECT count(*) FROM (SELECT 1 FROM ledger.request LIMIT 1) o",
-        )
-        .await;
-        match open {
-            Ok(n) if n == "0" => return Ok(()),
-            other => ensure!(
-                Instant::now() < deadline,
-                "requests are still open after {timeout:?}: {other:?}"
-            ),
-        }
-        tokio::time::sleep(Duration::from_millis(500)).await;
+    while let Err(error) = query_ledger(scope, STORE, WAIT_SQL).await {
+        ensure!(
+            Instant::now() < deadline,
+            "requests are still open after {timeout:?}: {error:#}"
+        );
+        tokio::time::sleep(Duration::from_millis(200)).await;
     }
+    Ok(())
 }
 
 /// Fails if the ledger has a request that was closed without evidence. Otherwise returns that
