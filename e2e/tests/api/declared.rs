@@ -166,7 +166,7 @@ async fn repeated_applies_change_nothing(namespace: &TestNamespace<'_>) -> Resul
     // Apply the lists in a different order, then make a change that the operator is certain to
     // reconcile.
     apply_as(namespace, "two", &reversed(&declared_spec())).await?;
-    let patch = json!({ "spec": { "failover": { "detectionSeconds": 4 } } });
+    let patch = json!({ "spec": { "deletionPolicy": "Delete" } });
     let (params, patch) = (PatchParams::default(), Patch::Merge(patch));
     let changed = namespace
         .stores()

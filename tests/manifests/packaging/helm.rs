@@ -354,6 +354,8 @@ fn rendered_output_has_no_template_syntax_and_sets_namespaces() {
             "ClusterRole",
             "ClusterRoleBinding",
             "CustomResourceDefinition",
+            "FlowSchema",
+            "PriorityLevelConfiguration",
         ];
         let kind = object["kind"].as_str().unwrap_or_default();
         if !cluster_scoped.contains(&kind) && !kind.starts_with("ValidatingAdmission") {
