@@ -11,7 +11,7 @@
 -- tells whether a request without a match goes to review. `messages` holds the data subjects'
 -- encrypted messages, if any.
 --
--- Planning the statements anew would almost double the cost of a small batch, so they use generic
+-- Replanning the statements would almost double the cost of a small batch, so they use generic
 -- plans. Each plan must remain efficient even if it was made while the tables were empty.
 CREATE OR REPLACE FUNCTION gateway.take_in(
     ids uuid[], kinds text[], regimes text[], channels text[], approvals boolean[], received timestamptz[],
