@@ -5,6 +5,7 @@
 //! from the ledger. All measured components, including the clients, share the test bed's CPUs.
 
 mod drain;
+mod interactive;
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -34,7 +35,7 @@ const CLIENT: &str = "app";
 const WRITE_PGBENCH_SCRIPT: &str = "echo \"insert into bench_insert (payload) values (decode(repeat(md5(random()::text), 16), 'hex'));\" \
                       >/tmp/insert.sql;";
 
-/// What can be measured by itself.
+/// The cases of the benchmark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Case {
     /// Latency of sequential requests, from acceptance until the data is gone.
@@ -45,6 +46,8 @@ pub enum Case {
     Surge,
     /// Throughput, memory usage and the application's commit rate while a backlog is processed.
     Drain,
+    /// Latency of single submissions and lists during bulk submissions and their processing.
+    Interactive,
 }
 
 /// The parameters of the privacy request benchmark.
@@ -134,6 +137,9 @@ async fn measure(scope: &TestNamespace, plan: &RightsBenchOptions) -> Result<Vec
         let is_meaningful = |f: &BenchResult| plan.includes_all() || !f.name.starts_with("memory/");
         metrics.extend(drained.into_iter().filter(is_meaningful));
     }
+    if plan.includes(Case::Interactive) {
+        metrics.extend(Box::pin(interactive::measure(scope, &gateway, plan)).await?);
+    }
     metrics.extend(verify_evidence(scope).await?);
     Ok(metrics)
 }
@@ -147,6 +153,7 @@ async fn set_worker_count(scope: &TestNamespace, count: usize) -> Result<()> {
     workflow["spec"]["targets"][1]["redis"]["keys"] =
         json!(["session:{customerId}:web", "session:{customerId}:app"]);
     workflow["spec"]["workers"]["pools"][0]["min"] = json!(count);
+    workflow["spec"]["workers"]["pools"][0]["max"] = json!(count.max(2));
     // Keep the number of workers fixed, even under a backlog.
     workflow["spec"]["workers"]["scaling"] = json!("Recommend");
     scope.apply(&workflow).await?;

@@ -17,7 +17,7 @@ use crate::rights::gateway_client::GatewayEndpoint;
 use crate::rights::subjects;
 use crate::rights::workflow::query_ledger;
 
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(1800);
+pub(super) const DRAIN_TIMEOUT: Duration = Duration::from_secs(1800);
 /// The time that the application's clients get to connect before their commits are counted.
 const WARMUP_SECS: u32 = 2;
 
@@ -140,9 +140,20 @@ async fn submit_backlog(
     subject_offset: usize,
     count: usize,
 ) -> Result<Submission> {
-    const REGIMES: [&str; 3] = ["us-ca-ccpa", "eu-gdpr", "kr-pipa"];
     set_worker_count(scope, 0).await?;
     let started_at = query_ledger(scope, STORE, "SELECT now()").await?;
+    let rate = submit_in_bulk(gateway, subject_offset, count).await?;
+    Ok(Submission { started_at, rate })
+}
+
+/// Submits erasures for the `count` data subjects after `subject_offset`. Returns the requests per
+/// second.
+pub(super) async fn submit_in_bulk(
+    gateway: &GatewayEndpoint,
+    subject_offset: usize,
+    count: usize,
+) -> Result<f64> {
+    const REGIMES: [&str; 3] = ["us-ca-ccpa", "eu-gdpr", "kr-pipa"];
     let subjects: Vec<usize> = (subject_offset + 1..=subject_offset + count).collect();
     let start = Instant::now();
     let mut client = gateway.client();
@@ -181,7 +192,7 @@ async fn submit_backlog(
     }
     let rate = count as f64 / start.elapsed().as_secs_f64();
     println!("{count} requests submitted: {rate:.0}/s");
-    Ok(Submission { started_at, rate })
+    Ok(rate)
 }
 
 /// Starts a worker and waits until it has processed `count` requests. Returns the steps per second.
