@@ -416,7 +416,7 @@ pub enum Durability {
 #[serde(rename_all = "camelCase")]
 pub struct Failover {
     /// Time in seconds after which an unresponsive instance is considered failed. If that instance is the primary, a failover starts.
-    /// Defaults to 3.
+    /// The value 1 is extended to 1.2 seconds, to tolerate a pause of half a second. Defaults to 3.
     #[serde(default = "default_detection")]
     #[schemars(range(min = 1, max = 300))]
     pub detection_seconds: i32,
