@@ -4,10 +4,12 @@
 //! A kind is served only while its watch is healthy. Otherwise `reader` falls back to the API
 //! server.
 //!
+//! - `events`: the list and the watch of one kind
 //! - `index`: the objects of one kind, by owner
 //! - `compact`: their representation in memory
 
 mod compact;
+mod events;
 mod index;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -15,8 +17,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use kube::core::ApiResource;
-use kube::runtime::WatchStreamExt;
-use kube::runtime::watcher::{self, Event, watcher};
+use kube::runtime::watcher::{self, Event};
 use kube::{Api, Client};
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
@@ -189,7 +190,7 @@ async fn run_watch(
     queue: Option<WorkQueue>,
 ) {
     let resource = api.resource_url().to_owned();
-    let mut events = watcher(api, config).default_backoff().boxed();
+    let mut events = events::watch_events(api, config).boxed();
     while let Some(event) = events.next().await {
         let mut state = lock(&state);
         state.failed_at = event.is_err().then(Instant::now);
