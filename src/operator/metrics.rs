@@ -260,9 +260,6 @@ impl Metrics {
     pub fn render(&self, now: Timestamp) -> String {
         // Hold the lock until the end, or concurrent scrapes would clear each other's series.
         let stores = self.lock_stores();
-        self.violations.clear();
-        self.drift.clear();
-        self.residency_checked.clear();
         for ((namespace, name), summary) in &stores.residency {
             let checked = self
                 .residency_checked
@@ -305,6 +302,10 @@ impl Metrics {
         let mut out = String::new();
         // Writing to a String can't fail.
         let _ = encode(&mut out, &self.registry);
+        // Each scrape rebuilds these series.
+        self.violations.clear();
+        self.drift.clear();
+        self.residency_checked.clear();
         out
     }
 }

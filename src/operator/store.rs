@@ -127,7 +127,7 @@ const QUEUE: QueueConfig = QueueConfig {
     debounce: Duration::from_millis(50),
     // Certificates age, and changes to volumes and referenced Secrets trigger nothing.
     resync_interval: Duration::from_secs(60),
-    limits: [64, 32, 16],
+    limits: [32, 32, 16],
 };
 
 /// The limit for reconciliations that read from the API server.

@@ -550,6 +550,8 @@ fn classify_connect_error(
 fn tls_connector(mut config: ClientConfig) -> MakeRustlsConnect {
     // PostgreSQL 17 and later require ALPN for direct TLS negotiation. Older versions ignore it.
     config.alpn_protocols = vec![b"postgresql".to_vec()];
+    // PostgreSQL never resumes TLS sessions, and an empty session cache takes 14 KB.
+    config.resumption = rustls::client::Resumption::disabled();
     MakeRustlsConnect::new(config)
 }
 

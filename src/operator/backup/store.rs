@@ -75,8 +75,8 @@ const QUEUE: QueueConfig = QueueConfig {
     name_field: "store",
     debounce: Duration::from_secs(1),
     resync_interval: RESYNC_INTERVAL,
-    // No limit: a reconcile spends most of its time waiting for the bucket.
-    limits: [usize::MAX; 3],
+    // High, so that the stores of an unresponsive bucket leave capacity for the others.
+    limits: [256, 256, 128],
 };
 
 const RESYNC_INTERVAL: Duration = Duration::from_secs(30);

@@ -70,7 +70,7 @@ pub async fn is_current(
     else {
         return false;
     };
-    if chain::is_entry_due(Some(&tail), &tail.content, now) {
+    if tail.needs_renewal(now) {
         return false;
     }
     let reports = evidence::fetch_reports(&observed.workload.pods).await;

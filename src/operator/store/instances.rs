@@ -1,6 +1,8 @@
 //! Matches each desired instance (PostgreSQL server) of a `PrivacyDataStore` with its existing pod
 //! and PVC, for planning a reconciliation.
 
+use std::cell::OnceCell;
+
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::ResourceExt;
 
@@ -15,6 +17,9 @@ pub struct Instance<'a> {
     pub placement: SlotAssignment,
     pub pod: Option<&'a Pod>,
     pub pvc: Option<&'a PersistentVolumeClaim>,
+    /// Whether the pod is outdated, once `pending_changes` has checked. Several phases of a plan need
+    /// the result, and each check builds the whole pod.
+    pub(super) pod_outdated: OnceCell<bool>,
 }
 
 /// Matches each placed instance with its pod and PVC.
@@ -33,6 +38,7 @@ pub(super) fn collect_instances<'a>(
                 placement: placement.clone(),
                 pod: pods.iter().find(|p| p.name_any() == name),
                 pvc: pvcs.iter().find(|c| c.name_any() == name),
+                pod_outdated: OnceCell::new(),
                 name,
             }
         })

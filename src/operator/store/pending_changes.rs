@@ -96,16 +96,18 @@ fn is_outdated(
         pod.annotations().get(labels::TEMPLATE_HASH)
             == Some(&build::pod_hash(store, &instance.placement, settings))
     };
-    if is_created_from(store) {
-        return false;
-    }
-    // The pod's own image name is no guide, because an admission webhook may have rewritten it.
-    has_image_pull_error(pod)
-        || other_spelling(&store.spec.postgres.image).is_none_or(|image| {
-            let mut respelled = store.clone();
-            respelled.spec.postgres.image = image;
-            !is_created_from(&respelled)
-        })
+    *instance.pod_outdated.get_or_init(|| {
+        if is_created_from(store) {
+            return false;
+        }
+        // The pod's own image name is no guide, because an admission webhook may have rewritten it.
+        has_image_pull_error(pod)
+            || other_spelling(&store.spec.postgres.image).is_none_or(|image| {
+                let mut respelled = store.clone();
+                respelled.spec.postgres.image = image;
+                !is_created_from(&respelled)
+            })
+    })
 }
 
 /// Returns whether the pod was created before the parameters last changed.

@@ -41,7 +41,8 @@ const READ_TIMEOUT: Duration = Duration::from_secs(6);
 /// The cause that is reported when a read exceeds [`READ_TIMEOUT`].
 const TIMEOUT_MESSAGE: &str = "timed out after 6s";
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-const MAX_CONCURRENT_READS: usize = 4;
+/// High enough that the ledgers of a lost zone, which all time out, do not hold up the others.
+const MAX_CONCURRENT_READS: usize = 32;
 /// How long a client certificate is reused. Issuing one is cheap, and reissuing picks up a rotated
 /// CA.
 const CERTIFICATE_CACHE_TTL: Duration = Duration::from_secs(3600);

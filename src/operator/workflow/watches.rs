@@ -3,8 +3,8 @@
 //! workers (the pods that execute privacy requests) for the autoscaler.
 
 use futures::StreamExt;
-use k8s_openapi::api::apps::v1::Deployment;
-use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec, Secret};
+use k8s_openapi::api::apps::v1::{Deployment, DeploymentSpec};
+use k8s_openapi::api::core::v1::{Pod, Secret};
 use k8s_openapi::api::rbac::v1::ClusterRoleBinding;
 use kube::core::ApiResource;
 use kube::runtime::reflector::{self, Store};
@@ -46,7 +46,11 @@ pub fn worker_deployment_reflector(
     let events = watcher(api, watch_config().labels(&selector))
         .default_backoff()
         .modify(|deployment| {
-            deployment.spec.template = PodTemplateSpec::default();
+            deployment.spec = DeploymentSpec {
+                replicas: deployment.spec.replicas,
+                ..DeploymentSpec::default()
+            };
+            (deployment.metadata.labels, deployment.metadata.annotations) = (None, None);
             deployment.managed_fields_mut().retain_mut(|entry| {
                 let fields = entry
                     .fields_v1

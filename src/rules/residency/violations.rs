@@ -72,10 +72,9 @@ pub fn matching_nodes<'a>(
     for node in nodes {
         let mut is_match = false;
         for term in affinity {
-            let results = term.iter().map(|r| r.matches_node(node));
-            let results = results.collect::<Option<Vec<bool>>>()?;
+            let mut results = term.iter().map(|r| r.matches_node(node));
             // As in the scheduler, an empty term matches no node.
-            is_match |= !results.is_empty() && results.iter().all(|m| *m);
+            is_match |= results.try_fold(!term.is_empty(), |all, result| Some(result? && all))?;
         }
         if is_match {
             matching.push(node);

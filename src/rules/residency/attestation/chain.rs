@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use super::signing::{Envelope, NamedKey, PublicKey, SigningError};
+use super::signing::{Envelope, NamedKey, PublicKey, SigningError, json_digest};
 use super::{
     AttestationContent, AttestationStatement, EntryRef, ResidencyVerdict, StatementBody, StoreRef,
 };
@@ -47,11 +47,25 @@ pub struct ChainTail {
     pub last_full: EntryRef,
     /// The observation time of `last_full`.
     pub last_full_at: Timestamp,
-    /// The content of `last_full`.
-    pub content: AttestationContent,
+    /// The digest of the content of `last_full`. The operator keeps a tail for every store, and the
+    /// content itself would be the largest part of its memory.
+    content_digest: String,
+    /// The verdict of `last_full`.
+    verdict: ResidencyVerdict,
 }
 
 impl ChainTail {
+    /// Returns whether a new entry is due even if the content has not changed.
+    #[must_use]
+    pub fn needs_renewal(&self, now: Timestamp) -> bool {
+        let age = now.duration_since(self.observed_at);
+        age < SignedDuration::ZERO || age >= MAX_ENTRY_INTERVAL || self.rotating_key
+    }
+
+    fn has_content(&self, content: &AttestationContent) -> bool {
+        self.content_digest == json_digest(content)
+    }
+
     /// Returns the tail after appending an entry. Fails if the entry refers to a full entry other
     /// than `previous.last_full`.
     pub fn from_entry(
@@ -60,14 +74,15 @@ impl ChainTail {
         statement: &AttestationStatement,
     ) -> Result<Self, SigningError> {
         let hash = envelope.hash()?;
-        let (last_full, last_full_at, content) = match &statement.content {
+        let (last_full, last_full_at, content_digest, verdict) = match &statement.content {
             StatementBody::Full(content) => (
                 EntryRef {
                     sequence: statement.sequence,
                     hash: hash.clone(),
                 },
                 statement.observed_at,
-                (**content).clone(),
+                json_digest(content),
+                content.verdict,
             ),
             StatementBody::Same(reference) => {
                 let previous = previous.filter(|t| t.last_full == *reference).ok_or_else(|| {
@@ -79,7 +94,8 @@ impl ChainTail {
                 (
                     previous.last_full.clone(),
                     previous.last_full_at,
-                    previous.content.clone(),
+                    previous.content_digest.clone(),
+                    previous.verdict,
                 )
             }
         };
@@ -92,7 +108,8 @@ impl ChainTail {
             next_key_id: announced_key.unwrap_or_else(|| envelope.keyid().to_owned()),
             last_full,
             last_full_at,
-            content,
+            content_digest,
+            verdict,
         })
     }
 }
@@ -109,16 +126,15 @@ pub fn is_entry_due(
     content: &AttestationContent,
     now: Timestamp,
 ) -> bool {
-    let Some(last) = last else { return true };
-    let age = now.duration_since(last.observed_at);
-    if age < SignedDuration::ZERO || age >= MAX_ENTRY_INTERVAL || last.rotating_key {
+    let Some(last) = last.filter(|last| !last.needs_renewal(now)) else {
         return true;
-    }
-    let newly_outside = content.verdict == ResidencyVerdict::Outside
-        && last.content.verdict != ResidencyVerdict::Outside;
+    };
+    let age = now.duration_since(last.observed_at);
+    let newly_outside =
+        content.verdict == ResidencyVerdict::Outside && last.verdict != ResidencyVerdict::Outside;
     // Record changes of a store that is being deleted immediately, because there may be no later
     // reconciliation.
-    last.content != *content && (newly_outside || content.deleting || age >= MIN_ENTRY_INTERVAL)
+    !last.has_content(content) && (newly_outside || content.deleting || age >= MIN_ENTRY_INTERVAL)
 }
 
 /// Identifies the author, store and time of a statement.
@@ -143,7 +159,7 @@ pub fn next_statement(
     introduces: Option<NamedKey>,
 ) -> AttestationStatement {
     let is_repeat = |t: &ChainTail| {
-        t.content == content
+        t.has_content(&content)
             && metadata.observed_at.duration_since(t.last_full_at).abs() < FULL_ENTRY_INTERVAL
             && note.is_none()
     };
@@ -324,10 +340,17 @@ pub fn verify_chain(
         }
         let new_tail = ChainTail::from_entry(tail.as_ref(), envelope, &statement)
             .map_err(|e| entry_error(e.to_string()))?;
+        let content = match &statement.content {
+            StatementBody::Full(content) => Some(&**content),
+            StatementBody::Same(_) => verified.last().map(|previous| &previous.content),
+        };
+        let content = content.cloned().ok_or_else(|| {
+            entry_error("the first entry must have a full attestation".to_owned())
+        })?;
         verified.push(VerifiedAttestation {
             hash: new_tail.hash.clone(),
             key_id: envelope.keyid().to_owned(),
-            content: new_tail.content.clone(),
+            content,
             statement,
         });
         tail = Some(new_tail);
