@@ -489,7 +489,8 @@ spec:
                     default: 3
                     description: >-
                       Time in seconds after which an unresponsive instance is considered failed. If
-                      that instance is the primary, a failover starts. Defaults to 3.
+                      that instance is the primary, a failover starts. The value 1 is extended to 1.2
+                      seconds, to tolerate a pause of half a second. Defaults to 3.
                     format: int32
                     maximum: 300
                     minimum: 1
