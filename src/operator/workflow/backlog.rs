@@ -24,7 +24,7 @@ use kube::{Api, ResourceExt};
 pub use self::cache::BacklogCache;
 use super::controller_state::WorkflowControllerState;
 use super::ledger_summary::{LedgerReadError, LedgerSummary};
-use super::store_database::store_database;
+use super::store_database::{on_recorded_primary, store_database};
 use crate::common::certificates::{self, CertificateUsage};
 use crate::common::context::{Context, call_api};
 use crate::common::work_queue::{Priority, WorkQueue, object_key};
@@ -32,7 +32,9 @@ use crate::topology::ReferenceCaches;
 use domicile_api::names::rights::{Role, role};
 use domicile_api::{PrivacyDataStore, RightsWorkflow, names};
 use domicile_ledger::LedgerCounts;
-use domicile_shared::postgres::{ClientIdentity, ConnectError, PgConnector, Session, sqlstate};
+use domicile_shared::postgres::{
+    ClientIdentity, ConnectError, PgConnector, Session, StoreDatabase, sqlstate,
+};
 
 /// How often the loop checks which ledgers are due for a poll.
 const TICK_INTERVAL: Duration = Duration::from_secs(1);
@@ -41,6 +43,8 @@ const READ_TIMEOUT: Duration = Duration::from_secs(6);
 /// The cause that is reported when a read exceeds [`READ_TIMEOUT`].
 const TIMEOUT_MESSAGE: &str = "timed out after 6s";
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// Short, because the store's status still names the old primary just after a failover.
+const RECORDED_PRIMARY_TIMEOUT: Duration = Duration::from_secs(1);
 /// High enough that the ledgers of a lost zone, which all time out, do not hold up the others.
 const MAX_CONCURRENT_READS: usize = 32;
 /// How long a client certificate is reused. Issuing one is cheap, and reissuing picks up a rotated
@@ -176,13 +180,27 @@ pub async fn connect_to_ledger(
             ConnectError::Setup(_) => "the operator's client certificate is not usable",
         })
     };
-    let address =
-        PgConnector::for_store_with_identity(&database, &role, &identity, "domicile-operator")
-            .map_err(connect_error)?
-            .with_options(SESSION_OPTIONS);
-    Box::pin(address.connect_primary(CONNECT_TIMEOUT))
+    // Trying all instances at once would cost a TLS handshake and a backend on each standby.
+    if let Some(primary) = on_recorded_primary(store, &database)
+        && let Ok(session) = connect(&primary, &role, &identity, RECORDED_PRIMARY_TIMEOUT).await
+    {
+        return Ok(session);
+    }
+    connect(&database, &role, &identity, CONNECT_TIMEOUT)
         .await
         .map_err(connect_error)
+}
+
+async fn connect(
+    database: &StoreDatabase,
+    role: &str,
+    identity: &ClientIdentity,
+    timeout: Duration,
+) -> Result<Session, ConnectError> {
+    let connector =
+        PgConnector::for_store_with_identity(database, role, identity, "domicile-operator")?
+            .with_options(SESSION_OPTIONS);
+    Box::pin(connector.connect_primary(timeout)).await
 }
 
 async fn query_summary(

@@ -31,3 +31,45 @@ pub fn store_database(store: &PrivacyDataStore, name: String) -> Option<StoreDat
         kept_volumes: Vec::new(),
     })
 }
+
+/// Narrows the hosts of `database` to the primary in the store's status. Returns `None` if that
+/// instance is not one of the hosts.
+#[must_use]
+pub fn on_recorded_primary(
+    store: &PrivacyDataStore,
+    database: &StoreDatabase,
+) -> Option<StoreDatabase> {
+    let primary = store.status.as_ref()?.primary.as_deref()?;
+    let host = database
+        .hosts
+        .iter()
+        .find(|host| host.split('.').next() == Some(primary))?;
+    Some(StoreDatabase {
+        hosts: vec![host.clone()],
+        ..database.clone()
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn narrows_the_hosts_to_the_recorded_primary() {
+        let hosts = |primary: Option<&str>| {
+            let store = serde_json::from_value(json!({
+                "metadata": { "name": "s", "namespace": "ns" },
+                "spec": { "residencyPolicyRef": { "name": "p" }, "storage": { "size": "1Gi" }, "placement": [] },
+                "status": { "primary": primary, "instances": [{ "name": "s-2", "region": "r" }, { "name": "s-10", "region": "r" }] },
+            }))
+            .unwrap();
+            let database = store_database(&store, "ledger".into()).unwrap();
+            on_recorded_primary(&store, &database).map(|database| database.hosts)
+        };
+        assert_eq!(hosts(Some("s-10")).unwrap(), ["s-10.ns.svc"]);
+        assert_eq!(hosts(Some("s-1")), None);
+        assert_eq!(hosts(None), None);
+    }
+}
