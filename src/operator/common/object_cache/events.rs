@@ -55,13 +55,14 @@ mod tests {
         json!({ "kind": "Status", "apiVersion": "v1", "status": "Failure", "message": "failed", "reason": "Failed", "code": code })
     }
 
+    /// The type comes first, as from an API server, because a raw object cannot be buffered.
+    fn event(kind: &str, object: &Value) -> String {
+        format!(r#"{{"type":"{kind}","object":{object}}}"#)
+    }
+
     /// Checks the first events, given the API server's response to a streaming list.
-    async fn assert_events(status: u16, lines: &[&Value], expected: &[&str]) {
-        let streamed = lines
-            .iter()
-            .map(ToString::to_string)
-            .collect::<Vec<_>>()
-            .join("\n");
+    async fn assert_events(status: u16, lines: &[&str], expected: &[&str]) {
+        let streamed = lines.join("\n");
         let server = tower::service_fn(move |request: Request<Body>| {
             let (status, body) = if request.uri().to_string().contains("sendInitialEvents=true") {
                 (status, streamed.clone())
@@ -95,12 +96,17 @@ mod tests {
 
     #[tokio::test]
     async fn paginates_if_streaming_is_unsupported() {
-        assert_events(422, &[&failure(422)], &["Init", "paginated", "InitDone"]).await;
+        assert_events(
+            422,
+            &[&failure(422).to_string()],
+            &["Init", "paginated", "InitDone"],
+        )
+        .await;
     }
 
     #[tokio::test]
     async fn streams_only_the_first_list() {
-        let added = json!({ "type": "ADDED", "object": pod("streamed") });
+        let added = event("ADDED", &pod("streamed"));
         assert_events(
             200,
             &[&added],
@@ -109,8 +115,11 @@ mod tests {
         .await;
 
         let metadata = json!({ "resourceVersion": "1", "annotations": { "k8s.io/initial-events-end": "true" } });
-        let end = json!({ "type": "BOOKMARK", "object": { "apiVersion": "v1", "kind": "Pod", "metadata": metadata } });
-        let expired = json!({ "type": "ERROR", "object": failure(410) });
+        let end = event(
+            "BOOKMARK",
+            &json!({ "apiVersion": "v1", "kind": "Pod", "metadata": metadata }),
+        );
+        let expired = event("ERROR", &failure(410));
         assert_events(
             200,
             &[&added, &end, &expired],
