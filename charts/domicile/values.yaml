@@ -121,7 +121,7 @@ resources:
     # CPU request of the operator container.
     cpu: 100m
     # Memory request of the operator container. Memory use grows with the number of stores, workflows and nodes.
-    memory: 160Mi
+    memory: 192Mi
   limits:
     # Memory limit of the operator container. There is no CPU limit by default, because throttling would only delay reconciliation.
     memory: 512Mi

@@ -110,7 +110,7 @@ spec:
         resources:
           requests:
             cpu: 100m
-            memory: 160Mi
+            memory: 192Mi
           limits:
             memory: 512Mi
         securityContext:
