@@ -34,6 +34,8 @@ const REGULAR_REQUESTS_PER_SECOND: f64 = 10.0;
 /// Requests in this first period are not measured. They open connections and start workers, which
 /// would inflate the baseline.
 const WARM_UP_DURATION: Duration = Duration::from_secs(10);
+/// Long enough for a p99: it gives 1,200 samples.
+const BASELINE_DURATION: Duration = Duration::from_secs(120);
 const ZONE_OUTAGE_SECONDS: u32 = 60;
 /// How long sessions may take to reconnect after commits resume. Requests that are due before then
 /// are slowed by the fault, not by the spike.
@@ -82,7 +84,7 @@ pub async fn run(fixture: &StoreFixture, requests: usize) -> Result<DrillSample>
     let duration_secs = spike_seconds(requests);
     let duration = Duration::from_secs(duration_secs as u64);
     submit_regular_requests(&gateway, WARM_UP_DURATION).await?;
-    let baseline = submit_regular_requests(&gateway, duration / 2).await?;
+    let baseline = submit_regular_requests(&gateway, duration.min(BASELINE_DURATION)).await?;
     let drill = DrillRunner {
         fixture,
         prefix: "spike",
