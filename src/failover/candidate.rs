@@ -25,14 +25,18 @@ impl<I: VoterId> Node<I> {
         if self.suspicion.is_some() {
             return;
         }
+        self.report_failure_detected(direct);
+        let delay = self.candidacy_delay();
+        self.suspicion = Some((now, delay));
+    }
+
+    pub(super) fn report_failure_detected(&mut self, direct: bool) {
         let primary = self
             .persistent
             .configuration
             .as_ref()
             .map(|config| config.primary.clone());
         self.report(FailoverMilestone::FailureDetected { primary, direct });
-        let delay = self.candidacy_delay();
-        self.suspicion = Some((now, delay));
     }
 
     /// Returns how long this candidate waits to let higher-ranked candidates go first.

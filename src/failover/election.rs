@@ -51,6 +51,13 @@ impl<I: VoterId> Node<I> {
     pub(super) fn begin_election(&mut self, now: Millis, term: Term, accept_data_loss: bool) {
         let term = term.max(self.persistent.promised + 1);
         self.observe_term(term);
+        // An early pre-vote can be won before a tick has noticed the detection timeout.
+        if self.suspicion.is_none() {
+            self.report_failure_detected(false);
+        }
+        if accept_data_loss {
+            self.report(FailoverMilestone::Forced { term });
+        }
         let step_down_term = self.step_down_notice.as_ref().map(|(term, _)| *term);
         self.role = Role::Electing(Box::new(Election {
             term,

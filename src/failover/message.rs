@@ -326,6 +326,8 @@ pub enum FailoverMilestone<I: VoterId> {
         /// Whether there was direct evidence of the failure, as opposed to a timeout.
         direct: bool,
     },
+    /// An administrator has accepted data loss, so this election needs no other vote.
+    Forced { term: Term },
     /// Enough voters have detached that the old primary cannot acknowledge commits.
     Fenced { term: Term },
     /// A majority has accepted this instance as the primary.

@@ -21,6 +21,8 @@ pub(super) struct FailoverTracker {
     stall_reason: Option<&'static str>,
     /// Whether the primary has announced a switchover.
     switchover_announced: bool,
+    /// The term of the last election that an administrator forced.
+    forced_term: Option<Term>,
 }
 
 impl FailoverTracker {
@@ -69,6 +71,7 @@ impl FailoverTracker {
                     ..FailoverMilestones::default()
                 };
             }
+            FailoverMilestone::Forced { term } => self.forced_term = Some(term),
             FailoverMilestone::Fenced { term } => {
                 info!(
                     term,
@@ -84,6 +87,12 @@ impl FailoverTracker {
                 info!(term, "promoted to primary");
                 self.current.promoted_at = now;
                 self.current.term = term;
+                if self.forced_term == Some(term) {
+                    self.current.reason = failover_reasons::BY_HAND;
+                } else if self.current.reason.is_empty() {
+                    // Without a reason, the API server would reject the primary's whole status.
+                    self.current.reason = self.failover_reason(term, false);
+                }
                 self.switchover_announced = false;
                 self.last = Some(std::mem::take(&mut self.current));
                 self.stall_reason = None;
@@ -118,5 +127,32 @@ impl FailoverTracker {
         } else {
             failover_reasons::PRIMARY_SILENT
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn reason_of_term_7(milestones: &[&FailoverMilestone<String>]) -> &'static str {
+        let mut tracker = FailoverTracker::default();
+        for &milestone in milestones {
+            tracker.record(milestone.clone(), 5);
+        }
+        tracker.record(FailoverMilestone::Promoted { term: 7 }, 7);
+        tracker.last().unwrap().reason
+    }
+
+    #[test]
+    fn every_promotion_has_a_reason() {
+        let crashed = FailoverMilestone::FailureDetected {
+            primary: None,
+            direct: true,
+        };
+        let forced = |term| FailoverMilestone::Forced { term };
+        assert_eq!(reason_of_term_7(&[]), "PrimarySilent");
+        assert_eq!(reason_of_term_7(&[&crashed]), "PrimaryDead");
+        assert_eq!(reason_of_term_7(&[&crashed, &forced(7)]), "ByHand");
+        assert_eq!(reason_of_term_7(&[&crashed, &forced(6)]), "PrimaryDead");
     }
 }

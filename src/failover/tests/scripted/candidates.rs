@@ -7,8 +7,8 @@ use super::fixtures::{
     step_down_notice,
 };
 use crate::{
-    Configuration, DesiredConfiguration, Effect, Era, Event, Message, Node, PersistentState,
-    Timing, WalState,
+    Configuration, DesiredConfiguration, Effect, Era, Event, FailoverMilestone, Message, Node,
+    PersistentState, Timing, WalState,
 };
 
 /// Every voter sends pre-votes while there is no primary. It must still handle a catch-up request
@@ -38,6 +38,30 @@ fn pre_voting_voter_catches_up_with_promised_candidate() {
     };
     let effects = c.step(pre_vote.expect("a pre-vote is sent") + 1, from(catch_up));
     assert!(effects.contains(&Effect::Follow("b")), "{effects:?}");
+}
+
+/// The first candidate sends its pre-vote before the detection timeout, so the response can arrive
+/// between the timeout and the next tick.
+#[test]
+fn early_pre_vote_reports_the_failure_once() {
+    let detected = Effect::Report(FailoverMilestone::FailureDetected {
+        primary: Some("a"),
+        direct: false,
+    });
+    for last_tick in [2_999, 3_000] {
+        let mut b = standby("b");
+        let mut effects = b.step(2_900, Event::Tick);
+        effects.extend(b.step(last_tick, Event::Tick));
+        let message = Message::PreVoteResponse {
+            term: 2,
+            granted: true,
+            promised: 1,
+            configuration: None,
+        };
+        effects.extend(b.step(3_001, Event::Message { from: "c", message }));
+        assert!(effects.contains(&Effect::Detach), "{effects:?}");
+        assert_eq!(effects.iter().filter(|e| **e == detected).count(), 1);
+    }
 }
 
 /// Recounting the votes during the detach would make the candidate fetch WAL that it already has,
@@ -272,6 +296,9 @@ fn forced_promotion_uses_current_residency_policy() {
         let _ = b.step(1, Event::SpecChanged(desired));
         let detach_effects = b.step(10_000, Event::AcceptDataLoss);
         assert!(detach_effects.contains(&Effect::Detach));
+        assert!(
+            detach_effects.contains(&Effect::Report(FailoverMilestone::Forced { term: 1_001 }))
+        );
         let effects = b.step(10_010, Event::Detached { end: Some(100) });
         effects
             .iter()
