@@ -18,12 +18,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use tokio::sync::{Mutex, OwnedSemaphorePermit, mpsc, oneshot};
+use tokio::sync::{Mutex, mpsc, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::{error, info};
 
 use self::linger::{LINGER, LingerPolicy};
+use super::bulk_queue::BulkPermit;
 use super::metrics::Metrics;
 use domicile_ledger::log_fields::RequestIds;
 use domicile_ledger::{EncryptedSubmission, LedgerError, SubmitResult};
@@ -145,7 +146,7 @@ impl GroupCommit {
         &self,
         submissions: Vec<EncryptedSubmission>,
         deadline: Instant,
-        permit: Option<OwnedSemaphorePermit>,
+        permit: Option<BulkPermit>,
     ) -> Result<Vec<SubmitResult>, SubmitError> {
         let (ledger, metrics) = (self.ledger.clone(), self.metrics.clone());
         // Use a separate task, so that a client disconnect does not cancel a running transaction.

@@ -4,7 +4,7 @@
 //! PostgreSQL database, from which worker pods execute them.
 //!
 //! - [`server`], [`tls`]: connection handling and certificates
-//! - [`auth`], [`limits`]: authentication, authorization and load limits
+//! - [`auth`], [`limits`], [`bulk_queue`]: authentication, authorization and load limits
 //! - [`strict_json`], `json_diagnostics`: JSON parsing and syntax error messages
 //! - [`validate`], [`preparation`]: validation, deadlines and encryption of a submission
 //! - [`group_commit`]: batching of concurrent submissions into one transaction
@@ -25,6 +25,7 @@ pub mod archive_stream;
 pub mod audit_log_stream;
 pub mod auth;
 pub mod backlog;
+pub mod bulk_queue;
 pub mod delivery;
 pub mod group_commit;
 mod json_diagnostics;

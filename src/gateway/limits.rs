@@ -20,6 +20,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::auth::Caller;
+use super::bulk_queue::{BulkPermit, BulkQueue};
 use super::problem::{Problem, ProblemKind};
 use super::strict_json;
 
@@ -35,10 +36,6 @@ const BYTES_PER_PERMIT: usize = 1 << 10;
 const NON_BULK_RESERVE_BYTES: usize = 1 << 20;
 /// A larger body is parsed on a blocking thread, so that it does not delay other requests.
 const MAX_INLINE_PARSE_BYTES: usize = 32 << 10;
-/// How many items of bulk submissions are encrypted and stored at a time.
-const MAX_BULK_ITEMS_IN_PROGRESS: u32 = 1000;
-/// How many small bulk submissions are stored at a time. Each takes a ledger connection.
-const MAX_BULKS_IN_PROGRESS: u32 = 3;
 
 #[derive(Clone, Copy, Debug)]
 pub struct LimiterConfig {
@@ -56,7 +53,7 @@ pub struct LimiterConfig {
 pub struct RequestLimiter {
     in_flight: Arc<Semaphore>,
     body_memory: Arc<Semaphore>,
-    bulk_items: Arc<Semaphore>,
+    pub(crate) bulk_queue: BulkQueue,
     rate_limiter: DefaultKeyedRateLimiter<Arc<str>>,
     clock: DefaultClock,
 }
@@ -88,7 +85,7 @@ impl RequestLimiter {
                     .max(MAX_BULK_BODY_BYTES + NON_BULK_RESERVE_BYTES)
                     / BYTES_PER_PERMIT,
             )),
-            bulk_items: Arc::new(Semaphore::new(MAX_BULK_ITEMS_IN_PROGRESS as usize)),
+            bulk_queue: BulkQueue::default(),
             rate_limiter: DefaultKeyedRateLimiter::keyed(quota),
             clock: DefaultClock::default(),
         }
@@ -108,17 +105,9 @@ impl RequestLimiter {
         &self,
         items: usize,
         deadline: Instant,
-    ) -> Result<OwnedSemaphorePermit, Problem> {
-        let permits = u32::try_from(items).unwrap_or(u32::MAX).clamp(
-            MAX_BULK_ITEMS_IN_PROGRESS / MAX_BULKS_IN_PROGRESS,
-            MAX_BULK_ITEMS_IN_PROGRESS,
-        );
-        let permit = timeout_at(
-            deadline,
-            self.bulk_items.clone().acquire_many_owned(permits),
-        )
-        .await;
-        permit.ok().and_then(Result::ok).ok_or_else(overloaded)
+    ) -> Result<BulkPermit, Problem> {
+        let permit = timeout_at(deadline, self.bulk_queue.acquire(items)).await;
+        permit.ok().flatten().ok_or_else(overloaded)
     }
 
     /// Charges `requests` to the caller's rate limit. Returns 429 if the rate is exceeded, and 422

@@ -12,12 +12,12 @@ use axum::response::{IntoResponse as _, Response};
 use serde_json::Value;
 use std::num::NonZeroU32;
 use std::time::Duration;
-use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
 use super::{SUBMISSION_TIMEOUT, SharedGateway, ledger_problem, single_header, with_ledger};
 use crate::api_types::{self, BULK_ITEM_FIELDS, BulkResult, ItemResult};
 use crate::auth::Caller;
+use crate::bulk_queue::BulkPermit;
 use crate::group_commit::log_accepted;
 use crate::limits::{MAX_BODY_BYTES, MAX_BULK_BODY_BYTES};
 use crate::metrics::{SubmissionLabels, SubmissionOutcome};
@@ -80,7 +80,7 @@ async fn submit_all(
     caller: &Caller,
     requests: &[&PendingSubmission],
     deadline: Instant,
-    bulk_permit: Option<OwnedSemaphorePermit>,
+    bulk_permit: Option<BulkPermit>,
 ) -> Result<Vec<SubmitResult>, Problem> {
     let encrypted: Vec<EncryptedSubmission> = requests
         .iter()
