@@ -16,6 +16,8 @@ use crate::rights::gateway_client::GatewayEndpoint;
 use crate::rights::subjects;
 
 const BULK_CLIENTS: usize = 4;
+/// The Service assigns each connection to one gateway, and the latency must cover all gateways.
+const CONNECTIONS: usize = 8;
 const WORKERS: usize = 4;
 const REQUEST_INTERVAL: Duration = Duration::from_millis(100);
 const IDLE_DURATION: Duration = Duration::from_secs(30);
@@ -59,17 +61,18 @@ async fn measure_during<T>(
 ) -> Result<Vec<BenchResult>> {
     let is_finished = Cell::new(false);
     let load = async { load.await.inspect(|_| is_finished.set(true)) };
-    let (mut submitter, mut reader) = (gateway.client(), gateway.client());
+    let connect = || [(); CONNECTIONS].map(|()| gateway.client());
+    let (mut submitters, mut readers) = (connect(), connect());
     let request = subjects::erasure_request(FIRST_SUBJECT);
     let submissions = sample_latency(&is_finished, async |number| {
         let key = format!("interactive-{phase}-{number}");
-        let response = submitter
+        let response = submitters[number % CONNECTIONS]
             .request("POST", "/v1/requests", Some(&key), Some(&request))
             .await?;
         Ok(response.status)
     });
-    let lists = sample_latency(&is_finished, async |_| {
-        Ok(reader
+    let lists = sample_latency(&is_finished, async |number| {
+        Ok(readers[number % CONNECTIONS]
             .request("GET", "/v1/requests?limit=50", None, None)
             .await?
             .status)
