@@ -23,7 +23,7 @@ use super::gateway_client::GatewayEndpoint;
 use super::sessions;
 use super::subjects;
 use super::surge::{self, LoadProfile, SurgeStats};
-use super::workflow::{pin_workers, query_ledger, wait_for_workflow_condition};
+use super::workflow::{pin_workers, query_ledger, wait_for_workflow_condition, workflows};
 use crate::failover::session::{Connector, Session};
 use crate::failover::store;
 
@@ -141,6 +141,14 @@ async fn measure(scope: &TestNamespace, plan: &RightsBenchOptions) -> Result<Vec
         metrics.extend(Box::pin(interactive::measure(scope, &gateway, plan)).await?);
     }
     metrics.extend(verify_evidence(scope).await?);
+    // The ledger is deleted with the namespace. If the operator's last read had open requests, the
+    // workflow would then keep its finalizer.
+    let reported = wait_for(workflows(scope), STORE, |workflow| {
+        workflow.data["status"]["backlog"]["open"] == 0
+    });
+    tokio::time::timeout(DEFAULT_TIMEOUT, reported)
+        .await
+        .context("the workflow's status still reports open requests")??;
     Ok(metrics)
 }
 
