@@ -17,6 +17,9 @@ use tracing::Instrument as _;
 
 use super::context::reconcile_span;
 
+/// How long other reconciliations wait for urgent ones, with which they compete for the API server.
+const MAX_YIELD: Duration = Duration::from_secs(1);
+
 /// The namespace and name of an object.
 pub type ObjectKey = (String, String);
 
@@ -110,15 +113,22 @@ impl Schedule {
         }
     }
 
-    /// Returns the first due time of each priority that has spare capacity.
+    /// Returns the earliest start time of each priority that has spare capacity.
     fn startable(&self, limits: [usize; 3]) -> impl Iterator<Item = (Priority, Instant)> {
         let priorities = [Priority::Urgent, Priority::Converging, Priority::Routine];
+        let urgent = Priority::Urgent as usize;
+        let has_urgent_work = self.running[urgent] > 0 || !self.lanes[urgent].is_empty();
         priorities.into_iter().filter_map(move |priority| {
             let lane = priority as usize;
             let running: usize = self.running[..=lane].iter().sum();
             let (due, _) = self.lanes[lane].first()?;
+            let start = if has_urgent_work && lane != urgent {
+                *due + MAX_YIELD
+            } else {
+                *due
+            };
             (self.running[lane] < limits[lane].div_ceil(4) || running < limits[lane])
-                .then_some((priority, *due))
+                .then_some((priority, start))
         })
     }
 
@@ -293,7 +303,20 @@ mod tests {
         let mut schedule = settled(9, now, now + MINUTE);
         (0..6).for_each(|number| schedule.request(key(number), Priority::Urgent, now));
         start_all(&mut schedule, now + MINUTE);
+        assert_eq!(schedule.running, [4, 0, 0]);
+        start_all(&mut schedule, now + MINUTE + MAX_YIELD);
         assert_eq!(schedule.running, [4, 0, 1]);
+    }
+
+    #[test]
+    fn follow_up_waits_for_the_remaining_failures() {
+        let now = Instant::now();
+        let mut schedule = settled(2, now, now + MINUTE);
+        (0..2).for_each(|number| schedule.request(key(number), Priority::Urgent, now));
+        for (job, follow_ups) in start_all(&mut schedule, now).iter().zip([0, 2]) {
+            schedule.finish(job, Requeue::After(Duration::ZERO), now, now + MINUTE);
+            assert_eq!(start_all(&mut schedule, now).len(), follow_ups);
+        }
     }
 
     #[test]

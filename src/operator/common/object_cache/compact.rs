@@ -24,6 +24,9 @@ pub struct RawObject {
     /// Only the name, the namespace, the labels and the resource version.
     metadata: ObjectMeta,
     fields: BTreeMap<String, Box<RawValue>>,
+    /// The object was deleted without a grace period and has no finalizer, so the same API request
+    /// also removes it.
+    pub is_removal_imminent: bool,
 }
 
 impl RawObject {
@@ -38,10 +41,16 @@ impl RawObject {
             resource_version: serde_json::from_str(field("resourceVersion"))?,
             ..ObjectMeta::default()
         };
+        let is_removal_imminent =
+            field("deletionGracePeriodSeconds") == "0" && !meta.contains_key("finalizers");
         meta.retain(|name, _| !matches!(*name, "managedFields" | "resourceVersion"));
         let meta = to_raw_value(&meta)?;
         fields.insert("metadata".to_owned(), meta);
-        Ok(Self { metadata, fields })
+        Ok(Self {
+            metadata,
+            fields,
+            is_removal_imminent,
+        })
     }
 
     /// Returns the JSON without the `omitted` field. It also lacks the type, which watch events

@@ -80,7 +80,9 @@ impl KindIndex {
                 if self.owner_label.is_some() && !self.entries.contains_key(&self.path(object)) {
                     changed.extend(self.remove(object));
                 }
-                changed.extend(self.insert(object)?);
+                // Only an owner's first change is urgent. Keep that for the removal, after which a pod
+                // can be recreated.
+                changed.extend(self.insert(object)?.filter(|_| !object.is_removal_imminent));
             }
             Event::Delete(object) => changed.extend(self.remove(object)),
         }
@@ -176,6 +178,23 @@ mod tests {
             ""
         );
         assert_eq!(update(json!({ "spec": 1 })), "ns/a");
+    }
+
+    #[test]
+    fn forced_deletion_is_reported_once_unless_a_finalizer_delays_it() {
+        for (metadata, expected) in [
+            (json!({ "deletionGracePeriodSeconds": 0 }), "ns/a"),
+            (json!({ "deletionGracePeriodSeconds": 30 }), "ns/a ns/a"),
+            (
+                json!({ "deletionGracePeriodSeconds": 0, "finalizers": ["f"] }),
+                "ns/a ns/a",
+            ),
+        ] {
+            let mut index = KindIndex::new("Pod", Some("owner"));
+            let pod = object("a", "x", &json!({ "metadata": metadata }));
+            let events = [Event::Apply(pod.clone()), Event::Delete(pod)];
+            assert_eq!(apply(&mut index, &events), expected);
+        }
     }
 
     #[test]
