@@ -375,8 +375,6 @@ fn method_label(request: &Request) -> &'static str {
 /// Runs the handler under the concurrency limit and [`REQUEST_TIMEOUT`], and records metrics.
 async fn run_with_limits(gateway: &SharedGateway, request: Request, next: Next) -> Response {
     let _in_flight = gateway.metrics.track_request();
-    let path = request.uri().path();
-    let is_foreground = path.starts_with("/v1/") && path != "/v1/requests/bulk";
     let mut response = match gateway.limiter.try_acquire() {
         Err(problem) => problem.into_response(),
         Ok(_permit) => match timeout(REQUEST_TIMEOUT, next.run(request)).await {
@@ -384,10 +382,6 @@ async fn run_with_limits(gateway: &SharedGateway, request: Request, next: Next) 
             Err(_) => ledger_unavailable().into_response(),
         },
     };
-    // An unauthenticated client must not be able to slow down bulk submissions.
-    if is_foreground && response.status().is_success() {
-        gateway.limiter.bulk_queue.record_foreground_call();
-    }
     if let Some(kind) = response.extensions().get::<ProblemKind>() {
         gateway.metrics.record_problem(*kind);
     }

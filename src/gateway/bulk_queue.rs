@@ -1,8 +1,9 @@
-//! Admits bulk submissions in order of arrival, and slows them down while the gateway serves other
-//! calls.
+//! Admits bulk submissions in order of arrival, and pauses after each one.
 //!
 //! One bulk submission keeps a core of the primary busy, and its WAL delays every synchronous
-//! commit behind it. Back-to-back submissions would leave interactive clients no gap.
+//! commit behind it. Back-to-back submissions would leave interactive clients no gap. The pause is
+//! unconditional, because most of those clients (applications, the desk and other gateways) are
+//! invisible to this process.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -14,25 +15,17 @@ use tokio::time::{Instant, sleep_until};
 const MAX_ITEMS_IN_PROGRESS: u32 = 1000;
 /// How many small bulk submissions are stored at a time. Each takes a ledger connection.
 const MAX_BULKS_IN_PROGRESS: u32 = 3;
-/// Bulk submissions are slowed down for this long after another call.
-const FOREGROUND_TTL: Duration = Duration::from_secs(30);
 /// The pause after a bulk submission, as a multiple of its duration.
 const PAUSE_FACTOR: u32 = 2;
 /// Limits the pause after a submission that mostly waited, for a distant standby or a new primary.
 const MAX_PAUSE_PER_ITEM: Duration = Duration::from_millis(1);
 
-/// The queue of bulk submissions of one gateway.
+/// The queue of bulk submissions of one gateway, or of one spreadsheet import.
 #[derive(Clone, Debug)]
 pub struct BulkQueue {
     items: Arc<Semaphore>,
-    pacing: Arc<Mutex<Pacing>>,
-}
-
-#[derive(Debug, Default)]
-struct Pacing {
-    last_foreground_call: Option<Instant>,
     /// No bulk submission starts before this time.
-    paused_until: Option<Instant>,
+    paused_until: Arc<Mutex<Option<Instant>>>,
 }
 
 /// The turn of one bulk submission. Drop it when its transaction has ended.
@@ -48,19 +41,16 @@ impl Default for BulkQueue {
     fn default() -> Self {
         Self {
             items: Arc::new(Semaphore::new(MAX_ITEMS_IN_PROGRESS as usize)),
-            pacing: Arc::default(),
+            paused_until: Arc::default(),
         }
     }
 }
 
 impl BulkQueue {
-    fn pacing(&self) -> MutexGuard<'_, Pacing> {
-        self.pacing.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Records a successful call other than a bulk submission.
-    pub fn record_foreground_call(&self) {
-        self.pacing().last_foreground_call = Some(Instant::now());
+    fn paused_until(&self) -> MutexGuard<'_, Option<Instant>> {
+        self.paused_until
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Waits until a bulk submission of `items` requests may be processed.
@@ -68,7 +58,7 @@ impl BulkQueue {
         let items = u32::try_from(items).ok()?.min(MAX_ITEMS_IN_PROGRESS);
         let permits = items.max(MAX_ITEMS_IN_PROGRESS / MAX_BULKS_IN_PROGRESS);
         let permit = self.items.clone().acquire_many_owned(permits).await.ok()?;
-        let paused_until = self.pacing().paused_until;
+        let paused_until = *self.paused_until();
         if let Some(until) = paused_until {
             sleep_until(until).await;
         }
@@ -83,15 +73,9 @@ impl BulkQueue {
 
 impl Drop for BulkPermit {
     fn drop(&mut self) {
-        let (mut pacing, now) = (self.queue.pacing(), Instant::now());
-        if pacing
-            .last_foreground_call
-            .is_some_and(|at| now - at < FOREGROUND_TTL)
-        {
-            let pause =
-                ((now - self.started_at) * PAUSE_FACTOR).min(MAX_PAUSE_PER_ITEM * self.items);
-            pacing.paused_until = pacing.paused_until.max(Some(now + pause));
-        }
+        let (mut paused_until, now) = (self.queue.paused_until(), Instant::now());
+        let pause = ((now - self.started_at) * PAUSE_FACTOR).min(MAX_PAUSE_PER_ITEM * self.items);
+        *paused_until = (*paused_until).max(Some(now + pause));
     }
 }
 
@@ -113,19 +97,15 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn pauses_only_after_recent_foreground_calls() {
+    async fn pause_is_proportional_to_the_duration() {
         let queue = BulkQueue::default();
-        assert_eq!(pause_ms(&queue, 1000, 200).await, 0);
-        queue.record_foreground_call();
         assert_eq!(pause_ms(&queue, 1000, 200).await, 400);
-        sleep(FOREGROUND_TTL).await;
-        assert_eq!(pause_ms(&queue, 1000, 200).await, 0);
+        assert_eq!(pause_ms(&queue, 1000, 50).await, 100);
     }
 
     #[tokio::test(start_paused = true)]
     async fn failover_does_not_cause_a_long_pause() {
         let queue = BulkQueue::default();
-        queue.record_foreground_call();
         assert_eq!(pause_ms(&queue, 1000, 5_000).await, 1000);
         assert_eq!(pause_ms(&queue, 10, 5_000).await, 10);
     }

@@ -53,7 +53,7 @@ pub struct LimiterConfig {
 pub struct RequestLimiter {
     in_flight: Arc<Semaphore>,
     body_memory: Arc<Semaphore>,
-    pub(crate) bulk_queue: BulkQueue,
+    bulk_queue: BulkQueue,
     rate_limiter: DefaultKeyedRateLimiter<Arc<str>>,
     clock: DefaultClock,
 }

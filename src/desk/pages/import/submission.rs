@@ -13,6 +13,7 @@ use axum::body::{Body, Bytes};
 use axum::http::header;
 use axum::response::Response;
 use domicile_api::names::rights::FRONT_DESK;
+use domicile_gateway::bulk_queue::BulkQueue;
 use domicile_gateway::delivery::DeliveryTracker;
 use domicile_gateway::preparation::{
     PreparedSubmission, prepare_submission, scoped_idempotency_key,
@@ -57,6 +58,7 @@ pub(super) struct ImportJob {
     /// How many of `request_indices` have been processed.
     processed: usize,
     outcomes: SubmissionOutcomes,
+    bulk_queue: BulkQueue,
     /// Set when a ledger call fails.
     aborted: bool,
 }
@@ -112,6 +114,7 @@ impl ImportJob {
             sheet: Arc::new(sheet),
             processed: 0,
             outcomes: SubmissionOutcomes::new(),
+            bulk_queue: BulkQueue::default(),
             aborted: false,
         }
     }
@@ -156,6 +159,7 @@ impl ImportJob {
             .take(MAX_SUBMISSIONS_PER_BATCH);
         let batch: Vec<usize> = batch.copied().collect();
         let count = batch.len();
+        let _permit = self.bulk_queue.acquire(count).await;
         let (desk, keyring) = (self.desk.clone(), self.keyring.clone());
         let (sheet, channel) = (self.sheet.clone(), self.channel.clone());
         // Encrypting up to a thousand requests would block the async runtime's thread.
