@@ -19,7 +19,7 @@ use domicile_ledger::store_load::LoadSample;
 /// requests stay fast.
 pub const MIN_BULK_STEPS: u32 = 16;
 /// Guarantees progress on a store that is always busy.
-const MIN_DUTY_CYCLE: f64 = 0.35;
+const MIN_DUTY_CYCLE: f64 = 0.45;
 /// With these two values, the duty cycle falls if more than a tenth of the commits are slow.
 const DECREASE_FACTOR: f64 = 0.8;
 const INCREASE_STEP: f64 = 0.02;
@@ -239,7 +239,7 @@ mod tests {
                 clock += batch.elapsed + throttle.pause_after(NOW, &batch);
             }
             let share = busy.div_duration_f64(clock);
-            assert!((0.3..0.5).contains(&share), "{workers} workers: {share}");
+            assert!((0.39..0.65).contains(&share), "{workers} workers: {share}");
         }
     }
 
@@ -249,7 +249,7 @@ mod tests {
             let claimed_at = Duration::from_millis(claimed_ms);
             let batch = batch(claimed_at, elapsed_ms);
             let resume = claimed_at + batch.elapsed + congested().pause_after(NOW, &batch);
-            prop_assert!(resume.subsec_millis() <= 350, "{resume:?}");
+            prop_assert!(resume.subsec_millis() <= 450, "{resume:?}");
         }
     }
 
