@@ -46,7 +46,7 @@ pub enum Case {
     Surge,
     /// Throughput, memory usage and the application's commit rate while a backlog is processed.
     Drain,
-    /// Latency of single submissions and lists during bulk submissions and their processing.
+    /// Latency of API calls, the desk and commits during bulk submissions and their processing.
     Interactive,
 }
 

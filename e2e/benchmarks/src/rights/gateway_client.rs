@@ -40,7 +40,7 @@ pub struct GatewayResponse {
     pub status: u16,
     /// The `Retry-After` header, in seconds.
     pub retry_after: Option<u64>,
-    /// The JSON body, or null if the body is empty.
+    /// The JSON body, or null if the body is empty or an HTML page.
     pub body: Value,
 }
 
@@ -48,6 +48,20 @@ pub struct GatewayResponse {
 pub struct GatewayClient {
     gateway: GatewayEndpoint,
     connection: Option<SendRequest<Full<Bytes>>>,
+}
+
+/// Returns the address and the TLS server name of a gateway's or a desk's Service.
+async fn resolve_service(
+    scope: &TestNamespace,
+    name: &str,
+) -> Result<(SocketAddr, ServerName<'static>)> {
+    let service = scope.api::<Service>().get(name).await?;
+    let ip = service.spec.and_then(|s| s.cluster_ip);
+    let ip: IpAddr = ip
+        .with_context(|| format!("Service {name} has no address"))?
+        .parse()?;
+    let server_name = ServerName::try_from(format!("{name}.{}.svc", scope.namespace))?;
+    Ok(((ip, 8443).into(), server_name))
 }
 
 impl GatewayEndpoint {
@@ -83,13 +97,7 @@ impl GatewayEndpoint {
         let token = accounts
             .create_token_request("front-desk", &PostParams::default(), &request)
             .await?;
-        let service = format!("{workflow}-gateway");
-        let service_object = scope.api::<Service>().get(&service).await?;
-        let ip: IpAddr = service_object
-            .spec
-            .and_then(|s| s.cluster_ip)
-            .context("the gateway's Service has no address")?
-            .parse()?;
+        let (address, name) = resolve_service(scope, &format!("{workflow}-gateway")).await?;
         let config = scope
             .api::<ConfigMap>()
             .get(&format!("{workflow}-gateway-ca"))
@@ -99,8 +107,8 @@ impl GatewayEndpoint {
             .and_then(|mut d| d.remove("ca.crt"))
             .context("the gateway's CA certificate is missing")?;
         let gateway = Self {
-            address: (ip, 8443).into(),
-            name: ServerName::try_from(format!("{service}.{namespace}.svc"))?,
+            address,
+            name,
             tls: tls_config(&ca)?,
             token: token.status.and_then(|s| s.token).context("no token")?,
         };
@@ -127,6 +135,16 @@ impl GatewayEndpoint {
         )
         .await?;
         Ok(gateway)
+    }
+
+    /// Returns the endpoint of the workflow's desk, which has the same CA and accepts the same token.
+    pub async fn desk(&self, scope: &TestNamespace, workflow: &str) -> Result<Self> {
+        let (address, name) = resolve_service(scope, &format!("{workflow}-desk")).await?;
+        Ok(Self {
+            address,
+            name,
+            ..self.clone()
+        })
     }
 
     /// Returns the same endpoint with a different token. An empty token sends no `Authorization`
@@ -210,8 +228,10 @@ impl GatewayClient {
             .headers()
             .get("retry-after")
             .and_then(|v| v.to_str().ok()?.parse().ok());
+        let content_type = response.headers().get("content-type");
+        let is_page = content_type.is_some_and(|v| v.as_bytes().starts_with(b"text/html"));
         let bytes = response.into_body().collect().await?.to_bytes();
-        let body = if bytes.is_empty() {
+        let body = if bytes.is_empty() || is_page {
             Value::Null
         } else {
             serde_json::from_slice(&bytes).context("the gateway's response is not valid JSON")?
