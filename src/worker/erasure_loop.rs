@@ -219,6 +219,7 @@ impl ErasureLoop {
             claim_duration,
             elapsed: claim_duration,
             time_left: Duration::from_secs(u64::try_from(secs_left).unwrap_or(0)),
+            jitter: rand::rng().random(),
         }
     }
 

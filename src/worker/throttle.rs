@@ -6,6 +6,9 @@
 //! shrinks multiplicatively while the foreground is writing and commits are slow, and otherwise
 //! grows additively. Seconds are those of the store's clock, so the workers of all workflows pause
 //! at the same time, and an additional worker does not fill the pauses of the others.
+//!
+//! Several workers can still overload the store by starting together, so that commits *stall*. A
+//! worker then backs off after every batch, for a random time that spreads the workers out.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -29,6 +32,15 @@ const BASELINE_SAMPLES: usize = 240;
 /// A commit is slow if it takes longer than the baseline times the factor, plus the margin.
 const SLOW_FACTOR: f64 = 1.5;
 const SLOW_MARGIN: Duration = Duration::from_millis(2);
+/// A commit has stalled if it takes longer than the lower quartile of the samples times the factor,
+/// plus the margin. Unlike the baseline, that quartile includes the foreground's own load.
+const STALL_FACTOR: u32 = 3;
+const STALL_MARGIN: Duration = Duration::from_millis(10);
+/// With these two values, the backoff grows if more than one commit in eleven stalls.
+const BACKOFF_INCREASE_SECS: f64 = 0.5;
+const BACKOFF_DECREASE_SECS: f64 = 0.05;
+/// A backoff up to this length is ignored, because a checkpoint also stalls a commit or two.
+const MIN_BACKOFF_SECS: f64 = 1.0;
 /// Throttling ends this long after the last sample that showed a foreground write. At ten short
 /// transactions per second, only one sample in thirty shows one.
 const FOREGROUND_TTL: Duration = Duration::from_secs(30);
@@ -50,6 +62,8 @@ pub struct ExecutedBatch {
     /// The time from the claim until the batch's most urgent step had to be erased. Claims are in
     /// deadline order, so no queued step has less.
     pub time_left: Duration,
+    /// A random number from 0 to 1.
+    pub jitter: f64,
 }
 
 /// The state of the throttle, which all erasure loops of a worker share.
@@ -60,14 +74,16 @@ pub struct Throttle {
     foreground_until: BootInstant,
     /// Valid only before `foreground_until`.
     duty_cycle: f64,
+    backoff_secs: f64,
 }
 
 impl Throttle {
-    /// Adjusts the duty cycle to a new sample.
+    /// Adjusts the duty cycle and the backoff to a new sample.
     pub fn record_sample(&mut self, now: BootInstant, sample: LoadSample) {
         // The store may have failed over while the worker was idle.
         if now.duration_since(self.sampled_at) > FOREGROUND_TTL {
             self.samples.clear();
+            self.backoff_secs = 0.0;
         }
         self.sampled_at = now;
         let baseline = self.baseline();
@@ -77,6 +93,12 @@ impl Throttle {
         } else {
             (self.duty_cycle_at(now) + INCREASE_STEP).min(1.0)
         };
+        let change = if self.is_stall(sample.commit_latency) {
+            BACKOFF_INCREASE_SECS
+        } else {
+            -BACKOFF_DECREASE_SECS
+        };
+        self.backoff_secs = (self.backoff_secs + change).clamp(0.0, MAX_PAUSE_SECS);
         // A transaction that merely stays open is not waiting for the store.
         let previous_writers = self.samples.back().and_then(|s| s.writers);
         if sample.writers.is_some() && sample.writers != previous_writers {
@@ -90,6 +112,14 @@ impl Throttle {
 
     fn baseline(&self) -> Option<Duration> {
         self.samples.iter().map(|s| s.commit_latency).min()
+    }
+
+    fn is_stall(&self, latency: Duration) -> bool {
+        let limits = self
+            .samples
+            .iter()
+            .map(|s| s.commit_latency * STALL_FACTOR + STALL_MARGIN);
+        limits.filter(|limit| latency > *limit).count() > self.samples.len() / 4
     }
 
     fn duty_cycle_at(&self, now: BootInstant) -> f64 {
@@ -107,6 +137,21 @@ impl Throttle {
         if duty_cycle >= 1.0 || batch.steps < MIN_BULK_STEPS {
             return Duration::ZERO;
         }
+        let secs = if self.backoff_secs > MIN_BACKOFF_SECS {
+            self.backoff_secs * f64::midpoint(batch.jitter, 1.0)
+        } else {
+            self.secs_until_window(duty_cycle, batch)
+        };
+        let pause = Duration::from_secs_f64(secs.clamp(0.0, MAX_PAUSE_SECS));
+        if self.deadlines_allow(pause, batch) {
+            pause
+        } else {
+            Duration::ZERO
+        }
+    }
+
+    /// Returns the time until the duty cycle permits the next claim.
+    fn secs_until_window(&self, duty_cycle: f64, batch: &ExecutedBatch) -> f64 {
         // Times are relative to the start of the second in which the batch was claimed.
         let claimed = f64::from(batch.claimed_at.subsec_microsecond()) / 1e6;
         let finished = claimed + batch.elapsed.as_secs_f64();
@@ -126,12 +171,7 @@ impl Throttle {
         } else {
             next_window.max(seconds_needed.round())
         };
-        let pause = Duration::from_secs_f64((resume - finished).clamp(0.0, MAX_PAUSE_SECS));
-        if self.deadlines_allow(pause, batch) {
-            pause
-        } else {
-            Duration::ZERO
-        }
+        resume - finished
     }
 
     /// Returns whether this worker alone would finish the whole backlog in half of the time left,
@@ -183,6 +223,7 @@ mod tests {
             claim_duration: Duration::from_millis(5),
             elapsed: Duration::from_millis(elapsed_ms),
             time_left: 30 * DAY,
+            jitter: 1.0,
         }
     }
 
@@ -195,6 +236,25 @@ mod tests {
         assert_eq!(pause_ms(throttle_after(|_| sample(20, None))), 0);
         let idle_in_transaction = throttle_after(|_| sample(20, Some(7)));
         assert_eq!(pause_ms(idle_in_transaction), 0);
+    }
+
+    #[test]
+    fn backs_off_only_while_many_commits_stall() {
+        let stalling =
+            |every| throttle_after(|n| sample(if n % every == 0 { 200 } else { 20 }, Some(n)));
+        let mut batch = batch(DAY, 500);
+        assert_eq!(stalling(40).pause_after(NOW, &batch).as_millis(), 500);
+        let mut throttle = stalling(4);
+        assert_eq!(throttle.pause_after(NOW, &batch).as_millis(), 4_000);
+        batch.jitter = 0.0;
+        assert_eq!(throttle.pause_after(NOW, &batch).as_millis(), 2_000);
+        let urgent = ExecutedBatch {
+            time_left: DAY,
+            ..batch
+        };
+        assert!(throttle.pause_after(NOW, &urgent).is_zero());
+        (0..64).for_each(|n| throttle.record_sample(NOW, sample(20, Some(n))));
+        assert_eq!(throttle.pause_after(NOW, &batch).as_millis(), 500);
     }
 
     #[test]
