@@ -40,6 +40,13 @@ pub const DECLARED: &str = "Declared";
 /// The poolers' connection pools, when full, leave part of `max_connections` for direct clients.
 pub const POOLS_FIT: &str = "PoolsFit";
 
+/// All Kubernetes clusters of a multi-cluster store or workflow have the same release and shared settings.
+pub const CLUSTERS_AGREE: &str = "ClustersAgree";
+/// At least two Kubernetes clusters hold each encryption key that is in use.
+pub const KEYS_REPLICATED: &str = "KeysReplicated";
+/// Every Kubernetes cluster that held an expired encryption key has deleted it.
+pub const KEYS_DESTROYED: &str = "KeysDestroyed";
+
 /// ResidencyPolicy: in namespaces labeled with the policy, the API server rejects pods on nodes that the policy does not permit.
 pub const ENFORCED: &str = "Enforced";
 /// ResidencyPolicy: all data of the stores that use the policy is in permitted regions. RightsWorkflow: no change to the policy or a Region
@@ -68,6 +75,12 @@ pub const ENDED: &str = "Ended";
 pub mod reasons {
     /// The observed state matches the spec.
     pub const AS_SPECIFIED: &str = "AsSpecified";
+    /// The manifest or the Domicile release differs between Kubernetes clusters.
+    pub const CLUSTERS_DIFFER: &str = "ClustersDiffer";
+    /// The operator of another Kubernetes cluster is not connected to the store's primary.
+    pub const CLUSTER_UNREACHABLE: &str = "ClusterUnreachable";
+    /// This operator cannot use the coordination database of a multi-cluster store.
+    pub const NOT_COORDINATED: &str = "NotCoordinated";
     /// Instances are being created or are starting.
     pub const STARTING: &str = "Starting";
     /// Some instances are not ready.

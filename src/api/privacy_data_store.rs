@@ -27,7 +27,7 @@ pub use self::pooler::Pooler;
 pub use self::status::{
     AgreedConfiguration, FailedBackup, InstanceElsewhere, InstanceRole, InstanceStatus,
     LastFailover, PrivacyDataStoreStatus, RefusedImage, RightsAccess, RightsTrouble, TableAccess,
-    failover_reasons,
+    failover_reasons, feature_level,
 };
 use super::authentication::ServiceAccountSettings;
 use super::backup_location::{AzureBlobLocation, GcsLocation, S3Location};
@@ -100,7 +100,6 @@ const TOTAL_INSTANCES_CEL: &str = "(has(self.placement) ? self.placement.map(p, 
     validation = Rule::new(NO_SHRINK_RULE).message(Message::Expression("'volumes cannot shrink, and their current size is ' + self.status.volumeSize + ': set spec.storage.size to at least that size, or create a smaller store and migrate the data'".into())).field_path(".spec.storage.size"),
     validation = Rule::new(RESTORE_BEFORE_INIT_RULE).message("spec.restore cannot be added or changed after the store is initialized, because a restore never overwrites existing data: restore into a new store with a different name, or delete this store and its PVCs first").field_path(".spec.restore"),
     validation = Rule::new(KEEP_ACTIVE_RESTORE_RULE).message("spec.restore cannot be removed during a restore, because the store would start with an empty database: keep it until the store is Ready. To use a different recovery target, change spec.restore.to. To start with an empty database, delete the store and its PVCs first").field_path(".spec.restore"),
-    validation = Rule::new(clusters::NO_NEW_CLUSTER_WHILE_IN_USE_RULE).message("cannot add a Kubernetes cluster while a RightsWorkflow uses this store (see status.rights), because a failover to another cluster would revoke the workflow's database roles: keep the store in one cluster, or remove the store from the workflow first").field_path(".spec.clusters"),
     validation = Rule::new(IMMUTABLE_DATABASE_RULE).message("spec.database.name and spec.database.owner cannot be changed: add another database in spec.databases, or create a new store").field_path(".spec.database")
 )]
 #[serde(rename_all = "camelCase")]
@@ -110,7 +109,6 @@ const TOTAL_INSTANCES_CEL: &str = "(has(self.placement) ? self.placement.map(p, 
     validation = Rule::new(clusters::unique_first_instance_rule()).message("two clusters have the same firstInstance (the default is 1): set a different value for each cluster").field_path(".clusters"),
     validation = Rule::new(clusters::immutable_first_instance_rule()).message("firstInstance cannot be changed for an existing cluster: restore its previous value").field_path(".clusters"),
     validation = Rule::new("!has(self.witness) || (has(self.clusters) && size(self.clusters) > 1)").message("spec.witness applies only to multi-cluster stores: remove it, because a single-cluster store uses the Kubernetes API server as its witness").field_path(".witness"),
-    validation = Rule::new("!has(self.clusters) || size(self.clusters) == 1 || (!has(self.pooler) && !has(self.backup) && !has(self.restore))").message("multi-cluster stores do not support pooling, backups or restores yet: remove spec.pooler, spec.backup and spec.restore").field_path(".clusters"),
     validation = Rule::new(format!("{TOTAL_INSTANCES_CEL} <= 9")).message("a store can have at most 9 instances in total: reduce the number of instances in the placement").field_path(".placement"),
     validation = Rule::new(format!("self.durability != 'Required' || {TOTAL_INSTANCES_CEL} != 1")).message("durability Required needs at least 2 instances, because each commit must be confirmed by a standby: add an instance, or set spec.durability to Preferred").field_path(".durability"),
     validation = Rule::new("!has(self.databases) || self.databases.all(d, d.name != self.database.name)").message("an entry in spec.databases has the same name as the application database (spec.database.name): rename the entry, or remove it and list its extensions in spec.database.extensions").field_path(".databases"),

@@ -7,6 +7,9 @@
 //! address for each. The reports are cached on the volume, so that an instance that restarts while
 //! other clusters are unreachable does not forget them.
 //!
+//! The merged store also has the privileges that the other clusters' operators have declared in the
+//! [`coordination`] database.
+//!
 //! A store in a single cluster is passed through unchanged.
 //!
 //! Two further modules concern elections of the primary:
@@ -16,6 +19,7 @@
 
 pub mod addresses;
 pub mod bucket_witness;
+pub mod coordination;
 pub mod disk_identity;
 pub mod remote_clusters;
 pub mod report;
@@ -33,11 +37,13 @@ use tokio::time::{interval, timeout};
 use tracing::{info, warn};
 
 use self::addresses::{ResolvedAddresses, select_addresses};
+use self::coordination::SharedDocument;
 use self::remote_clusters::{PendingClusters, RemoteClusters};
 use self::report::ClusterReport;
 use crate::config::InstanceConfig;
 use crate::postgres::volume::{self, Volume};
 use domicile_api::{PrivacyDataStore, names};
+use domicile_coordination::{ClusterView, store_declaration};
 
 /// The file on the volume that caches the reports of other clusters.
 const CACHE_FILE: &str = "clusters.json";
@@ -58,6 +64,35 @@ pub struct StoreSnapshot {
     pub store: Arc<PrivacyDataStore>,
     /// The clusters that a new store is still waiting for.
     pub pending: PendingClusters,
+    /// The operators' state that is merged into `store`.
+    pub document: SharedDocument,
+}
+
+impl StoreSnapshot {
+    fn merge(
+        local: &PrivacyDataStore,
+        remotes: &RemoteClusters,
+        addresses: &BTreeMap<String, IpAddr>,
+        now: Instant,
+    ) -> Self {
+        let mut store = remotes.merge(local, addresses, now);
+        let is_multi_cluster = !local.spec.other_clusters().is_empty();
+        let mut document = remotes.document.clone().filter(|_| is_multi_cluster);
+        if let Some(shared) = document.clone() {
+            coordination::bar_older_instances(&mut store);
+            let view = ClusterView::new(local, shared, BTreeSet::new());
+            if let Err(error) = store_declaration::merge_into(&mut store, &view) {
+                warn!(%error, "failed to merge the privileges that other clusters need");
+                // The snapshot is then never current, so the primary revokes nothing.
+                document = None;
+            }
+        }
+        Self {
+            store: Arc::new(store),
+            pending: remotes.pending_clusters(local, now),
+            document,
+        }
+    }
 }
 
 /// Channels to the task that merges the clusters' views. Dropping this value aborts the task.
@@ -74,6 +109,8 @@ pub struct MultiClusterView {
     pub resolved_addresses: watch::Receiver<ResolvedAddresses>,
     /// Accepts the address of the latest peer connection to each remote instance.
     pub connected_addresses: watch::Sender<BTreeMap<String, IpAddr>>,
+    /// Accepts the contents of the local coordination database.
+    pub documents: watch::Sender<SharedDocument>,
     task: JoinHandle<()>,
 }
 
@@ -109,10 +146,10 @@ pub fn start(
         .as_ref()
         .map(|local| remotes.detection_seconds(local, now));
     let (detections_tx, detections) = watch::channel(detections.unwrap_or_default());
-    let (snapshot_tx, snapshot) = watch::channel(initial.map(|local| StoreSnapshot {
-        store: Arc::new(remotes.merge(&local, &no_addresses, now)),
-        pending: remotes.pending_clusters(&local, now),
-    }));
+    let (snapshot_tx, snapshot) = watch::channel(
+        initial.map(|local| StoreSnapshot::merge(&local, &remotes, &no_addresses, now)),
+    );
+    let (documents_tx, documents) = watch::channel(remotes.document.clone());
     let (report_tx, report) = watch::channel(None);
     let (reports_tx, reports_rx) = mpsc::channel(64);
     let (resolved_tx, resolved) = watch::channel(ResolvedAddresses::new());
@@ -123,6 +160,7 @@ pub fn start(
         remotes,
         resolved_addresses: resolved_tx,
         connected_addresses: connected,
+        documents,
         snapshot: snapshot_tx,
         remote_detection_seconds: detections_tx,
         local_report: report_tx,
@@ -136,6 +174,7 @@ pub fn start(
         remote_reports: reports_tx,
         resolved_addresses: resolved,
         connected_addresses: connected_tx,
+        documents: documents_tx,
         task: tokio::spawn(merger.run(local, reports_rx)),
     }
 }
@@ -146,6 +185,7 @@ struct MergeTask {
     remotes: RemoteClusters,
     resolved_addresses: watch::Sender<ResolvedAddresses>,
     connected_addresses: watch::Receiver<BTreeMap<String, IpAddr>>,
+    documents: watch::Receiver<SharedDocument>,
     snapshot: watch::Sender<Option<StoreSnapshot>>,
     remote_detection_seconds: watch::Sender<Vec<u32>>,
     local_report: watch::Sender<Option<Arc<Vec<u8>>>>,
@@ -168,6 +208,10 @@ impl MergeTask {
             tokio::select! {
                 () = wait_for_change(&mut local) => {}
                 Ok(()) = self.connected_addresses.changed() => {}
+                Ok(()) = self.documents.changed() => {
+                    self.remotes.document = self.documents.borrow().clone();
+                    self.cache_dirty = true;
+                }
                 received = reports_rx.recv() => match received {
                     Some((from, report)) => self.cache_dirty |= self.remotes.record_report(&from, report, Instant::now()),
                     None => return,
@@ -210,6 +254,7 @@ impl MergeTask {
             let snapshot = StoreSnapshot {
                 store: local,
                 pending: PendingClusters::default(),
+                document: None,
             };
             send_if_changed(&self.snapshot, Some(snapshot));
             return;
@@ -229,10 +274,7 @@ impl MergeTask {
             &self.resolved_addresses.borrow(),
             &self.connected_addresses.borrow(),
         );
-        let snapshot = StoreSnapshot {
-            store: Arc::new(self.remotes.merge(&local, &addresses, now)),
-            pending: self.remotes.pending_clusters(&local, now),
-        };
+        let snapshot = StoreSnapshot::merge(&local, &self.remotes, &addresses, now);
         send_if_changed(&self.snapshot, Some(snapshot));
     }
 

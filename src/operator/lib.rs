@@ -7,6 +7,7 @@
 //!   access requests, and the autoscaling of its workers
 //! - [`backup`]: the `BackupLocation` controller and backup scheduling
 //! - [`drills`]: failover drills (chaos tests of a store) and their reports
+//! - [`coordination`]: the state that the operators of a multi-cluster store share
 //! - [`common`]: code that the controllers share
 //!
 //! This file sets up the client, the caches, leader election and the health server. The operator
@@ -14,6 +15,7 @@
 
 pub mod backup;
 pub mod common;
+pub mod coordination;
 pub mod drills;
 mod health;
 pub mod metrics;
@@ -217,6 +219,7 @@ impl Operator {
             self.store_cache.get_or_init(|| references.stores.clone());
             tokio::join!(
                 topology::run(ctx.clone(), references.clone(), triggers.references.clone()),
+                coordination::poll::run(ctx.clone(), references.clone(), &triggers),
                 store::run(stores, references.clone(), &triggers),
                 workflow::run(workflows, references.clone(), &triggers),
                 backup::location::run(locations, triggers.placement.clone()),

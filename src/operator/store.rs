@@ -108,6 +108,7 @@ use super::common::context::{Context, Metrics, backoff, call_api};
 use super::common::owned_objects::report_apply_error;
 use super::common::unparsable;
 use super::common::work_queue::{Job, ObjectKey, Priority, QueueConfig, Requeue};
+use super::coordination::agreement;
 use super::topology::{ReferenceCaches, Triggers, affected};
 use apply::ApplyError;
 use assess::StatusDraft;
@@ -382,6 +383,11 @@ fn status_after_apply(
         report_apply_error(&mut draft.conditions, error);
     }
     draft.conditions.extend(attested);
+    draft.conditions.extend(agreement::condition(
+        &observed.store,
+        &observed.clusters,
+        observed.coordination_error.as_ref(),
+    ));
     condition::add_backup_conditions(&observed.store, &mut draft.conditions);
     draft
 }

@@ -51,7 +51,8 @@ pub struct StoreDatabase {
 
 impl StoreDatabase {
     /// Returns the host names without their ordinals, and the database name. This pair identifies
-    /// the database even after instances are added or removed.
+    /// the database even after instances are added or removed. The hosts of other Kubernetes
+    /// clusters are ignored, so that the pair is the same in every cluster.
     #[must_use]
     pub fn stable_identity(&self) -> (BTreeSet<String>, &str) {
         let store = |host: &String| {
@@ -61,7 +62,10 @@ impl StoreDatabase {
                 .map_or(instance, |(store, _)| store);
             format!("{store}.{rest}")
         };
-        (self.hosts.iter().map(store).collect(), &self.name)
+        let is_service = |host: &String| host.ends_with(".svc");
+        let has_services = self.hosts.iter().any(is_service);
+        let local = self.hosts.iter().filter(|h| is_service(h) || !has_services);
+        (local.map(store).collect(), &self.name)
     }
 }
 

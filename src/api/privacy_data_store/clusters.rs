@@ -39,12 +39,6 @@ pub(super) fn immutable_first_instance_rule() -> String {
     )
 }
 
-/// CEL rule on the object: no cluster is added while a workflow uses the store. `status.rights` exists only in the workflow's cluster, so
-/// a primary in another cluster would revoke the workflow's roles.
-pub(super) const NO_NEW_CLUSTER_WHILE_IN_USE_RULE: &str = "!has(self.status) || !has(self.status.rights) || size(self.status.rights) == 0 \
-    || !has(self.spec.clusters) || size(self.spec.clusters) == 1 \
-    || (has(oldSelf.spec.clusters) && self.spec.clusters.all(a, oldSelf.spec.clusters.exists(b, a.name == b.name)))";
-
 /// A Kubernetes cluster that runs instances of the store.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -286,6 +280,7 @@ impl PrivacyDataStore {
             durable: remote.durable,
             commits_wait: remote.commits_wait,
             term: remote.term,
+            feature_level: remote.feature_level,
             system_identifier: remote.system_identifier.clone(),
             may_be_primary: configuration.map(|_| {
                 candidates

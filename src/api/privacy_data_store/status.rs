@@ -22,7 +22,9 @@ pub struct PrivacyDataStoreStatus {
     /// `Attested`: the latest residency attestation is signed and stored in the ConfigMap `STORE-attestations`. `Certified`: the instance
     /// certificates are valid and not about to expire. `Provisioned`: the volumes match `spec.storage`. `BackedUp`: point-in-time recovery
     /// is possible for the last `spec.backup.keepDays` days. `Declared`: the databases, roles and extensions in the spec exist. `PoolsFit`:
-    /// the connection pools fit within `max_connections`.
+    /// the connection pools fit within `max_connections`. Multi-cluster stores also have these conditions. `ClustersAgree`: all Kubernetes
+    /// clusters have the same release and store-wide settings. `KeysReplicated`: at least two clusters hold each encryption key.
+    /// `KeysDestroyed`: every cluster has deleted the expired keys.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "conditions_schema")]
     pub conditions: Vec<Condition>,
@@ -526,6 +528,12 @@ pub struct InstanceStatus {
     #[schemars(length(max = 64))]
     pub shared_secret: Option<String>,
 
+    /// Number that identifies which multi-cluster features the instance's Domicile release supports. Unset for a release that supports only
+    /// replication and failover across clusters. Reported by the instance.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 0))]
+    pub feature_level: Option<i32>,
+
     /// Human-readable description of the instance's current activity or error. Contains no personal data. Reported by the instance.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 512))]
@@ -592,6 +600,19 @@ pub struct InstanceElsewhere {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 64))]
     pub shared_secret: Option<String>,
+
+    /// Number that identifies which multi-cluster features the remote instance's Domicile release supports.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 0))]
+    pub feature_level: Option<i32>,
+}
+
+/// The values of [`InstanceStatus::feature_level`].
+pub mod feature_level {
+    /// The instance reads the coordination database, and reports its role to the poolers of other clusters.
+    pub const COORDINATION: i32 = 1;
+    /// The level of this release.
+    pub const CURRENT: i32 = COORDINATION;
 }
 
 /// A problem that prevents the workers of a RightsWorkflow from erasing data in the store.

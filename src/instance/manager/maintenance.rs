@@ -18,6 +18,7 @@ use super::running_postgres::RunningPostgres;
 use super::slots::is_managed_slot;
 use super::{Manager, take_if_due};
 use crate::apiserver::store_view;
+use crate::multi_cluster::coordination::CoordinationSync;
 use crate::postgres::postmaster::RunMode;
 use crate::postgres::roles::AppliedCredentials;
 use crate::postgres::settings::{self, ConfigurationInput};
@@ -81,6 +82,8 @@ pub(super) struct MaintenanceState {
     /// The last error from reconciling the roles.
     pub(super) roles_error: Option<String>,
     pub(super) unauthorized_clients: UnauthorizedClientDetector,
+    /// Follows the coordination database of a multi-cluster store.
+    pub(super) coordination: CoordinationSync,
     /// Provisions the databases and privileges that privacy workflows need.
     pub(super) privileges: workflows::WorkflowProvisioner,
     /// Removes residue (erased rows that remain in data files and WAL) on the primary.
@@ -110,6 +113,7 @@ impl Manager {
         };
         self.clear_rewind_marker();
         if mode != RunMode::Bootstrap {
+            self.sync_coordination(mode == RunMode::Primary && !server_status.in_recovery);
             self.reconcile_archiver(mode, &server_status).await;
         }
         // Standbys need this too, because they serve the same WAL.
@@ -139,9 +143,15 @@ impl Manager {
                         "failed to reconcile the replication slots"
                     );
                 }
-                self.reconcile_workflows(mode);
+                if self
+                    .maintenance
+                    .coordination
+                    .is_current(&self.store_cache.document)
+                {
+                    self.reconcile_workflows(mode);
+                    self.reconcile_drills(mode, &server_status);
+                }
                 self.reconcile_declared(mode);
-                self.reconcile_drills(mode, &server_status);
                 self.clean_up_residue(mode, &server_status);
             }
             // A promotion is in progress and the agent has not reported it yet. The replication
@@ -174,6 +184,15 @@ impl Manager {
         }
         self.poll_loaded_configuration().await;
         self.poll_usage().await;
+    }
+
+    fn sync_coordination(&mut self, is_primary: bool) {
+        if let Some(store) = &self.store_cache.store {
+            let (socket, documents) = (self.postgres_socket(), &self.channels.clusters.documents);
+            self.maintenance
+                .coordination
+                .tick(store, is_primary, socket, documents);
+        }
     }
 
     /// Queries PostgreSQL's resource usage periodically.

@@ -108,6 +108,7 @@ fn to_remote_instance(entry: &InstanceStatus) -> InstanceElsewhere {
         system_identifier: entry.system_identifier.clone(),
         volume_wanted: entry.volume_wanted.clone(),
         declared: entry.declared.clone(),
+        feature_level: entry.feature_level,
         witness_silent: entry.witness_silent,
         shared_secret: entry.shared_secret.clone(),
     }

@@ -26,7 +26,7 @@ use crate::replication::synchronous_standbys;
 use domicile_api::instance_status::{Receiver, Slot, Status, Synchronous};
 use domicile_api::names;
 use domicile_api::privacy_data_store::{
-    AgreedConfiguration, InstanceRole, InstanceStatus, LastFailover,
+    AgreedConfiguration, InstanceRole, InstanceStatus, LastFailover, feature_level,
 };
 use domicile_failover::Configuration;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
@@ -442,6 +442,7 @@ impl Manager {
             .then_some(true),
             parameters: Some(self.parameters.loaded_fingerprint().to_owned()),
             parameters_trouble: self.parameters_error(),
+            feature_level: Some(feature_level::CURRENT),
             ..InstanceStatus::default()
         }
     }

@@ -16,6 +16,7 @@ use tracing::warn;
 
 use crate::apiserver::store_view;
 use crate::multi_cluster::StoreSnapshot;
+use crate::multi_cluster::coordination::SharedDocument;
 use crate::multi_cluster::remote_clusters::PendingClusters;
 use crate::postgres::volume::{self, Volume};
 use domicile_api::PrivacyDataStore;
@@ -29,6 +30,8 @@ pub(super) struct StoreCache {
     /// The remote Kubernetes clusters that the bootstrap of a new store is still waiting for, read
     /// together with `store`.
     pub(super) pending: PendingClusters,
+    /// The operators' state that is merged into `store`.
+    pub(super) document: SharedDocument,
     /// Whether the API server has responded since this process started.
     pub(super) live: bool,
     /// The latest version has not been written to the volume yet.
@@ -51,6 +54,7 @@ impl StoreCache {
         Self {
             store: store.map(Arc::new),
             pending: PendingClusters::default(),
+            document: None,
             live: false,
             dirty: false,
             write_task: None,
@@ -70,6 +74,7 @@ impl StoreCache {
         self.live = true;
         self.pending = snapshot.pending;
         let newer = store_view::accept_unless_stale(self.store.as_ref(), &snapshot.store)?;
+        self.document = snapshot.document;
         let old = self.store.replace(newer.clone());
         if old.is_some_and(|old| store_view::is_equivalent(&old, &newer)) {
             return None;

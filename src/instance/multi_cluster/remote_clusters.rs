@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
+use super::coordination::SharedDocument;
 use super::report::{ClusterReport, cluster_number, listed_clusters};
 use domicile_api::privacy_data_store::{Cluster, InstanceStatus};
 use domicile_api::{PrivacyDataStore, names};
@@ -39,6 +40,9 @@ pub struct RemoteClusters {
     /// The latest report of each instance, by instance name. `said` is its key in the cache file.
     #[serde(rename = "said")]
     reports: BTreeMap<String, ClusterReport>,
+    /// The operators' state, as last read from the local coordination database.
+    #[serde(default)]
+    pub(super) document: SharedDocument,
     /// When each report arrived, for reports that this process received.
     #[serde(skip)]
     received_at: BTreeMap<String, Instant>,

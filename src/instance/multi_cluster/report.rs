@@ -126,6 +126,7 @@ fn shared_fields(
             .filter(|_| entry.declared_troubles.is_empty()),
         logical_slots: entry.logical_slots,
         failover_slots: entry.failover_slots,
+        feature_level: entry.feature_level,
         witness_silent: entry.witness_silent,
         shared_secret: entry.shared_secret.clone(),
         ..InstanceStatus::default()

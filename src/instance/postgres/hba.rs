@@ -7,6 +7,7 @@
 use super::conninfo::DATABASE;
 use domicile_api::names::rights::GROUP_ROLE;
 use domicile_api::names::{REPLICATION_ROLE, SUPERUSER, drills};
+use domicile_coordination::schema;
 
 /// Renders `pg_hba.conf`, which is the same for every instance.
 #[must_use]
@@ -33,7 +34,12 @@ pub fn render_hba_conf() -> String {
          # Failover drills: the same, and only to the database of their own name. Members of a drill's role, too.\n\
          hostssl samerole +{drills} all cert\n\
          host all +{drills} all reject\n\
+         # The operators of a multi-cluster store: by certificate, and only to the coordination database.\n\
+         hostssl {coordination} {operator} all cert\n\
+         host all {operator} all reject\n\
          hostssl all all all scram-sha-256\n",
+        coordination = schema::DATABASE,
+        operator = schema::ROLE,
         drills = drills::GROUP_ROLE
     )
 }

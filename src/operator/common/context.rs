@@ -21,6 +21,7 @@ use super::node_list::{NodeList, NodeListCache};
 use super::object_cache::ObjectCache;
 use super::settings::Settings;
 use super::work_queue::ObjectKey;
+use crate::coordination::Coordinators;
 pub use crate::metrics::Metrics;
 use domicile_api::scheduling::Toleration;
 use domicile_api::{Region, ResidencyPolicy};
@@ -102,6 +103,7 @@ pub fn format_error(error: &anyhow::Error) -> String {
 #[derive(Default)]
 pub struct Caches {
     pub objects: ObjectCache,
+    pub coordinators: Coordinators,
     node_lists: NodeListCache,
 }
 

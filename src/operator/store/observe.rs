@@ -38,6 +38,7 @@ use crate::common::certificates;
 use crate::common::context::{Context, call_api};
 use crate::common::object_cache::Owner;
 use crate::common::reader::Reader;
+use crate::coordination;
 use crate::topology::ReferenceCaches;
 use domicile_api::privacy_data_store::DeclaredRole;
 use domicile_api::secrets::PasswordRef;
@@ -165,6 +166,8 @@ pub async fn observe(
         ..inspect_secrets(name, &secrets, password.as_ref())
     };
     Ok(ObservedState {
+        clusters: coordination::view(ctx, &store),
+        coordination_error: coordination::connection_error(ctx, &store),
         store: Arc::new(store),
         workload,
         children,

@@ -21,7 +21,9 @@ use crate::common::certificates::{CaSet, CertificateInfo};
 use crate::common::effective_policy::Problem;
 use crate::common::node_list::NodeList;
 use crate::common::settings::EnforcementLimits;
+use crate::coordination::CoordinationError;
 use domicile_api::{PrivacyDataStore, Region, ResidencyPolicy};
+use domicile_coordination::ClusterView;
 use domicile_rules::residency::is_identified_by_labels;
 use domicile_rules::residency::storage_class::StorageClassFacts;
 
@@ -36,6 +38,10 @@ pub struct ObservedState {
     pub residency: ResidencyInputs,
     pub storage_classes: StorageClasses,
     pub blockers: Blockers,
+    /// The last known state of all of the store's Kubernetes clusters.
+    pub clusters: Result<ClusterView, CoordinationError>,
+    /// Why `clusters` is outdated.
+    pub coordination_error: Option<CoordinationError>,
     /// The term (election number, as in Raft) of the last failover for which this operator has
     /// emitted an event.
     pub reported_failover_term: Option<i64>,
@@ -46,6 +52,8 @@ impl ObservedState {
     #[must_use]
     pub fn new(store: PrivacyDataStore) -> Self {
         Self {
+            clusters: Ok(ClusterView::local_only(&store)),
+            coordination_error: None,
             store: Arc::new(store),
             workload: Workload::default(),
             children: ChildObjects::new(),

@@ -120,22 +120,6 @@ pub fn missing_witness_message(store: &PrivacyDataStore) -> Option<String> {
     })
 }
 
-/// Describes the `RightsWorkflow`s (which execute privacy requests) that would lose their database
-/// roles at a failover to another cluster. The CRD refuses to add clusters to a store that a
-/// workflow uses, but they may have been added under an older CRD.
-#[must_use]
-pub fn workflow_conflict_message(store: &PrivacyDataStore) -> Option<String> {
-    let grants = store.status.iter().flat_map(|status| &status.rights);
-    let workflows: BTreeSet<&str> = grants.map(|grant| grant.workflow.as_str()).collect();
-    (!workflows.is_empty() && !store.spec.other_clusters().is_empty()).then(|| {
-        format!(
-            "RightsWorkflow {} cannot use a multi-cluster store, because a failover to another cluster would revoke its database \
-             roles: remove the other clusters from spec.clusters, or stop using this store in the workflow",
-            Vec::from_iter(workflows).join(", ")
-        )
-    })
-}
-
 /// Returns the last known status of a remote instance.
 #[must_use]
 pub fn remote_status<'a>(

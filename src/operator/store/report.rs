@@ -35,6 +35,15 @@ pub fn build_status(
     if store.spec.pooler.is_none() {
         old.conditions.retain(|c| c.type_ != conditions::POOLS_FIT);
     }
+    if store.spec.other_clusters().is_empty() {
+        let multi_cluster = [
+            conditions::CLUSTERS_AGREE,
+            conditions::KEYS_REPLICATED,
+            conditions::KEYS_DESTROYED,
+        ];
+        old.conditions
+            .retain(|c| !multi_cluster.contains(&c.type_.as_str()));
+    }
     PrivacyDataStoreStatus {
         conditions: conditions::merge(
             &old.conditions,

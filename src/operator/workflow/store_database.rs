@@ -3,11 +3,13 @@
 
 use kube::ResourceExt;
 
+use crate::store::remote_clusters;
 use domicile_api::{PrivacyDataStore, names};
 use domicile_shared::postgres::StoreDatabase;
 
 /// Returns the connection settings for the database `name`, with every instance (PostgreSQL server)
-/// of the store as a candidate host. Returns `None` while the store has no instances.
+/// of the store as a candidate host. The local cluster must be first in `spec.clusters`. Returns
+/// `None` while the store has no local instances.
 #[must_use]
 pub fn store_database(store: &PrivacyDataStore, name: String) -> Option<StoreDatabase> {
     let namespace = store.namespace().unwrap_or_default();
@@ -19,12 +21,16 @@ pub fn store_database(store: &PrivacyDataStore, name: String) -> Option<StoreDat
     instances.sort_by_key(|i| names::slot(&store.name_any(), &i.name));
     // Use namespace-qualified names, as in the application's Secret, because the operator connects
     // from another namespace.
-    let hosts: Vec<String> = instances
+    let mut hosts: Vec<String> = instances
         .iter()
         .map(|i| format!("{}.{namespace}.svc", i.name))
         .collect();
+    if hosts.is_empty() {
+        return None;
+    }
+    hosts.extend(remote_clusters::hosts(store));
     let port = names::POSTGRES_PORT;
-    (!hosts.is_empty()).then_some(StoreDatabase {
+    Some(StoreDatabase {
         hosts,
         port,
         name,

@@ -25,6 +25,7 @@ use domicile_api::residency_policy::Data;
 use domicile_api::rights_targets::{PostgreSqlTarget, TableErasure, Target};
 use domicile_api::rights_workflow::WorkerPool;
 use domicile_api::table_name::split_or;
+use domicile_coordination::store_declaration::merge_table_access;
 use domicile_ledger::workflow_file;
 use domicile_rules::residency::ResidencyPermissions;
 
@@ -361,22 +362,4 @@ fn table_access(postgres: &PostgreSqlTarget) -> impl Iterator<Item = TableAccess
         clear_columns: e.clear_columns.clone(),
         referenced: !e.referenced_by.is_empty(),
     })
-}
-
-/// Merges the entries for each table, which several rules or targets may name, and sorts them by
-/// table.
-fn merge_table_access(entries: Vec<TableAccess>) -> Vec<TableAccess> {
-    let mut by_name: BTreeMap<String, TableAccess> = BTreeMap::new();
-    for entry in entries {
-        let table = by_name.entry(entry.table.clone()).or_insert(TableAccess {
-            table: entry.table,
-            ..TableAccess::default()
-        });
-        table.delete |= entry.delete;
-        table.referenced |= entry.referenced;
-        table.clear_columns.extend(entry.clear_columns);
-        table.clear_columns.sort();
-        table.clear_columns.dedup();
-    }
-    by_name.into_values().collect()
 }

@@ -111,12 +111,6 @@ pub(super) fn collect_issues(input: &AssessmentInput<'_>) -> Vec<StoreIssue> {
         needs_user_action: external_issue.needs_user_action(input.now),
         ..StoreIssue::new(Severity::Minor, None, external_issue.message)
     }));
-    issues.extend(
-        remote_clusters::workflow_conflict_message(input.store).map(|message| StoreIssue {
-            needs_user_action: true,
-            ..StoreIssue::new(Severity::Minor, reasons::INVALID, message)
-        }),
-    );
     let minor = minor_issue_messages(input).into_iter();
     issues.extend(minor.map(|text| StoreIssue::new(Severity::Minor, None, text)));
     let (ready, unready): (Vec<_>, Vec<_>) =

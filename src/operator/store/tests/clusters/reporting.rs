@@ -101,27 +101,3 @@ fn ready_is_false_while_a_remote_primary_cannot_commit_durably() {
         assert_eq!(east.condition(READY).0, "True", "{expected}");
     }
 }
-
-#[test]
-fn multi_cluster_store_used_by_workflow_stalls_and_keeps_pods() {
-    let mut east = ready_in_east();
-    let pods = east.observed.workload.pods.clone();
-    east.update_store(|store| {
-        store.status.as_mut().unwrap().rights = vec![RightsAccess {
-            workflow: "requests".into(),
-            ledger: true,
-            ..RightsAccess::default()
-        }];
-    });
-    east.settle();
-    let (status, reason, message) = east.condition(STALLED);
-    assert_eq!(
-        (status.as_str(), reason.as_str()),
-        ("True", reasons::INVALID)
-    );
-    assert!(
-        message.contains("RightsWorkflow requests cannot use a multi-cluster store"),
-        "{message}"
-    );
-    assert_eq!(east.observed.workload.pods, pods);
-}

@@ -1,0 +1,208 @@
+//! Reads this instance's replica of the coordination database, in which the operators of a
+//! multi-cluster store declare what they need. The primary also creates the database, and drops it
+//! once the store is in a single cluster again.
+//!
+//! An instance cannot verify the document's MAC, and does not need to: only operators and the
+//! superuser can write the document.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use tokio::sync::watch;
+use tokio_util::task::AbortOnDropHandle;
+use tracing::{info, warn};
+
+use crate::postgres::session::Session;
+use crate::workflows::PostgresSocket;
+use domicile_api::PrivacyDataStore;
+use domicile_api::privacy_data_store::{InstanceStatus, feature_level};
+use domicile_coordination::{Document, schema};
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// `CREATE DATABASE` and `DROP DATABASE` can wait for a checkpoint.
+const STATEMENT_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// The document, or `None` if the store has no coordination database.
+pub type SharedDocument = Option<Arc<Document>>;
+
+fn supports_coordination(instance: &InstanceStatus) -> bool {
+    instance.feature_level >= Some(feature_level::COORDINATION)
+}
+
+/// Makes the instances of older releases ineligible for promotion. They ignore the coordination
+/// database, so they would revoke the other clusters' privileges and not record erasures.
+pub(super) fn bar_older_instances(store: &mut PrivacyDataStore) {
+    for instance in store.status.iter_mut().flat_map(|s| &mut s.instances) {
+        // An entry without a volume ID has not been reported by its instance yet.
+        if instance.id.is_some() && !supports_coordination(instance) {
+            instance.may_be_primary = Some(false);
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum SyncMode {
+    ReadOnStandby,
+    /// The database is not created while that would make a voter ineligible for promotion.
+    ReadOnPrimary,
+    CreateAndRead,
+    Drop,
+}
+
+fn select_mode(store: &PrivacyDataStore, is_primary: bool) -> Option<SyncMode> {
+    let instances = store.status.iter().flat_map(|s| &s.instances);
+    let mut voters = instances.filter(|instance| instance.voter == Some(true));
+    match (store.spec.other_clusters().is_empty(), is_primary) {
+        (true, false) => None,
+        (true, true) => Some(SyncMode::Drop),
+        (false, false) => Some(SyncMode::ReadOnStandby),
+        (false, true) if voters.all(supports_coordination) => Some(SyncMode::CreateAndRead),
+        (false, true) => Some(SyncMode::ReadOnPrimary),
+    }
+}
+
+/// Runs the background task that suits the instance's role.
+#[derive(Default)]
+pub struct CoordinationSync(Option<SyncTask>);
+
+struct SyncTask {
+    mode: SyncMode,
+    /// The result of this task's latest successful read.
+    read: watch::Receiver<Option<SharedDocument>>,
+    _task: AbortOnDropHandle<()>,
+}
+
+impl CoordinationSync {
+    /// Starts or replaces the task, which sends each new document to `documents`.
+    pub fn tick(
+        &mut self,
+        store: &PrivacyDataStore,
+        is_primary: bool,
+        socket: PostgresSocket,
+        documents: &watch::Sender<SharedDocument>,
+    ) {
+        let mode = select_mode(store, is_primary);
+        if mode == self.0.as_ref().map(|task| task.mode) {
+            return;
+        }
+        self.0 = mode.map(|mode| {
+            let (read_tx, read) = watch::channel(None);
+            let task = run(mode, socket, documents.clone(), read_tx);
+            SyncTask {
+                mode,
+                read,
+                _task: AbortOnDropHandle::new(tokio::spawn(task)),
+            }
+        });
+    }
+
+    /// Returns whether `document` was read in the instance's current role. A new primary must not
+    /// revoke or drop anything on the basis of a document that it read as a lagging standby.
+    #[must_use]
+    pub fn is_current(&self, document: &SharedDocument) -> bool {
+        self.0.as_ref().is_none_or(|task| {
+            task.mode == SyncMode::Drop || task.read.borrow().as_ref() == Some(document)
+        })
+    }
+}
+
+async fn run(
+    mode: SyncMode,
+    socket: PostgresSocket,
+    documents: watch::Sender<SharedDocument>,
+    read: watch::Sender<Option<SharedDocument>>,
+) {
+    let publish = |document: SharedDocument| {
+        read.send_replace(Some(document.clone()));
+        super::send_if_changed(&documents, document);
+    };
+    let mut logged_error = String::new();
+    while let Err(error) = sync(mode, &socket, &publish).await {
+        let error = format!("{error:#}");
+        if error != logged_error {
+            warn!(%error, "failed to access the coordination database");
+            logged_error = error;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Follows the document until a statement fails. Returns `Ok` only after dropping the database.
+async fn sync(
+    mode: SyncMode,
+    socket: &PostgresSocket,
+    publish: &impl Fn(SharedDocument),
+) -> anyhow::Result<()> {
+    let connect = |name| Session::connect(&socket.run_dir, socket.port, name, STATEMENT_TIMEOUT);
+    let mut session = connect("postgres").await?;
+    if mode == SyncMode::Drop {
+        return session.execute(schema::DROP_DATABASE_SQL).await;
+    }
+    while !session
+        .query_exists(schema::DATABASE_EXISTS_SQL, &[])
+        .await?
+    {
+        if mode == SyncMode::CreateAndRead {
+            session.execute(schema::CREATE_ROLE_SQL).await?;
+            session.execute(schema::CREATE_DATABASE_SQL).await?;
+            info!("created the coordination database");
+        } else {
+            publish(None);
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+    session = connect(schema::DATABASE).await?;
+    if mode != SyncMode::ReadOnStandby {
+        session.execute(schema::CREATE_TABLE_SQL).await?;
+    }
+    let mut revision = String::new();
+    loop {
+        let rows = session.query(schema::READ_SQL, &[&revision]).await?;
+        let row = rows.first().context("the table is empty")?;
+        if let Some(text) = row.try_get::<_, Option<&str>>(1)? {
+            publish(Some(Arc::new(serde_json::from_str(text)?)));
+            revision = row.try_get(0)?;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn store_with_older_instance(voter: bool) -> PrivacyDataStore {
+        serde_json::from_value(json!({
+            "apiVersion": "domicile.dev/v1alpha1", "kind": "PrivacyDataStore", "metadata": { "name": "s" },
+            "spec": {
+                "residencyPolicyRef": { "name": "p" }, "storage": { "size": "1Gi" },
+                "clusters": [{ "name": "west", "placement": [] }, { "name": "east", "placement": [] }],
+            },
+            "status": { "instances": [
+                { "name": "s-1", "id": "a", "voter": true, "mayBePrimary": true, "featureLevel": feature_level::CURRENT },
+                { "name": "s-101", "id": "b", "voter": voter, "mayBePrimary": true },
+                { "name": "s-102" },
+            ] },
+        }))
+        .unwrap()
+    }
+
+    #[test]
+    fn the_database_is_created_once_every_voter_supports_it() {
+        let mode = |voter| select_mode(&store_with_older_instance(voter), true);
+        assert_eq!(mode(true), Some(SyncMode::ReadOnPrimary));
+        assert_eq!(mode(false), Some(SyncMode::CreateAndRead));
+    }
+
+    #[test]
+    fn only_an_instance_that_reports_an_older_release_is_barred() {
+        let mut store = store_with_older_instance(false);
+        bar_older_instances(&mut store);
+        let instances = store.status.unwrap().instances;
+        let eligible: Vec<_> = instances.iter().map(|i| i.may_be_primary).collect();
+        assert_eq!(eligible, [Some(true), Some(false), None]);
+    }
+}

@@ -1,0 +1,94 @@
+//! Polls the coordination database of every multi-cluster store. Each poll keeps the operator's
+//! session alive and its store declaration current, and writes nothing while the store is idle.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use kube::ResourceExt;
+use kube::runtime::reflector::ObjectRef;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::{CoordinationError, LatestRead, agreement, is_single_cluster, lock, transact};
+use crate::common::context::Context;
+use crate::common::work_queue::{Priority, object_key};
+use crate::topology::{ReferenceCaches, Triggers};
+use crate::workflow::observe::referenced_stores;
+use domicile_api::PrivacyDataStore;
+use domicile_coordination::store_declaration::{self, StoreDeclaration};
+
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Runs one polling task for each initialized multi-cluster store, until the process exits.
+pub async fn run(ctx: Arc<Context>, references: Arc<ReferenceCaches>, triggers: &Triggers) {
+    let mut tasks = HashMap::new();
+    loop {
+        let mut previous = std::mem::take(&mut tasks);
+        for store in references.stores.state() {
+            let status = store.status.as_ref();
+            if is_single_cluster(&store) || status.is_none_or(|s| s.system_identifier.is_none()) {
+                continue;
+            }
+            let uid = store.uid().unwrap_or_default();
+            let task = previous.remove(&uid).unwrap_or_else(|| {
+                let store = ObjectRef::from_obj(&*store);
+                let task = poll_store(ctx.clone(), references.clone(), triggers.clone(), store);
+                AbortOnDropHandle::new(tokio::spawn(task))
+            });
+            tasks.insert(uid, task);
+        }
+        drop(previous);
+        lock(&ctx.caches.coordinators.by_store).retain(|uid, _| tasks.contains_key(uid));
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+async fn poll_store(
+    ctx: Arc<Context>,
+    references: Arc<ReferenceCaches>,
+    triggers: Triggers,
+    store: ObjectRef<PrivacyDataStore>,
+) {
+    let mut previous = LatestRead::default();
+    loop {
+        if let Some(store) = references.stores.get(&store) {
+            let declared = declare_store(&ctx, &store).await;
+            let latest = lock(&ctx.caches.coordinators.get(&store).latest).clone();
+            if latest != previous {
+                if let Err(error) = declared {
+                    let (namespace, store) = object_key(&*store);
+                    tracing::warn!(%namespace, %store, %error, "failed to coordinate with the other clusters");
+                }
+                queue_dependents(&references, &triggers, &store);
+            }
+            previous = latest;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Publishes the parts of the store that the other clusters need.
+pub async fn declare_store(
+    ctx: &Context,
+    store: &PrivacyDataStore,
+) -> Result<(), CoordinationError> {
+    let declaration = StoreDeclaration::new(store, agreement::spec_digests(&store.spec));
+    transact(ctx, store, |view| {
+        Ok(view.declare(store_declaration::RECORD, &declaration)?)
+    })
+    .await
+}
+
+fn queue_dependents(references: &ReferenceCaches, triggers: &Triggers, store: &PrivacyDataStore) {
+    for queue in [&triggers.stores, &triggers.backups] {
+        queue.add(object_key(store), Priority::Converging);
+    }
+    for workflow in references.workflows.state() {
+        if workflow.metadata.namespace == store.metadata.namespace
+            && referenced_stores(&workflow).contains(store.name_any().as_str())
+        {
+            let key = object_key(&*workflow);
+            triggers.workflows.add(key, Priority::Converging);
+        }
+    }
+}
