@@ -20,6 +20,7 @@ mod cli_blocked;
 mod cli_report;
 mod cli_slow;
 mod cloud_storage;
+mod coordination;
 mod declared_databases;
 mod declared_roles;
 mod drill_databases;

@@ -21,7 +21,7 @@ fn start_instance(fixtures: &[Fixture], cluster: u32) -> Node {
 }
 
 /// Waits for a ready primary with at least `members` synchronous standbys, and returns its cluster.
-async fn wait_for_primary(nodes: &[Option<Node>], members: usize) -> u32 {
+pub async fn wait_for_primary(nodes: &[Option<Node>], members: usize) -> u32 {
     let mut found = None;
     wait_until("a primary is ready", async || {
         found = None;
@@ -44,7 +44,7 @@ async fn wait_for_primary(nodes: &[Option<Node>], members: usize) -> u32 {
 }
 
 /// Starts a store in three clusters. Returns the fixtures, the instances and the primary's cluster.
-async fn start_store() -> (Vec<Fixture>, Vec<Option<Node>>, u32) {
+pub async fn start_store() -> (Vec<Fixture>, Vec<Option<Node>>, u32) {
     let fixtures = Fixture::multi_cluster(CLUSTER_COUNT);
     let nodes: Vec<Option<Node>> = (0..CLUSTER_COUNT)
         .map(|n| Some(start_instance(&fixtures, n)))

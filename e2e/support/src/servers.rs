@@ -84,6 +84,10 @@ impl TestCa {
         }
     }
 
+    pub fn key_pem(&self) -> String {
+        self.issuer.key().serialize_pem()
+    }
+
     /// Issues a certificate for `names` and returns it with its key, both as PEM. The first name is
     /// the common name.
     pub fn issue_pem(&self, names: &[&str]) -> (String, String) {

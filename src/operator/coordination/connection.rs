@@ -15,7 +15,7 @@ use crate::common::context::{Context, format_error};
 use crate::workflow::store_database::store_database;
 use domicile_api::PrivacyDataStore;
 use domicile_coordination::{ClusterView, Document, schema};
-use domicile_shared::postgres::{ConnectError, PgConnector, Session, redact_error};
+use domicile_shared::postgres::{ConnectError, PgConnector, Session, StoreDatabase, redact_error};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// A primary whose cluster is lost does not close its connections.
@@ -161,11 +161,16 @@ async fn connect(
     store: &PrivacyDataStore,
     address: Option<(Vec<String>, u16)>,
 ) -> anyhow::Result<Session> {
-    let mut database = store_database(store, schema::DATABASE.to_owned())
-        .context("the store has no instances yet")?;
-    if let Some(address) = address {
-        (database.hosts, database.port) = address;
-    }
+    let name = schema::DATABASE.to_owned();
+    let database = match address {
+        None => store_database(store, name).context("the store has no instances yet")?,
+        Some((hosts, port)) => StoreDatabase {
+            hosts,
+            port,
+            name,
+            kept_volumes: Vec::new(),
+        },
+    };
     let credentials = Credentials::load(ctx, store).await?;
     let mut attempts = Vec::new();
     for identity in credentials.identities(Timestamp::now())? {

@@ -57,6 +57,30 @@ impl FakeApiServer {
         Client::new(service, "n")
     }
 
+    /// Returns the context of an operator that has no Regions, policies or nodes.
+    pub fn operator_context(&self) -> Context {
+        let client = self.client();
+        Context {
+            recorder: Recorder::new(
+                client.clone(),
+                Reporter {
+                    controller: "t".into(),
+                    instance: None,
+                },
+            ),
+            client,
+            regions: reflector_store(Vec::new()),
+            policies: reflector_store(Vec::new()),
+            nodes: reflector_store(Vec::new()),
+            settings: Settings::default(),
+            metrics: Metrics::default(),
+            caches: Default::default(),
+            reconcile_permits: tokio::sync::Semaphore::new(1),
+            identity: "t".into(),
+            namespace: "system".into(),
+        }
+    }
+
     fn serve(&self, method: &str, path: &str, mut body: Value) -> (u16, Value) {
         let mut objects = self.0.lock().unwrap();
         let not_found = json!({ "kind": "Status", "status": "Failure", "reason": "NotFound", "message": "none", "code": 404 });
@@ -192,16 +216,7 @@ impl OperatorFixture {
         let region_without_buckets = json!({ "nodes": { "labels": { "a": "c" } } });
         let policy =
             json!({ "basis": "Policy", "permits": [{ "data": "Backup", "regions": ["west"] }] });
-        let client = server.client();
         let ctx = Context {
-            recorder: Recorder::new(
-                client.clone(),
-                Reporter {
-                    controller: "t".into(),
-                    instance: None,
-                },
-            ),
-            client,
             regions: reflector_store(vec![
                 Region::new("west", serde_json::from_value(region).unwrap()),
                 Region::new(
@@ -213,13 +228,7 @@ impl OperatorFixture {
                 "p",
                 serde_json::from_value(policy).unwrap(),
             )]),
-            nodes: reflector_store(Vec::new()),
-            settings: Settings::default(),
-            metrics: Metrics::default(),
-            caches: Default::default(),
-            reconcile_permits: tokio::sync::Semaphore::new(1),
-            identity: "t".into(),
-            namespace: "system".into(),
+            ..server.operator_context()
         };
         Self {
             server,

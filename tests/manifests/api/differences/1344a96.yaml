@@ -1,7 +1,5 @@
 # Where today's kinds may refuse what this release accepted, by the reason why no object is lost. Each finding of
 # tests/manifests/api/compatibility.rs stands here whole, so that the next change is found, too.
-Only updates that add a cluster are refused. They broke the workflows that used the store:
-- "privacydatastores: v1alpha1: rule is new or changed: !has(self.status) || !has(self.status.rights) || size(self.status.rights) == 0 || !has(self.spec.clusters) || size(self.spec.clusters) == 1 || (has(oldSelf.spec.clusters) && self.spec.clusters.all(a, oldSelf.spec.clusters.exists(b, a.name == b.name)))"
 Nobody means such an amount, whose unit was left out or is another:
 - "privacydatastores: v1alpha1.spec.resources.limits.cpu: rule is new or changed: isQuantity(string(self)) && (quantity(string(self)).compareTo(quantity('0')) >= 0 && quantity(string(self)).compareTo(quantity('10k')) <= 0)"
 - "privacydatastores: v1alpha1.spec.resources.limits.memory: rule is new or changed: isQuantity(string(self)) && (quantity(string(self)).compareTo(quantity('0')) == 0 || quantity(string(self)).compareTo(quantity('1Mi')) >= 0)"
@@ -67,7 +65,6 @@ Such a change had a store begin empty, though a backup of it was being restored.
 Only fields are judged that came later:
 - "privacydatastores: v1alpha1.spec: rule is new or changed: !has(self.clusters) || !has(oldSelf.clusters) || self.clusters.all(a, oldSelf.clusters.all(b, a.name != b.name || (has(a.firstInstance) ? a.firstInstance : 1) == (has(b.firstInstance) ? b.firstInstance : 1)))"
 - "privacydatastores: v1alpha1.spec: rule is new or changed: !has(self.clusters) || self.clusters.all(a, self.clusters.exists_one(b, (has(a.firstInstance) ? a.firstInstance : 1) == (has(b.firstInstance) ? b.firstInstance : 1)))"
-- "privacydatastores: v1alpha1.spec: rule is new or changed: !has(self.clusters) || size(self.clusters) == 1 || (!has(self.pooler) && !has(self.backup) && !has(self.restore))"
 - "privacydatastores: v1alpha1.spec: rule is new or changed: !has(self.clusters) || size(self.clusters) == 1 || (has(self.sharedSecretRef) && self.clusters.all(c, has(c.address)))"
 - "privacydatastores: v1alpha1.spec: rule is new or changed: !has(self.witness) || (has(self.clusters) && size(self.clusters) > 1)"
 - "privacydatastores: v1alpha1.spec: rule is new or changed: !has(self.databases) || self.databases.all(d, !has(d.owner) || d.owner == self.database.owner || (has(self.roles) && self.roles.exists(r, r.name == d.owner)))"

@@ -1,6 +1,4 @@
 # Findings of tests/manifests/api/compatibility.rs for this release, grouped by the reason why no stored object is lost.
-Only updates that add a cluster are refused. They broke the workflows that used the store:
-- "privacydatastores: v1alpha1: rule is new or changed: !has(self.status) || !has(self.status.rights) || size(self.status.rights) == 0 || !has(self.spec.clusters) || size(self.spec.clusters) == 1 || (has(oldSelf.spec.clusters) && self.spec.clusters.all(a, oldSelf.spec.clusters.exists(b, a.name == b.name)))"
 The rule replaces an identical pattern, so that the error names the permitted characters:
 - "privacydatastores: v1alpha1.spec.database.name: rule is new or changed: self.matches('^[a-z_][a-z0-9_]*$')"
 - "privacydatastores: v1alpha1.spec.database.name: rule is new or changed: !self.contains('\\uFFFD')"

@@ -1,7 +1,5 @@
 # Where today's kinds may refuse what this release accepted, by the reason why no object is lost. Each finding of
 # tests/manifests/api/compatibility.rs stands here whole, so that the next change is found, too.
-Only updates that add a cluster are refused. They broke the workflows that used the store:
-- "privacydatastores: v1alpha1: rule is new or changed: !has(self.status) || !has(self.status.rights) || size(self.status.rights) == 0 || !has(self.spec.clusters) || size(self.spec.clusters) == 1 || (has(oldSelf.spec.clusters) && self.spec.clusters.all(a, oldSelf.spec.clusters.exists(b, a.name == b.name)))"
 Only changes are judged. Such a change was refused before, or not carried out:
 - "privacydatastores: v1alpha1: rule is new or changed: !has(self.spec.restore) || !has(self.status) || !has(self.status.systemIdentifier) || (has(oldSelf.spec.restore) && self.spec.restore == oldSelf.spec.restore)"
 - "privacydatastores: v1alpha1: rule is new or changed: (self.spec.database.name == oldSelf.spec.database.name && self.spec.database.owner == oldSelf.spec.database.owner) || (has(self.spec.restore) && (!has(self.status) || !has(self.status.systemIdentifier)))"
@@ -37,7 +35,6 @@ Such a change had a store begin empty, though a backup of it was being restored.
 Only fields are judged that came later:
 - "privacydatastores: v1alpha1.spec: rule is new or changed: !has(self.clusters) || !has(oldSelf.clusters) || self.clusters.all(a, oldSelf.clusters.all(b, a.name != b.name || (has(a.firstInstance) ? a.firstInstance : 1) == (has(b.firstInstance) ? b.firstInstance : 1)))"
 - "privacydatastores: v1alpha1.spec: rule is new or changed: !has(self.clusters) || self.clusters.all(a, self.clusters.exists_one(b, (has(a.firstInstance) ? a.firstInstance : 1) == (has(b.firstInstance) ? b.firstInstance : 1)))"
-- "privacydatastores: v1alpha1.spec: rule is new or changed: !has(self.clusters) || size(self.clusters) == 1 || (!has(self.pooler) && !has(self.backup) && !has(self.restore))"
 - "privacydatastores: v1alpha1.spec: rule is new or changed: !has(self.clusters) || size(self.clusters) == 1 || (has(self.sharedSecretRef) && self.clusters.all(c, has(c.address)))"
 - "privacydatastores: v1alpha1.spec: rule is new or changed: !has(self.witness) || (has(self.clusters) && size(self.clusters) > 1)"
 - "privacydatastores: v1alpha1.spec: rule is new or changed: !has(self.databases) || self.databases.all(d, !has(d.owner) || d.owner == self.database.owner || (has(self.roles) && self.roles.exists(r, r.name == d.owner)))"

@@ -123,53 +123,15 @@ fn documented_cloud_settings_reach_external_service() {
 }
 
 #[test]
-fn rejects_adding_clusters_to_store_used_by_workflow() {
-    let store = |clusters: &[&str], workflows: &[&str]| {
-        let mut spec = spec_with_cluster(&json!({ "address": "{instance}.example.com" }));
-        let template = spec.as_object_mut().unwrap().remove("clusters").unwrap()[0].take();
-        let cluster = |(name, first_instance): (&&str, i32)| {
-            let mut cluster = template.clone();
-            (cluster["name"], cluster["firstInstance"]) = (json!(name), json!(first_instance));
-            cluster
-        };
-        if clusters.is_empty() {
-            spec["placement"] = template["placement"].clone();
-        } else {
-            spec["clusters"] = clusters.iter().zip([1, 101, 201]).map(cluster).collect();
-        }
-        spec["sharedSecretRef"] = json!({ "name": "shared" });
-        let mut store = with_field(PRIVACY_DATA_STORE, "/spec", &spec);
-        let grants = workflows
-            .iter()
-            .map(|name| json!({ "workflow": name, "ledger": true }));
-        store["status"] = json!({ "rights": Value::from_iter(grants) });
-        store
-    };
-    for (before, after, is_extension) in [
-        (&[][..], &["west", "east"][..], true),
-        (&["west"], &["west", "east"], true),
-        (&[], &["west"], false),
-        // A store that was extended under an older CRD can be updated and shrunk.
-        (&["west", "east"], &["west", "east"], false),
-        (&["west", "east", "south"], &["west", "east"], false),
-        (&["west", "east"], &["west", "east", "south"], true),
-        (&["west", "east"], &["west", "south"], true),
-    ] {
-        let update = |workflows: &[&str]| {
-            validation_errors(&store(after, workflows), Some(&store(before, workflows)))
-        };
-        assert_eq!(update(&[]), [""; 0], "{before:?} to {after:?}");
-        let errors = update(&["consumers"]);
-        assert_eq!(
-            errors.len(),
-            usize::from(is_extension),
-            "{before:?} to {after:?}: {errors:?}"
-        );
-        assert!(
-            errors
-                .iter()
-                .all(|message| message.contains("revoke the workflow's database roles")),
-            "{errors:?}"
-        );
-    }
+fn accepts_adding_a_cluster_to_a_store_with_backups_a_pooler_and_a_workflow() {
+    let mut spec = spec_with_cluster(&json!({ "address": "{instance}.example.com" }));
+    spec["sharedSecretRef"] = json!({ "name": "shared" });
+    spec["backup"] = json!({ "locationRef": { "name": "vault" } });
+    spec["pooler"] = json!({ "image": "pgbouncer:1" });
+    let mut before = with_field(PRIVACY_DATA_STORE, "/spec", &spec);
+    before["status"] = json!({ "rights": [{ "workflow": "consumers", "ledger": true }] });
+    let (mut after, mut east) = (before.clone(), spec["clusters"][0].clone());
+    (east["name"], east["firstInstance"]) = (json!("east"), json!(101));
+    after["spec"]["clusters"].as_array_mut().unwrap().push(east);
+    assert_eq!(validation_errors(&after, Some(&before)), [""; 0]);
 }

@@ -3,8 +3,6 @@
 use super::*;
 use crate::store::attest::evidence::attestation_content;
 use crate::store::remote_clusters::is_remote;
-use domicile_api::conditions::reasons;
-use domicile_api::privacy_data_store::RightsAccess;
 use domicile_rules::residency::attestation::evidence::ReplicationReport;
 use domicile_rules::residency::attestation::{AttestedKind, ResidencyVerdict};
 
