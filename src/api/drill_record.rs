@@ -86,6 +86,9 @@ pub struct DrillRecord {
     /// Location of each instance at the end of the run.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub copies: Vec<InstanceLocation>,
+    /// Kubernetes cluster whose operator measured the run. Set for multi-cluster stores only.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub coordinator: Option<String>,
     /// Version of the operator.
     pub version: String,
 }

@@ -141,18 +141,19 @@ fn default_start_within() -> i32 {
 
 /// Fault that a drill injects.
 #[derive(KubeSchema, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[x_kube(validation = Rule::new("!has(self.seconds) || self.type in ['Frozen', 'ZoneLost', 'RegionLost']").message("seconds applies only to the fault types Frozen, ZoneLost and RegionLost: remove it, or change the type").field_path(".seconds"))]
+#[x_kube(validation = Rule::new("!has(self.seconds) || self.type in ['Frozen', 'ZoneLost', 'RegionLost', 'ClusterLost']").message("seconds applies only to the fault types Frozen, ZoneLost, RegionLost and ClusterLost: remove it, or change the type").field_path(".seconds"))]
 #[x_kube(validation = Rule::new("!has(self.zone) || self.type == 'ZoneLost'").message("zone applies only to the fault type ZoneLost: remove it, or change the type").field_path(".zone"))]
 #[x_kube(validation = Rule::new("!has(self.region) || self.type == 'RegionLost'").message("region applies only to the fault type RegionLost: remove it, or change the type").field_path(".region"))]
 pub struct DrillFault {
     /// Type of fault. `PodKilled` deletes the primary's pod without a grace period. `HandOver` performs a planned switchover. `Frozen`
     /// suspends the primary, and its open sessions hang. `ZoneLost` and `RegionLost` suspend all instances in a zone or Region, and their
-    /// sessions are terminated after a few seconds. Defaults to `PodKilled`.
+    /// sessions are terminated after a few seconds. `ClusterLost` does the same to all instances in the primary's Kubernetes cluster. It
+    /// requires a multi-cluster store, and the same FailoverDrill in that cluster and in at least one other. Defaults to `PodKilled`.
     #[serde(default, rename = "type")]
     pub kind: FaultKind,
 
-    /// Time in seconds for which the affected instances are suspended. Only for the types `Frozen`, `ZoneLost` and `RegionLost`. Defaults
-    /// to 60.
+    /// Time in seconds for which the affected instances are suspended. Only for the types `Frozen`, `ZoneLost`, `RegionLost` and
+    /// `ClusterLost`. Defaults to 60.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 5, max = 600))]
     pub seconds: Option<i32>,
@@ -181,9 +182,10 @@ impl DrillFault {
         let seconds = u64::try_from(self.seconds.unwrap_or(60)).unwrap_or(60);
         match self.kind {
             FaultKind::PodKilled | FaultKind::HandOver => None,
-            FaultKind::Frozen | FaultKind::ZoneLost | FaultKind::RegionLost => {
-                Some(std::time::Duration::from_secs(seconds))
-            }
+            FaultKind::Frozen
+            | FaultKind::ZoneLost
+            | FaultKind::RegionLost
+            | FaultKind::ClusterLost => Some(std::time::Duration::from_secs(seconds)),
         }
     }
 
@@ -209,6 +211,8 @@ pub enum FaultKind {
     ZoneLost,
     /// All instances in a Region are suspended.
     RegionLost,
+    /// All instances in the primary's Kubernetes cluster are suspended.
+    ClusterLost,
 }
 
 /// Write load that a drill generates.

@@ -56,7 +56,8 @@ pub struct DrillArgs {
     /// Fault to inject.
     #[arg(long, value_enum, default_value = "pod-killed")]
     pub fault: FaultArg,
-    /// Seconds for which instances stay frozen (5 to 600). Applies to the faults `frozen`, `zone-lost` and `region-lost`. Defaults to 60.
+    /// Seconds for which instances stay frozen (5 to 600). Applies to the faults `frozen`, `zone-lost`, `region-lost` and
+    /// `cluster-lost`. Defaults to 60.
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(i32).range(5..=600))]
     pub seconds: Option<i32>,
     /// Write load, in rows committed per second to a temporary database (1 to 2000).
@@ -99,6 +100,8 @@ pub enum FaultArg {
     ZoneLost,
     /// Simulate a region outage: freeze all instances in the primary's region.
     RegionLost,
+    /// Simulate the loss of the primary's Kubernetes cluster. Run the command with the same --name there and in another cluster.
+    ClusterLost,
 }
 
 impl From<FaultArg> for FaultKind {
@@ -109,6 +112,7 @@ impl From<FaultArg> for FaultKind {
             FaultArg::Frozen => Self::Frozen,
             FaultArg::ZoneLost => Self::ZoneLost,
             FaultArg::RegionLost => Self::RegionLost,
+            FaultArg::ClusterLost => Self::ClusterLost,
         }
     }
 }
@@ -135,6 +139,7 @@ pub async fn run(
     args: DrillArgs,
 ) -> anyhow::Result<ExitCode> {
     let target_store = get_store(&client, namespace, store).await?;
+    confirmation::check_fault(&target_store, &args)?;
     let impact = confirmation::describe_impact(&target_store, &args);
     let is_terminal = std::io::stdout().is_terminal();
     if !args.yes {

@@ -201,7 +201,7 @@ impl DrillClient {
         let verification = Verification {
             lost: count(load.stats().count_lost(&rows.numbers)),
             duplicated: count(rows.duplicates.count()),
-            primary: Some(self.instance_name(&host)),
+            primary: Some(instance_name(&self.store, &host)),
         };
         info!(
             rows = rows.numbers.count(),
@@ -236,13 +236,6 @@ impl DrillClient {
             );
         }
         Ok(())
-    }
-
-    /// Returns the instance name for a host. Hosts are the names of the instances' Services.
-    fn instance_name(&self, host: &str) -> String {
-        let name = host.split('.').next().unwrap_or_default();
-        let is_instance = names::slot(&self.store, name).is_some();
-        if is_instance { name } else { host }.to_owned()
     }
 
     fn set_phase(&self, phase: ClientPhase) {
@@ -297,6 +290,17 @@ async fn with_retries<T>(attempt: impl AsyncFn() -> anyhow::Result<T>) -> anyhow
     }
 }
 
+/// Returns the instance that a host name contains. In the address of another Kubernetes cluster,
+/// the instance's name can be at any position.
+fn instance_name(store: &str, host: &str) -> String {
+    let prefix = format!("{store}-");
+    let slot = host.split(&prefix).skip(1).find_map(|rest| {
+        let digits = rest.split(|c: char| !c.is_ascii_digit()).next()?;
+        digits.parse().ok()
+    });
+    slot.map_or_else(|| host.to_owned(), |slot| names::instance(store, slot))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -322,6 +326,14 @@ mod tests {
         }
         advance(rest).await;
         assert!((&mut end).now_or_never().is_some());
+    }
+
+    #[test]
+    fn finds_the_instance_in_local_and_remote_host_names() {
+        for host in ["db-101.records.svc", "db-east-db-101-lb.example.com"] {
+            assert_eq!(instance_name("db", host), "db-101");
+        }
+        assert_eq!(instance_name("db", "localhost"), "localhost");
     }
 
     #[tokio::test(start_paused = true)]

@@ -18,23 +18,27 @@
 //! - [`completion`]: ends a run and publishes its verdict
 //! - `cleanup`: removes what a run created
 //! - `reports`: stores the signed report of each run
+//! - [`clusters`], `shared_run` and `participant`: coordinate the drills of multi-cluster stores
 //! - `status` and `metrics`: the drill's status and its Prometheus metrics
 //!
 //! The controller never reads or writes application rows, and never decides a failover.
 
 pub mod cleanup;
 pub mod client;
+pub mod clusters;
 pub mod completion;
 pub mod dispatch;
 pub mod fault;
 pub mod metrics;
 pub mod next_action;
 pub mod objects;
+mod participant;
 pub mod preparation;
 pub mod queue;
 pub mod reports;
 pub mod run;
 pub mod shadow_workflow;
+mod shared_run;
 pub mod status;
 
 use std::sync::Arc;
@@ -48,6 +52,7 @@ use kube::runtime::watcher::Event;
 use kube::runtime::{WatchStreamExt, watcher};
 use kube::{Api, ResourceExt};
 use tokio::task::JoinSet;
+use tokio_util::task::AbortOnDropHandle;
 use tracing::Instrument as _;
 
 use crate::common::context::{Context, format_error};
@@ -90,13 +95,17 @@ impl DrillController {
         cached.filter(|cached| cached.uid() == drill.uid())
     }
 
-    /// Returns the store that a drill references.
+    /// Returns the store that a drill references, with the instances of all its clusters.
     #[must_use]
     pub fn store_of(&self, drill: &FailoverDrill) -> Option<Arc<PrivacyDataStore>> {
         let namespace = drill.namespace().unwrap_or_default();
         let name = &drill.spec.store_ref.name;
         let stores = &self.references.stores;
-        stores.get(&ObjectRef::new(name).within(&namespace))
+        let store = stores.get(&ObjectRef::new(name).within(&namespace))?;
+        Some(Arc::new(clusters::with_all_clusters(
+            &self.ctx,
+            (*store).clone(),
+        )))
     }
 
     #[must_use]
@@ -127,6 +136,8 @@ pub async fn run(
         references,
         cache,
     });
+    let _declarations =
+        AbortOnDropHandle::new(tokio::spawn(controller.clone().publish_declarations()));
     let mut queue = DrillQueue::default();
     let mut runs: JoinSet<Option<EndedRun>> = JoinSet::new();
     let mut reports: JoinSet<()> = JoinSet::new();

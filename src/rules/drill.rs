@@ -17,7 +17,8 @@
 //! Two modules support these functions. `store_status` reads facts from the status of a store and
 //! its workflows. `erasure_load` evaluates the synthetic erasure requests that a drill can submit.
 //!
-//! Unknown state is never treated as healthy.
+//! Unknown state is never treated as healthy. The `status.instances` of a multi-cluster store must
+//! list the instances of all its Kubernetes clusters.
 
 mod affected_instances;
 mod due;
@@ -33,7 +34,7 @@ pub use affected_instances::{FaultLocationError, affected_instances};
 pub use due::{DrillScheduleError, next_due};
 pub use forecast::{ForecastError, end_after_start_timeout, forecast};
 pub use preconditions::{StartContext, start_blockers};
-pub use running::{InjectedFault, RunSnapshot, abort_reason, is_failover_complete};
+pub use running::{InjectedFault, RunSnapshot, abort_reason, is_failover_complete, safety_limit};
 pub use verdict::{DrillOutcome, RunEnd, verdict};
 
 #[cfg(test)]

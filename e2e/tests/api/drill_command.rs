@@ -103,7 +103,7 @@ async fn reports_passing_drill(namespace: &TestNamespace<'_>) -> Result<()> {
     drill
         .expect_output("waiting   books-2 is not ready")
         .await?;
-    let broken = json!({ "phase": "Broken", "run": RUN_ID, "broken": "books-1", "brokenAt": "2026-12-01T03:04:05.000000Z" });
+    let broken = json!({ "phase": "Broken", "run": RUN_ID, "operator": "one", "broken": "books-1", "brokenAt": "2026-12-01T03:04:05.000000Z" });
     drill.set_status(broken).await?;
     drill
         .expect_output("pod books-1 was killed at 03:04:05 UTC")

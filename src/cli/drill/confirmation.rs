@@ -10,7 +10,22 @@ use super::DrillArgs;
 use domicile_api::failover_drill::FaultKind;
 use domicile_api::{FailoverDrill, PrivacyDataStore};
 use domicile_operator::store::primary;
-use domicile_rules::drill::forecast;
+use domicile_rules::drill::{FaultLocationError, forecast};
+
+/// Rejects a drill that could never start.
+pub(super) fn check_fault(store: &PrivacyDataStore, args: &DrillArgs) -> anyhow::Result<()> {
+    if args.fault().kind == FaultKind::ClusterLost {
+        anyhow::ensure!(
+            !store.spec.other_clusters().is_empty(),
+            FaultLocationError::SingleCluster
+        );
+        anyhow::ensure!(
+            args.name.is_some(),
+            "the fault cluster-lost requires --name: run the same command in the primary's cluster and in another cluster"
+        );
+    }
+    Ok(())
+}
 
 /// Describes the fault, its impact on clients and the expected result.
 pub(super) fn describe_impact(store: &PrivacyDataStore, args: &DrillArgs) -> String {
@@ -33,13 +48,18 @@ pub(super) fn describe_impact(store: &PrivacyDataStore, args: &DrillArgs) -> Str
                 "all instances in the zone of the primary{primary} are frozen for {duration_secs} s"
             )
         }
+        FaultKind::ClusterLost => {
+            format!(
+                "all instances in the Kubernetes cluster of the primary{primary} are frozen for {duration_secs} s"
+            )
+        }
         FaultKind::RegionLost => {
             format!(
                 "all instances in the region of the primary{primary} are frozen for {duration_secs} s"
             )
         }
     };
-    let expected = match forecast(store, &fault) {
+    let expected = match forecast(&store.with_remote_instances(), &fault) {
         Ok(expected) => format!("Expected result: {expected}."),
         Err(reason) => {
             format!(
@@ -165,6 +185,19 @@ mod tests {
             output.contains("consumers-1 is frozen for 20 s, and its sessions hang."),
             "{output}"
         );
+    }
+
+    #[test]
+    fn cluster_lost_requires_several_clusters_and_a_name() {
+        let (mut store, mut args) = (store(), args(FaultArg::ClusterLost));
+        let error = check_fault(&store, &args).unwrap_err().to_string();
+        assert!(error.contains("spec.clusters"), "{error}");
+        let clusters = ["west", "east"].map(|name| json!({ "name": name, "placement": [] }));
+        store.spec.clusters = serde_json::from_value(json!(clusters)).unwrap();
+        let error = check_fault(&store, &args).unwrap_err().to_string();
+        assert!(error.contains("--name"), "{error}");
+        args.name = Some("first".into());
+        check_fault(&store, &args).unwrap();
     }
 
     #[test]

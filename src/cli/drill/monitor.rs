@@ -137,7 +137,11 @@ impl DrillMonitor {
     fn client_pod(&self) -> Option<String> {
         let started = has_started(&self.state.drill);
         let status = self.state.drill.status.as_ref()?;
-        status.run.clone().filter(|_| started)
+        // Without an operator, the client runs in another Kubernetes cluster.
+        status
+            .run
+            .clone()
+            .filter(|_| started && status.operator.is_some())
     }
 
     fn on_drill_event(&mut self, event: WatchItem<FailoverDrill>) -> anyhow::Result<()> {

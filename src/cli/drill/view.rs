@@ -154,6 +154,9 @@ fn failover_lines(state: &DrillState) -> Vec<StatusLine> {
             FaultKind::ZoneLost => {
                 format!("all instances in the zone of {former_primary} were frozen")
             }
+            FaultKind::ClusterLost => {
+                format!("all instances in the Kubernetes cluster of {former_primary} were frozen")
+            }
             FaultKind::RegionLost => {
                 format!("all instances in the region of {former_primary} were frozen")
             }

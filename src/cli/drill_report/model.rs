@@ -285,6 +285,8 @@ impl<'a> ReportModel<'a> {
             details.push((wording.median_label, fill(wording.median_value, &values)));
         }
         details.extend(record.run.clone().map(|run| ("Run", run)));
+        let coordinator = record.coordinator.clone();
+        details.extend(coordinator.map(|cluster| ("Measured in cluster", cluster)));
         details.push(("Operator", format!("domicile {}", record.version)));
         details
     }

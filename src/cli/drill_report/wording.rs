@@ -139,6 +139,8 @@ impl Wording {
             FaultKind::Frozen => self.frozen,
             FaultKind::ZoneLost => self.zone_lost,
             FaultKind::RegionLost => self.region_lost,
+            // No report in an earlier layout has this fault.
+            FaultKind::ClusterLost => "an outage of the primary's Kubernetes cluster was simulated",
         }
     }
 }

@@ -19,6 +19,7 @@ use kube::{Api, ResourceExt};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
+use super::clusters::{is_multi_cluster, receives_primary_reports, with_all_clusters};
 use crate::common::context::{Context, call_api};
 use crate::common::owned_objects::{OwnedObjects, is_not_found};
 use crate::store::primary;
@@ -30,6 +31,8 @@ const POD_TERMINATION_TIMEOUT: Duration = Duration::from_secs(10);
 /// seen the run's request may be about to create the database, but after this time it has also seen
 /// that the request was withdrawn.
 const UNREPORTED_DATABASE_WAIT: Duration = Duration::from_secs(3);
+/// The same, if the request and the report each pass through the coordination database.
+const UNREPORTED_REMOTE_DATABASE_WAIT: Duration = Duration::from_secs(10);
 
 /// The cleanup progress of one run.
 pub struct RunCleanup {
@@ -72,6 +75,7 @@ impl RunCleanup {
         let stores: Api<PrivacyDataStore> = Api::namespaced(ctx.client.clone(), owned.namespace());
         let store = stores.get_opt(&drill.spec.store_ref.name);
         let store = call_api("get the store", store).await?;
+        let store = store.map(|store| with_all_clusters(ctx, store));
         // There is no need to wait for a store that is being deleted: its volumes are deleted or no
         // longer served.
         let is_terminating = |s: &PrivacyDataStore| s.metadata.deletion_timestamp.is_some();
@@ -79,7 +83,11 @@ impl RunCleanup {
             wait_for_database && store.as_ref().is_some_and(|s| !is_terminating(s));
         let mut remaining = Vec::new();
         if let (Some(store), Some(run)) = (&store, run) {
-            let state = database_state(store, run);
+            let state = if receives_primary_reports(ctx, store) {
+                database_state(store, run)
+            } else {
+                DatabaseState::Unreported
+            };
             self.database_reported |= state == DatabaseState::Present;
             withdraw_requests(&stores, store, run).await?;
             if wait_for_database {
@@ -97,7 +105,12 @@ impl RunCleanup {
         }
         let clean_since = *self.clean_since.get_or_insert_with(Instant::now);
         let settled = self.database_reported || !wait_for_database || run.is_none();
-        if !settled && clean_since.elapsed() < UNREPORTED_DATABASE_WAIT {
+        let wait = if store.as_ref().is_some_and(is_multi_cluster) {
+            UNREPORTED_REMOTE_DATABASE_WAIT
+        } else {
+            UNREPORTED_DATABASE_WAIT
+        };
+        if !settled && clean_since.elapsed() < wait {
             remaining.push(format!(
                 "confirmation that store {} has not created the drill database",
                 drill.spec.store_ref.name
@@ -153,6 +166,8 @@ enum DatabaseState {
     Absent,
     /// The store has no ready primary.
     Unknown,
+    /// The operator in the primary's cluster is not connected.
+    Unreported,
 }
 
 impl DatabaseState {
@@ -160,6 +175,9 @@ impl DatabaseState {
         match self {
             Self::Absent => None,
             Self::Present => Some(format!("database {run} (not yet dropped by the primary)")),
+            Self::Unreported => Some(format!(
+                "database {run} (the operator in the primary's cluster has not confirmed its removal)"
+            )),
             Self::Unknown => Some(format!(
                 "database {run} (store {} has no ready primary to drop it)",
                 store.name_any()

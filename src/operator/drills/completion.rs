@@ -14,6 +14,7 @@ use domicile_api::drill_progress::{ClientPhase, Second};
 use domicile_api::drill_record::{DrillRecord, InstanceLocation};
 use domicile_api::failover_drill::{DrillMeasured, DrillPhase, DrillVerdict, RequestsMeasured};
 use domicile_api::{FailoverDrill, PrivacyDataStore, labels};
+use domicile_coordination::drill::RunRole;
 use domicile_rules::drill::{DrillOutcome, RunEnd, next_due, verdict};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
@@ -67,6 +68,14 @@ pub async fn finish_run(mut run: DrillRun, end: RunEnd) -> EndedRun {
     // Snapshot the store before the cleanup changes it.
     let store = run.store.clone();
     let left_behind = clean_up_run(&mut run, &end).await;
+    if let Some(mut record) = run.received_report.take() {
+        // Reports are compared by the store's UID, which differs between clusters.
+        record.store_uid = store.and_then(|store| store.uid()).unwrap_or_default();
+        return EndedRun {
+            run,
+            record: *record,
+        };
+    }
     let (verdict, reasons) = match &store {
         Some(store) => verdict(&DrillOutcome {
             end: &end,
@@ -76,9 +85,10 @@ pub async fn finish_run(mut run: DrillRun, end: RunEnd) -> EndedRun {
             progress: run.client_progress.as_ref(),
             leftover_resources: &left_behind,
         }),
-        None => verdict_without_store(end),
+        None => verdict_without_store(end.clone()),
     };
     let record = build_record(&run, store.as_deref(), verdict, reasons, samples);
+    run.leave_shared_run(&end, &record).await;
     EndedRun { run, record }
 }
 
@@ -138,7 +148,8 @@ async fn clean_up_run(run: &mut DrillRun, end: &RunEnd) -> Vec<String> {
     loop {
         let (drills, drill) = (run.drills.clone(), run.drill().clone());
         let within_timeout = started_at.elapsed() < PRIMARY_WAIT_TIMEOUT;
-        let wait_for_database = !run.is_deleted() && within_timeout;
+        let wait_for_database =
+            run.role() != Some(RunRole::Participant) && !run.is_deleted() && within_timeout;
         let step = cleanup.advance(&drills.ctx, &drill, run.name.as_deref(), wait_for_database);
         let remaining = match step.await {
             Ok(remaining) if remaining.is_empty() => {
@@ -210,6 +221,8 @@ fn build_record(
             .flat_map(|s| &s.instances)
             .map(instance_location)
             .collect(),
+        coordinator: (run.role() == Some(RunRole::Coordinator))
+            .then(|| run.drills.ctx.settings.cluster.clone()),
         version: env!("CARGO_PKG_VERSION").to_owned(),
     }
 }
@@ -306,6 +319,7 @@ async fn write_final_status(run: &mut DrillRun, record: &DrillRecord, message: S
             s.phase = Some(DrillPhase::Ended);
             s.verdict = Some(record.verdict);
             s.message = Some(message.clone());
+            s.expected.clone_from(&record.expected);
             s.broken.clone_from(&record.broken);
             s.broken_at.clone_from(&record.broken_at);
             s.measured.clone_from(&record.measured);

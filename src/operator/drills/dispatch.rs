@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use domicile_api::FailoverDrill;
 use domicile_api::failover_drill::{DrillPhase, FailoverDrillStatus};
+use domicile_coordination::drill::RunRole;
 use domicile_rules::drill::RunEnd;
 use jiff::Timestamp;
 use kube::{Api, ResourceExt};
@@ -15,6 +16,7 @@ use tokio::time::sleep;
 
 use super::DrillController;
 use super::client::POLL_INTERVAL;
+use super::clusters::is_multi_cluster;
 use super::completion::{self, EndedRun};
 use super::next_action::{DrillAction, next_action};
 use super::queue::SelectedDrill;
@@ -25,7 +27,11 @@ use crate::common::context::{call_api, format_error};
 /// Re-reads the drill from the API server and performs the work that is due. Returns the finished
 /// run, if any, which the caller must still report.
 pub async fn execute_drill(drills: Arc<DrillController>, next: SelectedDrill) -> Option<EndedRun> {
-    let SelectedDrill { drill, forced_end } = next;
+    let SelectedDrill {
+        drill,
+        forced_end,
+        may_open,
+    } = next;
     let namespace = drill.namespace().unwrap_or_default();
     let api: Api<FailoverDrill> = Api::namespaced(drills.ctx.client.clone(), &namespace);
     let latest = call_api("get the FailoverDrill", api.get_opt(&drill.name_any())).await;
@@ -56,10 +62,16 @@ pub async fn execute_drill(drills: Arc<DrillController>, next: SelectedDrill) ->
         client_address: None,
         blocked_since: None,
         switchover_term: None,
+        shared: None,
+        received_report: None,
     };
     let end = match action {
         DrillAction::Due(since) => {
             run.due_at = since;
+            if forced_end.is_none() && !run.enter_shared_run(may_open).await {
+                sleep(RETRY_INTERVAL).await;
+                return None;
+            }
             match forced_end {
                 Some(end) => end,
                 None => Box::pin(run.execute())
@@ -77,7 +89,16 @@ pub async fn execute_drill(drills: Arc<DrillController>, next: SelectedDrill) ->
             run.due_at = status.next.as_ref().map_or(run.due_at, |at| at.0);
             run.name.clone_from(&status.run);
             run.injected_fault = status.broken.clone().zip(status.broken_at.clone());
-            interrupted_run_end(&drill, status)
+            if run.store.as_deref().is_some_and(is_multi_cluster) {
+                let role = match status.operator {
+                    Some(_) => RunRole::Coordinator,
+                    None => RunRole::Participant,
+                };
+                run.shared = status.run.clone().map(|name| (name, role));
+            }
+            let end = interrupted_run_end(&drill, status);
+            run.revoke_fault().await;
+            end
         }
         // The cache was stale.
         DrillAction::Idle(_) | DrillAction::Blocked(_) => {
@@ -85,7 +106,7 @@ pub async fn execute_drill(drills: Arc<DrillController>, next: SelectedDrill) ->
             return None;
         }
     };
-    Some(completion::finish_run(run, end).await)
+    Some(Box::pin(completion::finish_run(run, end)).await)
 }
 
 /// Returns the end reason for a run that this process did not start.

@@ -41,6 +41,8 @@ enum FaultAction {
     Switchover(String),
     /// Freeze these instances for this duration.
     Freeze(Vec<String>, Duration),
+    /// The operator in the primary's cluster injects the fault when it reads the order.
+    Remote,
 }
 
 impl DrillRun {
@@ -55,7 +57,10 @@ impl DrillRun {
     /// the fault may have taken effect.
     pub(super) async fn inject_fault(&mut self) -> Result<(), RunEnd> {
         let store = self.fetch_store().await?;
-        let blockers = self.find_blockers(&store).await?;
+        let mut blockers = self.find_blockers(&store).await?;
+        if blockers.is_empty() {
+            blockers = self.remote_blockers(&store);
+        }
         if !blockers.is_empty() {
             let blocked_since = *self.blocked_since.get_or_insert_with(Instant::now);
             if blocked_since.elapsed() >= RETRY_TIMEOUT {
@@ -95,7 +100,9 @@ impl DrillRun {
             self.injected_fault = None;
             return Err(end);
         }
+        self.order_fault(&store).await?;
         let result = match action {
+            FaultAction::Remote => return Ok(()),
             FaultAction::KillPod(uid) => {
                 let pod_existed = self.kill_pod(&store, &victim, &uid).await;
                 if matches!(pod_existed, Ok(false)) {
@@ -108,12 +115,19 @@ impl DrillRun {
                 self.request_switchover(&store, &candidate).await
             }
             FaultAction::Freeze(instances, duration) => {
-                self.freeze_instances(&store, instances, duration).await
+                self.freeze_instances(&store, instances, Timestamp::now() + duration)
+                    .await
             }
         };
         result.map_err(|error| RunEnd::MeasurementFailed(context::format_error(&error)))?;
+        self.announce_fault(&store, &victim).await;
+        Ok(())
+    }
+
+    pub(super) async fn announce_fault(&self, store: &PrivacyDataStore, victim: &str) {
+        let kind = self.drill().spec.fault.kind;
         tracing::info!(instance = victim, fault = ?kind, "injected fault");
-        let owned = OwnedObjects::new(&self.drills.ctx, &store, "store", labels::STORE);
+        let owned = OwnedObjects::new(&self.drills.ctx, store, "store", labels::STORE);
         let note = format!(
             "FailoverDrill {} injected fault {kind:?} on primary {victim}",
             self.drill().name_any()
@@ -121,17 +135,19 @@ impl DrillRun {
         owned
             .emit_event(event_reasons::DRILL_BREAKS, false, &note)
             .await;
-        Ok(())
     }
 
     /// Ends a run whose fault was called off at the last moment.
-    fn abort_injection(&mut self, cause: &str) -> RunEnd {
+    pub(super) fn abort_injection(&mut self, cause: &str) -> RunEnd {
         self.injected_fault = None;
         RunEnd::MeasurementFailed(format!("no fault was injected: {cause}"))
     }
 
     /// Returns the preconditions that currently prevent fault injection.
-    async fn find_blockers(&mut self, store: &PrivacyDataStore) -> Result<Vec<String>, RunEnd> {
+    pub(super) async fn find_blockers(
+        &mut self,
+        store: &PrivacyDataStore,
+    ) -> Result<Vec<String>, RunEnd> {
         let drill = self.drill().clone();
         let namespace = drill.namespace().unwrap_or_default();
         let (drills, run) = (self.drills.clone(), self.name.clone());
@@ -159,6 +175,9 @@ impl DrillRun {
         store: &PrivacyDataStore,
         victim: &str,
     ) -> Result<FaultAction, RunEnd> {
+        if fault.kind == FaultKind::ClusterLost {
+            return Ok(FaultAction::Remote);
+        }
         if let Some(duration) = fault.duration() {
             let targets = affected_instances(store, fault, victim)
                 .map_err(|error| self.abort_injection(&error.to_string()))?;
@@ -210,18 +229,18 @@ impl DrillRun {
     }
 
     /// Annotates the store so that the instances suspend their PostgreSQL processes. They resume
-    /// after `duration`, or when the run withdraws its annotation.
-    async fn freeze_instances(
+    /// at `until`, or when the run withdraws its annotation.
+    pub(super) async fn freeze_instances(
         &self,
         store: &PrivacyDataStore,
         instances: Vec<String>,
-        duration: Duration,
+        until: Timestamp,
     ) -> anyhow::Result<()> {
         let run = self.name.clone().unwrap_or_default();
         let request = StandStill {
             drill: self.drill().name_any(),
             instances,
-            until: MicroTime(Timestamp::now() + duration),
+            until: MicroTime(until),
             sessions_hang: self.drill().spec.fault.kind == FaultKind::Frozen,
         };
         let patch =

@@ -25,8 +25,9 @@ use tokio::time::{Instant, sleep};
 
 use super::cleanup::{self, PatchTarget};
 use super::client::POLL_INTERVAL;
+use super::clusters::with_all_clusters;
 use super::objects::{ClientPod, client_regions, metadata, network_policy};
-use super::run::{DrillRun, RETRY_INTERVAL, RETRY_TIMEOUT, STARTUP_TIMEOUT};
+use super::run::{DrillRun, RETRY_INTERVAL, RETRY_TIMEOUT, STARTUP_TIMEOUT, new_run_name};
 use super::status;
 use crate::common::certificates::{self, CertificateUsage};
 use crate::common::context::{Context, call_api, format_error};
@@ -45,16 +46,7 @@ impl DrillRun {
         let expected = forecast(&store, &drill.spec.fault)
             .map_err(|error| RunEnd::NotSurvived(error.to_string()))?;
         let ctx = self.drills.ctx.clone();
-        self.retry(|| async {
-            let finalizer = labels::FAILOVER_DRILL_FINALIZER;
-            let owned = owned_objects(&ctx, &drill);
-            owned.add_finalizer(finalizer, FINALIZER_MANAGER).await
-        })
-        .await?;
-
-        let run = format!("drill-{:08x}", rand::random::<u32>());
-        self.name = Some(run.clone());
-        self.record_run_start(&run, &expected).await?;
+        let run = self.begin(Some(&expected)).await?;
 
         let stores = self.store_api();
         self.retry(|| {
@@ -75,9 +67,24 @@ impl DrillRun {
             .await
     }
 
-    /// Records the run and the forecast of the fault's effect (`expected`) in the status before
-    /// anything is created, so that any operator process can clean it up.
-    async fn record_run_start(&mut self, run: &str, expected: &str) -> Result<(), RunEnd> {
+    /// Adds the finalizer and records the run in the status before anything is created, so that any
+    /// operator process can clean it up. Returns the run's name.
+    ///
+    /// `expected` is the forecast of the fault's effect, or `None` if another cluster executes the
+    /// run. `status.operator` then stays unset.
+    pub(super) async fn begin(&mut self, expected: Option<&str>) -> Result<String, RunEnd> {
+        let (ctx, drill) = (self.drills.ctx.clone(), self.drill().clone());
+        self.retry(|| async {
+            let finalizer = labels::FAILOVER_DRILL_FINALIZER;
+            let owned = owned_objects(&ctx, &drill);
+            owned.add_finalizer(finalizer, FINALIZER_MANAGER).await
+        })
+        .await?;
+        let run = self
+            .shared
+            .clone()
+            .map_or_else(new_run_name, |(name, _)| name);
+        self.name = Some(run.clone());
         let deadline = Instant::now() + RETRY_TIMEOUT;
         loop {
             self.ensure_not_canceled()?;
@@ -87,13 +94,13 @@ impl DrillRun {
                 s.phase = Some(DrillPhase::Preparing);
                 s.message =
                     Some("creating the drill database, certificate and client pod".to_owned());
-                s.run = Some(run.to_owned());
-                s.operator = Some(process);
-                s.expected = Some(expected.to_owned());
+                s.run = Some(run.clone());
+                s.operator = expected.map(|_| process);
+                s.expected = expected.map(str::to_owned);
                 s.next = Some(MicroTime(due));
             });
             match update.await {
-                Ok(()) => return Ok(()),
+                Ok(()) => return Ok(run),
                 Err(error) if Instant::now() >= deadline => {
                     return Err(RunEnd::MeasurementFailed(format_error(&error)));
                 }
@@ -114,6 +121,7 @@ impl DrillRun {
         let store = self
             .retry(|| call_api("get the store", stores.get_opt(&name)))
             .await?;
+        let store = store.map(|store| with_all_clusters(&self.drills.ctx, store));
         store.ok_or_else(|| RunEnd::Canceled("the store was deleted".to_owned()))
     }
 

@@ -5,13 +5,17 @@
 //! Runs that another operator process started are cleaned up first. Next comes the drill that has
 //! been due the longest, among those whose preconditions hold. This module never injects a fault.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
 use domicile_api::failover_drill::{DrillPhase, FaultKind};
+use domicile_api::names::drills::field_manager;
 use domicile_api::{FailoverDrill, labels};
-use domicile_rules::drill::{RunEnd, StartContext, end_after_start_timeout, start_blockers};
+use domicile_coordination::drill::StartDecision;
+use domicile_rules::drill::{
+    FaultLocationError, RunEnd, StartContext, end_after_start_timeout, start_blockers,
+};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, Secret};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
@@ -23,6 +27,7 @@ use tokio::time::Instant;
 use super::DrillController;
 use super::cleanup;
 use super::client::POLL_INTERVAL;
+use super::clusters::is_multi_cluster;
 use super::next_action::{DrillAction, next_action, start_window};
 use super::status::DrillStatusWriter;
 use crate::common::context::{call_api, format_error};
@@ -82,6 +87,8 @@ pub struct SelectedDrill {
     pub drill: Arc<FailoverDrill>,
     /// If set, the drill does not run and ends with this result.
     pub forced_end: Option<RunEnd>,
+    /// Whether the preconditions allow a new run, and not only joining that of another cluster.
+    pub may_open: bool,
 }
 
 /// Returns how long the preconditions must hold before a drill starts. The period is shorter for a
@@ -89,9 +96,11 @@ pub struct SelectedDrill {
 fn stability_period(drill: &FailoverDrill) -> Duration {
     Duration::from_secs(match drill.spec.fault.kind {
         FaultKind::HandOver => 10,
-        FaultKind::PodKilled | FaultKind::Frozen | FaultKind::ZoneLost | FaultKind::RegionLost => {
-            30
-        }
+        FaultKind::PodKilled
+        | FaultKind::Frozen
+        | FaultKind::ZoneLost
+        | FaultKind::RegionLost
+        | FaultKind::ClusterLost => 30,
     })
 }
 
@@ -113,6 +122,7 @@ impl DrillController {
                     decision.next.get_or_insert(SelectedDrill {
                         drill,
                         forced_end: None,
+                        may_open: false,
                     });
                     continue;
                 }
@@ -180,13 +190,30 @@ impl DrillController {
         now: Timestamp,
     ) -> anyhow::Result<Option<SelectedDrill>> {
         let uid = drill.uid().unwrap_or_default();
-        if self.ctx.settings.drills_disabled {
-            let message = "failover drills are disabled in this cluster: an administrator can enable them with the Helm chart value \
-             drills.enabled";
-            let forced_end = Some(RunEnd::NeverStarted(vec![message.to_owned()]));
-            return Ok(slot_free.then_some(SelectedDrill { drill, forced_end }));
+        if let Some(message) = self.refusal(&drill) {
+            let forced_end = Some(RunEnd::NeverStarted(vec![message]));
+            return Ok(slot_free.then_some(SelectedDrill {
+                drill,
+                forced_end,
+                may_open: false,
+            }));
         }
+        let remote_blockers = match self.decide_start(&drill, since) {
+            StartDecision::Join(_) if slot_free => {
+                return Ok(Some(SelectedDrill {
+                    drill,
+                    forced_end: None,
+                    may_open: false,
+                }));
+            }
+            StartDecision::Join(_) | StartDecision::Open => Vec::new(),
+            StartDecision::Wait(blockers) => blockers,
+        };
         let mut blockers = self.unmet_preconditions(queue, &drill, now).await?;
+        // The other clusters would repeat most local blockers.
+        if blockers.is_empty() {
+            blockers = remote_blockers;
+        }
         let is_stable = if blockers.is_empty() {
             let ready_since = *queue.ready_since.entry(uid).or_insert_with(Instant::now);
             ready_since.elapsed() >= stability_period(&drill)
@@ -199,6 +226,7 @@ impl DrillController {
             return Ok(Some(SelectedDrill {
                 drill,
                 forced_end: None,
+                may_open: true,
             }));
         }
         if is_stable {
@@ -217,11 +245,29 @@ impl DrillController {
                 None => RunEnd::NeverStarted(blockers),
             };
             let forced_end = Some(forced_end);
-            return Ok(Some(SelectedDrill { drill, forced_end }));
+            return Ok(Some(SelectedDrill {
+                drill,
+                forced_end,
+                may_open: false,
+            }));
         }
         self.set_waiting_status(drill, Some(since), blockers.join("; "))
             .await?;
         Ok(None)
+    }
+
+    /// Returns why the drill cannot run, however long it waits.
+    fn refusal(&self, drill: &FailoverDrill) -> Option<String> {
+        if self.ctx.settings.drills_disabled {
+            let message = "failover drills are disabled in this cluster: an administrator can enable them with the Helm chart value \
+             drills.enabled";
+            return Some(message.to_owned());
+        }
+        let lacks_clusters = drill.spec.fault.kind == FaultKind::ClusterLost
+            && self
+                .store_of(drill)
+                .is_some_and(|store| !is_multi_cluster(&store));
+        lacks_clusters.then(|| FaultLocationError::SingleCluster.to_string())
     }
 
     /// Returns the preconditions of a drill that are not met.
@@ -291,13 +337,21 @@ impl DrillController {
         leftover_runs.retain(|name| Some(name.as_str()) != run);
         leftover_runs.sort();
         leftover_runs.dedup();
-        let restores = ListParams::default().labels(&format!("{}={store}", labels::DRILL_OF));
-        let pods = Api::<Pod>::namespaced(client.clone(), namespace);
-        let restores = call_api("list restore test pods", pods.list_metadata(&restores)).await?;
         Ok(ConflictingActivity {
             leftover_runs,
-            restore_test_running: !restores.items.is_empty(),
+            restore_test_running: self.is_restore_test_running(namespace, store).await?,
         })
+    }
+
+    pub(super) async fn is_restore_test_running(
+        &self,
+        namespace: &str,
+        store: &str,
+    ) -> anyhow::Result<bool> {
+        let restores = ListParams::default().labels(&format!("{}={store}", labels::DRILL_OF));
+        let pods = Api::<Pod>::namespaced(self.ctx.client.clone(), namespace);
+        let restores = call_api("list restore test pods", pods.list_metadata(&restores)).await?;
+        Ok(!restores.items.is_empty())
     }
 
     /// Records the next scheduled time of a drill that is not due.
@@ -352,13 +406,20 @@ impl DrillController {
     pub async fn withdraw_orphaned_requests(&self) -> anyhow::Result<()> {
         let drills = self.valid_drills();
         for store in self.references.stores.state() {
-            let runs = store.status.iter().flat_map(|s| &s.drills);
-            let orphans = runs.filter(|run| {
+            let requested = store.status.iter().flat_map(|s| &s.drills);
+            // The victim of a run in another cluster has only the annotation.
+            let is_frozen = store.annotations().contains_key(labels::STAND_STILL);
+            let managers = store.managed_fields().iter().filter(|_| is_frozen);
+            let runs: BTreeSet<&str> = managers
+                .filter_map(|entry| entry.manager.as_ref()?.strip_prefix(&field_manager("")))
+                .chain(requested.map(String::as_str))
+                .collect();
+            let orphans = runs.into_iter().filter(|run| {
                 let owns_run = |d: &Arc<FailoverDrill>| {
                     d.namespace() == store.namespace()
                         && d.status
                             .as_ref()
-                            .is_some_and(|s| s.run.as_ref() == Some(*run))
+                            .is_some_and(|s| s.run.as_deref() == Some(*run))
                 };
                 !drills.iter().any(owns_run)
             });

@@ -11,8 +11,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use domicile_api::drill_progress::{ClientPhase, Progress};
+use domicile_api::drill_record::DrillRecord;
 use domicile_api::failover_drill::DrillPhase;
 use domicile_api::{FailoverDrill, PrivacyDataStore};
+use domicile_coordination::drill::RunRole;
 use domicile_drill::controller::DrillClientHandle;
 use domicile_rules::drill::{
     InjectedFault, RunEnd, RunSnapshot, abort_reason, is_failover_complete,
@@ -65,6 +67,14 @@ pub struct DrillRun {
     /// The store's election term (as in Raft) when a switchover was requested, while the request is
     /// outstanding.
     pub switchover_term: Option<i64>,
+    /// For a multi-cluster store, the name of the run in all clusters and this cluster's role.
+    pub shared: Option<(String, RunRole)>,
+    /// The coordinator's report, once a participant has received it.
+    pub received_report: Option<Box<DrillRecord>>,
+}
+
+pub(super) fn new_run_name() -> String {
+    format!("drill-{:08x}", rand::random::<u32>())
 }
 
 pub(super) const DRILL_DELETED_MESSAGE: &str = "the FailoverDrill was deleted";
@@ -77,6 +87,10 @@ impl DrillRun {
 
     /// Executes all stages of the run. The error is the reason for an early end.
     pub(super) async fn execute(&mut self) -> Result<(), RunEnd> {
+        if self.role() == Some(RunRole::Participant) {
+            self.received_report = Some(Box::pin(self.follow()).await?);
+            return Ok(());
+        }
         let original = self.get_original_workflow().await?;
         self.prepare().await?;
         if let Some(original) = original {
@@ -88,6 +102,7 @@ impl DrillRun {
             load_result = self.run_under_load(&progress_rx) => load_result,
             () = send_heartbeats(&client, &progress_tx) => Ok(()),
         };
+        self.revoke_fault().await;
         // Check for lost commits even if the load phase failed, because data loss is the most
         // important result.
         let canceled = matches!(load_result, Err(RunEnd::Canceled(_)));
@@ -193,12 +208,16 @@ impl DrillRun {
             self.poll_client_pod(deadline).await?;
         }
         let since = Timestamp::now();
-        while !self.check_failover_complete(progress_rx, since)? {
+        loop {
+            let is_fault_confirmed = self.supervise().await?;
+            if self.check_failover_complete(progress_rx, since)? && is_fault_confirmed {
+                return Ok(());
+            }
             self.withdraw_switchover_after_election().await;
             let phase = self.client_progress.as_ref().map(|c| c.phase);
             let fault_injected = self.injected_fault.is_some();
             if !fault_injected && phase == Some(ClientPhase::Steady) {
-                self.inject_fault().await?;
+                Box::pin(self.inject_fault()).await?;
             } else if !fault_injected && phase >= Some(ClientPhase::Rising) {
                 let rate = self.drill().spec.load.commits_per_second;
                 let message = format!(
@@ -208,7 +227,6 @@ impl DrillRun {
             }
             sleep(POLL_INTERVAL).await;
         }
-        Ok(())
     }
 
     /// Evaluates the store, the workflows and the client's progress, and returns whether the

@@ -27,6 +27,7 @@ use super::objects::metadata;
 use super::run::{DrillRun, STARTUP_TIMEOUT};
 use crate::common::context::call_api;
 use crate::common::owned_objects::OwnedObjects;
+use crate::workflow::locality::Locality;
 
 /// The name of the shadow workflow's only target.
 const TARGET_NAME: &str = "people";
@@ -105,6 +106,19 @@ impl DrillRun {
             return Err(RunEnd::MeasurementFailed(format!(
                 "RightsWorkflow {name} has its ledger in store {ledger}, but the drill targets store {store}: create a FailoverDrill for \
                  store {ledger}"
+            )));
+        }
+        let locality = Locality::new(&workflow, self.store.as_deref());
+        if !workflow
+            .spec
+            .workers
+            .pools
+            .iter()
+            .any(|pool| locality.has_pool(pool))
+        {
+            return Err(RunEnd::MeasurementFailed(format!(
+                "RightsWorkflow {name} has no worker pool in cluster {}, which coordinates the drill: add one to spec.workers.pools",
+                self.drills.ctx.settings.cluster
             )));
         }
         Ok(Some(workflow))

@@ -22,8 +22,6 @@ use crate::whatif::{
 /// Why a store would not survive a fault. The messages are meant for users.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ForecastError {
-    #[error("failover drills are not supported for multi-cluster stores")]
-    MultiCluster,
     #[error("store {store} has no primary yet")]
     NoPrimary { store: String },
     #[error(
@@ -62,9 +60,6 @@ pub enum ForecastError {
 /// Fails with the reason if no instance could take over or commits would block. The fault must not
 /// be injected in that case.
 pub fn forecast(store: &PrivacyDataStore, fault: &DrillFault) -> Result<String, ForecastError> {
-    if !store.spec.other_clusters().is_empty() {
-        return Err(ForecastError::MultiCluster);
-    }
     let Some(config) = quorum_configuration(store) else {
         return Err(ForecastError::NoPrimary {
             store: store.name_any(),
@@ -197,7 +192,7 @@ fn no_candidate_error(
     let region = primary.and_then(|e| e.region.as_deref()).unwrap_or("?");
     let advice = match fault.kind {
         // Another instance in the same region would be lost too.
-        FaultKind::RegionLost => "Permit".to_owned(),
+        FaultKind::RegionLost | FaultKind::ClusterLost => "Permit".to_owned(),
         _ => format!("Place another instance in {region}, or permit"),
     };
     ForecastError::NoPermittedCandidate {

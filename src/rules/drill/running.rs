@@ -100,26 +100,28 @@ fn measurement_failure(run: &RunSnapshot<'_>) -> Option<String> {
     })
 }
 
-/// Ends the run in any of these cases, whatever it has measured:
-///
-/// - The store is being deleted.
-/// - The store has data in a region that its residency policy forbids.
-/// - Privacy requests that depend on the store are projected to miss their deadline.
+/// Ends the run, whatever it has measured, if the store is being deleted or a safety limit is hit.
 fn check_safety_limits(run: &RunSnapshot<'_>) -> Option<RunEnd> {
     let store = run.store;
     if store.metadata.deletion_timestamp.is_some() {
         let message = format!("store {} is being deleted", store.name_any());
         return Some(RunEnd::Canceled(message));
     }
-    if let Some(violation) = residency_violation(store) {
-        return Some(RunEnd::SafetyLimit(violation));
-    }
-    let mut workflows = dependent_workflows(store, run.workflows);
-    let late = workflows.find(|w| projected_late_requests(w) > 0)?;
-    Some(RunEnd::SafetyLimit(format!(
-        "requests of RightsWorkflow {} are projected to miss their deadline",
-        late.name_any()
-    )))
+    safety_limit(store, run.workflows).map(RunEnd::SafetyLimit)
+}
+
+/// Returns a message if the store has data in a region that its residency policy forbids, or if
+/// privacy requests that depend on the store are projected to miss their deadline.
+#[must_use]
+pub fn safety_limit(store: &PrivacyDataStore, workflows: &[Arc<RightsWorkflow>]) -> Option<String> {
+    residency_violation(store).or_else(|| {
+        let mut workflows = dependent_workflows(store, workflows);
+        let late = workflows.find(|w| projected_late_requests(w) > 0)?;
+        Some(format!(
+            "requests of RightsWorkflow {} are projected to miss their deadline",
+            late.name_any()
+        ))
+    })
 }
 
 /// Ends the run if no commit has been acknowledged for longer than the timeout.

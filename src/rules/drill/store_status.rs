@@ -25,7 +25,7 @@ pub(super) fn current_primary(store: &PrivacyDataStore) -> Option<&str> {
 }
 
 pub(super) fn desired_instances(store: &PrivacyDataStore) -> usize {
-    usize::try_from(store.spec.instances()).unwrap_or(0)
+    usize::try_from(store.spec.instances_everywhere()).unwrap_or(0)
 }
 
 /// Returns the instances that are not serving, except those that are being removed.

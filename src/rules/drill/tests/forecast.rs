@@ -2,7 +2,7 @@
 
 use domicile_api::failover_drill::DrillFault;
 use domicile_api::failover_drill::FaultKind::{
-    self, Frozen, HandOver, PodKilled, RegionLost, ZoneLost,
+    self, ClusterLost, Frozen, HandOver, PodKilled, RegionLost, ZoneLost,
 };
 use domicile_api::labels;
 use kube::ResourceExt;
@@ -163,4 +163,39 @@ fn zone_or_region_fault_affects_all_instances_there() {
         affected(&fault(ZoneLost, Some("us-west-2"))),
         Err("spec.fault targets us-west-2, but primary consumers-1 is in us-west-1".to_owned())
     );
+}
+
+/// Returns the sample store in three Kubernetes clusters, with its second instance named `second`.
+fn multi_cluster_store(second: &str) -> PrivacyDataStore {
+    let mut store = store_json();
+    store["spec"]["clusters"] = json!([1, 101, 201].map(
+        |first| json!({ "name": format!("c{first}"), "firstInstance": first, "placement": [] })
+    ));
+    store["status"]["configuration"]["mayBePrimary"] =
+        store["status"]["configuration"]["voters"].clone();
+    let text = store.to_string().replace("consumers-2", second);
+    serde_json::from_str(&text.replace("consumers-3", "consumers-201")).unwrap()
+}
+
+#[test]
+fn losing_a_cluster_requires_a_majority_in_other_clusters() {
+    let spread = multi_cluster_store("consumers-101");
+    for kind in [ClusterLost, ZoneLost, PodKilled] {
+        assert_eq!(
+            forecast(&spread, kind).unwrap(),
+            "consumers-101 or consumers-201 takes over from consumers-1"
+        );
+    }
+    for (store, kind, cause) in [
+        (
+            multi_cluster_store("consumers-2"),
+            ClusterLost,
+            "would not be possible",
+        ),
+        (store(), ClusterLost, "requires a store that spans"),
+        (spread, RegionLost, "consumers-101 is also in us-west"),
+    ] {
+        let error = forecast(&store, kind).unwrap_err();
+        assert!(error.contains(cause), "{error}");
+    }
 }
