@@ -4,6 +4,7 @@
 use anyhow::{Context as _, Result};
 use domicile_testbed::external_dns::HOSTNAME_ANNOTATION;
 use domicile_testbed::load_balancers::CROSS_ZONE_ANNOTATION;
+use domicile_testbed::object_store::{ACCESS_KEY_ID, SECRET_ACCESS_KEY};
 use k8s_openapi::api::apps::v1::Deployment;
 use serde_json::{Value, json};
 
@@ -35,7 +36,7 @@ pub fn endpoint(namespace: &str) -> String {
 pub fn secret(namespace: &str) -> Value {
     json!({
         "apiVersion": "v1", "kind": "Secret", "metadata": { "name": NAME, "namespace": namespace },
-        "stringData": { "id": "objects", "secret": "of-the-tests" },
+        "stringData": { "id": ACCESS_KEY_ID, "secret": SECRET_ACCESS_KEY },
     })
 }
 

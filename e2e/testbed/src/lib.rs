@@ -23,6 +23,7 @@ pub mod load_balancers;
 pub mod metrics_server;
 pub mod net;
 pub mod node;
+pub mod object_store;
 pub mod pki;
 pub mod provisioner;
 pub mod run;

@@ -6,12 +6,15 @@
 
 use crate::run::{run, run_line, run_with_input, succeeds};
 use crate::topology::{
-    CONTROL_PLANE, CONTROL_PLANE_NS, GATEWAY, HOST, HOST_LINK, NODES, Node, PREFIX, REGIONS,
-    ROUTER, ROUTER_NS, Region, SERVICE_NET, SUPERNET, Shape,
+    CONTROL_PLANE, CONTROL_PLANE_NS, Cluster, GATEWAY, HOST, HOST_LINK, NODES, Node, PREFIX,
+    REGIONS, ROUTER, ROUTER_NS, Region, SERVICE_NET, SUPERNET, Shape,
 };
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, anyhow};
+use nix::sched::{CloneFlags, setns};
+use std::fs::File;
 use std::net::Ipv4Addr;
 use std::path::Path;
+use tokio::net::TcpSocket;
 
 /// The router's end of the link to the host.
 const UPLINK: &str = "dmc-up";
@@ -33,6 +36,22 @@ pub async fn run_in_netns(ns: &str, command: &[&str]) -> Result<String> {
     run(&[&["nsenter", &enter], command].concat()).await
 }
 
+/// Creates an IPv4 socket that reaches the Services of `cluster`. Per-region clusters use the same
+/// Service addresses, so their sockets are in the control plane's network namespace.
+pub fn client_socket(cluster: Cluster) -> Result<TcpSocket> {
+    if cluster.region.is_none() {
+        return Ok(TcpSocket::new_v4()?);
+    }
+    // A socket stays in the namespace of the thread that created it.
+    let thread = std::thread::spawn(move || {
+        let netns = File::open(format!("/run/netns/{}", cluster.netns()))?;
+        setns(netns, CloneFlags::CLONE_NEWNET)?;
+        TcpSocket::new_v4()
+    });
+    let socket = thread.join().map_err(|_| anyhow!("a thread panicked"))?;
+    socket.with_context(|| format!("failed to create a socket in {cluster}"))
+}
+
 async fn ensure_netns(name: &str) -> Result<()> {
     if !succeeds(&["ip", "-n", name, "link", "show", "lo"]).await {
         // An interrupted `ip netns add` can leave an entry with no namespace behind it.
@@ -51,7 +70,7 @@ async fn ensure_netns(name: &str) -> Result<()> {
 }
 
 /// Creates a network namespace and links it to the router.
-async fn connect_netns(ns: &str, address: Ipv4Addr) -> Result<()> {
+pub(crate) async fn connect_netns(ns: &str, address: Ipv4Addr) -> Result<()> {
     ensure_netns(ns).await?;
     let link = ns;
     let is_linked = succeeds(&["ip", "-n", ROUTER_NS, "link", "show", link]).await

@@ -24,6 +24,8 @@ pub const HOST: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 1);
 pub const ROUTER: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 2);
 /// The router's address, as seen from the nodes and control planes.
 pub const GATEWAY: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 254);
+/// The address of the object store, which is in no region.
+pub const OBJECT_STORE: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 20);
 /// The port of the API server.
 pub const API_PORT: u16 = 6443;
 
@@ -31,6 +33,8 @@ pub const API_PORT: u16 = 6443;
 pub const ROUTER_NS: &str = "dmc-router";
 /// The network namespace of the control plane of the cluster that spans all regions.
 pub const CONTROL_PLANE_NS: &str = "dmc-cp";
+/// The network namespace of the object store.
+pub const OBJECT_STORE_NS: &str = "dmc-objects";
 /// The host's end of the link to the router.
 pub const HOST_LINK: &str = "dmc-host";
 /// The prefix of all network namespace and link names.
@@ -334,6 +338,7 @@ mod tests {
         for regionless in [
             CONTROL_PLANE,
             HOST,
+            OBJECT_STORE,
             ROUTER,
             GATEWAY,
             DNS_SERVICE,

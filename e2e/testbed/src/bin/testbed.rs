@@ -6,6 +6,7 @@ use domicile_image::ImageConfig;
 use domicile_testbed::api_server::ApiServer;
 use domicile_testbed::faults::Partition;
 use domicile_testbed::layout::Layout;
+use domicile_testbed::object_store::{self, Bucket};
 use domicile_testbed::testbed::{self, TestBed};
 use domicile_testbed::topology::{Cluster, Shape};
 use domicile_testbed::{
@@ -90,6 +91,11 @@ enum Command {
         /// Import the image only on this node.
         #[arg(long)]
         node: Option<String>,
+    },
+    /// Create an empty bucket in an object store outside all regions, and print its endpoint, access key ID and secret access key.
+    Bucket {
+        /// Name of the bucket. An existing bucket of that name is replaced.
+        name: String,
     },
     /// Install the metrics server, which autoscalers and `kubectl top` require.
     Metrics {
@@ -263,6 +269,12 @@ async fn execute(command: Command) -> Result<()> {
                 &format!("imported the image on {count} nodes that did not have it"),
                 None,
             );
+            Ok(())
+        }
+        Command::Bucket { name } => {
+            Bucket::create(TestBed::attach().await?.layout(), &name).await?;
+            let (id, secret) = (object_store::ACCESS_KEY_ID, object_store::SECRET_ACCESS_KEY);
+            println!("{} {id} {secret}", object_store::endpoint());
             Ok(())
         }
         Command::Metrics { remove } => {
