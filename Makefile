@@ -23,7 +23,7 @@ help: ## Show this list
 setup: ## Install missing build and test dependencies (Debian; needs root)
 	@scripts/setup
 
-demo: setup ## Run the demo on a local cluster: residency, privacy requests and failover (CLUSTERS=3: one store across three clusters)
+demo: setup ## Run the demo on a local cluster: residency, privacy requests and failover (CLUSTERS=3: lose one of three clusters)
 	@scripts/demo
 
 down: ## Remove the local clusters that the demo and the tests created
@@ -65,7 +65,7 @@ bench-backup: setup ## Measure backup overhead and restore time against pgBackRe
 bench-clients: setup ## Measure how switchovers, crashes and a frozen primary affect clients of the connection pooler (RUNS=n)
 	@scripts/bench clients
 
-bench-clusters: setup ## Measure the impact of losing one cluster of a multi-cluster store (RUNS=n, CASES=…, LATENCY=ms, QUIET=s)
+bench-clusters: setup ## Measure the loss of one of three clusters (RUNS=n, CASES=…, REQUESTS=n, RESTORES=n, LATENCY=ms, QUIET=s)
 	@scripts/bench clusters
 
 bench-connectors: setup ## Measure erasure and verification speed against each target system's own tool (RUNS=n, CASES=…)

@@ -78,10 +78,13 @@ cluster_tests() { build --bin bench && tests --test cluster -- "$@"; }
 # Requires a running test bed with one control plane per region.
 clusters_tests() { tests --test clusters -- "$@"; }
 
-# install_on_clusters SHAPE: starts a test bed with one control plane per region, and installs the chart on each cluster.
+# install_on_clusters SHAPE: starts a test bed with one control plane per region, and installs the chart on each cluster. If a test bed of
+# that shape is running, it is kept, and its operators are upgraded to the current build.
 install_on_clusters() {
   local region KUBECONFIG
-  scripts/image && testbed down && testbed up --shape "$1" && use_testbed || return
+  scripts/image || return
+  grep --quiet --no-messages --ignore-case "$1" "$(dirname "$(testbed kubeconfig)")/shape.json" || testbed down || return
+  testbed up --shape "$1" && testbed heal && use_testbed || return
   step "load the image" testbed load "$ARCHIVE"
   for region in us-west us-east eu-central; do
     KUBECONFIG=$(testbed kubeconfig "$region")

@@ -1,14 +1,22 @@
 //! Creates a store that spans several Kubernetes clusters, one per region, by following the steps
 //! in the manual.
 //!
-//! [`mod@bench`] measures such a store.
+//! [`fixture`] adds poolers, backups and a workflow, and [`mod@bench`] measures such stores.
 
+pub mod archive;
 pub mod bench;
 mod commit_rate;
+pub mod fixture;
+mod key_destruction;
+pub mod load;
+pub mod outage;
+pub mod recovery;
 
 use anyhow::{Context as _, Result};
 use domicile_test_support::harness::{Harness, TestNamespace};
 use domicile_test_support::object_store::{self, ObjectStore, SIGNING_REGION, secret_key_ref};
+use domicile_testbed::object_store::endpoint;
+use domicile_testbed::testbed::TestBed;
 use domicile_testbed::topology::{REGIONS, Region};
 use serde_json::{Value, json};
 
@@ -18,22 +26,36 @@ pub const STORE: &str = "books";
 /// which has no instance.
 const WITNESS_HOST: &str = "objects.example.com";
 const WITNESS_BUCKET: &str = "witness";
-const POLICY_NAME: &str = "everywhere";
+pub const POLICY_NAME: &str = "everywhere";
+/// The Region of the test bed's object store. It has no cluster.
+const BACKUP_REGION: &str = "us-central";
 
-/// Returns a ResidencyPolicy that permits every region.
-fn policy() -> Value {
-    let all_regions: Vec<&str> = REGIONS.iter().map(|r| r.name).collect();
-    json!({
+/// Applies a ResidencyPolicy that permits every cluster's region, and backups in a further Region.
+async fn apply_policy(harness: &Harness) -> Result<()> {
+    let backup_region = json!({
+        "apiVersion": "domicile.dev/v1alpha1", "kind": "Region", "metadata": { "name": BACKUP_REGION },
+        "spec": {
+            "jurisdictions": ["US", "US-OH"], "nodes": { "labels": { "topology.kubernetes.io/region": "us-east-2" } },
+            "buckets": { "endpoints": [endpoint()] },
+        },
+    });
+    let all_regions = REGIONS.map(|r| r.name);
+    let policy = json!({
         "apiVersion": "domicile.dev/v1alpha1", "kind": "ResidencyPolicy", "metadata": { "name": POLICY_NAME },
         "spec": { "basis": "Policy", "citation": "End-to-end tests", "permits": [
             { "data": "Primary", "regions": all_regions }, { "data": "Standby", "regions": all_regions },
+            { "data": "Gateway", "regions": all_regions }, { "data": "Worker", "regions": all_regions },
+            { "data": "Backup", "regions": [BACKUP_REGION] },
         ] },
-    })
+    });
+    harness.testbed.apply(&backup_region.to_string()).await?;
+    harness.testbed.apply(&policy.to_string()).await.map(drop)
 }
 
 /// Returns the manifest of a store with one cluster in each of `regions`. The first cluster
 /// bootstraps the database.
-fn manifest(scope: &TestNamespace, regions: &[Region]) -> Value {
+#[must_use]
+pub fn manifest(scope: &TestNamespace, name: &str, regions: &[Region]) -> Value {
     let clusters = regions.iter().zip([1, 101, 201]).map(|(region, first_instance)| {
         // Stores in other namespaces use the same instance names, so the address includes the
         // namespace.
@@ -44,11 +66,11 @@ fn manifest(scope: &TestNamespace, regions: &[Region]) -> Value {
         })
     });
     let clusters: Vec<Value> = clusters.collect();
-    scope.store_manifest(STORE, &[], |store| {
+    scope.store_manifest(name, &[], |store| {
         let spec = &mut store["spec"];
         spec.as_object_mut().map(|spec| spec.remove("placement"));
         spec["residencyPolicyRef"]["name"] = json!(POLICY_NAME);
-        spec["sharedSecretRef"] = json!({ "name": format!("{STORE}-shared") });
+        spec["sharedSecretRef"] = json!({ "name": format!("{name}-shared") });
         spec["clusters"] = json!(clusters);
         if regions.len() == 2 {
             spec["durability"] = json!("Preferred");
@@ -89,21 +111,34 @@ pub async fn create_store_with_witness(
 }
 
 /// Applies the policy and creates a fresh namespace in each cluster.
-async fn create_namespaces(namespace: &str) -> Result<Vec<TestNamespace>> {
+pub async fn create_namespaces(namespace: &str) -> Result<Vec<TestNamespace>> {
+    // A failed run can leave a partition, and a workflow whose open requests block its deletion.
+    TestBed::attach().await?.heal_keeping_latency().await?;
+    let abandon = "domicile.dev/abandon-requests=true";
+    let abandon = [
+        "annotate",
+        "rwf",
+        "--all",
+        "--overwrite",
+        "-n",
+        namespace,
+        abandon,
+    ];
     let mut scopes = Vec::new();
     for region in REGIONS {
         let harness = Harness::attach_in_region(region.name).await?;
-        harness.testbed.apply(&policy().to_string()).await?;
+        apply_policy(&harness).await?;
+        harness.testbed.kubectl(&abandon).await?;
         scopes.push(harness.fresh_namespace(namespace).await?);
     }
     Ok(scopes)
 }
 
-async fn create_store_in(scopes: &[TestNamespace]) -> Result<()> {
+/// Generates the shared Secret of `store` in the first cluster, and applies it in all clusters.
+pub async fn apply_shared_secret(scopes: &[TestNamespace], store: &str) -> Result<()> {
     let first = scopes.first().context("no cluster")?;
-    let shared_secret = ["shared-secret", STORE, "-n", &first.namespace];
+    let shared_secret = ["shared-secret", store, "-n", &first.namespace];
     let shared_secret = first.harness().testbed.domicile(&shared_secret).await?;
-    let regions = REGIONS.get(..scopes.len()).context("too many clusters")?;
     for scope in scopes {
         let apply = ["apply", "-n", &scope.namespace, "-f", "-"];
         scope
@@ -111,7 +146,15 @@ async fn create_store_in(scopes: &[TestNamespace]) -> Result<()> {
             .testbed
             .kubectl_with_input(&apply, &shared_secret)
             .await?;
-        scope.apply(&manifest(scope, regions)).await?;
+    }
+    Ok(())
+}
+
+async fn create_store_in(scopes: &[TestNamespace]) -> Result<()> {
+    apply_shared_secret(scopes, STORE).await?;
+    let regions = REGIONS.get(..scopes.len()).context("too many clusters")?;
+    for scope in scopes {
+        scope.apply(&manifest(scope, STORE, regions)).await?;
     }
     wait_for_ready(scopes).await
 }

@@ -71,6 +71,12 @@ enum BenchCommand {
         /// Number of runs.
         #[arg(long, default_value_t = 20)]
         runs: usize,
+        /// Number of erasure requests to submit at the gateways, in all runs together.
+        #[arg(long, default_value_t = 20_000)]
+        requests: usize,
+        /// Number of point-in-time recoveries.
+        #[arg(long, default_value_t = 20)]
+        restores: usize,
         /// One-way latency between regions in milliseconds.
         #[arg(long, default_value_t = 20)]
         latency: u64,
@@ -252,6 +258,8 @@ async fn execute(bench: BenchCommand) -> Result<()> {
         }
         BenchCommand::Clusters {
             runs,
+            requests,
+            restores,
             latency,
             quiet,
             cases,
@@ -259,6 +267,8 @@ async fn execute(bench: BenchCommand) -> Result<()> {
             let plan = multi_cluster::bench::MultiClusterOptions {
                 cases: multi_cluster::bench::parse_cases(&cases)?,
                 runs,
+                requests,
+                restores,
                 latency,
                 quiet_period: Duration::from_secs(quiet),
                 binary: std::env::current_exe()

@@ -11,6 +11,8 @@ use std::task::{self, Poll};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use domicile_testbed::net::client_socket;
+use domicile_testbed::topology::Cluster;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -35,6 +37,7 @@ pub const TIMELINE_SQL: &str =
 pub struct Connector {
     target: Arc<ConnectionTarget>,
     tls: Option<tokio_rustls::TlsConnector>,
+    cluster: Cluster,
 }
 
 /// The role that a server reports.
@@ -82,7 +85,14 @@ impl Connector {
         Ok(Self {
             target: Arc::new(target),
             tls,
+            cluster: Cluster::ALL_REGIONS,
         })
+    }
+
+    /// Connects from inside one Kubernetes cluster of a multi-cluster test bed.
+    #[must_use]
+    pub fn in_cluster(self, cluster: Cluster) -> Self {
+        Self { cluster, ..self }
     }
 
     #[must_use]
@@ -92,7 +102,7 @@ impl Connector {
 
     async fn connect_tcp(&self, host: &Host) -> Result<TcpStream> {
         let socket = if host.address.is_ipv4() {
-            TcpSocket::new_v4()?
+            client_socket(self.cluster)?
         } else {
             TcpSocket::new_v6()?
         };

@@ -1,6 +1,8 @@
 //! Implements `bench clusters`, which measures a multi-cluster store while a whole cluster is lost,
 //! including its API server and operator.
 
+mod privacy;
+
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -13,6 +15,7 @@ use domicile_testbed::external_dns::HOSTNAME_ANNOTATION;
 use domicile_testbed::layout::Layout;
 use domicile_testbed::lifecycle::current_shape;
 use domicile_testbed::load_balancers::ingress_address;
+use domicile_testbed::testbed::TestBed;
 use domicile_testbed::topology::{REGIONS, Region, Shape};
 use k8s_openapi::api::core::v1::{Secret, Service};
 use kube::ResourceExt as _;
@@ -50,14 +53,20 @@ pub enum MultiClusterCase {
     LostClusterWithWitness,
     /// No failover may happen without faults, or during one-second partitions.
     SpuriousFailover,
+    /// One of three clusters is lost while privacy requests arrive, and a survivor restores backups.
+    Requests,
+    /// A key that was replicated and destroyed must not be recoverable.
+    DestroyedKeys,
 }
 
 impl MultiClusterCase {
-    const ALL: [Self; 4] = [
+    const ALL: [Self; 6] = [
         Self::CommitRate,
         Self::LostCluster,
         Self::LostClusterWithWitness,
         Self::SpuriousFailover,
+        Self::Requests,
+        Self::DestroyedKeys,
     ];
 
     fn name(self) -> &'static str {
@@ -66,6 +75,8 @@ impl MultiClusterCase {
             Self::LostCluster => "lost-cluster",
             Self::LostClusterWithWitness => "lost-of-two",
             Self::SpuriousFailover => "needless",
+            Self::Requests => "requests",
+            Self::DestroyedKeys => "keys",
         }
     }
 }
@@ -76,6 +87,10 @@ pub struct MultiClusterOptions {
     pub cases: Vec<MultiClusterCase>,
     /// Number of cluster losses per case, and number of brief partitions.
     pub runs: usize,
+    /// Number of requests that the gateways receive in all runs together.
+    pub requests: usize,
+    /// Number of point-in-time recoveries.
+    pub restores: usize,
     /// One-way latency between regions, in milliseconds.
     pub latency: u64,
     /// How long to observe without faults before the brief partitions start.
@@ -89,57 +104,55 @@ pub fn parse_cases(list: &str) -> Result<Vec<MultiClusterCase>> {
     select_cases(&MultiClusterCase::ALL, MultiClusterCase::name, list)
 }
 
-#[derive(Default)]
-struct Measurements {
-    rows: Vec<BenchResult>,
-    /// For each cluster loss, the number of rows that were lost, duplicated or acknowledged by a
-    /// deposed primary.
-    lost: Vec<f64>,
-}
-
-/// Runs the selected cases, and fails if an acknowledged row was lost. On a single-cluster test
-/// bed, measures only the baseline commit rate.
+/// Runs the selected cases, and fails if a guarantee is violated. On a single-cluster test bed,
+/// measures only the baseline commit rate.
 pub async fn bench(options: &MultiClusterOptions) -> Result<()> {
     if current_shape(&Layout::system()) == Shape::One {
         return measure_single_cluster(options).await;
     }
+    TestBed::attach().await?.heal_all().await?;
     let harness = Harness::attach_in_region(REGIONS[0].name).await?;
     set_region_latency(&harness, options.latency).await?;
-    let mut measurements = Measurements::default();
-    let (witness_cases, three_cluster_cases): (Vec<MultiClusterCase>, Vec<MultiClusterCase>) =
-        options
-            .cases
-            .iter()
-            .partition(|c| **c == MultiClusterCase::LostClusterWithWitness);
-    if !three_cluster_cases.is_empty() {
-        let scopes = create_store(NAMESPACE).await?;
-        for case in three_cluster_cases {
-            run_case(options, case, &scopes, &mut measurements).await?;
-        }
-        remove_namespaces(&scopes).await?;
-    }
-    if !witness_cases.is_empty() {
-        let (scopes, witness_scope) = create_store_with_witness(NAMESPACE).await?;
-        run_case(
-            options,
-            MultiClusterCase::LostClusterWithWitness,
-            &scopes,
-            &mut measurements,
-        )
-        .await?;
-        remove_namespaces(&scopes).await?;
-        witness_scope.remove().await?;
-    }
+    let result = Box::pin(run_cases(options)).await;
     set_region_latency(&harness, 0).await?;
-    let Measurements { mut rows, lost } = measurements;
-    if !lost.is_empty() {
-        rows.push(BenchResult::new("lost", "rows", &lost)?);
+    result
+}
+
+/// Each case has its own store, and publishes its rows before the next case starts.
+async fn run_cases(options: &MultiClusterOptions) -> Result<()> {
+    let mut lost = Vec::new();
+    for &case in &options.cases {
+        match case {
+            MultiClusterCase::CommitRate => {
+                let scopes = create_store(NAMESPACE).await?;
+                let primary_region = term_and_primary_region(&scopes).await?.1;
+                let mut clusters = scopes.iter().zip(REGIONS);
+                let primary = clusters.find(|(_, region)| *region == primary_region);
+                let rates = measure_commit_rates(primary.context("no primary")?.0).await?;
+                publish(&[BenchResult::new("commit/clusters", "1/s", &rates)?])?;
+                remove_namespaces(&scopes).await?;
+            }
+            MultiClusterCase::LostCluster => {
+                let scopes = create_store(NAMESPACE).await?;
+                measure_cluster_losses(options, case, &scopes, &mut lost).await?;
+                remove_namespaces(&scopes).await?;
+            }
+            MultiClusterCase::LostClusterWithWitness => {
+                let (scopes, witness_scope) = create_store_with_witness(NAMESPACE).await?;
+                measure_cluster_losses(options, case, &scopes, &mut lost).await?;
+                remove_namespaces(&scopes).await?;
+                witness_scope.remove().await?;
+            }
+            MultiClusterCase::SpuriousFailover => {
+                let scopes = create_store(NAMESPACE).await?;
+                let counts = count_spurious_failovers(options, &scopes).await?;
+                publish(&[BenchResult::new("needless", "failovers", &counts)?])?;
+                remove_namespaces(&scopes).await?;
+            }
+            MultiClusterCase::Requests => Box::pin(privacy::measure_requests(options)).await?,
+            MultiClusterCase::DestroyedKeys => Box::pin(privacy::measure_keys()).await?,
+        }
     }
-    publish(&rows)?;
-    ensure!(
-        lost.iter().all(|n| *n == 0.0),
-        "acknowledged rows were lost"
-    );
     Ok(())
 }
 
@@ -185,46 +198,32 @@ async fn measure_single_cluster(options: &MultiClusterOptions) -> Result<()> {
     publish(&[BenchResult::new("commit/one", "1/s", &rates)?])
 }
 
-async fn run_case(
+/// `lost` collects, for each cluster loss of all cases, the number of rows that were lost,
+/// duplicated or acknowledged by a deposed primary.
+async fn measure_cluster_losses(
     options: &MultiClusterOptions,
     case: MultiClusterCase,
     scopes: &[TestNamespace],
-    measurements: &mut Measurements,
+    lost: &mut Vec<f64>,
 ) -> Result<()> {
-    wait_for_ready(scopes).await?;
-    match case {
-        MultiClusterCase::CommitRate => {
-            let primary_region = term_and_primary_region(scopes).await?.1;
-            let index = REGIONS.iter().position(|region| *region == primary_region);
-            let scope = index
-                .and_then(|index| scopes.get(index))
-                .context("no primary")?;
-            let rates = measure_commit_rates(scope).await?;
-            measurements
-                .rows
-                .push(BenchResult::new("commit/clusters", "1/s", &rates)?);
-        }
-        MultiClusterCase::LostCluster | MultiClusterCase::LostClusterWithWitness => {
-            let mut gaps = Vec::new();
-            for run in 1..=options.runs {
-                let run = format!("{}-{run}", case.name());
-                let (gap, bad_rows) = lose_primary_cluster(options, scopes, &run).await?;
-                println!(
-                    "{run}: {gap:.2} s of write downtime, {bad_rows} rows lost, duplicated or written to a deposed primary"
-                );
-                gaps.push(gap);
-                measurements.lost.push(bad_rows);
-            }
-            let name = format!("{}/gap", case.name());
-            measurements.rows.push(BenchResult::new(&name, "s", &gaps)?);
-        }
-        MultiClusterCase::SpuriousFailover => {
-            let counts = count_spurious_failovers(options, scopes).await?;
-            measurements
-                .rows
-                .push(BenchResult::new("needless", "failovers", &counts)?);
-        }
+    let mut gaps = Vec::new();
+    for run in 1..=options.runs {
+        let run = format!("{}-{run}", case.name());
+        let (gap, bad_rows) = lose_primary_cluster(options, scopes, &run).await?;
+        println!(
+            "{run}: {gap:.2} s of write downtime, {bad_rows} rows lost, duplicated or written to a deposed primary"
+        );
+        gaps.push(gap);
+        lost.push(bad_rows);
     }
+    publish(&[
+        BenchResult::new(&format!("{}/gap", case.name()), "s", &gaps)?,
+        BenchResult::new("lost", "rows", lost)?,
+    ])?;
+    ensure!(
+        lost.iter().all(|n| *n == 0.0),
+        "acknowledged rows were lost"
+    );
     Ok(())
 }
 

@@ -9,7 +9,7 @@ use domicile_test_support::harness::{Harness, TestNamespace, instances};
 use domicile_testbed::topology::REGIONS;
 use serde_json::json;
 
-use super::{POLICY_NAME, STORE, policy};
+use super::{POLICY_NAME, STORE, apply_policy};
 use crate::commit::parse_tps;
 
 const CLIENT_POD: &str = "pgbench";
@@ -26,7 +26,7 @@ pub async fn create_single_cluster_store(
     namespace: &str,
 ) -> Result<TestNamespace> {
     let scope = harness.fresh_namespace(namespace).await?;
-    scope.apply(&policy()).await?;
+    apply_policy(harness).await?;
     let placement = REGIONS.map(|region| (region.name, 1));
     let store = scope.store_manifest(STORE, &placement, |store| {
         store["spec"]["residencyPolicyRef"]["name"] = json!(POLICY_NAME);

@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use domicile_test_support::harness::{DEFAULT_TIMEOUT, TestNamespace};
+use domicile_testbed::net::client_socket;
 use domicile_testbed::run::wait_until;
+use domicile_testbed::topology::Cluster;
 use http_body_util::{BodyExt, Full};
 use hyper::body::Bytes;
 use hyper::client::conn::http1::{SendRequest, handshake};
@@ -19,7 +21,6 @@ use kube::Api;
 use kube::api::PostParams;
 use rustls::pki_types::ServerName;
 use serde_json::{Value, json};
-use tokio::net::TcpStream;
 
 use crate::failover::session::tls_config;
 
@@ -28,6 +29,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// The address of a gateway, and the TLS settings and bearer token with which to call it.
 #[derive(Clone)]
 pub struct GatewayEndpoint {
+    cluster: Cluster,
     address: SocketAddr,
     name: ServerName<'static>,
     tls: tokio_rustls::TlsConnector,
@@ -40,6 +42,8 @@ pub struct GatewayResponse {
     pub status: u16,
     /// The `Retry-After` header, in seconds.
     pub retry_after: Option<u64>,
+    /// The `Location` header.
+    pub location: Option<String>,
     /// The JSON body, or null if the body is empty or an HTML page.
     pub body: Value,
 }
@@ -88,7 +92,7 @@ impl GatewayEndpoint {
         let request = TokenRequest {
             spec: Some(TokenRequestSpec {
                 audiences: Some(vec!["domicile".into()]),
-                expiration_seconds: Some(7200),
+                expiration_seconds: Some(24 * 3600),
                 ..TokenRequestSpec::default()
             }),
             ..TokenRequest::default()
@@ -107,6 +111,7 @@ impl GatewayEndpoint {
             .and_then(|mut d| d.remove("ca.crt"))
             .context("the gateway's CA certificate is missing")?;
         let gateway = Self {
+            cluster: scope.harness().testbed.layout().cluster(),
             address,
             name,
             tls: tls_config(&ca)?,
@@ -167,7 +172,7 @@ impl GatewayEndpoint {
     }
 
     async fn connect(&self) -> Result<SendRequest<Full<Bytes>>> {
-        let stream = TcpStream::connect(self.address).await?;
+        let stream = client_socket(self.cluster)?.connect(self.address).await?;
         stream.set_nodelay(true)?;
         let stream = self.tls.connect(self.name.clone(), stream).await?;
         let (sender, connection) = handshake(TokioIo::new(stream)).await?;
@@ -202,13 +207,29 @@ impl GatewayClient {
         let mut request = http::Request::builder()
             .method(method)
             .uri(path)
-            .header("host", self.gateway.name.to_str().as_ref())
             .header("content-type", "application/json");
-        if !self.gateway.token.is_empty() {
-            request = request.header("authorization", format!("Bearer {}", self.gateway.token));
-        }
         if let Some(idempotency_key) = idempotency_key {
             request = request.header("idempotency-key", idempotency_key);
+        }
+        self.authenticate_and_send(request, body).await
+    }
+
+    /// Posts a URL-encoded form to the desk, as a browser does.
+    pub async fn post_form(&mut self, path: &str, form: String) -> Result<GatewayResponse> {
+        let request = http::Request::post(path)
+            .header("content-type", "application/x-www-form-urlencoded")
+            .header("sec-fetch-site", "same-origin");
+        self.authenticate_and_send(request, form.into_bytes()).await
+    }
+
+    async fn authenticate_and_send(
+        &mut self,
+        request: http::request::Builder,
+        body: Vec<u8>,
+    ) -> Result<GatewayResponse> {
+        let mut request = request.header("host", self.gateway.name.to_str().as_ref());
+        if !self.gateway.token.is_empty() {
+            request = request.header("authorization", format!("Bearer {}", self.gateway.token));
         }
         let request = request.body(Full::new(Bytes::from(body)))?;
         tokio::time::timeout(REQUEST_TIMEOUT, self.send(request))
@@ -228,6 +249,8 @@ impl GatewayClient {
             .headers()
             .get("retry-after")
             .and_then(|v| v.to_str().ok()?.parse().ok());
+        let location = response.headers().get("location");
+        let location = location.and_then(|v| Some(v.to_str().ok()?.to_owned()));
         let content_type = response.headers().get("content-type");
         let is_page = content_type.is_some_and(|v| v.as_bytes().starts_with(b"text/html"));
         let bytes = response.into_body().collect().await?.to_bytes();
@@ -240,6 +263,7 @@ impl GatewayClient {
         Ok(GatewayResponse {
             status,
             retry_after,
+            location,
             body,
         })
     }

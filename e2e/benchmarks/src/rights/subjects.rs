@@ -20,20 +20,29 @@ pub fn workflow_manifest(namespace: &str, store: &str, policy: &str, region: &st
             "ledgerRef": { "name": store }, "residencyPolicyRef": { "name": policy },
             "regimes": ["us-ca-ccpa", "eu-gdpr", "kr-pipa"], "identifiers": ["customerId"],
             "nobodyFound": { "requests": "Close" },
-            "targets": [
-                { "name": "accounts", "type": "PostgreSQL", "postgresql": { "storeRef": { "name": store }, "erase": [
-                    { "table": "customer", "where": { "id": "customerId" } },
-                    { "table": "purchase", "where": { "customer_id": "customerId" } },
-                ] } },
-                { "name": "sessions", "type": "Redis", "region": region, "redis": {
-                    "urlFrom": { "secretKeyRef": { "name": sessions::NAME, "key": "url" } },
-                    "keys": ["session:{customerId}:*"],
-                } },
-            ],
+            "targets": [store_target("accounts", store), sessions_target(region)],
             "gateway": { "replicas": { "min": 2, "max": 2 } },
             "workers": { "pools": [{ "region": region, "min": 1, "max": 2 }] },
         },
     })
+}
+
+/// Returns a workflow target that erases the customers and purchases in `store`.
+#[must_use]
+pub fn store_target(name: &str, store: &str) -> Value {
+    json!({ "name": name, "type": "PostgreSQL", "postgresql": { "storeRef": { "name": store }, "erase": [
+        { "table": "customer", "where": { "id": "customerId" } },
+        { "table": "purchase", "where": { "customer_id": "customerId" } },
+    ] } })
+}
+
+/// Returns a workflow target that erases the sessions in Redis.
+#[must_use]
+pub fn sessions_target(region: &str) -> Value {
+    json!({ "name": sessions::NAME, "type": "Redis", "region": region, "redis": {
+        "urlFrom": { "secretKeyRef": { "name": sessions::NAME, "key": "url" } },
+        "keys": ["session:{customerId}:*"],
+    } })
 }
 
 /// Creates the tables as the application's role, and inserts customers 1 to `count` with four
@@ -56,9 +65,14 @@ pub async fn populate_tables(scope: &TestNamespace, client: &str, count: usize) 
         .map(drop)
 }
 
-/// Calls [`populate_tables`], and adds two Redis sessions for each customer.
+/// Calls [`populate_tables`] and [`populate_sessions`].
 pub async fn populate(scope: &TestNamespace, client: &str, count: usize) -> Result<()> {
     populate_tables(scope, client, count).await?;
+    populate_sessions(scope, count).await
+}
+
+/// Adds two Redis sessions for each of the customers 1 to `count`.
+pub async fn populate_sessions(scope: &TestNamespace, count: usize) -> Result<()> {
     let script = format!(
         "for i = 1, {count} do redis.call('SET', 'session:' .. i .. ':web', 'x'); redis.call('SET', 'session:' .. i .. ':app', 'x') end"
     );
