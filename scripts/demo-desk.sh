@@ -1,4 +1,4 @@
-# The last part of the demo, sourced by scripts/demo: the desk (web console), with requests that need manual action.
+# The last part of both demos: the desk (web console), with requests that need manual action.
 # shellcheck shell=bash disable=SC2154 # The other parts of the demo assign these variables.
 
 # Submits a request that needs manual action, and stores its ID in $request.
@@ -42,7 +42,8 @@ leave_desk_open() {
   kill -INT "${forwards[-1]}"
 
   say
-  say "A tamper-evident audit log records who downloaded each export, and when:"
+  say "A tamper-evident audit log records who approved a request or downloaded an export, and when:"
+  step "wait for the operator to sign the audit log" kubectl wait --for=create configmap/consumers-record --namespace records --timeout=180s
   say "\$ kubectl domicile requests consumers --record audit-log.jsonl --as-account privacy-lead -n records"
   kubectl domicile requests consumers --record "$work/audit-log.jsonl" --as-account privacy-lead --namespace records
   say "\$ kubectl domicile verify audit-log.jsonl"

@@ -6,14 +6,7 @@ people=5000 leaving=1000 letters=100
 say
 say "Next: privacy requests. Creating $people customers with orders in PostgreSQL and sessions in Redis. An erasure keeps the orders"
 say "for tax purposes, but clears their identifying columns."
-# shellcheck disable=SC2016
-in_client 'psql "$URI" -qAt \
-  -c "create table if not exists customer (id bigint primary key, email text not null)" \
-  -c "create table if not exists orders (id bigint generated always as identity primary key, customer_id bigint references customer, name text, what text)" \
-  -c "create index if not exists orders_customer on orders (customer_id)" \
-  -c "truncate customer, orders" \
-  -c "insert into customer select n, '\''person'\'' || n || '\''@mail.example'\'' from generate_series(1, '$people') n" \
-  -c "insert into orders (customer_id, name, what) select n, '\''person'\'' || n, '\''thing '\'' || k from generate_series(1, '$people') n, generate_series(1, 4) k"'
+create_customers "$people"
 kubectl wait --for=condition=Available deployment/sessions --namespace records --timeout=120s >/dev/null
 redis() { kubectl exec --namespace records deployment/sessions -- redis-cli "$@"; }
 redis EVAL "for i = 1, $people do redis.call('SET', 'session:' .. i .. ':web', 'x') end" 0 >/dev/null

@@ -1,17 +1,23 @@
 # One store across three Kubernetes clusters, each in a different region. See docs/multi-cluster.md for the requirements.
-# Apply this file in every cluster, together with the Secret that `kubectl domicile shared-secret consumers -n records` generates.
+# Apply this directory in every cluster, together with the Secret that `kubectl domicile shared-secret consumers -n records` generates.
 apiVersion: domicile.dev/v1alpha1
 kind: ResidencyPolicy
 metadata:
   name: three-regions
 spec:
   basis: Policy
-  citation: "Records policy 14: these records may be stored in any of our three regions"
+  citation: "Records policy 14: these records may be stored in our three regions, and backed up in a fourth"
   permits:
   - data: Primary
     regions: [us-west, us-east, eu-central]
   - data: Standby
     regions: [us-west, us-east, eu-central]
+  - data: Gateway
+    regions: [us-west, us-east, eu-central]
+  - data: Worker
+    regions: [us-west, us-east, eu-central]
+  - data: Backup
+    regions: [us-central]
 ---
 apiVersion: domicile.dev/v1alpha1
 kind: PrivacyDataStore
@@ -56,6 +62,14 @@ spec:
       type: LoadBalancer
       annotations:
         service.beta.kubernetes.io/aws-load-balancer-cross-zone-load-balancing-enabled: "true"
+  # The primary archives WAL from whichever cluster it runs in. Every cluster has the keys to restore the backups.
+  backup:
+    locationRef:
+      name: vault
+  # Each cluster runs its own poolers, which follow the primary.
+  pooler:
+    image: ghcr.io/cloudnative-pg/pgbouncer:1.25.2
+    instances: 1
   postgres:
     image: docker.io/library/postgres:17
   storage:

@@ -199,7 +199,11 @@ fn samples_have_no_unknown_fields() {
     assert_eq!((store.spec.databases.len(), store.spec.roles.len()), (1, 2));
     let workflow: RightsWorkflow = objects_of_kind(&everywhere, "RightsWorkflow").remove(0);
     assert_eq!(workflow.spec.targets.len(), 4);
-    for dir in ["config/samples/refused", "config/samples/drills"] {
+    for dir in [
+        "config/samples/refused",
+        "config/samples/drills",
+        "config/clusters",
+    ] {
         for name in file_names(dir, ".yaml") {
             let objects = parse_documents(&read_repo_file(&format!("{dir}/{name}")));
             objects.iter().for_each(assert_parses_strictly);
