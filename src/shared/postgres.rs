@@ -10,6 +10,7 @@
 //! the certificate must match the host name. Errors never include the server's message, which may
 //! quote values, or the URL, which contains a password.
 
+pub mod addresses;
 mod tls;
 mod url;
 
@@ -113,6 +114,8 @@ pub struct PgConnector {
     /// Connection parameters, without the hosts.
     config: Config,
     hosts: Vec<NamedHost>,
+    /// Whether each host is one instance. The name of an external host may cover several servers.
+    is_store: bool,
     tls: Option<MakeRustlsConnect>,
     /// The hint to include in an error about an unknown CA.
     unknown_ca_remedy: &'static str,
@@ -228,6 +231,7 @@ impl PgConnector {
         Ok(Self {
             config,
             hosts: hosts.collect(),
+            is_store: true,
             tls: Some(tls_connector(tls_config)),
             unknown_ca_remedy: "check that ca.crt contains the store's CA certificate",
             tokens: None,
@@ -274,6 +278,7 @@ impl PgConnector {
         Ok(Self {
             config,
             hosts,
+            is_store: false,
             tls,
             unknown_ca_remedy: "put the CA certificate (PEM) in a Secret and reference its key in caFrom",
             tokens: None,
@@ -303,6 +308,7 @@ impl PgConnector {
                 address: None,
                 port,
             }],
+            is_store: false,
             tls: None,
             unknown_ca_remedy: "",
             tokens: None,
@@ -387,8 +393,13 @@ impl PgConnector {
         let map_error = |e| classify_connect_error(&e, host, self);
         match &self.tls {
             Some(tls) => {
+                let resolved = if self.is_store {
+                    addresses::resolve(&host.name).await
+                } else {
+                    Vec::new()
+                };
                 // Boxed because the TLS handshake's future is large.
-                let connecting = Box::pin(config.connect(tls.clone()));
+                let connecting = Box::pin(addresses::connect_to_any(&config, &resolved, tls));
                 let (client, connection) = connecting.await.map_err(map_error)?;
                 Ok(spawn_session(client, connection, host))
             }
