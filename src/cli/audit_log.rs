@@ -4,6 +4,7 @@
 //!
 //! The file is read line by line, because an audit log grows for years.
 
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::fs::File;
 use std::io::{BufRead as _, BufReader, Read as _};
@@ -15,15 +16,16 @@ use serde_json::{Value, json};
 
 use super::attest::{key_origin, render_caveats};
 use super::output::OutputFormat;
-use domicile_rules::audit_log::export::FORMAT;
-use domicile_rules::audit_log::verify::{AuditLogVerifier, VerifiedAuditLog};
+use domicile_rules::audit_log::export::{FORMAT, MULTI_CLUSTER_FORMAT};
+use domicile_rules::audit_log::verify::{AuditLogVerifier, SignedCheckpoint, VerifiedAuditLog};
 use domicile_rules::residency::attestation::chain::{ChainError, TrustAnchors};
 
 /// Returns whether the start of the file identifies it as an audit log.
 pub(super) fn is_audit_log(file: &Path) -> std::io::Result<bool> {
     let mut prefix = Vec::new();
     File::open(file)?.take(100).read_to_end(&mut prefix)?;
-    Ok(String::from_utf8_lossy(&prefix).contains(FORMAT))
+    let prefix = String::from_utf8_lossy(&prefix);
+    Ok(prefix.contains(FORMAT) || prefix.contains(MULTI_CLUSTER_FORMAT))
 }
 
 /// Verifies an audit log and renders the result. Fails at the first check that does not pass.
@@ -95,8 +97,21 @@ fn render_verification(file: &Path, verified: &VerifiedAuditLog, anchors: &Trust
         }
     );
     let (_, origin) = key_origin(!anchors.keys.is_empty(), true);
-    let _ = writeln!(out, "  key       {}: {origin}", verified.key_id);
-    for loss in &signed.losses {
+    for key in key_ids(verified) {
+        let _ = writeln!(out, "  key       {key}: {origin}");
+    }
+    for SignedCheckpoint { checkpoint, key_id } in &verified.signers {
+        if let Some(cluster) = &checkpoint.cluster {
+            let _ = writeln!(
+                out,
+                "  cluster   {}: signed up to entry {} (hash {}) with key {key_id}",
+                cluster.escape_debug(),
+                checkpoint.number,
+                checkpoint.hash
+            );
+        }
+    }
+    for loss in verified.losses() {
         let _ = writeln!(
             out,
             "  lost      entry {} (signed at {}) is missing or changed; the audit log resumed after entry {}",
@@ -111,9 +126,22 @@ fn render_verification(file: &Path, verified: &VerifiedAuditLog, anchors: &Trust
     out
 }
 
+fn key_ids(verified: &VerifiedAuditLog) -> BTreeSet<&str> {
+    verified.signers.iter().map(|s| s.key_id.as_str()).collect()
+}
+
 fn to_json(file: &Path, verified: &VerifiedAuditLog, anchors: &TrustAnchors) -> Value {
     let signed = &verified.checkpoint;
-    let losses = signed.losses.iter();
+    let describe_signer = |SignedCheckpoint { checkpoint, key_id }: &SignedCheckpoint| {
+        json!({
+            "cluster": checkpoint.cluster,
+            "key": key_id,
+            "signedEntries": checkpoint.number,
+            "head": checkpoint.hash,
+        })
+    };
+    let signers: Vec<Value> = verified.signers.iter().map(describe_signer).collect();
+    let losses = verified.losses().into_iter();
     let losses = losses.map(|loss| json!({ "entry": loss.number, "signedAt": loss.signed_at, "continuedFrom": loss.resumed_at }));
     let losses: Vec<Value> = losses.collect();
     let (first, last) = verified.time_range;
@@ -130,7 +158,8 @@ fn to_json(file: &Path, verified: &VerifiedAuditLog, anchors: &TrustAnchors) -> 
         "retentionMonths": signed.retention_months,
         "signedEntries": signed.number,
         "signedAt": signed.signed_at,
-        "keys": [verified.key_id],
+        "keys": key_ids(verified),
+        "signers": signers,
         "keysTrusted": !anchors.keys.is_empty(),
         "losses": losses,
         "head": signed.hash,

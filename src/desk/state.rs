@@ -85,9 +85,9 @@ impl Desk {
             CONNECTIONS_PER_INSTANCE,
             "domicile desk",
         )?;
-        let writer = Ledger::new(
-            &workflow.ledger,
-            &user,
+        let writer = Ledger::for_workflow(
+            workflow,
+            Role::Desk,
             tls,
             CONNECTIONS_PER_INSTANCE,
             "domicile desk",

@@ -14,12 +14,14 @@ use futures::stream;
 use tracing::warn;
 
 use super::delivery::DeliveryTracker;
-use domicile_rules::audit_log::export::{ExportEntry, ExportHeader, ExportTrailer, to_json_line};
+use domicile_rules::audit_log::export::{
+    ExportEntry, ExportHeader, ExportPage, ExportTrailer, to_json_line,
+};
 
 /// Fetches the next page of entries after the given sequence number. An empty page marks the end of
 /// the log.
 pub type FetchEntries<E> =
-    Box<dyn Fn(u64) -> BoxFuture<'static, Result<Vec<ExportEntry>, E>> + Send + Sync>;
+    Box<dyn Fn(u64) -> BoxFuture<'static, Result<ExportPage, E>> + Send + Sync>;
 
 /// Returns a response that streams the workflow's audit log. Fails if the first page cannot be
 /// fetched.
@@ -28,10 +30,18 @@ pub async fn stream_audit_log<E: Send + 'static>(
     workflow: &str,
     fetch: FetchEntries<E>,
 ) -> Result<Response, E> {
-    let entries = fetch(0).await?;
+    let ExportPage {
+        entries,
+        has_cluster_signatures,
+    } = fetch(0).await?;
     let (delivery, _) = DeliveryTracker::new();
     let state = StreamState {
-        header: Some(ExportHeader::new(namespace, workflow)),
+        header: Some(ExportHeader::new(
+            namespace,
+            workflow,
+            has_cluster_signatures,
+        )),
+        has_cluster_signatures,
         entries: Some(entries),
         trailer: ExportTrailer::default(),
         fetch,
@@ -53,6 +63,8 @@ pub async fn stream_audit_log<E: Send + 'static>(
 /// The state of the body stream.
 struct StreamState<E> {
     header: Option<ExportHeader>,
+    /// Whether the format in the header allows the clusters' signatures.
+    has_cluster_signatures: bool,
     /// The page to send next. If it is empty, the trailer is next. `None` once the trailer has been
     /// sent.
     entries: Option<Vec<ExportEntry>>,
@@ -75,12 +87,16 @@ impl<E: Send + 'static> StreamState<E> {
             return Ok(Some((to_json_line(&self.trailer)?, self)));
         }
         let mut lines = String::new();
-        for entry in &entries {
-            self.trailer.add_entry(entry);
-            lines += &to_json_line(entry)?;
+        for mut entry in entries {
+            if !self.has_cluster_signatures {
+                // The first of them may have been made since the download started.
+                entry.signatures.clear();
+            }
+            self.trailer.add_entry(&entry);
+            lines += &to_json_line(&entry)?;
         }
         let next_page = (self.fetch)(self.trailer.entries).await;
-        self.entries = Some(next_page.map_err(|_| {
+        self.entries = Some(next_page.map(|page| page.entries).map_err(|_| {
             warn!("aborting the audit log download: failed to read from the ledger");
             io::Error::other("the audit log download was aborted")
         })?);

@@ -21,7 +21,7 @@ use futures::future::BoxFuture;
 use tokio::sync::{Mutex, mpsc, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
-use tracing::{error, info};
+use tracing::{error, info, warn};
 
 use self::linger::{LINGER, LingerPolicy};
 use super::bulk_queue::BulkPermit;
@@ -262,7 +262,7 @@ async fn commit_with_retry(
     metrics.observe_batch_size(submissions.len());
     let mut backoff = RETRY_BACKOFF;
     loop {
-        match ledger.submit(submissions).await {
+        let cause = match ledger.submit(submissions).await {
             Ok(outcome) if outcome.len() == submissions.len() => {
                 log_accepted(submissions, &outcome);
                 return Ok(outcome);
@@ -278,10 +278,11 @@ async fn commit_with_retry(
                 error!(%state, filings = submissions.len(), "the ledger rejected a submission transaction");
                 return Err(SubmitError::Rejected);
             }
-            Err(LedgerError::Unavailable(_)) => {}
-        }
+            Err(LedgerError::Unavailable(cause)) => cause,
+        };
         let delay = backoff.next_delay();
         if Instant::now() + delay >= deadline {
+            warn!(cause, "timed out storing submissions in the ledger");
             return Err(SubmitError::Unavailable);
         }
         metrics.record_ledger_retry();

@@ -7,7 +7,7 @@
 //! and certificate files. An unreadable or invalid file leaves the previous configuration in
 //! effect.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,11 +18,10 @@ use tokio::sync::watch;
 use tracing::{info, warn};
 
 use super::group_commit::SubmissionStore;
-use domicile_api::names::rights::{Role, role};
+use domicile_api::names::rights::Role;
 use domicile_ledger::encryption::Keyring;
 use domicile_ledger::workflow_file::{self, Target, Workflow};
 use domicile_ledger::{EncryptedSubmission, Ledger, LedgerError, SubmitResult, WorkNotifier};
-use domicile_shared::postgres::StoreDatabase;
 
 const RELOAD_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -158,13 +157,10 @@ fn validate_workflow(workflow: &Workflow) -> anyhow::Result<()> {
 }
 
 fn connect_ledger(sources: &SettingsSources, workflow: &Workflow) -> anyhow::Result<LedgerHandle> {
-    let user = role(&workflow.name, Role::Gateway);
-    let database: &StoreDatabase = &workflow.ledger;
-    let tls: &Path = &sources.tls_dir;
-    let ledger = Ledger::new(
-        database,
-        &user,
-        tls,
+    let ledger = Ledger::for_workflow(
+        workflow,
+        Role::Gateway,
+        &sources.tls_dir,
         sources.max_ledger_connections,
         "domicile gateway",
     )?;
@@ -188,7 +184,7 @@ fn reload(
         current.name == previous.name && current.namespace == previous.namespace,
         "the configuration file now describes a different workflow; restart the gateway if this is intended"
     );
-    let new_ledger = (current.ledger != previous.ledger)
+    let new_ledger = (current.ledger != previous.ledger || current.cluster != previous.cluster)
         .then(|| connect_ledger(sources, &current))
         .transpose()?;
     Ok(Some((current, new_ledger)))

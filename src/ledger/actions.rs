@@ -144,6 +144,9 @@ pub struct AuditEvent {
     /// The acting user. `None` if the client did not record one, as in earlier releases.
     #[serde(default)]
     pub by: Option<String>,
+    /// The Kubernetes cluster that authenticated the user, in a multi-cluster store.
+    #[serde(default)]
+    pub cluster: Option<String>,
     /// The serialized name of a [`RequestAction`], or of an action that this release does not know.
     #[serde(rename = "act")]
     pub action: String,

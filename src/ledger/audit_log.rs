@@ -13,8 +13,8 @@ use serde_json::Value;
 use tokio_postgres::Client;
 use tokio_postgres::types::{ToSql, Type};
 
-use domicile_rules::audit_log::AuditLogHead;
-use domicile_rules::audit_log::export::{CheckpointSignature, ExportEntry};
+use domicile_rules::audit_log::export::{CheckpointSignature, ExportPage};
+use domicile_rules::audit_log::{AuditLogHead, Checkpoint};
 use domicile_shared::postgres::{Session, sqlstate};
 
 use super::Ledger;
@@ -27,36 +27,29 @@ use super::pool::Query;
 const PAGE_SIZE: i32 = 1_000;
 
 const GATEWAY_READ_QUERY: Query = Query {
-    sql: "SELECT gateway.record($1, $2)",
+    sql: "SELECT gateway.audit_page($1, $2)",
     types: &[Type::INT8, Type::INT4],
     timeout: Duration::from_secs(10),
 };
 const DESK_READ_QUERY: Query = Query {
-    sql: "SELECT desk.record($1, $2)",
+    sql: "SELECT desk.audit_page($1, $2)",
     ..GATEWAY_READ_QUERY
 };
 
 impl Ledger {
     /// Returns the next page of entries after the sequence number `after`. An empty page marks the
     /// end.
-    pub async fn read_audit_log(&self, after: u64) -> Result<Vec<ExportEntry>, LedgerError> {
+    pub async fn read_audit_log(&self, after: u64) -> Result<ExportPage, LedgerError> {
         self.query_audit_log(&GATEWAY_READ_QUERY, after).await
     }
 
     /// Returns the next page of entries after the sequence number `after`, using the desk's
-    /// database role. An empty page marks the end. Calls the SQL function `desk.record`.
-    pub async fn read_audit_log_for_desk(
-        &self,
-        after: u64,
-    ) -> Result<Vec<ExportEntry>, LedgerError> {
+    /// database role. An empty page marks the end. Calls the SQL function `desk.audit_page`.
+    pub async fn read_audit_log_for_desk(&self, after: u64) -> Result<ExportPage, LedgerError> {
         self.query_audit_log(&DESK_READ_QUERY, after).await
     }
 
-    async fn query_audit_log(
-        &self,
-        query: &Query,
-        after: u64,
-    ) -> Result<Vec<ExportEntry>, LedgerError> {
+    async fn query_audit_log(&self, query: &Query, after: u64) -> Result<ExportPage, LedgerError> {
         let after = i64::try_from(after).unwrap_or(i64::MAX);
         let rows = self.pool.query(query, &[&after, &PAGE_SIZE]).await?;
         decode_json(rows.first().ok_or_else(decode_error)?.try_get(0)?)
@@ -111,21 +104,25 @@ pub async fn read_chain_head(
     serde_json::from_value(response).map_err(|_| CheckpointError::UnexpectedFormat)
 }
 
-/// Stores a signature with the entry `number`. Requires an observer session. After an error, the
-/// signature may or may not be stored, and the call can be retried.
+/// Stores a checkpoint's signature with its entry. Requires an observer session. After an error,
+/// the signature may or may not be stored, and the call can be retried.
 pub async fn store_signature(
     session: &Session,
-    number: u64,
+    checkpoint: &Checkpoint,
     signature: &CheckpointSignature,
 ) -> Result<(), CheckpointError> {
-    let number = i64::try_from(number).unwrap_or(i64::MAX);
+    let number = i64::try_from(checkpoint.number).unwrap_or(i64::MAX);
     let signature =
         serde_json::to_value(signature).map_err(|_| CheckpointError::UnexpectedFormat)?;
-    let params: [&(dyn ToSql + Sync); 2] = [&number, &signature];
-    session
-        .client
-        .execute("SELECT observer.sign($1, $2)", &params)
-        .await?;
+    let mut params: Vec<&(dyn ToSql + Sync)> = vec![&number, &signature];
+    let sql = match &checkpoint.cluster {
+        Some(cluster) => {
+            params.push(cluster);
+            "SELECT observer.sign_for_cluster($1, $2, $3)"
+        }
+        None => "SELECT observer.sign($1, $2)",
+    };
+    session.client.execute(sql, &params).await?;
     ensure_replicated(session)
 }
 

@@ -29,6 +29,7 @@ use tokio_postgres_rustls::MakeRustlsConnect;
 
 use super::error::{CONNECTION_FAILED, LedgerError};
 use domicile_shared::backoff::Backoff;
+use domicile_shared::postgres::addresses::{TlsConnection, connect_to_any, resolve};
 use domicile_shared::postgres::{StoreDatabase, tls_client_config};
 use domicile_shared::tls::Certificate;
 
@@ -185,6 +186,20 @@ impl PrimaryConnector {
         self
     }
 
+    /// Names the client's Kubernetes cluster in every session. The name is a DNS label, so it needs
+    /// no escaping.
+    pub(super) fn set_cluster(&mut self, cluster: &str) {
+        self.config
+            .options(format!("{SESSION_OPTIONS} -c domicile.cluster={cluster}"));
+    }
+
+    /// Makes the next caller search all hosts immediately, unless another primary is already known.
+    /// If `failed` is unreachable, trying it first would delay that caller by [`OVERDUE_AFTER`].
+    pub(super) fn forget_primary(&self, failed: Primary) {
+        self.primary
+            .send_if_modified(|latest| latest.take_if(|l| *l == failed).is_some());
+    }
+
     /// Connects to the last known primary, or else searches for the primary for up to
     /// [`SEARCH_TIMEOUT`]. `permit` counts the connection against the pool's limit on server
     /// backends; see `drive_connection`.
@@ -247,14 +262,16 @@ impl PrimaryConnector {
         &self,
         tls: &MakeRustlsConnect,
     ) -> Result<(Primary, ClientAndConnection), LedgerError> {
-        if let Some(found) = self.try_cached_primary(tls).await {
-            return Ok(found);
-        }
-        // Only one caller searches at a time. The others wait, and then reuse its result.
-        let _guard = self.search_lock.lock().await;
-        match self.try_cached_primary(tls).await {
-            Some(found) => Ok(found),
-            None => self.search_primary(tls, None).await,
+        loop {
+            if let Some(found) = self.try_cached_primary(tls).await {
+                return Ok(found);
+            }
+            // Only one caller searches at a time. The others wait, and then reuse its result. They
+            // connect without the lock, because a handshake with another region is slow.
+            let _guard = self.search_lock.lock().await;
+            if self.primary.borrow().is_none() {
+                return self.search_primary(tls, None).await;
+            }
         }
     }
 
@@ -350,8 +367,9 @@ impl PrimaryConnector {
                 Some(open) => open,
                 None => {
                     let mut config = self.config.clone();
-                    config.host(self.hosts.get(host).map_or("", String::as_str));
-                    config.connect(tls.clone()).await?
+                    let name = self.hosts.get(host).map_or("", String::as_str);
+                    config.host(name);
+                    connect_to_any(&config, &resolve(name).await, tls).await?
                 }
             };
             let timeline = if self.allows_standby {
@@ -388,12 +406,7 @@ impl PrimaryConnector {
     }
 }
 
-type Connection = tokio_postgres::Connection<
-    tokio_postgres::Socket,
-    <MakeRustlsConnect as tokio_postgres::tls::MakeTlsConnect<tokio_postgres::Socket>>::Stream,
->;
-
-type ClientAndConnection = (Client, Connection);
+type ClientAndConnection = (Client, TlsConnection);
 
 /// The host of a connection, with a handle to the cached primary.
 #[derive(Clone)]
@@ -427,7 +440,7 @@ impl HostHandle {
 /// pile up until the server ran out of connections. `permit` bounds their number. It is held until
 /// the connection closes, or until [`MIN_LINGER`] has passed and another host is the primary.
 async fn drive_connection(
-    mut connection: Connection,
+    mut connection: TlsConnection,
     host: HostHandle,
     abandoned: tokio::sync::oneshot::Receiver<()>,
     warnings: Arc<AtomicU64>,

@@ -33,10 +33,11 @@ const CLAIM_CONTACTS_QUERY: Query = Query {
     timeout: Duration::from_secs(20),
 };
 const REPLACE_CONTACTS_QUERY: Query = Query {
-    sql: "SELECT worker.replace_contacts($1, $2, $3, $4)",
+    sql: "SELECT worker.replace_contacts($1, $2, $3, $4) WHERE shared.require_pinned_keys($5)",
     types: &[
         Type::UUID_ARRAY,
         Type::DATE_ARRAY,
+        Type::BYTEA_ARRAY,
         Type::BYTEA_ARRAY,
         Type::BYTEA_ARRAY,
     ],
@@ -62,6 +63,7 @@ impl Ledger {
             .await?;
         let (mut requests, mut epochs) = (Vec::new(), Vec::new());
         let (mut wrapped_keys, mut ciphertexts) = (Vec::new(), Vec::new());
+        let mut fingerprints = Vec::new();
         let mut last_error = None;
         for row in &rows {
             let (request, today): (Uuid, Date) = (row.try_get(0)?, row.try_get(4)?);
@@ -75,6 +77,7 @@ impl Ledger {
                 Ok(contact) => {
                     requests.push(request);
                     epochs.push(contact.key_epoch);
+                    fingerprints.push(contact.epoch_fingerprint.to_vec());
                     wrapped_keys.push(contact.wrapped_key);
                     ciphertexts.push(contact.ciphertext);
                 }
@@ -86,8 +89,13 @@ impl Ledger {
             tracing::warn!(contacts, %error, "failed to re-encrypt contact addresses; retrying in ten minutes");
         }
         if !requests.is_empty() {
-            let params: [&(dyn ToSql + Sync); 4] =
-                [&requests, &epochs, &wrapped_keys, &ciphertexts];
+            let params: [&(dyn ToSql + Sync); 5] = [
+                &requests,
+                &epochs,
+                &wrapped_keys,
+                &ciphertexts,
+                &fingerprints,
+            ];
             self.pool.query(&REPLACE_CONTACTS_QUERY, &params).await?;
         }
         Ok(rows.len())

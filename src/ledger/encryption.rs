@@ -34,6 +34,7 @@ use zeroize::Zeroizing;
 
 use super::identifier_variants::normalize;
 use super::json::variant_name;
+use super::key_pins::{KeyFingerprint, fingerprint};
 use super::model::{Identifiers, SubjectMessage, Submission};
 use super::types::{EncryptedSubmission, KeyedHash};
 pub use chunks::ChunkKey;
@@ -94,13 +95,20 @@ struct KeyCache {
 struct KeySet {
     /// The key for all keyed hashes.
     hash: hmac::Key,
+    hash_fingerprint: KeyFingerprint,
     /// The key of each day (UTC), which wraps that day's request keys.
-    epochs: BTreeMap<Date, LessSafeKey>,
+    epochs: BTreeMap<Date, EpochKey>,
+}
+
+struct EpochKey {
+    cipher: LessSafeKey,
+    fingerprint: KeyFingerprint,
 }
 
 /// Identifiers that are encrypted with a request key, and that key wrapped by an epoch key.
 pub(crate) struct EncryptedIdentifiers {
     pub(crate) key_epoch: Date,
+    pub(crate) epoch_fingerprint: KeyFingerprint,
     pub(crate) wrapped_key: Vec<u8>,
     pub(crate) ciphertext: Vec<u8>,
 }
@@ -212,6 +220,7 @@ impl Keyring {
                 .as_ref()
                 .map(|k| keys.digest("idempotency", [k.as_str()])),
             content_hash: keys.content_hash(submission),
+            key_fingerprints: [keys.hash_fingerprint, encrypted.epoch_fingerprint],
             key_epoch: encrypted.key_epoch,
             wrapped_key: encrypted.wrapped_key,
             ciphertext: encrypted.ciphertext,
@@ -283,7 +292,7 @@ impl Keyring {
             .get(&key_epoch)
             .ok_or(CryptoError::KeyUnavailable(key_epoch))?;
         let key_bytes = decrypt(
-            epoch_key,
+            &epoch_key.cipher,
             wrapped_key,
             &associated_data("key", request, Some(key_epoch)),
         )?;
@@ -330,10 +339,16 @@ impl KeySet {
             let Some(bytes) = read_key(&path)? else {
                 continue;
             };
-            let key = aes_key(&bytes[..]).with_context(|| {
+            let cipher = aes_key(&bytes[..]).with_context(|| {
                 format!("key file {} is not a valid AES-256 key", path.display())
             })?;
-            epochs.insert(day, key);
+            epochs.insert(
+                day,
+                EpochKey {
+                    cipher,
+                    fingerprint: fingerprint(&bytes),
+                },
+            );
         }
         let path = dir.join(HASH_KEY_FILE);
         let Some(bytes) = read_key(&path)? else {
@@ -341,6 +356,7 @@ impl KeySet {
         };
         Ok(Self {
             hash: hmac::Key::new(hmac::HMAC_SHA256, &bytes[..]),
+            hash_fingerprint: fingerprint(&bytes),
             epochs,
         })
     }
@@ -350,7 +366,7 @@ impl KeySet {
     ///
     /// Older keys are never used: an unused key is destroyed when it is two days old, and a
     /// submission in flight does not count as a use yet.
-    fn current_epoch_key(&self, today: Date) -> Option<(Date, &LessSafeKey)> {
+    fn current_epoch_key(&self, today: Date) -> Option<(Date, &EpochKey)> {
         [Ok(today), today.tomorrow(), today.yesterday()]
             .into_iter()
             .filter_map(Result::ok)
@@ -375,8 +391,9 @@ impl KeySet {
         let plaintext = serde_json::to_vec(identifiers).map_err(|_| CryptoError::Encrypt)?;
         let encrypted = EncryptedIdentifiers {
             key_epoch,
+            epoch_fingerprint: epoch_key.fingerprint,
             wrapped_key: encrypt(
-                epoch_key,
+                &epoch_key.cipher,
                 &key_bytes[..],
                 &associated_data("key", request, Some(key_epoch)),
             )?,

@@ -78,6 +78,10 @@ fn classify_sqlstate(code: &SqlState, is_fatal: bool) -> LedgerError {
         "3D000" | "28000" | "3F000" | "42883" | "42P01" => LedgerError::Unavailable(
             "the primary's instance manager has not created the ledger's database, roles or schema yet",
         ),
+        // Transient if the key is new, because the operator pins it at its next poll.
+        "DR009" => LedgerError::Unavailable(
+            "this pod has an encryption key that the store's clusters have not agreed on; check the store's KeysReplicated condition",
+        ),
         // An I/O error, which may be transient.
         "58000" | "58030" => LedgerError::Unavailable("PostgreSQL reported an I/O or system error"),
         other if other.starts_with("08") => LedgerError::Unavailable(CONNECTION_FAILED),

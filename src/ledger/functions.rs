@@ -13,7 +13,7 @@ use tokio_postgres::{Error, Transaction};
 pub(super) const TABLE_FUNCTIONS_SQL: &str = include_str!("functions/of_tables.sql");
 
 /// All other functions. They may reference any table, and each other in any order.
-const FUNCTION_FILES: [&str; 14] = [
+const FUNCTION_FILES: [&str; 15] = [
     include_str!("functions/shared.sql"),
     include_str!("functions/steps.sql"),
     include_str!("functions/endings.sql"),
@@ -27,6 +27,7 @@ const FUNCTION_FILES: [&str; 14] = [
     include_str!("functions/figures.sql"),
     include_str!("functions/worker.sql"),
     include_str!("functions/observer.sql"),
+    include_str!("functions/clusters.sql"),
     include_str!("functions/former.sql"),
 ];
 
@@ -83,7 +84,7 @@ mod tests {
     use crate::migrate::SCHEMA_VERSION;
 
     /// The current schema version and the digest of its functions.
-    const VERSION_AND_DIGEST: (i32, &str) = (27, "d55117bb58cec9cf");
+    const VERSION_AND_DIGEST: (i32, &str) = (28, "c20522815d6b1ede");
 
     fn lines() -> impl Iterator<Item = &'static str> {
         let files = std::iter::once(TABLE_FUNCTIONS_SQL).chain(FUNCTION_FILES);

@@ -36,6 +36,7 @@
 //! - [`desk`], [`data_access`]: the web console's lists; audited access to personal data
 //! - [`audit_log`]: reading and signing the hash-chained audit log
 //! - [`compliance_metrics`]: yearly statistics and the request register
+//! - [`key_pins`]: the keys that the clusters of a multi-cluster store have agreed on
 //! - [`demand`]: the autoscaler's inputs
 //! - [`store_load`]: the inputs of the workers' throttle
 //! - `json`: encoding of parameters and decoding of results
@@ -63,6 +64,7 @@ pub mod evidence_labels;
 pub mod export_format;
 pub mod export_omissions;
 pub mod identifier_variants;
+pub mod key_pins;
 pub mod log_fields;
 pub mod migrate;
 pub mod model;
@@ -90,6 +92,7 @@ use std::sync::Arc;
 pub use actions::RequestAction;
 pub use error::LedgerError;
 pub use exports::CHUNKS_PER_READ;
+pub use key_pins::key_fingerprint;
 pub use migrate::{MigrationOutcome, migrate};
 pub use notify::{WorkListener, WorkNotifier};
 pub use requests::MAX_PAGE_SIZE;
@@ -98,7 +101,9 @@ pub use submission::MAX_SUBMISSIONS_PER_BATCH;
 pub use types::*;
 pub use worker::UPDATE_BATCH_SIZE;
 
+use domicile_api::names::rights::{Role, role};
 use domicile_shared::postgres::StoreDatabase;
+use workflow_file::Workflow;
 
 /// A ledger client that authenticates with a role's client certificate. Clones share one connection
 /// pool.
@@ -120,12 +125,33 @@ impl Ledger {
         max_connections: usize,
         application_name: &str,
     ) -> anyhow::Result<Self> {
-        let connector = Arc::new(connect::PrimaryConnector::new(
-            database,
-            user,
-            tls_dir,
-            application_name,
-        )?);
+        let connector = connect::PrimaryConnector::new(database, user, tls_dir, application_name)?;
+        Self::with_connector(connector, max_connections)
+    }
+
+    /// Like [`Self::new`], for a pod of `workflow`. In a multi-cluster store, the ledger records the
+    /// pod's cluster in audit entries and checks the pod's keys against the [`key_pins`].
+    pub fn for_workflow(
+        workflow: &Workflow,
+        client_role: Role,
+        tls_dir: &Path,
+        max_connections: usize,
+        application_name: &str,
+    ) -> anyhow::Result<Self> {
+        let user = role(&workflow.name, client_role);
+        let mut connector =
+            connect::PrimaryConnector::new(&workflow.ledger, &user, tls_dir, application_name)?;
+        if let Some(cluster) = &workflow.cluster {
+            connector.set_cluster(cluster);
+        }
+        Self::with_connector(connector, max_connections)
+    }
+
+    fn with_connector(
+        connector: connect::PrimaryConnector,
+        max_connections: usize,
+    ) -> anyhow::Result<Self> {
+        let connector = Arc::new(connector);
         Ok(Self {
             pool: pool::Pool::new(connector.clone(), max_connections)?,
             connector,

@@ -16,6 +16,7 @@ use tokio_postgres::{Client, GenericClient, Transaction};
 
 use super::error::{LedgerError, RESPONSE_TIMED_OUT};
 use super::functions;
+use super::json::decode_error;
 use domicile_api::names::rights::{Role, owner, role};
 
 /// A migration from the previous schema version to `version`.
@@ -194,10 +195,16 @@ const MIGRATIONS: &[Migration] = &[
         compatible_since: 4,
         sql: include_str!("migrations/0027_deadline_index.sql"),
     },
+    Migration {
+        version: 28,
+        name: "clusters",
+        compatible_since: 4,
+        sql: include_str!("migrations/0028_clusters.sql"),
+    },
 ];
 
 /// The schema version that this release installs. The release cannot use an older schema.
-pub const SCHEMA_VERSION: i32 = 27;
+pub const SCHEMA_VERSION: i32 = 28;
 
 /// The advisory lock that serializes migrations. The value is arbitrary, but must be the same in
 /// all releases.
@@ -372,13 +379,15 @@ fn outcome_without_migration(
 
 /// Checks that this release can use the schema. Runs on every new pooled connection.
 pub(super) async fn check_compatibility(client: &Client) -> Result<(), LedgerError> {
-    let query = client.query_one(
+    // Unlike `query_one`, this takes only one round trip.
+    let query = client.query_typed(
         "SELECT version, compatible_since FROM shared.version()",
         &[],
     );
-    let row = tokio::time::timeout(std::time::Duration::from_secs(3), query)
+    let rows = tokio::time::timeout(std::time::Duration::from_secs(3), query)
         .await
         .map_err(|_| LedgerError::Unavailable(RESPONSE_TIMED_OUT))??;
+    let row = rows.first().ok_or_else(decode_error)?;
     let (version, compatible_since): (Option<i32>, Option<i32>) =
         (row.try_get(0)?, row.try_get(1)?);
     match (version, compatible_since) {

@@ -47,9 +47,14 @@ pub(super) struct ConnectionManager {
 }
 
 impl ConnectionManager {
-    /// Invalidates all connections of this generation.
-    fn retire_generation(&self, generation: u64) {
-        self.generation.fetch_max(generation + 1, Ordering::AcqRel);
+    /// Invalidates all connections of the same generation as `failed`.
+    fn retire_generation(&self, failed: &LedgerConnection) {
+        let current = self
+            .generation
+            .fetch_max(failed.generation + 1, Ordering::AcqRel);
+        if current == failed.generation {
+            self.connector.forget_primary(failed.primary);
+        }
     }
 }
 
@@ -87,7 +92,7 @@ impl managed::Manager for ConnectionManager {
         _: &Metrics,
     ) -> RecycleResult<LedgerError> {
         if pooled.connection.client.is_closed() {
-            self.retire_generation(pooled.connection.generation);
+            self.retire_generation(&pooled.connection);
         }
         if pooled.poisoned
             || pooled.connection.generation != self.generation.load(Ordering::Acquire)
@@ -158,9 +163,7 @@ impl Pool {
             Err(e) if e.invalidates_connection() => {
                 // The other connections may lead to the same dead host, and each would cost its
                 // next user a timeout.
-                self.0
-                    .manager()
-                    .retire_generation(pooled.connection.generation);
+                self.0.manager().retire_generation(&pooled.connection);
             }
             _ => pooled.poisoned = false,
         }

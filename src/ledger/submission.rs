@@ -4,6 +4,7 @@
 //!
 //! This module only encodes the batch. `functions/gateway.sql` detects duplicates and conflicts.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use jiff::Timestamp;
@@ -25,7 +26,7 @@ pub const MAX_SUBMISSIONS_PER_BATCH: usize = 1_000;
 const SUBMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Lists the parameter types of a submit query: the arrays of [`SubmissionColumns`], the targets
-/// and their regions, and any extra types.
+/// and their regions, the keys' fingerprints, and any extra types.
 macro_rules! types {
     ($($more:ident),*) => {
         &[
@@ -49,6 +50,7 @@ macro_rules! types {
             Type::BYTEA_ARRAY,
             Type::TEXT_ARRAY,
             Type::TEXT_ARRAY,
+            Type::BYTEA_ARRAY,
             $(Type::$more),*
         ]
     };
@@ -58,19 +60,19 @@ macro_rules! types {
 /// `how` is `new`, `same` (a duplicate) or `conflict`, and `request` is the stored request's ID.
 const GATEWAY_SUBMIT_QUERY: Query = Query {
     sql: "SELECT number, how, request FROM gateway.take_in($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, \
-          $15, $16, $17, $18, $19, $20)",
+          $15, $16, $17, $18, $19, $20) WHERE shared.require_pinned_keys($21)",
     types: types!(),
     timeout: SUBMIT_TIMEOUT,
 };
 const AUDITED_SUBMIT_QUERY: Query = Query {
     sql: "SELECT number, how, request FROM gateway.take_in_audited($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, \
-          $15, $16, $17, $18, $19, $20, $21, $22)",
+          $15, $16, $17, $18, $19, $20, $22, $23) WHERE shared.require_pinned_keys($21)",
     types: types!(TEXT, UUID_ARRAY),
     timeout: SUBMIT_TIMEOUT,
 };
 const DESK_SUBMIT_QUERY: Query = Query {
     sql: "SELECT number, how, request FROM desk.take_in($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, \
-          $15, $16, $17, $18, $19, $20, $21)",
+          $15, $16, $17, $18, $19, $20, $22) WHERE shared.require_pinned_keys($21)",
     types: types!(TEXT),
     timeout: SUBMIT_TIMEOUT,
 };
@@ -137,6 +139,9 @@ impl Ledger {
         }
         let columns = SubmissionColumns::from_submissions(submissions);
         let (names, regions) = target_params(targets);
+        let fingerprints = submissions.iter().flat_map(|s| &s.key_fingerprints);
+        let fingerprints: BTreeSet<&[u8]> = fingerprints.map(|f| &f[..]).collect();
+        let fingerprints = Vec::from_iter(fingerprints);
         let mut params: Vec<&(dyn ToSql + Sync)> = vec![
             &columns.ids,
             &columns.kinds,
@@ -158,6 +163,7 @@ impl Ledger {
             &columns.messages,
             &names,
             &regions,
+            &fingerprints,
         ];
         params.extend(extra_params);
         let rows = self.pool.query(query, &params).await?;

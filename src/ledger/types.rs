@@ -15,6 +15,7 @@ use jiff::civil::Date;
 use serde::Deserialize;
 use uuid::Uuid;
 
+use crate::key_pins::KeyFingerprint;
 use crate::model::{
     Acceptance, Channel, Evidence, FinalOutcome, Finding, Omission, PrivacyRequestKind,
     RequestState,
@@ -48,6 +49,8 @@ pub struct EncryptedSubmission {
     pub idempotency_hash: Option<KeyedHash>,
     /// Keyed hash of the request's content, which distinguishes a duplicate from a conflict.
     pub content_hash: KeyedHash,
+    /// The fingerprints of the hash key and of the day's key.
+    pub key_fingerprints: [KeyFingerprint; 2],
     /// The day whose key wraps the request key.
     pub key_epoch: Date,
     /// The wrapped request key.

@@ -9,11 +9,16 @@
 //! A checkpoint is the operator's signature over the number and hash of the newest entry. It covers
 //! all earlier entries through the hash chain. The operator never sees the text of an entry.
 //!
+//! In a multi-cluster store, each cluster's operator signs its own chain of checkpoints over the
+//! same entries, so no operator depends on another.
+//!
 //! Checkpoints use the same key and DSSE (Dead Simple Signing Envelope) format as attestations, the
 //! signed statements of where data is located.
 
 pub mod export;
 pub mod verify;
+
+use std::collections::BTreeMap;
 
 use jiff::tz::TimeZone;
 use jiff::{Span, Timestamp};
@@ -50,13 +55,17 @@ pub fn text_digest(text: &str) -> String {
 pub struct Checkpoint {
     pub namespace: String,
     pub workflow: String,
+    /// The cluster whose chain this checkpoint belongs to. `None` if the operator has signed only
+    /// while the store had one cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cluster: Option<String>,
     /// The number of the newest entry.
     pub number: u64,
     /// The hash of that entry.
     pub hash: String,
     /// The time of signing, by the operator's clock.
     pub signed_at: Timestamp,
-    /// The number of the previously signed entry. `None` if there was none or it was lost.
+    /// The number of the previous entry in this chain. `None` if there was none or it was lost.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "before")]
     pub previous_signed: Option<u64>,
@@ -110,6 +119,17 @@ pub struct SignedEntry {
     /// The signature that is stored with the entry.
     #[serde(default)]
     pub signature: Option<Value>,
+    /// The clusters' signatures, by cluster name.
+    #[serde(default)]
+    pub signatures: BTreeMap<String, Value>,
+}
+
+impl SignedEntry {
+    /// Returns the signature that is stored for the chain of `cluster`.
+    #[must_use]
+    pub fn signature_of(&self, cluster: Option<&str>) -> Option<&Value> {
+        cluster.map_or(self.signature.as_ref(), |name| self.signatures.get(name))
+    }
 }
 
 /// The workflow that an audit log belongs to.
@@ -117,6 +137,8 @@ pub struct SignedEntry {
 pub struct AuditLogOwner<'a> {
     pub namespace: &'a str,
     pub workflow: &'a str,
+    /// The operator's cluster, if the ledger is in a multi-cluster store.
+    pub cluster: Option<&'a str>,
     /// The workflow's retention period for entry texts.
     pub retention_months: i32,
 }
@@ -137,6 +159,7 @@ pub fn next_checkpoint(
     let mut next = Checkpoint {
         namespace: owner.namespace.to_owned(),
         workflow: owner.workflow.to_owned(),
+        cluster: owner.cluster.map(str::to_owned),
         number: newest.number,
         hash: newest.hash.clone(),
         signed_at: now,
@@ -146,6 +169,8 @@ pub fn next_checkpoint(
         losses: Vec::new(),
     };
     let Some(last) = last else { return Some(next) };
+    // The last cluster of a store keeps its chain, because the unnamed one may be another's.
+    next.cluster = next.cluster.or_else(|| last.cluster.clone());
     next.losses.clone_from(&last.losses);
     next.retention_cutoff = next.retention_cutoff.max(last.retention_cutoff);
     let is_intact = head.signed.as_ref().is_some_and(|s| s.hash == last.hash);
@@ -158,6 +183,9 @@ pub fn next_checkpoint(
         });
         let excess = next.losses.len().saturating_sub(MAX_LOST_CHECKPOINTS);
         next.losses.drain(..excess);
+    } else if next.cluster != last.cluster {
+        // The store has gained clusters. The new chain inherits the losses of the old one.
+        next.previous_signed = None;
     } else if newest.number != last.number {
         next.previous_signed = Some(last.number);
     } else if last.retention_months == owner.retention_months {

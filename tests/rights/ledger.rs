@@ -6,6 +6,7 @@ mod actions;
 pub mod audit_log;
 mod backward_compatibility;
 mod claims;
+mod clusters;
 mod connections;
 mod demand;
 mod demand_errors;

@@ -104,6 +104,8 @@ impl AuditRow {
             };
         };
         let user = action.by.as_deref();
+        let mut details = audit_events::describe_details(&action);
+        details.extend(action.cluster.clone().map(|c| ("Cluster".to_owned(), c)));
         Self {
             number,
             time,
@@ -111,7 +113,7 @@ impl AuditRow {
                 .map_or(audit_events::UNKNOWN_USER, audit_events::display_name)
                 .to_owned(),
             action: audit_events::describe_action(&action),
-            details: audit_events::describe_details(&action),
+            details,
             request: request.map(|id| (id, short_reference(id))),
         }
     }
@@ -128,7 +130,8 @@ async fn read_entries(
         let batch = retry_while_unavailable(LEDGER_TIMEOUT, || {
             desk.writer.read_audit_log_for_desk(after)
         })
-        .await?;
+        .await?
+        .entries;
         if batch.is_empty() {
             return Ok((rows, None));
         }

@@ -25,6 +25,7 @@ fn submission(n: u128) -> EncryptedSubmission {
         subject_hash: [0; 32],
         idempotency_hash: None,
         content_hash: [0; 32],
+        key_fingerprints: [[0; 16]; 2],
         key_epoch: jiff::civil::date(2026, 1, 1),
         wrapped_key: Vec::new(),
         ciphertext: Vec::new(),

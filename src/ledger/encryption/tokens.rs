@@ -24,7 +24,7 @@ impl Keyring {
             .current_epoch_key(today)
             .ok_or(CryptoError::NoCurrentKey(today))?;
         let mut token = day.to_string().into_bytes();
-        token.extend(encrypt(key, plaintext, &token_aad(purpose, day))?);
+        token.extend(encrypt(&key.cipher, plaintext, &token_aad(purpose, day))?);
         Ok(token)
     }
 
@@ -45,7 +45,7 @@ impl Keyring {
             .epochs
             .get(&day)
             .ok_or(CryptoError::KeyUnavailable(day))?;
-        decrypt(key, token, &token_aad(purpose, day))
+        decrypt(&key.cipher, token, &token_aad(purpose, day))
     }
 }
 

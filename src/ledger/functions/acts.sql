@@ -46,7 +46,8 @@ $$;
 CREATE OR REPLACE FUNCTION ledger.write_down(about uuid, who text, deed jsonb) RETURNS bigint
 LANGUAGE sql SET search_path = pg_catalog, pg_temp SET TimeZone = 'UTC' AS $$
     INSERT INTO ledger.record (request, entry)
-    VALUES (about, jsonb_strip_nulls(deed || jsonb_build_object('at', clock_timestamp(), 'by', who, 'request', about))::text)
+    VALUES (about, jsonb_strip_nulls(deed || jsonb_build_object(
+        'at', clock_timestamp(), 'by', who, 'request', about, 'cluster', ledger.client_cluster()))::text)
     RETURNING id
 $$;
 

@@ -168,3 +168,14 @@ LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
                               ORDER BY s.n), '[]')
     FROM jsonb_array_elements(steps) WITH ORDINALITY AS s (one, n)
 $$;
+
+-- Replaced by gateway.audit_page and desk.audit_page. The callers reject unknown fields.
+CREATE OR REPLACE FUNCTION gateway.record(after bigint, most integer) RETURNS jsonb
+LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+    SELECT coalesce(jsonb_agg(e.entry - 'signatures' ORDER BY e.n), '[]')
+    FROM jsonb_array_elements(ledger.told(after, most)) WITH ORDINALITY AS e (entry, n)
+$$;
+CREATE OR REPLACE FUNCTION desk.record(after bigint, most integer) RETURNS jsonb
+LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+    SELECT gateway.record(after, most)
+$$;

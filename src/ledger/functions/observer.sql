@@ -130,13 +130,14 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET j
     borders AS MATERIALIZED (
         SELECT now() || array_agg(now() + make_interval(secs => 60 * power(1.05::double precision, n)) ORDER BY n) AS at
         FROM generate_series(0, 280) n),
-    -- Only workers publish the target list. Requests submitted since the last publication count for
+    -- Workers publish the target list. Requests submitted since the last publication count for
     -- any target, because the target may be new and would otherwise never get a worker. A request
     -- ID starts with its submission time in milliseconds, by a gateway's clock.
     retired AS MATERIALIZED (
         SELECT coalesce(array_agg(l.id), '{}') AS lanes,
-               (SELECT rpad(lpad(to_hex((extract(epoch FROM r.said_at - interval '1 minute') * 1000)::bigint), 12, '0'), 32, '0')::uuid
-                FROM ledger.revision r) AS since
+               (SELECT rpad(lpad(to_hex((extract(epoch FROM r.at - interval '1 minute') * 1000)::bigint), 12, '0'), 32, '0')::uuid
+                -- The list that operators publish is always current.
+                FROM (SELECT CASE WHEN coordinated AND ledger.is_multi_cluster() THEN now() ELSE said_at END FROM ledger.revision) r (at)) AS since
         FROM ledger.lane l WHERE ledger.is_retired(l.target)),
     counted AS MATERIALIZED (
         SELECT s.lane, width_bucket(s.deadline, (SELECT b.at FROM borders b)) AS together, min(s.deadline) AS by, count(*) AS steps

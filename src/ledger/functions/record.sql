@@ -38,7 +38,7 @@ BEGIN
 END
 $$;
 
--- Returns the head of the chain for the operator to sign, and the hash and signature of the entry
+-- Returns the head of the chain for the operator to sign, and the hash and signatures of the entry
 -- that it signed last. Never returns an entry's content.
 CREATE OR REPLACE FUNCTION observer.head(signed bigint) RETURNS jsonb
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
@@ -52,7 +52,8 @@ BEGIN
         PERFORM ledger.durably();
     END IF;
     RETURN jsonb_strip_nulls(jsonb_build_object('newest', newest, 'signed', (
-        SELECT jsonb_build_object('hash', encode(r.hash, 'hex'), 'signature', r.signature) FROM ledger.record r WHERE r.number = head.signed)));
+        SELECT jsonb_build_object('hash', encode(r.hash, 'hex'), 'signature', r.signature, 'signatures', r.signatures)
+        FROM ledger.record r WHERE r.number = head.signed)));
 END
 $$;
 
@@ -66,6 +67,16 @@ BEGIN
 END
 $$;
 
+-- Like observer.sign, for the operator in one cluster of a multi-cluster store.
+CREATE OR REPLACE FUNCTION observer.sign_for_cluster(signed bigint, made jsonb, cluster_name text) RETURNS void
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    PERFORM ledger.require_operator();
+    PERFORM ledger.durably();
+    UPDATE ledger.record r SET signatures = coalesce(r.signatures, '{}') || jsonb_build_object(cluster_name, made) WHERE r.number = signed;
+END
+$$;
+
 -- Returns up to `most` chained entries after the sequence number `after`, in the format for
 -- auditors.
 CREATE OR REPLACE FUNCTION ledger.told(after bigint, most integer) RETURNS jsonb
@@ -75,15 +86,20 @@ BEGIN
     RETURN (
         SELECT coalesce(jsonb_agg(jsonb_strip_nulls(jsonb_build_object(
             'number', x.number, 'at', ledger.exactly(x.at), 'digest', encode(x.digest, 'hex'), 'hash', encode(x.hash, 'hex'),
-            'text', x.entry, 'signature', x.signature)) ORDER BY x.number), '[]')
+            'text', x.entry, 'signature', x.signature, 'signatures', x.signatures)) ORDER BY x.number), '[]')
         FROM (SELECT * FROM ledger.record r WHERE r.number > after ORDER BY r.number LIMIT most) x);
 END
 $$;
-CREATE OR REPLACE FUNCTION gateway.record(after bigint, most integer) RETURNS jsonb
+
+-- Returns the entries of ledger.told, and whether any entry of the log has a cluster's signature,
+-- which decides the format of an export.
+CREATE OR REPLACE FUNCTION gateway.audit_page(after bigint, most integer) RETURNS jsonb
 LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
-    SELECT ledger.told(after, most)
+    SELECT jsonb_build_object(
+        'entries', ledger.told(after, most),
+        'has_cluster_signatures', (SELECT max(r.number) FROM ledger.record r WHERE r.signatures IS NOT NULL) IS NOT NULL)
 $$;
-CREATE OR REPLACE FUNCTION desk.record(after bigint, most integer) RETURNS jsonb
+CREATE OR REPLACE FUNCTION desk.audit_page(after bigint, most integer) RETURNS jsonb
 LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
-    SELECT ledger.told(after, most)
+    SELECT gateway.audit_page(after, most)
 $$;

@@ -34,11 +34,12 @@ LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 $$;
 
 -- Sets whether the workflow has a desk. Ignored if the ledger knows a later revision of the
--- workflow.
+-- workflow, or if the operators publish the configuration.
 CREATE OR REPLACE FUNCTION worker.track_responses(revision bigint, has_desk boolean) RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    IF EXISTS (SELECT FROM ledger.revision r WHERE r.revision > track_responses.revision) THEN
+    IF EXISTS (SELECT FROM ledger.revision r
+               WHERE CASE WHEN r.coordinated THEN ledger.is_multi_cluster() ELSE r.revision > track_responses.revision END) THEN
         RETURN;
     ELSIF has_desk THEN
         INSERT INTO ledger.response_tracking DEFAULT VALUES ON CONFLICT DO NOTHING;

@@ -162,15 +162,16 @@ $$;
 -- A revision older than the stored one is ignored, unless the stored one has not been published for
 -- five minutes. That happens when the API server is restored from a backup and revisions continue
 -- from there. Regions can change within one revision, because they follow the store that a target
--- refers to.
+-- refers to. In a multi-cluster store, observer.adopt takes precedence.
 CREATE OR REPLACE FUNCTION worker.adopt(revision bigint, names text[], target_regions text[], digests text[]) RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 #variable_conflict use_column
 BEGIN
     PERFORM ledger.durably();
     INSERT INTO ledger.revision AS r (revision) VALUES (adopt.revision)
-    ON CONFLICT (one) DO UPDATE SET revision = excluded.revision, said_at = now()
-    WHERE r.revision <= excluded.revision OR r.said_at < now() - interval '5 minutes';
+    ON CONFLICT (one) DO UPDATE SET revision = excluded.revision, said_at = now(), coordinated = false
+    WHERE CASE WHEN r.coordinated THEN NOT ledger.is_multi_cluster()
+               ELSE r.revision <= excluded.revision OR r.said_at < now() - interval '5 minutes' END;
     IF NOT FOUND THEN
         RETURN;
     END IF;
@@ -196,7 +197,7 @@ LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 #variable_conflict use_column
 DECLARE changed boolean;
 BEGIN
-    PERFORM FROM ledger.revision r WHERE r.revision = accept.revision FOR SHARE;
+    PERFORM FROM ledger.revision r WHERE r.revision = accept.revision AND NOT r.coordinated FOR SHARE;
     IF NOT FOUND THEN
         RETURN;
     END IF;
@@ -370,7 +371,7 @@ BEGIN
         DELETE FROM ledger.closed WHERE id = ANY (old);
         DELETE FROM ledger.mention WHERE request = ANY (old);
     END IF;
-    UPDATE ledger.record e SET entry = NULL, request = NULL, signature = NULL WHERE e.id IN (
+    UPDATE ledger.record e SET entry = NULL, request = NULL, signature = NULL, signatures = NULL WHERE e.id IN (
         SELECT o.id FROM ledger.record o
         WHERE o.entry IS NOT NULL AND o.number IS NOT NULL AND o.at < now() - make_interval(months => months)
             AND NOT EXISTS (SELECT FROM ledger.request r WHERE r.id = o.request)

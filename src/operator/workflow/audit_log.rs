@@ -8,6 +8,8 @@
 //! The ConfigMap has no owner reference, because the ledger outlives its workflow. The
 //! `domicile_rules` crate decides what is signed and when.
 //!
+//! In a multi-cluster store, every cluster's operator signs with its own key and ConfigMap.
+//!
 //! Signing runs in the background and blocks no reconciliation. The operator never sees the content
 //! of an entry.
 
@@ -72,18 +74,23 @@ async fn connect_and_sign(
     let Some(store) = references.ledger_store(workflow) else {
         return Ok(());
     };
+    let ctx = &controller_state.ctx;
+    let cluster = store.spec.cluster().map(|cluster| cluster.name.as_str());
+    let cluster = cluster.filter(|_| !store.spec.other_clusters().is_empty());
     match connect_to_ledger(controller_state, workflow, &store).await {
-        Ok(session) => sign_head(&controller_state.ctx, workflow, &session, Timestamp::now()).await,
+        Ok(session) => sign_head(ctx, workflow, cluster, &session, Timestamp::now()).await,
         // The `BacklogKnown` condition reports an unreachable ledger.
         Err(_) => Ok(()),
     }
 }
 
 /// Signs the head of a workflow's audit log if it has changed. `session` must use the observer
-/// role. It is safe to retry after an error.
+/// role. `cluster` is the operator's cluster if the store has several. It is safe to retry after an
+/// error.
 pub async fn sign_head(
     ctx: &Context,
     workflow: &RightsWorkflow,
+    cluster: Option<&str>,
     session: &Session,
     now: Timestamp,
 ) -> anyhow::Result<()> {
@@ -108,16 +115,18 @@ pub async fn sign_head(
         .map_err(Error::msg)?;
     if let (Some((checkpoint, signature)), Some(in_ledger)) = (&last, &head.signed)
         && in_ledger.hash == checkpoint.hash
-        && in_ledger.signature != Some(serde_json::to_value(signature)?)
+        && in_ledger.signature_of(checkpoint.cluster.as_deref())
+            != Some(&serde_json::to_value(signature)?)
     {
         // The ledger was unreachable when this checkpoint was signed, or has since lost the
         // signature.
-        let stored = audit_log::store_signature(session, number, signature).await;
+        let stored = audit_log::store_signature(session, checkpoint, signature).await;
         stored.map_err(Error::msg)?;
     }
     let owner = AuditLogOwner {
         namespace: &namespace,
         workflow: &name,
+        cluster,
         retention_months: workflow.spec.retention.closed_requests_months,
     };
     let previous = last.as_ref().map(|(checkpoint, _)| checkpoint);
@@ -158,7 +167,7 @@ pub async fn sign_head(
             .emit_event(event_reasons::RECORD_BROKEN, true, &note)
             .await;
     }
-    let stored = audit_log::store_signature(session, next.number, &signature).await;
+    let stored = audit_log::store_signature(session, &next, &signature).await;
     stored.map_err(Error::msg)
 }
 

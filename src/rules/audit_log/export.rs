@@ -3,6 +3,8 @@
 //!
 //! The format can be streamed, so neither the writer nor the reader holds the whole log in memory.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -10,12 +12,14 @@ use crate::residency::attestation::signing::{Envelope, NamedKey};
 
 /// The format identifier in the header. "Record" is the stored name of the audit log.
 pub const FORMAT: &str = "domicile.dev/record.v1";
+/// The format of a log with [`ExportEntry::signatures`], which earlier releases cannot verify.
+pub const MULTI_CLUSTER_FORMAT: &str = "domicile.dev/record.v2";
 
 /// The first line.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ExportHeader {
-    /// Always [`FORMAT`].
+    /// [`FORMAT`] or [`MULTI_CLUSTER_FORMAT`].
     pub format: String,
     pub namespace: String,
     /// The name of the `RightsWorkflow` that the audit log belongs to.
@@ -41,6 +45,17 @@ pub struct ExportEntry {
     /// signature does not prevent the export.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub signature: Option<Value>,
+    /// Like `signature`, for the operators of a multi-cluster store, by cluster name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub signatures: BTreeMap<String, Value>,
+}
+
+/// Consecutive entries, as the ledger returns them.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+pub struct ExportPage {
+    pub entries: Vec<ExportEntry>,
+    /// Whether any entry of the whole log has [`ExportEntry::signatures`].
+    pub has_cluster_signatures: bool,
 }
 
 /// A signed checkpoint (the operator's statement of the newest entry's number and hash) and the
@@ -65,9 +80,14 @@ pub struct ExportTrailer {
 
 impl ExportHeader {
     #[must_use]
-    pub fn new(namespace: &str, workflow: &str) -> Self {
+    pub fn new(namespace: &str, workflow: &str, has_cluster_signatures: bool) -> Self {
+        let format = if has_cluster_signatures {
+            MULTI_CLUSTER_FORMAT
+        } else {
+            FORMAT
+        };
         Self {
-            format: FORMAT.to_owned(),
+            format: format.to_owned(),
             namespace: namespace.to_owned(),
             workflow: workflow.to_owned(),
         }
@@ -78,7 +98,7 @@ impl ExportTrailer {
     /// Updates the trailer for one more exported entry.
     pub fn add_entry(&mut self, entry: &ExportEntry) {
         self.entries = entry.number;
-        if entry.signature.is_some() {
+        if entry.signature.is_some() || !entry.signatures.is_empty() {
             self.signed = entry.number;
         }
     }

@@ -1,5 +1,7 @@
 //! Tests the signing and verification of the audit log.
 
+mod clusters;
+
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
@@ -15,6 +17,7 @@ use crate::residency::attestation::signing::{NamedKey, SigningKey};
 const OWNER: AuditLogOwner<'static> = AuditLogOwner {
     namespace: "records",
     workflow: "consumers",
+    cluster: None,
     retention_months: 24,
 };
 
@@ -54,6 +57,7 @@ impl FakeLedger {
             digest,
             text: Some(text.to_owned()),
             signature: None,
+            signatures: BTreeMap::new(),
         });
     }
 
@@ -69,28 +73,38 @@ impl FakeLedger {
             signed: signed_entry.map(|e| SignedEntry {
                 hash: e.hash.clone(),
                 signature: None,
+                signatures: BTreeMap::new(),
             }),
         }
     }
 
     /// Signs a checkpoint as the operator does. Returns `false` if there was nothing new to sign.
     fn sign(&mut self) -> bool {
-        let Some(next) = next_checkpoint(self.signed.as_ref(), &self.head(), OWNER, now()) else {
+        self.sign_as(OWNER, &SigningKey::from_seed(1))
+    }
+
+    fn sign_as(&mut self, owner: AuditLogOwner<'_>, key: &SigningKey) -> bool {
+        let Some(next) = next_checkpoint(self.signed.as_ref(), &self.head(), owner, now()) else {
             return false;
         };
-        let key = SigningKey::from_seed(1);
         let signature = CheckpointSignature {
             key: NamedKey::from(&key.public_key()),
             envelope: key.sign_as(PAYLOAD_TYPE, &next).unwrap(),
         };
         let signature = serde_json::to_value(signature).unwrap();
-        self.entries.last_mut().unwrap().signature = Some(signature);
+        let entry = self.entries.last_mut().unwrap();
+        match next.cluster.clone() {
+            Some(cluster) => entry.signatures.extend([(cluster, signature)]),
+            None => entry.signature = Some(signature),
+        }
         self.signed = Some(next);
         true
     }
 
     fn export(&self) -> String {
-        let mut text = to_json_line(&ExportHeader::new(OWNER.namespace, OWNER.workflow)).unwrap();
+        let has_clusters = self.entries.iter().any(|e| !e.signatures.is_empty());
+        let header = ExportHeader::new(OWNER.namespace, OWNER.workflow, has_clusters);
+        let mut text = to_json_line(&header).unwrap();
         let mut trailer = ExportTrailer::default();
         for entry in &self.entries {
             trailer.add_entry(entry);
@@ -277,6 +291,7 @@ fn allows_purged_texts_only_after_retention_period() {
     head.signed = Some(SignedEntry {
         hash: first.hash.clone(),
         signature: None,
+        signatures: BTreeMap::new(),
     });
     let second = next_checkpoint(Some(&first), &head, OWNER, now()).unwrap();
     assert_eq!(

@@ -4,14 +4,22 @@
 //! Some entries carry a checkpoint: the operator's signature over that entry's number and hash. An
 //! entry's text may be purged after the retention period, but its digest and hash remain.
 //!
+//! The checkpoints of each cluster form their own chain. A chain may end early, because its cluster
+//! may be unreachable or removed, but the losses that it reports still count.
+//!
 //! The file is processed line by line, and an error names the first entry that fails. The file's
 //! claims about itself are checked, never trusted.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
 
 use jiff::{SignedDuration, Timestamp};
 use serde::Deserialize as _;
 use serde_json::Value;
 
-use super::export::{CheckpointSignature, ExportEntry, ExportHeader, ExportTrailer, FORMAT};
+use super::export::{
+    CheckpointSignature, ExportEntry, ExportHeader, ExportTrailer, FORMAT, MULTI_CLUSTER_FORMAT,
+};
 use super::{
     Checkpoint, GENESIS_HASH, LostCheckpoint, PAYLOAD_TYPE, entry_hash, months_before, text_digest,
 };
@@ -24,7 +32,11 @@ use crate::residency::attestation::signing::SigningError;
 const RETENTION_TOLERANCE: SignedDuration = SignedDuration::from_hours(48);
 
 /// A checkpoint and the ID of the key that signed it.
-type SignedCheckpoint = (Checkpoint, String);
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SignedCheckpoint {
+    pub checkpoint: Checkpoint,
+    pub key_id: String,
+}
 
 /// Why one entry failed verification.
 #[derive(Debug, thiserror::Error)]
@@ -39,6 +51,8 @@ enum EntryError {
     BrokenChain,
     #[error("failed to verify the signature: {0}")]
     Signature(SignatureError),
+    #[error("failed to verify the signature of cluster {0:?}: {1}")]
+    ClusterSignature(String, SignatureError),
     #[error("the entry's time is not a valid timestamp")]
     InvalidTime,
 }
@@ -54,6 +68,8 @@ enum SignatureError {
     UntrustedKey(#[from] UntrustedKeyError),
     #[error("the signature belongs to the audit log of workflow {namespace}/{workflow}")]
     DifferentWorkflow { namespace: String, workflow: String },
+    #[error("the signature belongs to the operator of another cluster")]
+    DifferentCluster,
     #[error(
         "the signature does not match this entry. One of entries {first} to {last} was modified, and the hashes after it were recomputed"
     )]
@@ -76,7 +92,8 @@ pub struct AuditLogVerifier<'a> {
     time_range: Option<(Timestamp, Timestamp)>,
     /// The number and timestamp of each entry whose text was purged.
     purged: Vec<(u64, Timestamp)>,
-    last_signed: Option<SignedCheckpoint>,
+    /// The latest checkpoint of each chain, by [`Checkpoint::cluster`].
+    last_signed: BTreeMap<Option<String>, SignedCheckpoint>,
     /// The number of the entry with the hash `anchors.since`, which was the newest at an earlier
     /// verification.
     since_entry: Option<u64>,
@@ -95,8 +112,23 @@ pub struct VerifiedAuditLog {
     pub purged: usize,
     /// The latest checkpoint.
     pub checkpoint: Checkpoint,
-    /// The ID of the key that signed `checkpoint`.
-    pub key_id: String,
+    /// The latest checkpoint of each chain, in the order of the cluster names.
+    pub signers: Vec<SignedCheckpoint>,
+}
+
+impl VerifiedAuditLog {
+    /// Returns the losses that any chain reports.
+    #[must_use]
+    pub fn losses(&self) -> Vec<&LostCheckpoint> {
+        let mut losses: Vec<_> = self
+            .signers
+            .iter()
+            .flat_map(|s| &s.checkpoint.losses)
+            .collect();
+        losses.sort_by_key(|loss| (loss.signed_at, loss.number));
+        losses.dedup();
+        losses
+    }
 }
 
 impl<'a> AuditLogVerifier<'a> {
@@ -105,9 +137,9 @@ impl<'a> AuditLogVerifier<'a> {
     pub fn from_header(line: &str, anchors: &'a TrustAnchors) -> Result<Self, ChainError> {
         let header: ExportHeader = serde_json::from_str(line)
             .map_err(|e| ChainError::File(format!("failed to parse the header line of the audit log, which may have been modified: {e}")))?;
-        if header.format != FORMAT {
+        if header.format != FORMAT && header.format != MULTI_CLUSTER_FORMAT {
             return Err(ChainError::File(format!(
-                "unsupported file format: expected {FORMAT}"
+                "unsupported file format: expected {FORMAT} or {MULTI_CLUSTER_FORMAT}"
             )));
         }
         Ok(Self {
@@ -118,7 +150,7 @@ impl<'a> AuditLogVerifier<'a> {
             entries: 0,
             time_range: None,
             purged: Vec::new(),
-            last_signed: None,
+            last_signed: BTreeMap::new(),
             since_entry: None,
             head_anchor_seen: false,
             trailer: None,
@@ -155,8 +187,9 @@ impl<'a> AuditLogVerifier<'a> {
         if entry.text.is_none() {
             self.purged.push((entry.number, at));
         }
-        if signed.is_some() {
-            self.last_signed = signed;
+        for signed in signed {
+            self.last_signed
+                .insert(signed.checkpoint.cluster.clone(), signed);
         }
         if self.anchors.since.as_ref() == Some(&entry.hash) {
             self.since_entry = Some(entry.number);
@@ -166,12 +199,11 @@ impl<'a> AuditLogVerifier<'a> {
         Ok(())
     }
 
-    /// Verifies an entry against the previous one. Returns its timestamp and, if it is signed, its
-    /// checkpoint.
+    /// Verifies an entry against the previous one. Returns its timestamp and its checkpoints.
     fn verify_entry(
         &self,
         entry: &ExportEntry,
-    ) -> Result<(Timestamp, Option<SignedCheckpoint>), EntryError> {
+    ) -> Result<(Timestamp, Vec<SignedCheckpoint>), EntryError> {
         let expected = self.entries.saturating_add(1);
         if entry.number != expected {
             return Err(EntryError::OutOfSequence { expected });
@@ -183,28 +215,35 @@ impl<'a> AuditLogVerifier<'a> {
         if entry_hash(&self.last_hash, &entry.at, &entry.digest) != entry.hash {
             return Err(EntryError::BrokenChain);
         }
-        let signed = entry
-            .signature
-            .as_ref()
-            .map(|signature| self.verify_signature(entry, signature))
-            .transpose()
-            .map_err(EntryError::Signature)?;
+        let mut signed = Vec::new();
+        if let Some(signature) = &entry.signature {
+            let verified = self.verify_signature(entry, None, signature);
+            signed.push(verified.map_err(EntryError::Signature)?);
+        }
+        for (cluster, signature) in &entry.signatures {
+            let verified = self.verify_signature(entry, Some(cluster), signature);
+            signed.push(verified.map_err(|e| EntryError::ClusterSignature(cluster.clone(), e))?);
+        }
         let at = entry.at.parse().map_err(|_| EntryError::InvalidTime)?;
         Ok((at, signed))
     }
 
-    /// Verifies an entry's signature, and returns the checkpoint and the key ID.
+    /// Verifies an entry's signature in the chain of `cluster`.
     fn verify_signature(
         &self,
         entry: &ExportEntry,
+        cluster: Option<&str>,
         signature: &Value,
     ) -> Result<SignedCheckpoint, SignatureError> {
         let signature = CheckpointSignature::deserialize(signature)?;
         let key = signature.key.decode()?;
         let checkpoint: Checkpoint = signature.envelope.verify_as(PAYLOAD_TYPE, &key)?;
-        let last = self.last_signed.as_ref();
+        if checkpoint.cluster.as_deref() != cluster {
+            return Err(SignatureError::DifferentCluster);
+        }
+        let last = self.last_signed.get(&checkpoint.cluster);
         let keyid = &signature.key.keyid;
-        check_signing_key(keyid, last.map(|(_, key)| key.as_str()), self.anchors)?;
+        check_signing_key(keyid, last.map(|last| last.key_id.as_str()), self.anchors)?;
         if (&checkpoint.namespace, &checkpoint.workflow)
             != (&self.header.namespace, &self.header.workflow)
         {
@@ -213,7 +252,7 @@ impl<'a> AuditLogVerifier<'a> {
                 workflow: checkpoint.workflow,
             });
         }
-        let previous_signed = last.map_or(0, |(last, _)| last.number);
+        let previous_signed = last.map_or(0, |last| last.checkpoint.number);
         if (checkpoint.number, &checkpoint.hash) != (entry.number, &entry.hash) {
             return Err(SignatureError::HashMismatch {
                 first: previous_signed.saturating_add(1),
@@ -225,7 +264,10 @@ impl<'a> AuditLogVerifier<'a> {
             .filter(|expected| *expected != previous_signed && !self.is_purged(*expected));
         match missing {
             Some(missing) => Err(SignatureError::PreviousMissing(missing)),
-            None => Ok((checkpoint, keyid.clone())),
+            None => Ok(SignedCheckpoint {
+                checkpoint,
+                key_id: keyid.clone(),
+            }),
         }
     }
 
@@ -255,7 +297,11 @@ impl<'a> AuditLogVerifier<'a> {
                 self.entries, trailer.entries
             ));
         }
-        let Some((checkpoint, key_id)) = self.last_signed else {
+        let checkpoints = || self.last_signed.values().map(|signed| &signed.checkpoint);
+        // While the manifests differ, texts are kept at least for the shortest retention period.
+        let latest =
+            checkpoints().max_by_key(|c| (c.number, Reverse(c.retention_months), c.signed_at));
+        let Some(checkpoint) = latest.cloned() else {
             return file_error("the audit log has no signed entry. The operator normally signs new entries within two minutes: download the \
                  audit log again, and check the operator's logs if it is still unsigned".to_owned());
         };
@@ -265,10 +311,16 @@ impl<'a> AuditLogVerifier<'a> {
                 trailer.signed
             ));
         }
+        let format = &self.header.format;
+        if checkpoints().any(|c| c.cluster.is_some()) != (format == MULTI_CLUSTER_FORMAT) {
+            return file_error(format!(
+                "the signatures do not match the file format {format}, so the file was modified"
+            ));
+        }
         let since = self.since_entry;
         let unacknowledged =
             |loss: &&LostCheckpoint| since.is_none_or(|since| since < loss.resumed_at);
-        if let Some(loss) = checkpoint.losses.iter().find(unacknowledged) {
+        if let Some(loss) = checkpoints().flat_map(|c| &c.losses).find(unacknowledged) {
             return file_error(format!(
                 "entry {} with hash {}, signed at {}, is no longer in the audit log: entries were modified or removed, or the ledger was \
                  restored without its latest entries. The audit log resumed from entry {}. After you have established the cause, \
@@ -286,9 +338,10 @@ impl<'a> AuditLogVerifier<'a> {
                 ));
             }
         }
-        let cutoff = checkpoint
-            .retention_cutoff
-            .max(months_before(now, checkpoint.retention_months));
+        let cutoff = checkpoints().map(|c| c.retention_cutoff).fold(
+            months_before(now, checkpoint.retention_months),
+            Timestamp::max,
+        );
         let purged_early = |at: Timestamp| at.duration_since(cutoff) > RETENTION_TOLERANCE;
         if let Some((number, at)) = self.purged.iter().find(|(_, at)| purged_early(*at)) {
             return file_error(format!(
@@ -301,7 +354,7 @@ impl<'a> AuditLogVerifier<'a> {
             time_range,
             purged: self.purged.len(),
             checkpoint,
-            key_id,
+            signers: self.last_signed.into_values().collect(),
         })
     }
 }

@@ -1,5 +1,6 @@
 //! Tests how an auditor reads the audit log at the desk, downloads it, and verifies it offline.
 
+use domicile::api::names::rights::Role;
 use domicile::cli::attest::{VerifyArgs, verify};
 use domicile::desk::user::{Permissions, User};
 use domicile::ledger::RequestAction;
@@ -80,6 +81,20 @@ async fn downloaded_audit_log_verifies_offline() {
             rejected.contains("FAILED: entry 2 of the file"),
             "{rejected}"
         );
+        assert!(file.text.contains("domicile.dev/record.v1") && !file.text.contains("cluster"));
+
+        // The store gains a cluster.
+        let gateway = fixture.ledger.postgres.ledger_in("east", Role::Gateway);
+        let withdrawn = gateway.apply_action(id, "user/ben", &RequestAction::Withdraw);
+        withdrawn.await.unwrap();
+        let mut east = AuditLogSigner::new();
+        east.cluster = Some("east");
+        east.sign(&fixture.ledger.postgres).await;
+        let file = fixture.get("/record/file").await.text;
+        assert!(file.contains(r#"\"cluster\": \"east\""#), "{file}");
+        let output = verify_log(&file).unwrap();
+        assert!(output.contains("east: signed up to entry 3"), "{output}");
+        assert!(fixture.get("/record").await.text.contains("Cluster"));
     })
     .await;
 }

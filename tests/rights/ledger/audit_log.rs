@@ -93,6 +93,8 @@ pub struct AuditLogSigner {
     api_server: FakeApiServer,
     ctx: Context,
     workflow: RightsWorkflow,
+    /// The operator's cluster, if the store has several.
+    pub cluster: Option<&'static str>,
 }
 
 impl AuditLogSigner {
@@ -127,14 +129,28 @@ impl AuditLogSigner {
             },
             workflow: serde_json::from_value(workflow).unwrap(),
             api_server,
+            cluster: None,
         }
     }
 
     /// Signs the ledger's new audit entries.
     pub async fn sign(&self, fixture: &PostgresFixture) {
         let session = fixture.connect_primary("w", Role::Observer).await.unwrap();
-        let result = sign_head(&self.ctx, &self.workflow, &session, Timestamp::now());
+        let result = sign_head(
+            &self.ctx,
+            &self.workflow,
+            self.cluster,
+            &session,
+            Timestamp::now(),
+        );
         result.await.unwrap();
+    }
+
+    fn has_reported_loss(&self) -> bool {
+        let objects = self.api_server.0.lock().unwrap();
+        objects
+            .values()
+            .any(|event| event["reason"] == "RecordBroken")
     }
 
     /// Returns the last signed head from its ConfigMap, which access to the ledger alone cannot
@@ -150,7 +166,7 @@ impl AuditLogSigner {
 /// Reads the audit log in this session, as the desk exports it.
 async fn read_entries(superuser: &Session) -> Vec<ExportEntry> {
     let row = superuser
-        .query_one("SELECT desk.record(0, 100000)", &[])
+        .query_one("SELECT desk.audit_page(0, 100000) -> 'entries'", &[])
         .await;
     serde_json::from_value(row.unwrap().get(0)).unwrap()
 }
@@ -159,8 +175,9 @@ fn verify_entries(
     entries: &[ExportEntry],
     trusted: &TrustAnchors,
 ) -> Result<VerifiedAuditLog, ChainError> {
+    let has_clusters = entries.iter().any(|e| !e.signatures.is_empty());
     let mut verifier = AuditLogVerifier::from_header(
-        &to_json_line(&ExportHeader::new("records", "w")).unwrap(),
+        &to_json_line(&ExportHeader::new("records", "w", has_clusters)).unwrap(),
         trusted,
     )?;
     let mut trailer = ExportTrailer::default();
@@ -328,16 +345,7 @@ async fn verification_detects_tampering() {
         signer.sign(&fixture.postgres).await;
         let message = verification_error(&fixture.superuser).await;
         assert!(message.contains("entry 24 with hash"), "{message}");
-        let has_event = signer
-            .api_server
-            .0
-            .lock()
-            .unwrap()
-            .iter()
-            .any(|(path, has_event)| {
-                path.contains("/events/") && has_event["reason"] == "RecordBroken"
-            });
-        assert!(has_event, "no RecordBroken event was emitted");
+        assert!(signer.has_reported_loss());
         let trusted = TrustAnchors {
             since: Some(signer.signed_head()),
             ..TrustAnchors::default()
@@ -371,6 +379,50 @@ async fn purge_removes_entry_text_and_keeps_chain_valid() {
         fixture.superuser.batch_execute(backdate).await.unwrap();
         assert_eq!(fixture.worker.purge_closed_requests(24).await, Ok(1));
         assert_eq!(assert_verifies(&fixture.superuser).await.purged, 2);
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_cluster_signs_and_detects_truncation() {
+    with_timeout(async {
+        let fixture = LedgerFixture::with_targets(&two_targets()).await;
+        let (postgres, superuser) = (&fixture.postgres, &fixture.superuser);
+        let (mut west, mut east) = (AuditLogSigner::new(), AuditLogSigner::new());
+        write_audit_entries(&fixture, 1).await;
+        west.sign(postgres).await;
+        (west.cluster, east.cluster) = (Some("west"), Some("east"));
+        for _ in 0..2 {
+            write_audit_entries(&fixture, 2).await;
+            tokio::join!(Box::pin(west.sign(postgres)), Box::pin(east.sign(postgres)));
+        }
+        let verified = assert_verifies(superuser).await;
+        let heads = verified.signers.iter().map(|s| s.checkpoint.number);
+        assert_eq!(heads.collect::<Vec<_>>(), [1, 5, 5]);
+
+        // A gateway of the previous release exports the entries in the format that it knows.
+        let row = superuser
+            .query_one("SELECT gateway.record(0, 9)", &[])
+            .await;
+        let entries: Vec<ExportEntry> = serde_json::from_value(row.unwrap().get(0)).unwrap();
+        let former = verify_entries(&entries, &TrustAnchors::default()).unwrap();
+        assert_eq!((former.entries, former.checkpoint.number), (5, 1));
+
+        // An operator restores its own latest signature.
+        let remove = "UPDATE ledger.record SET signatures = signatures - 'east' WHERE number = 5";
+        superuser.batch_execute(remove).await.unwrap();
+        east.sign(postgres).await;
+        assert_eq!(assert_verifies(superuser).await, verified);
+
+        let truncate = "DELETE FROM ledger.record WHERE number = 5";
+        superuser.batch_execute(truncate).await.unwrap();
+        for signer in [&west, &east] {
+            assert!(!signer.has_reported_loss());
+            signer.sign(postgres).await;
+            assert!(signer.has_reported_loss());
+            let message = verification_error(superuser).await;
+            assert!(message.contains("entry 5 with hash"), "{message}");
+        }
     })
     .await;
 }

@@ -5,7 +5,10 @@ use std::time::Duration;
 
 use domicile::api::names::rights::{Role, role};
 use domicile::ledger::{Ledger, LedgerError};
+use domicile::shared::postgres::addresses::connect_to_any;
+use domicile::shared::postgres::tls_client_config;
 use nix::sys::signal::Signal;
+use tokio_postgres_rustls::MakeRustlsConnect;
 use uuid::Uuid;
 
 use super::fixture::*;
@@ -273,6 +276,35 @@ async fn abandons_silent_primary_only_once_it_has_a_successor() {
         })
         .await;
         fixture.kill();
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn dead_addresses_of_a_host_hide_neither_the_server_nor_its_error() {
+    with_timeout(async {
+        let fixture = PostgresFixture::start(&[]).await;
+        fixture.create_ledger("w").await;
+        let subnet = fixture.address.strip_suffix('1').unwrap();
+        let [silent, refusing, server]: [std::net::IpAddr; 3] =
+            [101, 99, 1].map(|host| format!("{subnet}{host}").parse().unwrap());
+        let _listener = std::net::TcpListener::bind((silent, PORT)).unwrap();
+        let name = role("w", Role::Gateway);
+        let [ca, certificate, key] = ["ca.crt", "tls.crt", "tls.key"]
+            .map(|file| std::fs::read(fixture.path(&name).join(file)).unwrap());
+        let tls = tls_client_config(Some(&ca), Some((&certificate, &key)));
+        let tls = MakeRustlsConnect::new(tls.unwrap());
+        let mut config = tokio_postgres::Config::new();
+        config.host(&fixture.address).port(PORT).user(&name);
+        for (database, addresses, expected) in [
+            ("rights-w", &[silent, refusing, server][..], Ok(())),
+            ("missing", &[silent, server], Err(Some("3D000"))),
+            ("rights-w", &[refusing, refusing], Err(None)),
+        ] {
+            let result = connect_to_any(config.dbname(database), addresses, &tls).await;
+            let result = result.as_ref().map_err(|e| e.code().map(|c| c.code()));
+            assert_eq!(result.map(|_| ()), expected, "{addresses:?}");
+        }
     })
     .await;
 }

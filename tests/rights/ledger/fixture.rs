@@ -29,7 +29,7 @@ use crate::postgres_server::{PORT, PostgresServer, connect};
 use crate::servers::{TestCa, postgres_bin_dir, temp_dir, wait_until};
 
 /// The released schema versions. Each file holds the changes since the previous one.
-const RELEASED_SCHEMAS: [(usize, &str); 3] = [
+pub const RELEASED_SCHEMAS: [(usize, &str); 3] = [
     (5, include_str!("released/5.sql")),
     (11, include_str!("released/11.sql")),
     (22, include_str!("released/22.sql")),
@@ -194,6 +194,16 @@ impl PostgresFixture {
             "test",
         )
         .unwrap()
+    }
+
+    /// Returns the client of a pod of the workflow `w` in one cluster of a multi-cluster store.
+    pub fn ledger_in(&self, cluster: &str, ledger_role: Role) -> Ledger {
+        let workflow = serde_json::from_value(serde_json::json!({
+            "name": "w", "namespace": "records", "cluster": cluster, "ledger": self.database("w"),
+            "regimes": [], "identifiers": [], "targets": [], "promptnessSeconds": 10, "closedRequestsMonths": 24,
+        }));
+        let tls_dir = self.path(&role("w", ledger_role));
+        Ledger::for_workflow(&workflow.unwrap(), ledger_role, &tls_dir, 2, "test").unwrap()
     }
 
     /// Returns the desk's reader for a workflow's ledger on `hosts`.

@@ -226,3 +226,20 @@ async fn constraints_reject_invalid_states() {
     })
     .await;
 }
+
+/// The clusters of a store are upgraded one after another, and the first upgraded primary migrates.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn previous_release_can_use_current_schema() {
+    with_timeout(async {
+        let fixture = PostgresFixture::start(&[]).await;
+        let superuser = fixture.create_ledger("w").await;
+        let sql = "SELECT compatible_since FROM shared.version()";
+        let required: i32 = superuser.query_one(sql, &[]).await.unwrap().get(0);
+        let [.., (released, _)] = RELEASED_SCHEMAS;
+        assert!(
+            usize::try_from(required).unwrap() <= released,
+            "clients of the latest release, with schema version {released}, would stop working"
+        );
+    })
+    .await;
+}
