@@ -75,6 +75,16 @@ pub struct Target {
     )]
     pub region: Option<String>,
 
+    /// Name of the Kubernetes cluster whose workers access the target, if the ledger is in a multi-cluster store. Only that cluster needs
+    /// the target's Secrets or store. Required for a store that exists in only one cluster. Defaults to the clusters that run the worker
+    /// pools of the target's regions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(
+        length(min = 1, max = 63),
+        regex(pattern = r"^[a-z0-9]([-a-z0-9]*[a-z0-9])?$")
+    )]
+    pub cluster: Option<String>,
+
     /// Delay in seconds after an erasure before the target is checked a second time. The second check catches data that a concurrent writer
     /// put back, such as a cache entry filled from an earlier read. If unset or 0, the erasure is verified only once.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -515,6 +515,15 @@ pub struct WorkerPool {
     )]
     pub region: String,
 
+    /// Name of the Kubernetes cluster that runs the pool, if the ledger is in a multi-cluster store. Defaults to every cluster in that
+    /// store's `spec.clusters` whose placement names the region.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(
+        length(min = 1, max = 63),
+        regex(pattern = r"^[a-z0-9]([-a-z0-9]*[a-z0-9])?$")
+    )]
+    pub cluster: Option<String>,
+
     /// Minimum number of workers in this pool. With 0, the pool scales to zero while it is idle. Defaults to 1.
     #[serde(default = "default_pool_min")]
     #[schemars(range(min = 0, max = 1000))]
@@ -568,7 +577,7 @@ pub struct RightsWorkflowStatus {
     /// `spec.acceptedOmissions`. `Reviewed`: no privacy request is waiting for manual review. `KeysPresent`: the keys that decrypt open
     /// privacy requests are available. `DeadlinesFeasible`: all deadlines can be met without exceeding the `max` of any worker pool.
     /// `Scaled`: each region has the workers needed to meet the deadlines. `BacklogKnown`: the operator could read the backlog from the
-    /// ledger.
+    /// ledger. `ClustersAgree`: the workflow is the same in all Kubernetes clusters of a multi-cluster ledger.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "conditions_schema")]
     pub conditions: Vec<Condition>,

@@ -7,10 +7,18 @@
 //!
 //! - [`schema`]: the database, its role and its statements
 //! - `view`: the document, and which clusters' declarations count
+//! - [`keys`]: the replication of encryption keys
+//! - [`drill`]: the protocol for failover drills
+//! - [`backup`]: the archive ID and the merged backup settings
 //! - [`store_declaration`]: each cluster's privileges, retained volumes and instance errors
+//! - [`workflow`]: each cluster's erasure targets and request settings
 
+pub mod drill;
+pub mod keys;
+pub mod backup;
 pub mod schema;
 pub mod store_declaration;
 mod view;
+pub mod workflow;
 
 pub use self::view::{ClusterView, Document, RecordError, majority};

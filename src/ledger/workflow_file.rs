@@ -71,6 +71,13 @@ pub struct Workflow {
     /// until the final response is recorded.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_desk: bool,
+    /// The name of the local Kubernetes cluster, if the ledger's store spans several. The operators
+    /// then publish the targets to the ledger, and the workers do not.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cluster: Option<String>,
+    /// The names of the `targets` that only the workers of other Kubernetes clusters may process.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub remote_targets: Vec<String>,
     /// The connection parameters of the ledger.
     pub ledger: StoreDatabase,
     pub targets: Vec<Target>,

@@ -287,7 +287,9 @@ impl Worker {
             .iter()
             .map(|(name, (target, _))| (name.clone(), target.clone()))
             .collect();
-        let changes = target_diff::diff_targets(&running, &workflow.targets, &self.args.region);
+        let mut desired = workflow.targets.clone();
+        desired.retain(|target| !workflow.remote_targets.contains(&target.name));
+        let changes = target_diff::diff_targets(&running, &desired, &self.args.region);
         for name in changes.to_stop {
             if let Some((_, stop)) = active.running.remove(&name) {
                 target_span(&name).in_scope(|| {
@@ -318,11 +320,10 @@ impl Worker {
     ) -> anyhow::Result<ActiveWorkflow> {
         set_process_field("namespace", &workflow.namespace);
         set_process_field("workflow", &workflow.name);
-        let role = role(&workflow.name, Role::Worker);
         let application = format!("domicile worker {}", self.args.name);
-        let ledger = Ledger::new(
-            &workflow.ledger,
-            &role,
+        let ledger = Ledger::for_workflow(
+            &workflow,
+            Role::Worker,
             &self.args.tls,
             LEDGER_POOL_SIZE,
             &application,
@@ -429,5 +430,5 @@ fn connector_limits() -> ConnectorLimits {
 
 /// Returns whether two configurations use the same ledger, and can therefore share its connections.
 fn have_same_ledger(a: &Workflow, b: &Workflow) -> bool {
-    (&a.name, &a.ledger) == (&b.name, &b.ledger)
+    (&a.name, &a.ledger, &a.cluster) == (&b.name, &b.ledger, &b.cluster)
 }

@@ -1,0 +1,234 @@
+//! Each cluster's declaration of a `RightsWorkflow` whose ledger (the database of privacy requests)
+//! is in the store, and the rules for merging the declarations.
+//!
+//! A cluster declares every target (system to erase from) in its manifest, including those that
+//! only another cluster can reach. Requests therefore wait for a cluster that has yet to start.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::store_declaration::{self, StoreDeclaration};
+use crate::{ClusterView, RecordError, majority};
+use domicile_api::rights_workflow::AcceptedOmission;
+
+const RECORD_PREFIX: &str = "workflow/";
+/// How many versions of a target are remembered in order to recognize an outdated manifest.
+const MAX_HISTORY: usize = 16;
+
+fn record(workflow: &str) -> String {
+    format!("{RECORD_PREFIX}{workflow}")
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct WorkflowDeclaration {
+    /// A digest of each spec field that should be equal in all clusters, by field path.
+    pub spec_digests: BTreeMap<String, String>,
+    pub targets: BTreeMap<String, DeclaredTarget>,
+    /// The maximum size of each worker pool that runs in the cluster, by region.
+    pub pools: BTreeMap<String, u32>,
+    pub identifiers: BTreeSet<String>,
+    pub accepted_omissions: Vec<AcceptedOmission>,
+    pub closed_requests_months: i32,
+    pub has_desk: bool,
+    /// Whether the workflow or the store is being deleted in the cluster.
+    pub deleting: bool,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct DeclaredTarget {
+    /// A digest of the target's rules and location in the manifest.
+    pub version: String,
+    /// The digest that the cluster's workers report with each step, or `None` if they do not
+    /// process the target.
+    pub rules_digest: Option<String>,
+    pub regions: BTreeSet<String>,
+    /// The target's entry in `workflow.json`, against which gateways validate identifiers.
+    pub definition: Value,
+}
+
+/// The settings that are in effect in all clusters.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct MergedWorkflow {
+    /// Increases with every change, so that the ledger can ignore a delayed publication.
+    pub revision: i64,
+    pub targets: BTreeMap<String, MergedTarget>,
+    pub identifiers: BTreeSet<String>,
+    pub accepted_omissions: Vec<AcceptedOmission>,
+    pub closed_requests_months: i32,
+    pub has_desk: bool,
+    /// The members that may run the workflow but have not declared it, for example after the store
+    /// has grown or the document was reset. While there are any, the ledger must drop no target.
+    pub undeclared: BTreeSet<String>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct MergedTarget {
+    /// The version that is in effect.
+    #[serde(flatten)]
+    pub current: DeclaredTarget,
+    /// The clusters whose workers process that version.
+    pub clusters: BTreeSet<String>,
+    /// The known versions, oldest first.
+    history: Vec<String>,
+}
+
+impl MergedWorkflow {
+    /// Returns `None` if no cluster has declared the workflow.
+    pub fn read(view: &ClusterView, workflow: &str) -> Result<Option<Self>, RecordError> {
+        view.shared(&record(workflow))
+    }
+}
+
+/// Returns each member's declaration of the workflow, by cluster name.
+pub fn declarations(
+    view: &ClusterView,
+    workflow: &str,
+) -> Result<BTreeMap<String, WorkflowDeclaration>, RecordError> {
+    view.declarations(&record(workflow))
+}
+
+/// Returns whether each member that has declared the store keeps the workflow's ledger in it.
+fn ledger_users(view: &ClusterView, workflow: &str) -> Result<BTreeMap<String, bool>, RecordError> {
+    let stores = view.declarations::<StoreDeclaration>(store_declaration::RECORD)?;
+    let uses_ledger = |(cluster, store): (String, StoreDeclaration)| {
+        let mut rights = store.rights.iter();
+        (cluster, rights.any(|r| r.ledger && r.workflow == workflow))
+    };
+    Ok(stores.into_iter().map(uses_ledger).collect())
+}
+
+/// Returns the declarations of the other clusters that are connected and run the workflow. A
+/// cluster that was rebuilt without the workflow keeps its declaration, but is not included.
+pub fn active_peers(
+    view: &ClusterView,
+    workflow: &str,
+) -> Result<BTreeMap<String, WorkflowDeclaration>, RecordError> {
+    let (mut peers, users) = (declarations(view, workflow)?, ledger_users(view, workflow)?);
+    peers.retain(|cluster, _| {
+        cluster != view.local() && view.is_connected(cluster) && users.get(cluster) == Some(&true)
+    });
+    Ok(peers)
+}
+
+/// Returns `(workflow, cluster)` for each deletion in another cluster that needs the store's quorum
+/// in order to finish.
+pub fn remote_deletions(view: &ClusterView) -> Result<Vec<(String, String)>, RecordError> {
+    let (records, mut deletions) = (view.record_names(RECORD_PREFIX), Vec::new());
+    for workflow in records.iter().filter_map(|r| r.strip_prefix(RECORD_PREFIX)) {
+        let peers = active_peers(view, workflow)?.into_iter();
+        let deleting = peers.filter(|(_, declaration)| declaration.deleting);
+        deletions.extend(deleting.map(|(cluster, _)| (workflow.to_owned(), cluster)));
+    }
+    Ok(deletions)
+}
+
+/// The lower bounds of a new revision. The document alone cannot order revisions, because it can be
+/// reset.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct RevisionBounds {
+    pub now: jiff::Timestamp,
+    /// The revision that the ledger last reported.
+    pub published: Option<i64>,
+}
+
+/// Sets the local declaration, or withdraws it if it is `None`, and merges all declarations.
+pub fn declare(
+    view: &mut ClusterView,
+    workflow: &str,
+    declaration: Option<&WorkflowDeclaration>,
+    bounds: RevisionBounds,
+) -> Result<(), RecordError> {
+    let record = record(workflow);
+    match declaration {
+        Some(declaration) => view.declare(&record, declaration)?,
+        None => view.withdraw(&record),
+    }
+    let declared = declarations(view, workflow)?;
+    if declared.is_empty() {
+        view.remove_shared(&record);
+        return Ok(());
+    }
+    let (users, mut undeclared) = (ledger_users(view, workflow)?, view.members());
+    undeclared.retain(|c| !declared.contains_key(*c) && users.get(*c) != Some(&false));
+    let previous = MergedWorkflow::read(view, workflow)?.unwrap_or_default();
+    let mut merged = merge(&declared, &previous);
+    merged.undeclared = undeclared.into_iter().map(str::to_owned).collect();
+    let latest = previous.revision.max(bounds.published.unwrap_or(0));
+    if merged == previous && latest == previous.revision {
+        return Ok(());
+    }
+    merged.revision = latest.saturating_add(1).max(bounds.now.as_microsecond());
+    view.set_shared(&record, &merged)
+}
+
+fn merge(
+    declared: &BTreeMap<String, WorkflowDeclaration>,
+    previous: &MergedWorkflow,
+) -> MergedWorkflow {
+    let all = || declared.values();
+    let mut by_target: BTreeMap<&String, BTreeMap<&String, &DeclaredTarget>> = BTreeMap::new();
+    for (cluster, declaration) in declared {
+        for (name, target) in &declaration.targets {
+            by_target.entry(name).or_default().insert(cluster, target);
+        }
+    }
+    let targets = by_target.into_iter().filter_map(|(name, by_cluster)| {
+        let merged = merge_target(by_cluster, previous.targets.get(name))?;
+        Some((name.clone(), merged))
+    });
+    let accepted = majority(all().map(|d| &d.accepted_omissions));
+    MergedWorkflow {
+        revision: previous.revision,
+        targets: targets.collect(),
+        identifiers: all().flat_map(|d| d.identifiers.clone()).collect(),
+        accepted_omissions: accepted.unwrap_or(&previous.accepted_omissions).clone(),
+        closed_requests_months: all().map(|d| d.closed_requests_months).max().unwrap_or(0),
+        has_desk: all().any(|d| d.has_desk),
+        undeclared: BTreeSet::new(),
+    }
+}
+
+/// Selects the declared version that first appeared most recently.
+fn merge_target(
+    mut by_cluster: BTreeMap<&String, &DeclaredTarget>,
+    previous: Option<&MergedTarget>,
+) -> Option<MergedTarget> {
+    let versions: BTreeSet<String> = by_cluster.values().map(|t| t.version.clone()).collect();
+    let mut history = previous.map(|p| p.history.clone()).unwrap_or_default();
+    // After a rollback in all clusters, the restored version is the newest.
+    history.retain(|known| versions.len() > 1 || !versions.contains(known));
+    for version in &versions {
+        if !history.contains(version) {
+            history.push(version.clone());
+        }
+    }
+    // A forgotten version would count as new, so only undeclared ones are dropped.
+    while history.len() > MAX_HISTORY
+        && let Some(oldest) = history.iter().position(|known| !versions.contains(known))
+    {
+        history.remove(oldest);
+    }
+    let newest = history.iter().rfind(|known| versions.contains(*known))?;
+    by_cluster.retain(|_, target| target.version == *newest);
+    let unprocessed = *by_cluster.values().next()?;
+    by_cluster.retain(|_, target| target.rules_digest.is_some());
+    // Without workers, the previous digest keeps the finished steps valid.
+    let unchanged = previous
+        .map(|p| &p.current)
+        .filter(|p| p.version == *newest);
+    let processed = by_cluster.values().next().copied();
+    let mut current = processed.or(unchanged).unwrap_or(unprocessed).clone();
+    let regions = by_cluster.values().flat_map(|t| t.regions.clone());
+    current.regions.extend(regions);
+    Some(MergedTarget {
+        current,
+        clusters: by_cluster.into_keys().cloned().collect(),
+        history,
+    })
+}
