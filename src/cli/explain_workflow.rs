@@ -202,8 +202,14 @@ fn pool_rows(
     ];
     let mut rows = vec![header.map(str::to_owned)];
     let or_unknown = |n: Option<i32>| n.map_or_else(|| "?".to_owned(), |n| n.to_string());
+    let mut kinds = status.conditions.iter().map(|c| &c.type_);
+    let is_shared = kinds.any(|kind| kind == conditions::CLUSTERS_AGREE);
     for pool in &workflow.spec.workers.pools {
         let reported = status.pools.iter().find(|p| p.region == pool.region);
+        if is_shared && reported.is_none() {
+            // The pool runs in another Kubernetes cluster.
+            continue;
+        }
         let replicas = deployed_pools.map(|deployed| {
             let matching = deployed.iter().find(|f| f.pool.region == pool.region);
             matching.map_or_else(|| "none yet".to_owned(), |f| f.pool.workers.to_string())

@@ -19,9 +19,13 @@
 //! - `keys`: plans when encryption keys are created and destroyed
 //! - `lost_keys`: reports lost keys and plans their replacement
 //! - `key_material`: generates and removes the keys in a Secret
+//! - `shared_keys`: extends the key planners to the keys of all Kubernetes clusters
+//! - `key_pins`: makes the ledger of a multi-cluster store refuse superseded keys
 //! - `desk`: checks the desk's Secrets and plans the rotation of its cookie keys
 //! - `referenced_secrets`: the user-provided Secrets that the spec references
 //! - `store_database`: the hosts through which a database is reached
+//! - `locality`: the Kubernetes cluster of each pool and target, if the ledger spans several
+//! - `clusters` and `agreement`: the state that those clusters share, and their differences
 //! - `ledger_summary`: the result of reading a ledger
 //! - `assess`: derives the workflow's status
 //! - `coverage`: reports whether the erasure rules cover all personal data
@@ -32,19 +36,23 @@
 //! The controller never holds personal data. Gateways accept requests and running workers execute
 //! them even while it is down.
 
+pub mod agreement;
 pub mod apply;
 pub mod assess;
 pub mod audit_log;
 pub mod backlog;
 pub mod build;
 pub mod child_kinds;
+pub mod clusters;
 pub mod components;
 pub mod controller_state;
 pub mod coverage;
 pub mod desk;
 pub mod key_material;
+pub mod key_pins;
 pub mod keys;
 pub mod ledger_summary;
+pub mod locality;
 pub mod lost_keys;
 pub mod metrics;
 pub mod observe;
@@ -52,6 +60,7 @@ pub mod plan;
 pub mod referenced_secrets;
 pub mod report;
 pub mod scaling;
+pub mod shared_keys;
 pub mod step;
 pub mod store_database;
 pub mod targets;
@@ -203,7 +212,9 @@ async fn check_cached(
     }
     if job.is_initial
         && !scaling::is_paused(&observed.workflow)
-        && (matches!(observed.ledger, LedgerState::Unread) || observed.scaling.is_none())
+        && (matches!(observed.ledger, LedgerState::Unread)
+            || observed.scaling.is_none()
+            || observed.shared_view().is_some_and(|view| view.is_err()))
     {
         return Ok(Some(Requeue::Deferred(FIRST_READ_POLL_INTERVAL)));
     }

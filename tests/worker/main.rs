@@ -18,6 +18,7 @@ mod exports;
 mod faults;
 mod fixture;
 mod logs;
+mod multi_cluster;
 mod relay;
 mod scaling;
 mod subjects;

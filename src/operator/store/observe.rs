@@ -90,6 +90,7 @@ pub async fn observe(
             Some(shared_secret::inspect(
                 &reference.name,
                 shared_secret_object.as_ref(),
+                jiff::Timestamp::now(),
             ))
         }
         None => None,
@@ -310,6 +311,10 @@ async fn blocking_workflows(
         if workflow.is_some_and(|w| w.finalizers().iter().any(is_rights_finalizer)) {
             workflows.push(entry.workflow.clone());
         }
+    }
+    if let Ok(view) = coordination::view(ctx, store) {
+        let remote = domicile_coordination::workflow::remote_deletions(&view)?.into_iter();
+        workflows.extend(remote.map(|(name, cluster)| format!("{name} (in cluster {cluster})")));
     }
     workflows.sort();
     Ok(workflows)

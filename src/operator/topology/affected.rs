@@ -200,7 +200,9 @@ pub(super) fn hash_store_for_workflows(store: &PrivacyDataStore) -> u64 {
     instances.sort();
     let mut grants: Vec<_> = status.iter().flat_map(|s| &s.rights).collect();
     grants.sort_by(|a, b| a.workflow.cmp(&b.workflow));
-    hash((spec_version(store), instances, grants))
+    let remote = status.iter().flat_map(|s| &s.elsewhere);
+    let remote: BTreeSet<_> = remote.map(|i| &i.name).collect();
+    hash((spec_version(store), instances, remote, grants))
 }
 
 /// Returns the keys whose fingerprint is new or has changed.

@@ -17,14 +17,18 @@ use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
 use super::build;
+use super::clusters;
 use super::components::DESK;
 use super::key_material;
+use super::shared_keys;
 use super::step::{AcceptedKeyLoss, DesiredCertificate, Frontend, ObjectKind, Step};
 use crate::common::certificates::{self, CertKeyPair};
 use crate::common::context::{Context, call_api};
 use crate::common::owned_objects::{
     self, ApplyError, OwnedObjects, is_already_exists, is_not_found,
 };
+use crate::coordination;
+use crate::coordination::keys::{KeySet, is_replicated, replicate};
 use domicile_api::names::rights as names;
 use domicile_api::privacy_data_store::RightsAccess;
 use domicile_api::{GROUP, PrivacyDataStore, RightsWorkflow, VERSION, labels};
@@ -62,6 +66,9 @@ struct StepApplier<'a> {
 impl StepApplier<'_> {
     async fn apply_step(&self, step: &Step) -> anyhow::Result<()> {
         let owned = &self.owned;
+        if step.changes_keys() && Box::pin(self.change_replicated_keys(step)).await? {
+            return Ok(());
+        }
         match step {
             Step::AddFinalizer => {
                 owned
@@ -73,6 +80,14 @@ impl StepApplier<'_> {
                 self.patch_store_access(store, uid, Some(access)).await
             }
             Step::WithdrawAccess { store, uid } => self.patch_store_access(store, uid, None).await,
+            Step::Declare {
+                store,
+                declaration,
+                bounds,
+            } => clusters::declare(owned.ctx, store, owned.name(), declaration, *bounds).await,
+            Step::Withdraw { store, withdrawal } => {
+                clusters::withdraw(owned.ctx, store, self.workflow, withdrawal).await
+            }
             Step::CreateKeys { epochs, accepted } => {
                 self.create_keys(epochs, accepted.as_ref()).await
             }
@@ -166,6 +181,25 @@ impl StepApplier<'_> {
     }
 
     // Encryption keys
+
+    /// Applies `step` to the keys of all clusters. Returns `false` if the keys are local.
+    async fn change_replicated_keys(&self, step: &Step) -> anyhow::Result<bool> {
+        let (ctx, workflow) = (self.owned.ctx, self.workflow);
+        let stores: Api<PrivacyDataStore> =
+            Api::namespaced(ctx.client.clone(), self.owned.namespace());
+        let store = call_api(
+            "get the ledger's store",
+            stores.get(&workflow.spec.ledger_ref.name),
+        )
+        .await?;
+        if !is_replicated(workflow, &store) {
+            return Ok(false);
+        }
+        let view = coordination::view(ctx, &store)?;
+        let (set, change) = shared_keys::to_change(step, self.owned.name(), &view)?;
+        replicate(ctx, &KeySet::new(&store, set, Some(workflow)), change).await?;
+        Ok(true)
+    }
 
     /// Creates the keys Secret, with a hash key and an encryption key for each day in `epochs`.
     async fn create_keys(

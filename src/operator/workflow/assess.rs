@@ -11,6 +11,7 @@ use std::collections::BTreeSet;
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 
+use super::agreement;
 use super::child_kinds::ChildKind;
 use super::components::{DESK, GATEWAY, WORKER};
 use super::coverage;
@@ -77,6 +78,7 @@ fn build_draft(
     drafts.push(coverage::rules_complete_condition(observed));
     drafts.extend(ledger_conditions(observed));
     drafts.push(worker_status::scaled_condition(observed));
+    drafts.extend(agreement::condition(observed));
     StatusDraft {
         conditions: drafts,
         pools: worker_status::pool_statuses(observed, |region| {
@@ -316,11 +318,18 @@ fn summarize_replicas(observed: &ObservedState, validated: &ValidatedSpec<'_>) -
             .and_then(|n| i32::try_from(n).ok())
             .unwrap_or(0)
     };
-    let desired = spec_replicas(&names::gateway(&name)).max(workflow.spec.gateway.replicas.min);
+    // The policy may permit gateways and desks only in the regions of other clusters.
+    let has_frontends = !validated.gateway_regions.is_empty();
+    let min = if has_frontends {
+        workflow.spec.gateway.replicas.min
+    } else {
+        0
+    };
+    let desired = spec_replicas(&names::gateway(&name)).max(min);
     let ready = count_ready_pods(observed, GATEWAY, None);
     // Compare with the minimum: a replica that the autoscaler has just added is still starting and
     // does not make the workflow degraded.
-    let mut under_replicated = ready < workflow.spec.gateway.replicas.min;
+    let mut under_replicated = ready < min;
     let mut parts = vec![format!("{ready}/{desired} gateways ready")];
     for pool in &validated.pools {
         let ready = count_ready_pods(observed, WORKER, Some(&pool.region));
@@ -337,7 +346,9 @@ fn summarize_replicas(observed: &ObservedState, validated: &ValidatedSpec<'_>) -
             pool.region
         ));
     }
-    if let Some(desk) = &workflow.spec.desk {
+    if let Some(desk) = &workflow.spec.desk
+        && has_frontends
+    {
         let ready = count_ready_pods(observed, DESK, None);
         under_replicated |= ready < desk.replicas;
         parts.push(format!("{ready}/{} desk replicas ready", desk.replicas));

@@ -22,7 +22,9 @@ use k8s_openapi::api::core::v1::Secret;
 use kube::{Api, ResourceExt};
 
 pub use self::cache::BacklogCache;
+use super::clusters;
 use super::controller_state::WorkflowControllerState;
+use super::key_pins::update_key_pins;
 use super::ledger_summary::{LedgerReadError, LedgerSummary};
 use super::store_database::{on_recorded_primary, store_database};
 use crate::common::certificates::{self, CertificateUsage};
@@ -82,9 +84,12 @@ pub async fn run(
             let generation = w.metadata.generation.unwrap_or_default();
             let in_status =
                 w.status.as_ref().and_then(|s| s.observed_generation) == Some(generation);
+            let store = references.ledger_store(w);
+            let merged = store.and_then(|s| clusters::read_merged(&controller_state.ctx, w, &s));
             w.uid().is_some_and(|uid| {
                 controller_state.backlogs.with_entry(&uid, |e| {
                     e.observe_generation(generation, in_status, now);
+                    e.observe_merged_revision(merged.map(|m| m.revision));
                     e.is_due(now)
                 })
             })
@@ -209,6 +214,22 @@ async fn query_summary(
     store: &PrivacyDataStore,
 ) -> Result<LedgerSummary, LedgerReadError> {
     let session = connect_to_ledger(controller_state, workflow, store).await?;
+    let pinned = update_key_pins(&controller_state.ctx, workflow, store, &session);
+    if let Err(error) = Box::pin(pinned).await {
+        let (name, namespace) = (workflow.name_any(), workflow.namespace());
+        let error = crate::common::context::format_error(&error);
+        tracing::warn!(workflow = %name, namespace, error, "failed to pin the encryption keys in the ledger");
+    }
+    let mut revision = None;
+    if let Some(merged) = clusters::read_merged(&controller_state.ctx, workflow, store) {
+        match clusters::publish(&session.client, &merged).await {
+            Ok(stored) => revision = (!session.take_unreplicated()).then_some(stored),
+            Err(error) => {
+                let ((namespace, workflow), code) = (object_key(workflow), sqlstate(&error));
+                tracing::warn!(%workflow, %namespace, ?code, "failed to publish the targets of all clusters to the ledger");
+            }
+        }
+    }
     let [latest, fallbacks @ ..] = BACKLOG_QUERIES;
     let mut result = session.client.query_one(latest, &[]).await;
     // Instances are upgraded after the operator, and until then the ledger has only the older
@@ -232,7 +253,10 @@ async fn query_summary(
     let unparsable = LedgerReadError("the result of the backlog query could not be parsed");
     let value: serde_json::Value = row.try_get(0).map_err(|_| unparsable)?;
     let counts: LedgerCounts = serde_json::from_value(value).map_err(|_| unparsable)?;
-    Ok(LedgerSummary::from(&counts))
+    Ok(LedgerSummary {
+        revision,
+        ..LedgerSummary::from(&counts)
+    })
 }
 
 /// Issues the operator a client certificate from the store's CA. The certificate is never stored.

@@ -21,6 +21,7 @@ use std::sync::Arc;
 
 use super::child_kinds::ChildKind;
 use super::components::{GATEWAY, WORKER};
+pub use super::observe::CONFIG_KEY;
 use super::validate::ValidatedSpec;
 use crate::common::settings::Settings;
 use crate::common::{manifests, service_accounts};
@@ -29,9 +30,6 @@ use domicile_api::names::rights::{self as names, paths};
 use domicile_api::rights_workflow::ReplicaRange;
 use domicile_api::secrets::SecretRef;
 use domicile_api::{GROUP, Region, RightsWorkflow, VERSION, labels};
-
-/// The key of the configuration file in the workflow's ConfigMap.
-pub const CONFIG_KEY: &str = "workflow.json";
 
 /// The inputs from which the child objects are built.
 pub struct BuildInput<'a> {

@@ -23,10 +23,14 @@ pub fn findings(
     severity: Severity,
 ) -> impl Iterator<Item = (&str, &Finding)> {
     let targets = &observed.workflow.spec.targets;
+    // The targets in other clusters' manifests also keep requests open.
+    let is_shared = observed.locality().is_shared();
     let summary = observed.ledger.summary().into_iter();
     summary
         .flat_map(|t| &t.findings)
-        .filter(move |(name, f)| f.severity == severity && targets.iter().any(|t| t.name == *name))
+        .filter(move |(name, f)| {
+            f.severity == severity && (is_shared || targets.iter().any(|t| t.name == *name))
+        })
         .map(|(name, finding)| (name.as_str(), finding))
 }
 

@@ -40,6 +40,10 @@ pub struct LedgerSummary {
     pub failing: Vec<TargetFailure>,
     /// The targets that are failing for some requests.
     pub partially_failing: Vec<TargetFailure>,
+    /// The targets that have unfinished steps.
+    pub pending_targets: BTreeSet<String>,
+    /// The revision of the merged targets in a ledger that several Kubernetes clusters share.
+    pub revision: Option<i64>,
     /// The targets that were removed from the spec while requests still wait for them.
     pub retired: BTreeSet<String>,
     /// What the workers found when they checked the erasure rules against each target, as (target
@@ -80,6 +84,9 @@ impl From<&LedgerCounts> for LedgerSummary {
             failures.dedup();
             failures
         };
+        let pending = current
+            .iter()
+            .filter(|s| s.parked + s.ready + s.leased + s.waiting + s.settling > 0);
         let omissions = counts.findings.iter();
         let omissions = omissions.filter(|f| f.finding.severity == Severity::Omission);
         Self {
@@ -98,6 +105,8 @@ impl From<&LedgerCounts> for LedgerSummary {
                     .as_ref()
                     .filter(|_| s.target_failure.is_none())
             }),
+            pending_targets: pending.map(|s| s.target.clone()).collect(),
+            revision: None,
             retired: retired.iter().map(|s| s.target.clone()).collect(),
             // The set deduplicates identical findings from several regions.
             findings: counts
@@ -220,6 +229,7 @@ mod tests {
         assert!(summary.in_review && summary.open == 1);
         assert_eq!(names(&summary.partially_failing), ["a"]);
         assert_eq!(names(&summary.failing), ["b"]);
+        assert!(summary.pending_targets.iter().eq(["a", "b"]));
         assert_eq!(summary.retired, ["old".to_owned()].into());
         assert_eq!(
             summary.findings.len(),

@@ -20,10 +20,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::child_kinds::ChildKind;
+use super::clusters::ObservedClusters;
 use super::components::{DESK, GATEWAY};
 use super::controller_state::WorkflowControllerState;
 use super::keys;
 use super::ledger_summary::LedgerState;
+use super::locality::Locality;
 use super::referenced_secrets::{SecretKeys, referenced_secrets};
 use super::scaling::state::ScalingReport;
 use super::step::Frontend;
@@ -33,8 +35,16 @@ use crate::common::node_list::NodeList;
 use crate::common::object_cache::Owner;
 use crate::common::owned_objects::{is_forbidden, is_not_found};
 use crate::common::reader::Reader;
+use crate::coordination::CoordinationError;
+use crate::store::remote_clusters::select_local_cluster;
 use crate::topology::ReferenceCaches;
 use domicile_api::{PrivacyDataStore, Region, ResidencyPolicy, RightsWorkflow, labels, names};
+use domicile_coordination::ClusterView;
+use domicile_coordination::store_declaration::whole_store;
+use domicile_ledger::workflow_file;
+
+/// The key of the configuration file in the workflow's ConfigMap.
+pub const CONFIG_KEY: &str = "workflow.json";
 
 /// The state that a reconciliation plans from.
 #[derive(Clone, Debug)]
@@ -54,6 +64,7 @@ pub struct ObservedState {
     pub nodes: NodeList,
     /// The stores in the namespace, by name.
     pub stores: BTreeMap<String, Arc<PrivacyDataStore>>,
+    pub clusters: ObservedClusters,
     /// The CAs of the referenced stores, by store name.
     pub store_cas: BTreeMap<String, StoreCa>,
     pub pods: Vec<Pod>,
@@ -133,7 +144,12 @@ async fn list_stores(
     }
     let api: Api<PrivacyDataStore> = Api::namespaced(reader.ctx.client.clone(), namespace);
     let stores = call_api("list stores", api.list(&ListParams::default())).await?;
-    Ok(stores.into_iter().map(Arc::new).collect())
+    let localize = |mut store: PrivacyDataStore| {
+        // The store's view reports a mismatch.
+        let _ = select_local_cluster(&mut store.spec, &reader.ctx.settings.cluster);
+        Arc::new(store)
+    };
+    Ok(stores.into_iter().map(localize).collect())
 }
 
 /// Reads the observed state of a workflow.
@@ -181,7 +197,14 @@ pub async fn observe(
         .into_iter()
         .flat_map(|(kind, objects)| objects.into_iter().map(move |o| ((kind, o.name_any()), o)))
         .collect();
-    let secret_reads = referenced_secrets(&workflow)
+    // This precedes the ledger read below, which then includes every request of a cluster that has
+    // withdrawn.
+    let clusters = ObservedClusters::read(ctx, &workflow, &stores);
+    let ledger = stores
+        .iter()
+        .find(|s| s.name_any() == workflow.spec.ledger_ref.name);
+    let local = Locality::new(&workflow, ledger.map(AsRef::as_ref)).local_part();
+    let secret_reads = referenced_secrets(&local)
         .into_iter()
         .map(|name| async move {
             let keys = read_secret_key_names(ctx, namespace, name).await?;
@@ -189,7 +212,7 @@ pub async fn observe(
         });
     let referenced = futures::future::try_join_all(secret_reads).await?;
     let mut store_cas = BTreeMap::new();
-    for store in referenced_stores(&workflow) {
+    for store in referenced_stores(&local) {
         let secret = names::ca_secret(store);
         let owner = Owner {
             label: labels::STORE,
@@ -225,6 +248,7 @@ pub async fn observe(
         regions,
         nodes: ctx.node_facts(),
         stores: stores.into_iter().map(|s| (s.name_any(), s)).collect(),
+        clusters,
         store_cas,
         pods,
         children,
@@ -336,6 +360,48 @@ fn observe_binding(
 }
 
 impl ObservedState {
+    #[must_use]
+    pub fn ledger_store(&self) -> Option<&Arc<PrivacyDataStore>> {
+        self.stores.get(&self.workflow.spec.ledger_ref.name)
+    }
+
+    #[must_use]
+    pub fn locality(&self) -> Locality<'_> {
+        Locality::new(&self.workflow, self.ledger_store().map(AsRef::as_ref))
+    }
+
+    /// Returns the view of the ledger's store, if other clusters share the workflow.
+    #[must_use]
+    pub fn shared_view(&self) -> Option<Result<&ClusterView, &CoordinationError>> {
+        let view = self
+            .clusters
+            .views
+            .get(&self.workflow.spec.ledger_ref.name)?;
+        self.locality().is_shared().then_some(view.as_ref())
+    }
+
+    /// Returns the store with the instances and retained volumes of all of its clusters, or `None`
+    /// while those are unknown.
+    #[must_use]
+    pub fn whole_store(&self, store: &Arc<PrivacyDataStore>) -> Option<Arc<PrivacyDataStore>> {
+        match self.clusters.views.get(&store.name_any()) {
+            Some(view) => whole_store(store, view.as_ref().ok()?).ok().map(Arc::new),
+            None => Some(store.clone()),
+        }
+    }
+
+    /// Returns the content of the existing `workflow.json`.
+    #[must_use]
+    pub fn running_config_text(&self) -> Option<&str> {
+        let name = names::rights::config(&self.workflow.name_any());
+        self.children.get(&(ChildKind::ConfigMap, name))?.data["data"][CONFIG_KEY].as_str()
+    }
+
+    #[must_use]
+    pub fn running_config(&self) -> Option<workflow_file::Workflow> {
+        workflow_file::Workflow::from_json(self.running_config_text()?).ok()
+    }
+
     /// Returns the number of pods that can accept new requests (gateways and desks), ready or not.
     #[must_use]
     pub fn frontend_pod_count(&self) -> usize {

@@ -8,6 +8,7 @@
 //! 2. Request database privileges from the stores, which are PostgreSQL clusters (`access`).
 //! 3. Create keys and certificates (`certificates`), before the pods that mount them.
 //! 4. Create and update the Deployments and other objects, then delete obsolete ones (`children`).
+//! 5. Declare the workflow to the other Kubernetes clusters of its ledger (`shared_config`).
 //!
 //! `deletion` plans the cleanup of a workflow that is being deleted.
 //!
@@ -21,6 +22,7 @@ mod certificates;
 mod children;
 mod deletion;
 mod residency;
+mod shared_config;
 
 use std::collections::BTreeSet;
 
@@ -34,6 +36,7 @@ use super::keys;
 use super::ledger_summary::LedgerState;
 use super::lost_keys::{self, LossDecision};
 use super::observe::ObservedState;
+use super::shared_keys;
 use super::step::Step;
 use super::validate::validate;
 use super::worker_status;
@@ -42,7 +45,7 @@ use crate::common::settings::Settings;
 use access::{ensure_bindings, ensure_store_access};
 use certificates::ensure_certificates;
 use children::{ChildOptions, ensure_children};
-use deletion::{can_finalize, finalization_steps, has_open_requests};
+use deletion::{can_finalize, finalization_steps, needs_frontends};
 use domicile_api::conditions::{self, reasons};
 use domicile_api::labels;
 use residency::{fence_violating_pods, is_grace_expired};
@@ -98,7 +101,7 @@ pub fn plan(observed: &ObservedState, settings: &Settings, now: Timestamp) -> Pl
             draft: assess::on_hold(observed, reasons::PAUSED, &message, false),
         };
     }
-    let validated = match validate(observed) {
+    let mut validated = match validate(observed) {
         Ok(validated) => validated,
         Err(problem) => {
             // A briefly missing policy (renamed or re-applied) must not take anything down, and the
@@ -150,13 +153,22 @@ pub fn plan(observed: &ObservedState, settings: &Settings, now: Timestamp) -> Pl
             .waiting_for
             .push("waiting for the referenced stores to have instances".to_owned());
     }
+    let mut declaration = Vec::new();
+    if let Some(local) = validated.config.take() {
+        match shared_config::merge_config(observed, local, now, &mut declaration) {
+            Ok(merged) => validated.config = Some(merged),
+            Err(error) => findings.waiting_for.push(format!(
+                "waiting for the targets of all clusters: {error:#}"
+            )),
+        }
+    }
     ensure_children(
         observed,
         &validated,
         settings,
         ChildOptions {
             may_create: may_create && keys_ready && certificates_ready,
-            frontends_stopped: stop_frontends || deleting && !has_open_requests(observed),
+            frontends_stopped: stop_frontends || deleting && !needs_frontends(observed),
             draining: deleting,
             spared_pods: if grace_expired {
                 &no_pods
@@ -178,6 +190,8 @@ pub fn plan(observed: &ObservedState, settings: &Settings, now: Timestamp) -> Pl
             value: regions.clone(),
         });
     }
+    // Last, so that a failover of the store does not hold up the other steps.
+    steps.extend(declaration);
     findings.missing_objects = steps.iter().filter_map(describe_required_object).collect();
     let draft = assess::assess(observed, &validated, &findings, &problems);
     Plan { steps, draft }
@@ -194,7 +208,6 @@ fn ensure_keys(
 ) -> (bool, bool) {
     let workflow = &observed.workflow;
     let (name, ledger) = (workflow.name_any(), &workflow.spec.ledger_ref.name);
-    let inventory = observed.keys.as_ref();
     let waiting_message = || {
         let cause = match &observed.ledger {
             LedgerState::Failed { cause, .. } => format!(": {cause}"),
@@ -202,7 +215,7 @@ fn ensure_keys(
         };
         format!("waiting for the ledger in store {ledger}{cause}")
     };
-    if inventory.is_none() && observed.keys_unlabeled {
+    if observed.keys.is_none() && observed.keys_unlabeled {
         let problem = lost_keys::unlabeled_secret_problem(&name);
         let (reason, message) = (problem.reason, problem.message.clone());
         findings.keys_condition = Some(conditions::ConditionDraft::new(
@@ -214,7 +227,20 @@ fn ensure_keys(
         problems.push(problem);
         return (false, false);
     }
-    match keys::plan_keys(inventory, &observed.ledger, now, steps) {
+    let is_mounted = !shared_keys::awaits_replication(observed, now);
+    let (presence, inventory) = match shared_keys::plan_request_keys(observed, now, steps) {
+        Ok(planned) => planned,
+        Err(error) => {
+            if !is_mounted {
+                findings
+                    .waiting_for
+                    .push(format!("waiting for the encryption keys: {error:#}"));
+            }
+            return (is_mounted, false);
+        }
+    };
+    let inventory = inventory.as_ref();
+    match presence {
         keys::KeyPresence::Present => {
             // Only the ledger knows which keys the open requests need.
             if observed.ledger.summary().is_some() {
@@ -222,7 +248,11 @@ fn ensure_keys(
                     Some(lost_keys::keys_present_condition(&name, inventory, None));
                 lost_keys::clear_stale_confirmation(observed, steps);
             }
-            (true, false)
+            if !is_mounted {
+                let message = "waiting for the clusters to exchange the encryption keys; see the KeysReplicated condition of the ledger's store";
+                findings.waiting_for.push(message.to_owned());
+            }
+            (is_mounted, false)
         }
         keys::KeyPresence::AwaitingLedger => {
             findings.waiting_for.push(waiting_message());
@@ -234,12 +264,15 @@ fn ensure_keys(
                 inventory,
                 Some(&loss),
             ));
-            match lost_keys::plan_recovery(observed, &loss, now, steps) {
+            match lost_keys::plan_recovery(observed, inventory, &loss, now, steps) {
                 LossDecision::Undecided => {
                     if loss.blocks_startup() {
                         problems.push(loss.to_problem(&name));
                     }
-                    (!loss.blocks_startup(), false)
+                    // Running pods keep the keys of a deleted Secret, and an administrator can
+                    // accept the loss in another cluster at any time.
+                    let must_stop = observed.shared_view().is_some() && observed.keys.is_none();
+                    (!loss.blocks_startup() && !must_stop, must_stop)
                 }
                 LossDecision::Accepted => {
                     findings.waiting_for.push(if matches!(observed.ledger, LedgerState::Known(_)) {
@@ -278,7 +311,8 @@ fn describe_required_object(step: &Step) -> Option<String> {
 fn plan_renewals(observed: &ObservedState, now: Timestamp) -> Vec<Step> {
     let mut steps = Vec::new();
     if observed.keys.is_some() {
-        keys::plan_keys(observed.keys.as_ref(), &observed.ledger, now, &mut steps);
+        // The status already reports why the workflow is on hold.
+        let _ = shared_keys::plan_request_keys(observed, now, &mut steps);
         ensure_certificates(
             observed,
             false,

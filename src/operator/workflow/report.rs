@@ -28,7 +28,11 @@ pub fn build_status(
     draft: &StatusDraft,
     now: Timestamp,
 ) -> RightsWorkflowStatus {
-    let old = workflow.status.clone().unwrap_or_default();
+    let mut old = workflow.status.clone().unwrap_or_default();
+    let agreement = conditions::CLUSTERS_AGREE;
+    if draft.conditions.iter().all(|c| c.kind != agreement) {
+        old.conditions.retain(|c| c.type_ != agreement);
+    }
     let generation = workflow.metadata.generation;
     RightsWorkflowStatus {
         conditions: conditions::merge(&old.conditions, &draft.conditions, generation, now),
@@ -58,7 +62,8 @@ pub fn needs_write(
 
 /// The conditions that cause a warning event when they become false or change their reason while
 /// false. `Ready` has its own events.
-const WARNING_CONDITIONS: [&str; 7] = [
+const WARNING_CONDITIONS: [&str; 8] = [
+    conditions::CLUSTERS_AGREE,
     conditions::KEYS_PRESENT,
     conditions::TARGETS_READY,
     conditions::RULES_COMPLETE,

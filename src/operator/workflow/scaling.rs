@@ -4,6 +4,7 @@
 //!
 //! - [`ledger_client`]: reads the backlog and receives notifications of new requests
 //! - [`domicile_rules::scaling`]: computes the desired worker counts, without I/O
+//! - [`share`]: divides the backlog among Kubernetes clusters
 //! - [`pools`]: observes the worker Deployments
 //! - [`scale`]: protects busy workers and writes the replica count
 //! - [`state`]: caches the latest decisions for conditions, status and metrics
@@ -19,6 +20,7 @@ pub mod ledger_client;
 pub mod pools;
 pub mod reasons;
 pub mod scale;
+pub mod share;
 pub mod state;
 
 use std::collections::HashMap;
@@ -36,6 +38,7 @@ use self::scale::ScaleOutcome;
 use self::state::{PoolScalingState, WorkflowScalingState};
 use crate::common::work_queue::{Priority, WorkQueue, object_key};
 use crate::topology::ReferenceCaches;
+use crate::workflow::clusters::connected_view;
 use crate::workflow::controller_state::WorkflowControllerState;
 use domicile_api::rights_workflow::Scaling;
 use domicile_api::{RightsWorkflow, labels, names};
@@ -212,9 +215,17 @@ impl WorkflowScaler {
     async fn read(&mut self, workflow: &RightsWorkflow) -> Result<BacklogSample, BacklogError> {
         let store = self.references.ledger_store(workflow);
         let store = store.ok_or(BacklogError::Unavailable("the store does not exist"))?;
-        self.ledger
+        let mut sample = self
+            .ledger
             .read(&self.controller_state, workflow, &store)
-            .await
+            .await?;
+        if let Some(view) = connected_view(&self.controller_state.ctx, workflow, &store) {
+            sample.validate()?;
+            share::keep_local_share(&mut sample, &view, &workflow.name_any()).map_err(|_| {
+                BacklogError::Unavailable("the worker pools of another cluster could not be parsed")
+            })?;
+        }
+        Ok(sample)
     }
 
     /// Computes the desired worker counts, applies them, and updates the scaling cache.

@@ -12,12 +12,16 @@ use kube::api::DynamicObject;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::sync::Arc;
 
 use super::child_kinds::ChildKind;
+use super::clusters::Withdrawal;
 use super::components::{DESK, GATEWAY};
 use crate::common::certificates::CertificateUsage;
+use domicile_api::PrivacyDataStore;
 use domicile_api::names::rights as names;
 use domicile_api::privacy_data_store::RightsAccess;
+use domicile_coordination::workflow::{RevisionBounds, WorkflowDeclaration};
 
 /// One write to the cluster.
 #[derive(Clone, Debug)]
@@ -36,6 +40,17 @@ pub enum Step {
     WithdrawAccess {
         store: String,
         uid: String,
+    },
+    /// Declares the workflow to the other Kubernetes clusters of the ledger's `store`.
+    Declare {
+        store: Arc<PrivacyDataStore>,
+        declaration: Box<WorkflowDeclaration>,
+        bounds: RevisionBounds,
+    },
+    /// Removes that declaration.
+    Withdraw {
+        store: Arc<PrivacyDataStore>,
+        withdrawal: Withdrawal,
     },
     /// Creates the keys Secret, which must not exist yet.
     CreateKeys {
@@ -184,6 +199,20 @@ fn format_days(days: &BTreeSet<Date>) -> String {
     days.join(", ")
 }
 
+impl Step {
+    #[must_use]
+    pub fn changes_keys(&self) -> bool {
+        matches!(
+            self,
+            Self::CreateKeys { .. }
+                | Self::ReplaceLostKeys { .. }
+                | Self::AddDailyKeys { .. }
+                | Self::DestroyDailyKeys { .. }
+                | Self::RenewCookieKeys { .. }
+        )
+    }
+}
+
 impl fmt::Display for Step {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -198,6 +227,8 @@ impl fmt::Display for Step {
                     "remove the database access request from the status of store {store}"
                 )
             }
+            Self::Declare { .. } => write!(f, "declare the workflow to the other clusters"),
+            Self::Withdraw { .. } => write!(f, "report the deletion to the other clusters"),
             Self::CreateKeys { .. } => write!(f, "create the encryption keys"),
             Self::ReplaceLostKeys { .. } => write!(f, "replace the lost encryption keys"),
             Self::AddDailyKeys { epochs, .. } => {

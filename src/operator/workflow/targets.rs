@@ -19,6 +19,7 @@ use super::referenced_secrets::missing_key_message;
 use crate::store::primary;
 use domicile_api::conditions::{ConditionDraft, reasons};
 use domicile_api::{PrivacyDataStore, RightsWorkflow, conditions, labels};
+use domicile_coordination::workflow::{self as records, MergedTarget, MergedWorkflow};
 use domicile_ledger::model::Severity;
 
 /// An issue that keeps requests from completing.
@@ -37,9 +38,10 @@ pub struct TargetIssue {
 /// Returns all known issues, starting with those that block readiness.
 #[must_use]
 pub fn collect_issues(observed: &ObservedState) -> Vec<TargetIssue> {
-    let mut issues = Vec::new();
+    let mut issues = cluster_issues(observed).unwrap_or_default();
+    let local = observed.locality().local_part();
     let mut without_credentials = BTreeSet::new();
-    for target in &observed.workflow.spec.targets {
+    for target in &local.spec.targets {
         for key in target.secrets() {
             if let Some(cause) = missing_key_message(&observed.referenced_secrets, key) {
                 without_credentials.insert(target.name.as_str());
@@ -52,11 +54,12 @@ pub fn collect_issues(observed: &ObservedState) -> Vec<TargetIssue> {
         }
     }
     let name = observed.workflow.name_any();
-    for store in referenced_stores(&observed.workflow) {
+    for store in referenced_stores(&local) {
         let Some(found) = observed.stores.get(store) else {
             continue;
         };
-        issues.extend(retained_volumes_issue(found, &observed.workflow));
+        let found = &observed.whole_store(found).unwrap_or_else(|| found.clone());
+        issues.extend(retained_volumes_issue(found, &local));
         // Use only the current primary's report. That of a former primary is stale.
         let primary = primary::current(found).map(|l| l.name);
         let instances = found.status.iter().flat_map(|s| &s.instances);
@@ -122,6 +125,44 @@ pub fn collect_issues(observed: &ObservedState) -> Vec<TargetIssue> {
     }
     issues.sort_by_key(|issue| !issue.blocks_readiness);
     issues
+}
+
+/// Returns an issue for each target that no connected Kubernetes cluster processes, or `None` if
+/// that is unknown.
+fn cluster_issues(observed: &ObservedState) -> Option<Vec<TargetIssue>> {
+    let view = observed.shared_view()?.ok()?;
+    let name = observed.workflow.name_any();
+    let peers = records::active_peers(view, &name).ok()?;
+    let mut targets = MergedWorkflow::read(view, &name).ok()??.targets;
+    let is_active = |cluster: &String| cluster == view.local() || peers.contains_key(cluster);
+    targets.retain(|_, target| !target.clusters.iter().any(is_active));
+    let to_issue = |(name, target): (String, MergedTarget)| {
+        let regions = Vec::from_iter(target.current.regions).join(", ");
+        let (reason, cause) = match Vec::from_iter(target.clusters).join(", ").as_str() {
+            "" => (
+                reasons::CLUSTERS_DIFFER,
+                format!(
+                    "no cluster with workers in {regions} has its current rules: apply the same workflow there"
+                ),
+            ),
+            clusters => (
+                reasons::CLUSTER_UNREACHABLE,
+                format!(
+                    "only cluster {clusters} can process it, and no operator reports the workflow from there. Restore that cluster, or \
+                     remove it as described in docs/privacy-requests.md"
+                ),
+            ),
+        };
+        TargetIssue {
+            blocks_readiness: false,
+            reason,
+            message: format!(
+                "requests stay open until they complete at target {name}, but {cause}"
+            ),
+        }
+    };
+    view.is_connected(view.local())
+        .then(|| targets.into_iter().map(to_issue).collect())
 }
 
 /// Returns an issue if a target store retains the volumes of removed instances. As with an offline

@@ -14,10 +14,12 @@
 
 use kube::ResourceExt;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use super::observe::ObservedState;
 use super::store_database::store_database;
 use crate::common::effective_policy::{PolicyUsage, Problem};
+use crate::coordination::CoordinationError;
 use domicile_api::PrivacyDataStore;
 use domicile_api::conditions::reasons;
 use domicile_api::privacy_data_store::{RightsAccess, TableAccess};
@@ -34,9 +36,9 @@ use domicile_rules::residency::ResidencyPermissions;
 pub struct ValidatedSpec<'a> {
     /// The effective permissions of the workflow's policy.
     pub permissions: ResidencyPermissions,
-    /// The regions in which gateways may run, sorted.
+    /// The regions in which this cluster's gateways may run, sorted.
     pub gateway_regions: Vec<String>,
-    /// The worker pools in permitted regions.
+    /// This cluster's worker pools in permitted regions.
     pub pools: Vec<&'a WorkerPool>,
     /// The configuration for the pods. `None` unless every target could be resolved.
     pub config: Option<workflow_file::Workflow>,
@@ -53,6 +55,13 @@ pub struct ValidatedSpec<'a> {
 pub fn validate(observed: &ObservedState) -> Result<ValidatedSpec<'_>, Problem> {
     let spec = &observed.workflow.spec;
     let namespace = observed.workflow.namespace().unwrap_or_default();
+    if let Some(Err(error @ CoordinationError::ClusterMismatch(_))) = observed.shared_view() {
+        return Err(Problem {
+            reason: reasons::INVALID,
+            message: format!("store {}: {error}", spec.ledger_ref.name),
+        });
+    }
+    let locality = observed.locality();
     let resolved = PolicyUsage {
         policy_name: &spec.residency_policy_ref.name,
         policy: observed.policy.as_deref(),
@@ -66,7 +75,7 @@ pub fn validate(observed: &ObservedState) -> Result<ValidatedSpec<'_>, Problem> 
     let mut problems: Vec<Problem> = resolved.exceeds_namespace_policy.into_iter().collect();
     let region_exists = |name: &str| observed.regions.iter().any(|r| r.name_any() == name);
     let mut pools = Vec::new();
-    for pool in &spec.workers.pools {
+    for pool in spec.workers.pools.iter().filter(|p| locality.has_pool(p)) {
         if let Err(refusal) = permissions.check(Data::Worker, &pool.region) {
             problems.push(Problem {
                 reason: reasons::REGION_NOT_PERMITTED,
@@ -85,7 +94,7 @@ pub fn validate(observed: &ObservedState) -> Result<ValidatedSpec<'_>, Problem> 
             });
         }
     }
-    let gateway_regions: Vec<String> = permissions
+    let mut gateway_regions: Vec<String> = permissions
         .regions(Data::Gateway)
         .filter(|r| region_exists(r))
         .map(str::to_owned)
@@ -100,6 +109,7 @@ pub fn validate(observed: &ObservedState) -> Result<ValidatedSpec<'_>, Problem> 
             ),
         });
     }
+    gateway_regions.retain(|region| locality.has_region(region));
     let mut validated = ValidatedSpec {
         permissions,
         gateway_regions,
@@ -123,7 +133,7 @@ fn resolve_config(
 ) -> Result<workflow_file::Workflow, Vec<Problem>> {
     let workflow = &observed.workflow;
     let (name, spec) = (workflow.name_any(), &workflow.spec);
-    let mut problems = Vec::new();
+    let mut problems = observed.locality().problems(&observed.clusters.local);
     let ledger = &spec.ledger_ref.name;
     let entry = |access: &mut BTreeMap<String, RightsAccess>, store: &str| {
         let initial = RightsAccess {
@@ -138,10 +148,7 @@ fn resolve_config(
     access.insert(ledger.clone(), ledger_access);
     let database = workflow.ledger_database();
     let ledger = match observed.stores.get(ledger) {
-        Some(store) => {
-            problems.extend(check_single_cluster(store, "spec.ledgerRef").err());
-            store_database(store, database)
-        }
+        Some(store) => store_database(store, database),
         None => {
             problems.push(store_not_found(ledger, "spec.ledgerRef"));
             None
@@ -156,6 +163,7 @@ fn resolve_config(
         if let Some(postgres) = &target.postgresql
             && let Some(store) = &postgres.store_ref
             && observed.stores.contains_key(&store.name)
+            && observed.locality().has_target(target)
         {
             let mut store_access = entry(access, &store.name);
             store_access.tables.extend(table_access(postgres));
@@ -192,6 +200,8 @@ fn resolve_config(
                     .flat_map(|desk| desk.second_person.clone())
                     .collect(),
                 has_desk: spec.desk.is_some(),
+                cluster: None,
+                remote_targets: Vec::new(),
                 ledger,
                 targets,
             })
@@ -219,20 +229,29 @@ fn store_not_found(store: &str, field: &str) -> Problem {
     }
 }
 
-/// Rejects a multi-cluster store. If its primary ran in another cluster, the operator there would
-/// not know which access this workflow needs.
-fn check_single_cluster(store: &PrivacyDataStore, field: &str) -> Result<(), Problem> {
-    if store.spec.other_clusters().is_empty() {
-        return Ok(());
+/// Returns the retained volumes of a target's store in all of its clusters. While those of the other
+/// clusters are unknown, the previous ones still count.
+fn retained_volumes(
+    observed: &ObservedState,
+    target: &str,
+    store: &Arc<PrivacyDataStore>,
+) -> Vec<String> {
+    let whole = observed.whole_store(store);
+    let status = whole.as_ref().unwrap_or(store).status.iter();
+    let mut volumes: Vec<String> = status.flat_map(|s| s.kept_volumes.clone()).collect();
+    if whole.is_none()
+        && let Some(running) = observed.running_config()
+        && let Some(running) = running.targets.into_iter().find(|t| t.name == target)
+        && let workflow_file::System::PostgreSql {
+            store: Some(database),
+            ..
+        } = running.system
+    {
+        volumes.extend(database.kept_volumes);
+        volumes.sort();
+        volumes.dedup();
     }
-    Err(Problem {
-        reason: reasons::INVALID,
-        message: format!(
-            "{field} refers to PrivacyDataStore {}, which spans multiple Kubernetes clusters. Workflows do not support multi-cluster \
-             stores yet: use a different store",
-            store.name_any()
-        ),
-    })
+    volumes
 }
 
 /// Resolves a target, including the regions whose workers may access it. Returns `None` while the
@@ -241,14 +260,8 @@ fn resolve_target(
     observed: &ObservedState,
     target: &Target,
 ) -> Result<Option<workflow_file::Target>, Problem> {
-    let pools: BTreeSet<&str> = observed
-        .workflow
-        .spec
-        .workers
-        .pools
-        .iter()
-        .map(|p| p.region.as_str())
-        .collect();
+    let locality = observed.locality();
+    let pools: BTreeSet<&str> = locality.pools_for(target).map(|p| &*p.region).collect();
     if let Some(postgres) = &target.postgresql {
         check_joined_tables(&target.name, &postgres.erase, |t| split_or("public", t))?;
     }
@@ -263,11 +276,28 @@ fn resolve_target(
         .as_ref()
         .and_then(|t| t.store_ref.as_ref());
     let (store, mut regions) = match reference {
+        // The cluster that has the store resolves it.
+        Some(_) if !locality.has_target(target) => {
+            (None, pools.iter().map(|r| (*r).to_owned()).collect())
+        }
         Some(reference) => {
             let field = format!("target {}", target.name);
             let store = observed.stores.get(&reference.name);
+            // Stores of the same name in several clusters would count as one target.
+            if locality.is_shared()
+                && target.cluster.is_none()
+                && store.is_none_or(|s| s.spec.other_clusters().is_empty())
+            {
+                return Err(Problem {
+                    reason: store.map_or(reasons::STORE_NOT_FOUND, |_| reasons::INVALID),
+                    message: format!(
+                        "the ledger spans several Kubernetes clusters, but this cluster has no multi-cluster store {} for {field}: \
+                         create it, or set cluster on the target to the cluster that has the store",
+                        reference.name
+                    ),
+                });
+            }
             let store = store.ok_or_else(|| store_not_found(&reference.name, &field))?;
-            check_single_cluster(store, &field)?;
             let database = match observed.workflow.is_shadow() {
                 // A shadow workflow (a chaos test's temporary copy) must never use the
                 // application's database.
@@ -277,10 +307,14 @@ fn resolve_target(
             let Some(mut database) = store_database(store, database) else {
                 return Ok(None);
             };
-            let status = store.status.iter();
-            database.kept_volumes = status.flat_map(|s| s.kept_volumes.clone()).collect();
-            let placed = store.spec.placement().iter().map(|p| p.region.clone());
-            (Some(database), placed.collect())
+            database.kept_volumes = retained_volumes(observed, &target.name, store);
+            let remote = store
+                .spec
+                .other_clusters()
+                .iter()
+                .flat_map(|c| &c.placement);
+            let placed = store.spec.placement().iter().chain(remote);
+            (Some(database), placed.map(|p| p.region.clone()).collect())
         }
         None => (None, target.region.iter().cloned().collect::<Vec<_>>()),
     };
@@ -302,7 +336,8 @@ fn resolve_target(
             ),
         });
     }
-    let target_regions = regions.join(", ");
+    let cluster = target.cluster.iter().map(|name| format!("cluster {name}"));
+    let target_regions = Vec::from_iter(regions.iter().cloned().chain(cluster)).join(", ");
     regions.retain(|r| pools.contains(r.as_str()));
     regions.sort();
     regions.dedup();

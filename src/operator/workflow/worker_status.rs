@@ -31,7 +31,8 @@ pub fn projected_late(observed: &ObservedState) -> i64 {
 pub fn pool_statuses(observed: &ObservedState, ready: impl Fn(&str) -> i32) -> Vec<PoolStatus> {
     let reported = observed.workflow.status.iter().flat_map(|s| &s.pools);
     let reported: Vec<&PoolStatus> = reported.collect();
-    let spec = &observed.workflow.spec.workers;
+    let local = observed.locality().local_part();
+    let spec = &local.spec.workers;
     let to_i32 = |n: u32| i32::try_from(n).ok();
     let pool_status = |region: &String| {
         let scaling = scaling_state(observed).into_iter().flat_map(|s| &s.pools);

@@ -39,6 +39,8 @@ pub(super) struct PollState {
     partially_failing: BTreeSet<String>,
     /// The generation of the latest spec change, and when that change was observed.
     generation: Option<(i64, Instant)>,
+    /// The latest revision of the targets that several Kubernetes clusters share.
+    merged_revision: Option<i64>,
 }
 
 impl PollState {
@@ -53,6 +55,13 @@ impl PollState {
         };
         if changed {
             self.generation = Some((generation, now));
+        }
+    }
+
+    /// Makes a poll due if there is a new revision to publish.
+    pub(super) fn observe_merged_revision(&mut self, revision: Option<i64>) {
+        if std::mem::replace(&mut self.merged_revision, revision) < revision {
+            self.last_polled_at = None;
         }
     }
 
@@ -138,7 +147,7 @@ fn is_significant_change(before: &LedgerState, after: &LedgerState) -> bool {
                     without_details(t.failing),
                     without_details(t.partially_failing),
                 ),
-                (t.retired, t.findings),
+                (t.retired, t.findings, t.revision),
             )
         });
         (failed, facts)

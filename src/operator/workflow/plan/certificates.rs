@@ -21,7 +21,7 @@ use domicile_api::names::rights::{self as names, Role};
 
 /// Returns all certificates that the workflow's spec requires.
 pub(super) fn desired_certificates(observed: &ObservedState) -> Vec<DesiredCertificate> {
-    let workflow = &observed.workflow;
+    let workflow = &observed.locality().local_part();
     let name = workflow.name_any();
     let ledger = &workflow.spec.ledger_ref.name;
     let client = |secret: String, store: &str, role: Role| DesiredCertificate {

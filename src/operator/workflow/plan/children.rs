@@ -11,7 +11,7 @@ use serde_json::json;
 use super::certificates::desired_certificates;
 use crate::common::manifests;
 use crate::common::settings::Settings;
-use crate::workflow::build::{self, CONFIG_KEY, deployments};
+use crate::workflow::build::{self, deployments};
 use crate::workflow::child_kinds::ChildKind;
 use crate::workflow::components::{DESK, GATEWAY, WORKER};
 use crate::workflow::observe::ObservedState;
@@ -63,16 +63,12 @@ pub(super) fn ensure_children(
     // Keep the existing configuration while the spec cannot be resolved.
     let config = match &validated.config {
         Some(config) => config.to_json().ok(),
-        None => get_child(ChildKind::ConfigMap, names::config(&name)).and_then(|existing| {
-            existing.data["data"][CONFIG_KEY]
-                .as_str()
-                .map(str::to_owned)
-        }),
+        None => observed.running_config_text().map(str::to_owned),
     };
-    let ledger = observed.stores.get(&workflow.spec.ledger_ref.name);
+    let (ledger, local) = (observed.ledger_store(), observed.locality().local_part());
     let own_pull_secrets = &workflow.spec.image_pull_secrets;
     let input = build::BuildInput {
-        workflow,
+        workflow: &local,
         validated,
         regions: &observed.regions,
         settings,

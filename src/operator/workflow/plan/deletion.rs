@@ -3,18 +3,78 @@
 //! The finalizer is not removed while the workflow's ledger (its database of privacy requests) has
 //! open requests, unless an administrator abandons them with an annotation. The *frontends*, which
 //! can submit new requests, are the gateways (the requests API) and the desk (the web console).
+//!
+//! If several Kubernetes clusters share the workflow, one can leave the open requests to the others.
 
 use kube::ResourceExt;
 
 use super::access::{delete_binding, stores_with_access};
+use crate::workflow::clusters::Withdrawal;
 use crate::workflow::ledger_summary::LedgerState;
 use crate::workflow::observe::ObservedState;
 use crate::workflow::step::{Frontend, Step};
 use domicile_api::labels;
+use domicile_coordination::workflow::{self as records, MergedWorkflow};
 
-/// Returns whether any request is open, according to the last ledger read or else the status. The
-/// gateway must keep running while one is, because manual decisions are submitted through it.
-pub(super) fn has_open_requests(observed: &ObservedState) -> bool {
+/// Returns whether this cluster must complete open requests. Its gateway keeps running meanwhile,
+/// because manual decisions are submitted through it.
+pub(super) fn needs_frontends(observed: &ObservedState) -> bool {
+    has_open_requests(observed) && !can_others_continue(observed)
+}
+
+/// Returns whether other clusters have the keys, and workers for every step that the local workers
+/// could execute.
+fn can_others_continue(observed: &ObservedState) -> bool {
+    let name = observed.workflow.name_any();
+    let (Some(Ok(view)), Some(summary)) = (observed.shared_view(), observed.ledger.summary())
+    else {
+        return false;
+    };
+    let (Ok(peers), Ok(Some(merged))) = (
+        records::active_peers(view, &name),
+        MergedWorkflow::read(view, &name),
+    ) else {
+        return false;
+    };
+    let mut pending = summary
+        .pending_targets
+        .iter()
+        .filter_map(|t| merged.targets.get(t));
+    !peers.is_empty()
+        && (observed.keys.is_none() || observed.clusters.keys_held_elsewhere)
+        && pending.all(|target| {
+            !target.clusters.contains(view.local())
+                || peers.keys().any(|peer| target.clusters.contains(peer))
+        })
+}
+
+fn is_abandoned(observed: &ObservedState) -> bool {
+    let abandoned = observed
+        .workflow
+        .annotations()
+        .get(labels::ABANDON_REQUESTS);
+    abandoned.is_some_and(|v| v == "true")
+}
+
+/// Returns the step that withdraws a shared workflow from the other clusters.
+fn withdrawal_step(observed: &ObservedState) -> Option<Step> {
+    let (view, store) = (
+        observed.shared_view()?.ok(),
+        observed.ledger_store()?.clone(),
+    );
+    let never_served = view.is_none() && observed.keys.is_none();
+    let withdrawal = if never_served || is_abandoned(observed) || observed.namespace_terminating {
+        Withdrawal::Forced
+    } else {
+        let declared =
+            view.and_then(|v| records::declarations(v, &observed.workflow.name_any()).ok());
+        Withdrawal::IfDeclaredBy(declared.unwrap_or_default().into_keys().collect())
+    };
+    Some(Step::Withdraw { store, withdrawal })
+}
+
+/// Returns whether any request is open, according to the last ledger read or else the status.
+fn has_open_requests(observed: &ObservedState) -> bool {
     match observed.ledger.summary() {
         Some(summary) => summary.open > 0,
         None => {
@@ -30,8 +90,7 @@ pub(super) fn has_open_requests(observed: &ObservedState) -> bool {
 /// always released, because its requests are synthetic.
 pub(super) fn can_finalize(observed: &ObservedState) -> bool {
     let workflow = &observed.workflow;
-    let abandoned = workflow.annotations().get(labels::ABANDON_REQUESTS);
-    if abandoned.is_some_and(|v| v == "true") || workflow.is_shadow() {
+    if is_abandoned(observed) || workflow.is_shadow() {
         return true;
     }
     let is_own_finalizer = |f: &String| f == labels::RIGHTS_FINALIZER;
@@ -47,10 +106,9 @@ pub(super) fn can_finalize(observed: &ObservedState) -> bool {
     }
     let has_frontends = observed.frontend_pod_count() > 0;
     match &observed.ledger {
+        LedgerState::Known(summary) if observed.namespace_terminating => summary.open == 0,
         // `observe` has read the ledger after the last gateway or desk pod terminated.
-        LedgerState::Known(summary) => {
-            summary.open == 0 && (!has_frontends || observed.namespace_terminating)
-        }
+        LedgerState::Known(_) => !has_frontends && !needs_frontends(observed),
         // The ledger's pods are deleted with the namespace, so rely on the last successful read.
         LedgerState::Failed {
             last: Some(summary),
@@ -73,9 +131,10 @@ pub(super) fn finalization_steps(observed: &ObservedState) -> Vec<Step> {
     if !workflow.finalizers().iter().any(is_own_finalizer) {
         return Vec::new();
     }
-    let mut steps: Vec<Step> = stores_with_access(observed)
-        .map(|(store, uid)| Step::WithdrawAccess { store, uid })
-        .collect();
+    let mut steps = Vec::from_iter(withdrawal_step(observed));
+    steps.extend(
+        stores_with_access(observed).map(|(store, uid)| Step::WithdrawAccess { store, uid }),
+    );
     steps.extend(delete_binding(
         Frontend::Gateway,
         observed.gateway_binding.as_ref(),

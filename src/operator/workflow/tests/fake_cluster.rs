@@ -171,6 +171,7 @@ impl FakeCluster {
                 ]
                 .into(),
                 stores: stores.map(|s| (s.name_any(), Arc::new(s))).into(),
+                clusters: Default::default(),
                 store_cas: [("main".to_owned(), store_ca())].into(),
                 pods: vec![],
                 children: BTreeMap::new(),
@@ -217,7 +218,7 @@ impl FakeCluster {
         self.observed.workflow = Arc::new(workflow);
     }
 
-    fn update_store(&mut self, name: &str, change: impl FnOnce(&mut PrivacyDataStore)) {
+    pub(super) fn update_store(&mut self, name: &str, change: impl FnOnce(&mut PrivacyDataStore)) {
         let mut store = (*self.observed.stores[name]).clone();
         change(&mut store);
         self.observed
@@ -258,6 +259,7 @@ impl FakeCluster {
                 self.observed.keys = Some(keys::KeyInventory {
                     has_hash_key: true,
                     epochs,
+                    lost_epochs: BTreeSet::new(),
                     damaged: BTreeSet::new(),
                     lost_at: accepted.as_ref().and_then(|a| a.lost_at),
                     lost_days: BTreeMap::new(),
@@ -394,6 +396,7 @@ impl FakeCluster {
                 });
             }
             Step::DeleteBinding { component, .. } => *self.binding_mut(component) = None,
+            Step::Declare { .. } | Step::Withdraw { .. } => panic!("one cluster must not {step}"),
             Step::EmitEvent { note, .. } => self.events.push(note),
         }
     }

@@ -1,0 +1,148 @@
+//! Plans the declaration of a `RightsWorkflow` that several Kubernetes clusters share, and gives its
+//! pods the merged settings once the ledger enforces them.
+
+use anyhow::Context as _;
+use jiff::Timestamp;
+use kube::ResourceExt;
+use serde_json::json;
+
+use crate::coordination::CoordinationError;
+use crate::coordination::agreement::digest;
+use crate::workflow::agreement::spec_digests;
+use crate::workflow::observe::ObservedState;
+use crate::workflow::step::Step;
+use domicile_api::rights_targets::Target;
+use domicile_coordination::workflow::{
+    self as records, DeclaredTarget, MergedWorkflow, RevisionBounds, WorkflowDeclaration,
+};
+use domicile_ledger::workflow_file::{self, System, Workflow};
+
+/// Returns the configuration for the pods, given the one that the local spec resolves to. After an
+/// error, the pods keep their current configuration.
+pub(super) fn merge_config(
+    observed: &ObservedState,
+    config: Workflow,
+    now: Timestamp,
+    steps: &mut Vec<Step>,
+) -> anyhow::Result<Workflow> {
+    let (Some(view), Some(store)) = (observed.shared_view(), observed.ledger_store()) else {
+        return Ok(config);
+    };
+    let view = view.map_err(Clone::clone)?;
+    anyhow::ensure!(!view.is_excluded(), CoordinationError::Excluded);
+    let (name, declaration) = (
+        observed.workflow.name_any(),
+        build_declaration(observed, &config),
+    );
+    let published = observed.ledger.summary().and_then(|s| s.revision);
+    let (mut declared, bounds) = (view.clone(), RevisionBounds { now, published });
+    records::declare(&mut declared, &name, Some(&declaration), bounds)?;
+    let merged = MergedWorkflow::read(&declared, &name)?.unwrap_or_default();
+    let is_declared = declared == *view;
+    let is_published = is_declared && published == Some(merged.revision);
+
+    let running = observed.running_config();
+    let mut config = apply_merged(config, view.local(), &merged)?;
+    if let Some(running) = running.as_ref().filter(|_| !merged.undeclared.is_empty()) {
+        let months = &mut config.closed_requests_months;
+        *months = running.closed_requests_months.max(*months);
+    }
+    if !is_declared && view.is_connected(view.local()) {
+        steps.push(Step::Declare {
+            store: store.clone(),
+            declaration: Box::new(declaration),
+            bounds,
+        });
+    }
+    anyhow::ensure!(
+        is_published || running.as_ref() == Some(&config),
+        "the ledger in store {} has not recorded them yet. If this persists, check the BacklogKnown and ClustersAgree conditions",
+        store.name_any()
+    );
+    Ok(config)
+}
+
+fn build_declaration(observed: &ObservedState, config: &Workflow) -> WorkflowDeclaration {
+    let (workflow, local) = (&observed.workflow, observed.locality().local_part());
+    let pools = &local.spec.workers.pools;
+    let declare = |(spec, resolved): (&Target, &workflow_file::Target)| {
+        // The hosts of a store differ between clusters.
+        let mut definition = resolved.clone();
+        if let System::PostgreSql { store, .. } = &mut definition.system {
+            *store = None;
+        }
+        let store = spec.postgresql.as_ref().map(|p| &p.store_ref);
+        let is_processed = observed.locality().has_target(spec)
+            && pools.iter().any(|p| resolved.regions.contains(&p.region));
+        let target = DeclaredTarget {
+            version: digest(&json!([
+                definition.rules_digest(),
+                store,
+                spec.region,
+                spec.cluster
+            ])),
+            rules_digest: is_processed.then(|| resolved.rules_digest()),
+            regions: resolved.regions.iter().cloned().collect(),
+            definition: json!(definition),
+        };
+        (spec.name.clone(), target)
+    };
+    let mut accepted_omissions = config.accepted_omissions.clone();
+    accepted_omissions.sort_by_key(|a| (a.target.clone(), a.omission.clone()));
+    let store = observed.ledger_store();
+    WorkflowDeclaration {
+        spec_digests: spec_digests(&workflow.spec),
+        targets: workflow
+            .spec
+            .targets
+            .iter()
+            .zip(&config.targets)
+            .map(declare)
+            .collect(),
+        pools: pools
+            .iter()
+            .map(|p| (p.region.clone(), p.max.unsigned_abs()))
+            .collect(),
+        identifiers: config.identifiers.iter().cloned().collect(),
+        accepted_omissions,
+        closed_requests_months: config.closed_requests_months,
+        has_desk: config.has_desk,
+        deleting: workflow.metadata.deletion_timestamp.is_some()
+            || store.is_some_and(|s| s.metadata.deletion_timestamp.is_some()),
+    }
+}
+
+/// Workers execute only the rules of their own cluster's manifest, so another cluster cannot direct
+/// how the local credentials are used.
+fn apply_merged(
+    mut config: Workflow,
+    local: &str,
+    merged: &MergedWorkflow,
+) -> anyhow::Result<Workflow> {
+    let own = std::mem::take(&mut config.targets);
+    for (name, target) in &merged.targets {
+        let mut entry = match own.iter().find(|t| t.name == *name) {
+            Some(entry) if target.clusters.contains(local) => entry.clone(),
+            _ => {
+                config.remote_targets.push(name.clone());
+                serde_json::from_value(target.current.definition.clone()).with_context(|| {
+                    format!("failed to parse target {name}; run the same Domicile release in every cluster")
+                })?
+            }
+        };
+        entry.regions = target.current.regions.iter().cloned().collect();
+        config.targets.push(entry);
+    }
+    for identifier in &merged.identifiers {
+        if !config.identifiers.contains(identifier) {
+            config.identifiers.push(identifier.clone());
+        }
+    }
+    Ok(Workflow {
+        cluster: Some(local.to_owned()),
+        accepted_omissions: merged.accepted_omissions.clone(),
+        closed_requests_months: merged.closed_requests_months,
+        has_desk: merged.has_desk,
+        ..config
+    })
+}
