@@ -59,6 +59,7 @@ use domicile_backup::bucket::BackupBucket;
 use domicile_backup::layout::LineageMetadata;
 use domicile_backup::mounted_secret::BackupSecret;
 use domicile_backup::restore_request::{RESTORE_REQUEST_FILE, RestoreRequest};
+use domicile_coordination::schema::DROP_DATABASE_SQL;
 use domicile_failover::Lsn;
 use domicile_shared::encryption::Keyring;
 use domicile_shared::files::read_bounded;
@@ -178,6 +179,9 @@ async fn restore(
     let recovery_time = started.elapsed();
     check_owner_exists(&server, &request).await?;
     subscriptions::disable_all(&server).await?;
+    drop_coordination_database(&server)
+        .await
+        .context("failed to drop the source store's coordination database")?;
     let replay = ErasureReplay {
         server: &server,
         database: &request.database,
@@ -337,6 +341,16 @@ async fn check_owner_exists(
              can be changed until the restore completes)"
         )),
     }
+}
+
+/// Drops the state that the clusters of a multi-cluster source store shared. The operators' role
+/// remains: it has no password and no privileges outside that database.
+async fn drop_coordination_database(server: &RecoveredPostgres) -> anyhow::Result<()> {
+    let connection =
+        LocalConnection::connect(&server.run_dir, POSTGRES_PORT, "postgres", "", SQL_TIMEOUT)
+            .await?;
+    let dropped = connection.client.batch_execute(DROP_DATABASE_SQL).await;
+    dropped.map_err(|e| redact_error(&e))
 }
 
 /// Syncs the volume, because recovery ran with `fsync` off, and makes the restored directory the

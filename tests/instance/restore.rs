@@ -1,6 +1,7 @@
 //! Tests restores from a bucket into a new store: recovery targets and erasure replay.
 
-mod fixture;
+pub mod fixture;
+mod multi_cluster;
 mod refusals;
 mod released;
 

@@ -100,3 +100,37 @@ async fn changing_restore_spec_aborts_running_restore() {
     }))
     .await;
 }
+
+#[tokio::test]
+async fn restore_waits_for_a_multi_cluster_ledger_even_without_local_workers() {
+    let fixture = OperatorFixture::new().await;
+    let mut ledger = fixture.server.get(STORE_PATH);
+    ledger["metadata"] = json!({ "name": "old", "namespace": "n", "uid": "old" });
+    fixture.server.update(STORE_PATH, |store| {
+        store["spec"]["restore"] = json!({ "locationRef": { "name": "west" }, "store": "old" });
+        store["status"] = json!({});
+    });
+    let keys = json!({ "metadata": { "name": "old-backup-keys" } });
+    let path = format!("{SECRETS_PATH}/old-backup-keys");
+    fixture.server.update(&path, |stored| *stored = keys);
+    set_pod_list(&fixture, &[]);
+    let workflow = json!({
+        "apiVersion": "domicile.dev/v1alpha1", "kind": "RightsWorkflow", "metadata": { "name": "w", "namespace": "n" },
+        "spec": { "ledgerRef": { "name": "old" }, "residencyPolicyRef": { "name": "p" }, "regimes": ["eu-gdpr"],
+                  "identifiers": ["id"], "workers": { "pools": [] },
+                  "targets": [{ "name": "t", "type": "PostgreSQL", "postgresql": { "storeRef": { "name": "s" }, "erase": [] } }] },
+    });
+    // The ledger is unavailable throughout. The restore starts once the lost cluster is unlisted.
+    let clusters = ["west", "east"].map(|name| json!({ "name": name, "placement": [] }));
+    for (listed, reason) in [(2, "NotATarget"), (1, "Starting")] {
+        ledger["spec"]["clusters"] = json!(clusters[..listed]);
+        let controller = OperatorFixture::backup_controller_with(
+            &fixture.ctx,
+            serde_json::from_value(workflow.clone()).unwrap(),
+            vec![serde_json::from_value(ledger.clone()).unwrap()],
+        );
+        let status = fixture.reconcile_store(&controller).await;
+        assert_eq!(status["reason"], reason, "{status}");
+        assert_eq!(fixture.secret("s-restore").is_empty(), listed > 1);
+    }
+}

@@ -108,6 +108,7 @@ pub fn is_equivalent(a: &PrivacyDataStore, b: &PrivacyDataStore) -> bool {
                 s.term,
                 s.primary.clone(),
                 s.system_identifier.clone(),
+                s.restore_id.clone(),
                 s.instances.clone(),
                 s.configuration.is_some(),
                 s.rights.clone(),
@@ -293,6 +294,8 @@ pub fn summarize(
                 .any(|i| i.system_identifier.is_some()),
         has_configuration: status.configuration.is_some()
             || status.instances.iter().any(|i| i.term.is_some()),
+        restore_id: status.restore_id,
+        requests_restore: store.spec.restore.is_some(),
         primary: status.primary,
         missing_clusters,
     }

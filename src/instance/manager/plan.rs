@@ -42,6 +42,10 @@ pub struct ObservedStore {
     /// The store's system identifier: `status.systemIdentifier`, or else the one that the primary
     /// reports.
     pub system_identifier: Option<String>,
+    /// The restore that initialized the store.
+    pub restore_id: Option<String>,
+    /// Whether the store has `spec.restore`, so that it must not start with an empty database.
+    pub requests_restore: bool,
     /// Whether any instance, including this one, has ever reported a system identifier.
     pub any_identifier: bool,
     /// Whether the instances have ever agreed on a primary and its voters. From then on they elect
@@ -250,6 +254,9 @@ fn desired_mode(observed: &ObservedInstance) -> Result<RunMode, NextStep> {
                     store.missing_clusters.unreported.join(", ")
                 ));
             }
+            if store.requests_restore {
+                return wait("waiting for the operator to start the restore");
+            }
             Err(prepare_job(observed, NextStep::InitDb))
         }
         VolumeContent::Empty => {
@@ -277,7 +284,7 @@ fn desired_mode(observed: &ObservedInstance) -> Result<RunMode, NextStep> {
     }
 }
 
-/// Checks that the data directory has the store's system identifier and the image's major version.
+/// Checks that the data directory has the store's identifiers and the image's major version.
 fn check_compatible(
     observed: &ObservedInstance,
     store: &ObservedStore,
@@ -291,6 +298,13 @@ fn check_compatible(
             "the system identifier on this volume ({}) differs from the store's ({expected}); the volume was not modified. If its data is \
              not needed, delete the PVC and the pod of {}",
             cluster.system_identifier, observed.name
+        )));
+    }
+    if store.restore_id.is_some() && store.restore_id != cluster.restore_id {
+        return Err(NextStep::Fail(format!(
+            "the data on this volume does not originate from the restore that initialized the store; the volume was not modified. If \
+             its data is not needed, delete the PVC and the pod of {}",
+            observed.name
         )));
     }
     if cluster.major != major {

@@ -106,9 +106,12 @@ fn to_remote_instance(entry: &InstanceStatus) -> InstanceElsewhere {
         commits_wait: entry.commits_wait,
         term: entry.term,
         system_identifier: entry.system_identifier.clone(),
+        restore_id: entry.restore_id.clone(),
         volume_wanted: entry.volume_wanted.clone(),
         declared: entry.declared.clone(),
         feature_level: entry.feature_level,
+        records_erasures: entry.records_erasures,
+        archive_trouble: entry.archive_trouble.clone(),
         witness_silent: entry.witness_silent,
         shared_secret: entry.shared_secret.clone(),
     }

@@ -407,6 +407,10 @@ impl Manager {
             ready: Some(state.ready.is_ok()),
             address: Some(self.context.config.address.to_string()),
             system_identifier: self.reported_identifier(),
+            restore_id: match &self.disk.content {
+                VolumeContent::Cluster(cluster) => cluster.restore_id.clone(),
+                _ => None,
+            },
             postgres_version: self.postgres_version(),
             message: state.message.clone(),
             term: view.configuration.as_ref().map(|c| to_api_term(c.term)),
@@ -434,6 +438,7 @@ impl Manager {
                 .persistent_error()
                 .map(|message| message.chars().take(MAX_MESSAGE_CHARS).collect()),
             failed_backup: self.archiving.failed_backup(),
+            records_erasures: self.journal_settings().map(|_| true),
             signed_by: self.secrets.signed_by.clone(),
             pending_restart: (self.postgres.is_some()
                 && self

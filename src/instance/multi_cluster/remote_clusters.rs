@@ -26,7 +26,7 @@ pub(super) const REPORT_STALE_AFTER: Duration = Duration::from_secs(45);
 pub struct PendingClusters {
     /// Clusters that have not reported since this process started.
     pub unreported: Vec<String>,
-    /// Clusters that have not reported the store's system identifier.
+    /// Clusters that have not reported the store's system identifier and restore ID.
     pub without_system_identifier: Vec<String>,
 }
 
@@ -204,11 +204,17 @@ impl RemoteClusters {
             if (report.term, hosts_primary(report.primary.as_ref(), cluster)) > best_so_far {
                 status.term = Some(report.term);
                 status.primary.clone_from(&report.primary);
+                // A bootstrap cluster whose restore came second has recorded its own. PostgreSQL
+                // cannot detect that this data differs from the primary's.
+                if report.restore_id.is_some() {
+                    status.restore_id.clone_from(&report.restore_id);
+                }
             }
             if status.system_identifier.is_none() {
                 status
                     .system_identifier
                     .clone_from(&report.system_identifier);
+                status.restore_id.clone_from(&report.restore_id);
             }
         }
         merged
@@ -234,6 +240,7 @@ impl RemoteClusters {
             .status
             .as_ref()
             .and_then(|s| s.system_identifier.as_ref());
+        let restore_id = local.status.as_ref().and_then(|s| s.restore_id.as_ref());
         let reporters = self.reporters(store, now);
         for (cluster, name) in self.member_clusters(local, now) {
             let reporter = reporters.get(&cluster);
@@ -244,6 +251,7 @@ impl RemoteClusters {
             }
             if system_identifier.is_none()
                 || report.and_then(|report| report.system_identifier.as_ref()) != system_identifier
+                || report.and_then(|report| report.restore_id.as_ref()) != restore_id
             {
                 pending.without_system_identifier.push(name);
             }
@@ -457,5 +465,19 @@ mod tests {
             id(&remotes, later + REPORT_STALE_AFTER * 9).as_deref(),
             Some("new")
         );
+    }
+
+    #[test]
+    fn only_one_of_two_restores_of_a_backup_opens() {
+        let (mut remotes, now) = (RemoteClusters::default(), Instant::now());
+        let status = |id, term| json!({ "systemIdentifier": "7", "restoreId": id, "term": term });
+        let [first, second] = ["a", "b"].map(|id| store(&[0, 1], &status(id, 1)));
+        remotes.record_report("s-101", report(&[1, 0], &status("a", 1)), now);
+        let pending = |local| remotes.pending_clusters(local, now);
+        assert_eq!(pending(&first), PendingClusters::default());
+        assert_eq!(pending(&second).without_system_identifier, ["c1"]);
+        remotes.record_report("s-101", report(&[1, 0], &status("a", 2)), now);
+        let merged = remotes.merge(&second, &BTreeMap::new(), now);
+        assert_eq!(merged.status.unwrap().restore_id.as_deref(), Some("a"));
     }
 }

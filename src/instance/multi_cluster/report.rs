@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use domicile_api::privacy_data_store::{InstanceStatus, PrivacyDataStoreStatus};
+use domicile_api::privacy_data_store::{InstanceRole, InstanceStatus, PrivacyDataStoreStatus};
 use domicile_api::quantity::Quantity;
 use domicile_api::{PrivacyDataStore, names};
 
@@ -24,6 +24,9 @@ pub struct ClusterReport {
     pub primary: Option<String>,
     /// The system identifier in the sender's status. It never changes once set.
     pub system_identifier: Option<String>,
+    /// The restore ID that was recorded with the system identifier.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restore_id: Option<String>,
     /// The instances in the sender's cluster.
     pub instances: Vec<InstanceStatus>,
     /// The sender's `failover.detectionSeconds`.
@@ -56,6 +59,7 @@ impl ClusterReport {
             term: status.term.unwrap_or(0),
             primary: status.primary.clone(),
             system_identifier: status.system_identifier.clone(),
+            restore_id: status.restore_id.clone(),
             instances: local_instances
                 .map(|entry| shared_fields(entry, &status, grow_to))
                 .collect(),
@@ -114,6 +118,7 @@ fn shared_fields(
         durable: entry.durable,
         commits_wait: entry.commits_wait,
         system_identifier: entry.system_identifier.clone(),
+        restore_id: entry.restore_id.clone(),
         term: entry.term,
         voter: entry.voter,
         may_be_primary: entry.may_be_primary,
@@ -127,6 +132,12 @@ fn shared_fields(
         logical_slots: entry.logical_slots,
         failover_slots: entry.failover_slots,
         feature_level: entry.feature_level,
+        records_erasures: entry.records_erasures,
+        // The role is current even while the operator, which sets `status.primary`, is down.
+        archive_trouble: entry
+            .archive_trouble
+            .clone()
+            .filter(|_| entry.role == Some(InstanceRole::Primary)),
         witness_silent: entry.witness_silent,
         shared_secret: entry.shared_secret.clone(),
         ..InstanceStatus::default()
@@ -137,7 +148,6 @@ fn shared_fields(
 mod tests {
     use super::*;
     use crate::peers::MAX_MESSAGE_BYTES;
-    use domicile_api::privacy_data_store::InstanceRole;
 
     /// A cluster that joins later sizes its volumes by this value.
     #[test]
@@ -176,6 +186,7 @@ mod tests {
             role: Some(InstanceRole::Standby),
             ready: Some(false),
             system_identifier: long(32),
+            restore_id: long(16),
             term: Some(i64::MAX),
             voter: Some(false),
             may_be_primary: Some(false),
@@ -198,6 +209,7 @@ mod tests {
             term: i64::MAX,
             primary: long(63),
             system_identifier: long(32),
+            restore_id: long(16),
             instances: vec![shared_fields(&entry, &status, None); 32],
             detection_seconds: Some(300),
         };

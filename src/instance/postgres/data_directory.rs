@@ -10,6 +10,9 @@ use std::path::Path;
 
 use domicile_shared::files;
 
+/// Holds the random identifier of the restore that created the data. Clones inherit the file.
+pub const RESTORE_ID_FILE: &str = "domicile-restore-id";
+
 /// The state of PGDATA on the volume.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum VolumeContent {
@@ -31,6 +34,8 @@ pub struct DatabaseCluster {
     pub major: u32,
     /// The system identifier from `pg_control`.
     pub system_identifier: String,
+    /// Distinguishes the restores of one backup, which all keep its system identifier.
+    pub restore_id: Option<String>,
     /// Whether `standby.signal` exists.
     pub standby: bool,
 }
@@ -74,10 +79,15 @@ pub fn inspect(data: &Path) -> VolumeContent {
         Ok(None) => return unusable("PG_VERSION is missing"),
         Err(e) => return read_error(e),
     };
+    let restore_id = match files::read_bounded(&data.join(RESTORE_ID_FILE), 64) {
+        Ok(id) => id.map(|id| String::from_utf8_lossy(&id).into_owned()),
+        Err(e) => return read_error(e),
+    };
     match identifier {
         Some(system_identifier) => VolumeContent::Cluster(DatabaseCluster {
             major,
             system_identifier,
+            restore_id,
             standby: data.join("standby.signal").exists(),
         }),
         None => unusable("global/pg_control is missing or truncated"),

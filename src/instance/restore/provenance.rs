@@ -17,6 +17,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::{RECORD_FILE, download, open_lineage, selection};
+use crate::postgres::data_directory::RESTORE_ID_FILE;
 use crate::postgres::volume::Volume;
 
 /// Records which restore created the data directory, and its result. The file is in PGDATA, so that
@@ -33,12 +34,15 @@ struct Provenance {
     record: RestoreRecord,
 }
 
-/// Writes [`PROVENANCE_FILE`] to `pgdata`.
+/// Writes [`PROVENANCE_FILE`] and a new [`RESTORE_ID_FILE`] to `pgdata`.
 pub fn write_provenance(
     pgdata: &Path,
     request: &RestoreRequest,
     record: &RestoreRecord,
 ) -> anyhow::Result<()> {
+    let id = hex::encode(rand::random::<[u8; 8]>());
+    files::replace(&pgdata.join(RESTORE_ID_FILE), id.as_bytes(), 0o600)
+        .with_context(|| format!("failed to write {RESTORE_ID_FILE}"))?;
     let (source, record) = (request.origin(), record.clone());
     serde_json::to_vec(&Provenance { by: source, record })
         .map_err(std::io::Error::other)

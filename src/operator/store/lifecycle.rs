@@ -48,6 +48,8 @@ pub struct LifecycleInput<'a> {
     pub settings: &'a Settings,
     /// Whether new PVCs are for a temporary standby, which is added so that a node can be drained.
     pub adding_temporary_standby: bool,
+    /// Whether a failover drill of a multi-cluster store is running in any cluster.
+    pub drill_running: bool,
 }
 
 /// Plans the issuance or renewal of an instance's certificate, or an update of its CA bundle.
@@ -138,6 +140,7 @@ pub fn ensure_pvc_and_pod(
         leader,
         settings,
         adding_temporary_standby,
+        ..
     } = *input;
     if !is_creation_permitted(store, validated, instance, leader.name)
         || is_primary_volume_lost(store, instance, leader.name)
@@ -183,7 +186,7 @@ pub fn ensure_pvc_and_pod(
                 build::set_disk_env(&mut pod, &disk);
             }
             set_autoscaler_hints(&mut pod, input, pvc_bound);
-            if instance.name == leader.name && !is_initialized(store) {
+            if restore_container::needs_restore(store, instance, leader.name) {
                 restore_container::add_restore_container(&mut pod, store, settings);
             }
             steps.push(Step::Create(ObjectKind::Pod, Box::new(pod)));
@@ -194,8 +197,7 @@ pub fn ensure_pvc_and_pod(
                     && !instance.pvc.is_some_and(is_pvc_terminating))
                 || (is_unscheduled(pod)
                     && has_outdated_node_requirements(input, pod, &instance.placement.region))
-                || (restore_container::is_restore_canceled(pod, store)
-                    && !is_initialized(store)))
+                || restore_container::needs_new_pod(store, instance, leader.name))
                 && pod.metadata.deletion_timestamp.is_none() =>
         {
             steps.push(Step::delete_pod(pod));
@@ -439,6 +441,7 @@ pub fn plan_rolling_update(
             if !is_pod_ready(next.pod)
                 || (others_ready
                     && durability_allows_restart(store, primary)
+                    && !input.drill_running
                     && remote_clusters::allows_disruption(store, now)) =>
         {
             steps.push(Step::delete_pod(pod));

@@ -78,15 +78,15 @@ pub fn ready_instances(store: &PrivacyDataStore) -> impl Iterator<Item = &Instan
     remote.filter(|entry| entry.ready == Some(true))
 }
 
-/// Returns the system identifier of the bootstrap cluster, if that cluster is remote. Any of its
+/// Returns an instance with data in the bootstrap cluster, if that cluster is remote. Any of its
 /// instances may have run `initdb`, not only the expected one.
 #[must_use]
-pub fn bootstrap_system_identifier(store: &PrivacyDataStore) -> Option<String> {
+pub fn initialized_bootstrap_instance(store: &PrivacyDataStore) -> Option<&InstanceElsewhere> {
     let bootstrap_cluster = names::cluster_of(&store.name_any(), &remote_bootstrap_primary(store)?);
     let remote = store.status.iter().flat_map(|s| &s.elsewhere);
     let mut candidates =
         remote.filter(|e| names::cluster_of(&store.name_any(), &e.name) == bootstrap_cluster);
-    candidates.find_map(|e| e.system_identifier.clone())
+    candidates.find(|e| e.system_identifier.is_some())
 }
 
 /// Returns whether any local or remote instance cannot reach the witness, a tie-breaking voter in

@@ -13,6 +13,7 @@ use serde_json::json;
 use super::assess::StatusDraft;
 use super::declared;
 use super::pool_capacity;
+use crate::backup::condition::backed_up_condition;
 use crate::common::context::{Context, call_api, format_error};
 use crate::common::events::readiness_event;
 use domicile_api::privacy_data_store::{InstanceStatus, PrivacyDataStoreStatus};
@@ -26,7 +27,7 @@ pub fn build_status(
     now: Timestamp,
 ) -> PrivacyDataStoreStatus {
     let mut old = store.status.clone().unwrap_or_default();
-    if store.spec.backup.is_none() {
+    if backed_up_condition(store).is_none() {
         old.conditions.retain(|c| c.type_ != conditions::BACKED_UP);
     }
     if !declared::has_declarations(store) {
@@ -59,6 +60,7 @@ pub fn build_status(
         kept_volumes: draft.retained_volumes.clone(),
         refused_image: draft.refused_image.clone(),
         system_identifier: draft.system_identifier.clone(),
+        restore_id: draft.restore_id.clone(),
         instances: draft.instances.clone(),
         // Owned by the instances.
         elsewhere: Vec::new(),

@@ -5,14 +5,17 @@
 //! request. It is excluded from the pod hash, so it never causes a restart after the restore has
 //! completed.
 
-use domicile_api::PrivacyDataStore;
 use domicile_api::names::{self, paths};
 use domicile_api::store_backup::Restore;
+use domicile_api::{PrivacyDataStore, labels};
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use serde_json::{Value, json};
 
 use super::build::{SAFE_TO_EVICT_ANNOTATION, set_account_env, volume_mounts};
+use super::instances::Instance;
+use super::recorded_status::is_initialized;
+use super::remote_clusters::remote_bootstrap_primary;
 use crate::common::manifests::{container_security, resources};
 use crate::common::settings::Settings;
 
@@ -55,14 +58,70 @@ pub fn prevent_autoscaler_eviction(pod: &mut Value) {
     }
 }
 
-/// Returns whether a pod has a restore container although the store no longer requests a restore.
-/// Such a pod would wait forever.
+/// Where this Kubernetes cluster gets the data of a new store that has `spec.restore`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DataSource {
+    Backup,
+    /// Another cluster runs the restore or already has data, so the local instances clone.
+    OtherCluster,
+    /// A cluster that has not reported yet may have data that is newer than the backup.
+    Undecided,
+}
+
+/// Only the bootstrap cluster restores. It learns about the other clusters from its instances, so
+/// its first pod starts without the restore container and is then replaced.
 #[must_use]
-pub fn is_restore_canceled(pod: &Pod, store: &PrivacyDataStore) -> bool {
+pub fn data_source(store: &PrivacyDataStore) -> DataSource {
+    if remote_bootstrap_primary(store).is_some() {
+        return DataSource::OtherCluster;
+    }
+    let (name, mut source) = (store.name_any(), DataSource::Backup);
+    for cluster in store.spec.other_clusters() {
+        let remote = store.status.iter().flat_map(|s| &s.elsewhere);
+        let mut instances =
+            remote.filter(|e| names::cluster_of(&name, &e.name) == Some(cluster.first() / 100));
+        if instances.clone().any(|e| e.system_identifier.is_some()) {
+            return DataSource::OtherCluster;
+        }
+        if instances.all(|e| e.role.is_none()) {
+            source = DataSource::Undecided;
+        }
+    }
+    source
+}
+
+/// Returns whether a new pod of `instance` needs the restore container.
+#[must_use]
+pub fn needs_restore(store: &PrivacyDataStore, instance: &Instance<'_>, primary: &str) -> bool {
+    if store.spec.restore.is_none() || is_initialized(store) || instance.name != primary {
+        return false;
+    }
+    match data_source(store) {
+        DataSource::Backup => true,
+        DataSource::OtherCluster => false,
+        // Without the container, the data on a retained PVC would pass for the restored data.
+        DataSource::Undecided => instance
+            .pvc
+            .and_then(|pvc| pvc.annotations().get(labels::PRIMARY_TERM))
+            .is_some_and(|term| term != "0"),
+    }
+}
+
+/// Returns whether the instance's pod must be replaced to start or to cancel a restore.
+#[must_use]
+pub fn needs_new_pod(store: &PrivacyDataStore, instance: &Instance<'_>, primary: &str) -> bool {
+    if !instance.pod.is_some_and(has_restore_container) {
+        return needs_restore(store, instance, primary);
+    }
+    !is_initialized(store)
+        && (store.spec.restore.is_none() || data_source(store) == DataSource::OtherCluster)
+}
+
+#[must_use]
+pub fn has_restore_container(pod: &Pod) -> bool {
     let spec = pod.spec.iter();
     let mut init_containers = spec.flat_map(|spec| spec.init_containers.iter().flatten());
-    store.spec.restore.is_none()
-        && init_containers.any(|container| container.name == RESTORE_CONTAINER)
+    init_containers.any(|container| container.name == RESTORE_CONTAINER)
 }
 
 /// Returns the name of the Secret that holds the private keys of the backups to restore.

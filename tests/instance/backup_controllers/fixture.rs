@@ -135,6 +135,10 @@ impl FakeApiServer {
             .unwrap_or_default()
     }
 
+    pub fn objects(&self) -> Vec<Value> {
+        self.0.lock().unwrap().values().cloned().collect()
+    }
+
     pub fn remove(&self, path: &str) {
         self.0.lock().unwrap().remove(path);
     }
@@ -255,22 +259,45 @@ impl OperatorFixture {
         self.server.get(STORE_PATH)["status"]["backup"].clone()
     }
 
+    /// Returns another Kubernetes cluster with the same objects.
+    pub fn copy_cluster(&self) -> (FakeApiServer, Context) {
+        let objects = self.server.0.lock().unwrap().clone();
+        let server = FakeApiServer(Arc::new(Mutex::new(objects)));
+        let ctx = Context {
+            regions: self.ctx.regions.clone(),
+            policies: self.ctx.policies.clone(),
+            ..server.operator_context()
+        };
+        (server, ctx)
+    }
+
     pub fn backup_controller(&self) -> BackupController {
+        Self::backup_controller_for(&self.ctx)
+    }
+
+    pub fn backup_controller_for(ctx: &Arc<Context>) -> BackupController {
         let workflow = json!({
             "apiVersion": "domicile.dev/v1alpha1", "kind": "RightsWorkflow", "metadata": { "name": "readers", "namespace": "n" },
             "spec": { "ledgerRef": { "name": "s" }, "residencyPolicyRef": { "name": "p" }, "regimes": ["eu-gdpr"],
                       "identifiers": ["id"], "targets": [], "workers": { "pools": [] } },
         });
-        let workflow: RightsWorkflow = serde_json::from_value(workflow).unwrap();
+        Self::backup_controller_with(ctx, serde_json::from_value(workflow).unwrap(), Vec::new())
+    }
+
+    pub fn backup_controller_with(
+        ctx: &Arc<Context>,
+        workflow: RightsWorkflow,
+        stores: Vec<PrivacyDataStore>,
+    ) -> BackupController {
         let references = ReferenceCaches {
-            stores: reflector_store(Vec::new()),
+            stores: reflector_store(stores),
             workflows: reflector_store(vec![workflow]),
             namespaces: reflector_store(Vec::new()),
             admission_policies: reflector_store(Vec::new()),
             bindings: reflector_store(Vec::new()),
         };
         let workflows = WorkflowControllerState {
-            ctx: self.ctx.clone(),
+            ctx: ctx.clone(),
             backlogs: BacklogCache::default(),
             scaling: Arc::default(),
         };

@@ -9,6 +9,8 @@ fn new_store() -> ObservedStore {
         primary: Some("s-1".into()),
         system_identifier: None,
         any_identifier: false,
+        restore_id: None,
+        requests_restore: false,
         has_configuration: false,
         missing_clusters: PendingClusters::default(),
     }
@@ -27,6 +29,7 @@ fn cluster(id: &str, standby: bool) -> VolumeContent {
     VolumeContent::Cluster(DatabaseCluster {
         major: 17,
         system_identifier: id.into(),
+        restore_id: None,
         standby,
     })
 }
@@ -67,6 +70,20 @@ fn failure_message(step: &NextStep) -> &str {
         NextStep::Fail(message) => message,
         other => panic!("{other:?} is not a failure"),
     }
+}
+
+#[test]
+fn restored_store_accepts_neither_initdb_nor_other_data() {
+    let (mut new, mut restored) = (new_store(), initialized_store());
+    new.requests_restore = true;
+    assert!(is_wait(&next_step(&observed(
+        "s-1",
+        Some(new),
+        VolumeContent::Empty
+    ))));
+    restored.restore_id = Some("a".into());
+    let step = next_step(&observed("s-1", Some(restored), cluster("7", false)));
+    assert!(failure_message(&step).contains("does not originate from the restore"));
 }
 
 #[test]
@@ -346,6 +363,8 @@ fn any_store() -> impl Strategy<Value = ObservedStore> {
                     any_identifier: any_identifier || system_identifier.is_some(),
                     system_identifier,
                     has_configuration,
+                    restore_id: None,
+                    requests_restore: false,
                     missing_clusters: PendingClusters::default(),
                 }
             },
@@ -361,6 +380,7 @@ fn any_content() -> impl Strategy<Value = VolumeContent> {
             VolumeContent::Cluster(DatabaseCluster {
                 major,
                 system_identifier,
+                restore_id: None,
                 standby,
             })
         }),

@@ -14,11 +14,13 @@ use domicile_api::{BackupLocation, PrivacyDataStore, RightsWorkflow, labels, nam
 use domicile_backup::base_backup::RecoveryTarget;
 use domicile_backup::erasure_journal::{JournalBatch, JournalRow, UNARCHIVED_ROWS_FILE};
 use domicile_backup::restore_request::{RESTORE_REQUEST_FILE, RestoreRequest};
+use domicile_coordination::store_declaration::whole_store;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{
     ContainerState, ContainerStateRunning, ContainerStateTerminated, Pod, Secret,
 };
 use kube::api::{ApiResource, ListParams, Patch, PatchParams};
+use kube::runtime::reflector::ObjectRef;
 use kube::{Api, Resource as _, ResourceExt};
 use serde_json::json;
 use std::collections::BTreeMap;
@@ -30,9 +32,12 @@ use crate::backup::{access, credentials};
 use crate::common::context::{call_api, format_error};
 use crate::common::effective_policy::Problem;
 use crate::common::owned_objects::OwnedObjects;
+use crate::coordination::{self, CoordinationError};
 use crate::store::restore_container::{
-    NO_EVICTION_ANNOTATIONS, RESTORE_CONTAINER, has_outdated_keys_secret, keys_secret_name,
+    DataSource, NO_EVICTION_ANNOTATIONS, RESTORE_CONTAINER, data_source, has_outdated_keys_secret,
+    has_restore_container, keys_secret_name,
 };
+use crate::topology::ReferenceCaches;
 
 /// The key in the restore Secret that holds the name of the `BackupLocation`.
 const LOCATION_KEY: &str = "location";
@@ -148,6 +153,19 @@ async fn invalidate_secret(
     Ok(())
 }
 
+/// Returns the status of a Kubernetes cluster that does not run the restore, or not yet.
+#[must_use]
+pub fn wait_for_other_clusters(store: &PrivacyDataStore, pods: &[Pod]) -> Option<Problem> {
+    let message = match data_source(store) {
+        DataSource::OtherCluster => "waiting to clone the data from another cluster",
+        DataSource::Undecided if !pods.iter().any(has_restore_container) => {
+            "the restore starts once all other clusters have reported that they have no data"
+        }
+        DataSource::Undecided | DataSource::Backup => return None,
+    };
+    Some(problem(reasons::STARTING, message.to_owned()))
+}
+
 /// Validates the restore and writes the Secret that the first pod needs.
 ///
 /// The inner error is the problem that blocks the restore. The outer error is a Kubernetes API
@@ -156,11 +174,18 @@ pub async fn prepare(
     owned: &OwnedObjects<'_>,
     store: &PrivacyDataStore,
     restore: &Restore,
-    workflows: &[Arc<RightsWorkflow>],
+    references: &ReferenceCaches,
     observed: &ObservedRestore,
 ) -> anyhow::Result<Result<(), Problem>> {
     let namespace = owned.namespace();
-    if let Some(no_workflow) = missing_workflow_problem(store, restore, workflows) {
+    let source = restore.store.split_once('/');
+    let (source_namespace, source_store) = source.unwrap_or((namespace, &restore.store));
+    let source = ObjectRef::new(source_store).within(source_namespace);
+    let source = references.stores.get(&source);
+    let source = source.filter(|s| !s.spec.other_clusters().is_empty() && s.uid() != store.uid());
+    let remote = source.map_or(Ok(None), |source| erasing_workflow(owned, &source));
+    let workflows = references.workflows.state();
+    if let Some(no_workflow) = missing_workflow_problem(store, restore, &workflows, remote) {
         return Ok(Err(no_workflow));
     }
     let request = match RestoreRequest::new(restore, namespace, owned.name(), &store.spec.database)
@@ -179,10 +204,6 @@ pub async fn prepare(
         );
         return Ok(Err(problem(reasons::LOCATION_NOT_FOUND, message)));
     };
-    let (source_namespace, source_store) = request
-        .store
-        .split_once('/')
-        .unwrap_or((namespace, &request.store));
     let folder = target::folder_for_store(&location, source_namespace, source_store);
     let Some((folder, bucket)) = folder.zip(location.spec.bucket()) else {
         return Ok(Err(access::missing_bucket(&location)));
@@ -322,11 +343,24 @@ fn future_recovery_target_error(target: RecoveryTarget, now: Timestamp) -> Optio
     })
 }
 
+/// Returns the name of a workflow that erases from a multi-cluster store in any of its clusters.
+fn erasing_workflow(
+    owned: &OwnedObjects<'_>,
+    source: &PrivacyDataStore,
+) -> Result<Option<String>, CoordinationError> {
+    let whole = whole_store(source, &coordination::view(owned.ctx, source)?)?;
+    let mut rights = whole.status.into_iter().flat_map(|status| status.rights);
+    let erasing = rights.find(|access| !access.drill && !access.tables.is_empty());
+    Ok(erasing.map(|access| access.workflow))
+}
+
 /// Returns a problem if a workflow erases from the source store but none erases from the new store.
+/// `remote` is the result of [`erasing_workflow`] for a multi-cluster source store.
 fn missing_workflow_problem(
     store: &PrivacyDataStore,
     restore: &Restore,
     workflows: &[Arc<RightsWorkflow>],
+    remote: Result<Option<String>, CoordinationError>,
 ) -> Option<Problem> {
     let (namespace, name) = (store.namespace().unwrap_or_default(), store.name_any());
     let source = restore.store.split_once('/');
@@ -341,12 +375,22 @@ fn missing_workflow_problem(
     let mut source_workflows = workflows
         .iter()
         .filter(|w| erases_from(w, source_namespace, source));
-    let workflow = source_workflows.next()?.name_any();
+    let workflow = match (source_workflows.next(), remote) {
+        (Some(local), _) => local.name_any(),
+        (None, Ok(remote)) => remote?,
+        (None, Err(error)) => {
+            let message = format!(
+                "failed to check whether another cluster runs erasures on source store {source_namespace}/{source}: {error}. If its \
+                 other clusters are lost, remove them from its spec.clusters"
+            );
+            return Some(problem(reasons::NOT_A_TARGET, message));
+        }
+    };
     Some(problem(
         reasons::NOT_A_TARGET,
         format!(
             "source store {source_namespace}/{source} is a target of RightsWorkflow {workflow}, but no workflow runs erasures on the new store. To \
-             let the restore start, add {name} to the targets of a RightsWorkflow in namespace {namespace}"
+             let the restore start, add {name} to the targets of a RightsWorkflow in namespace {namespace} of this cluster"
         ),
     ))
 }
@@ -495,13 +539,20 @@ mod tests {
                 .unwrap()
         };
         let is_blocked = |name: &str, from: &str, workflows: &[_]| {
-            missing_workflow_problem(&store(name), &restore(from), workflows).is_some()
+            missing_workflow_problem(&store(name), &restore(from), workflows, Ok(None)).is_some()
         };
         assert!(is_blocked("new", "old", &workflow(&["old"])));
         assert!(is_blocked("new", "n/old", &workflow(&["old"])));
         assert!(!is_blocked("new", "old", &workflow(&["old", "new"])));
         assert!(!is_blocked("old", "old", &workflow(&["old"])));
         assert!(!is_blocked("new", "old", &workflow(&["another"])));
+        // The workflow may exist only in another cluster of the source store.
+        for remote in [Ok(Some("w".to_owned())), Err(CoordinationError::NotRead)] {
+            let problem = |workflows: &[_]| {
+                missing_workflow_problem(&store("new"), &restore("old"), workflows, remote.clone())
+            };
+            assert!(problem(&[]).is_some() && problem(&workflow(&["new"])).is_none());
+        }
     }
 
     #[test]

@@ -53,9 +53,11 @@ pub async fn read_unarchived_entries(
     let secrets: Api<Secret> = Api::namespaced(client.clone(), namespace);
     let backup = names::backup_secret(name);
     let backup = call_api("get a Secret of the source store", secrets.get_opt(&backup)).await?;
-    let (Some(_), Some(backup)) = (store, backup) else {
+    // In a multi-cluster store, another cluster may be the only one that ever had the Secret.
+    let is_multi_cluster = |store: &PrivacyDataStore| !store.spec.other_clusters().is_empty();
+    if !store.is_some_and(|store| backup.is_some() || is_multi_cluster(&store)) {
         return Ok(Ok(None));
-    };
+    }
     let app = call_api(
         "get a Secret of the source store",
         secrets.get_opt(&names::app_secret(name)),
@@ -70,7 +72,7 @@ pub async fn read_unarchived_entries(
         Ok(Err(Problem { reason, message }))
     };
     let backups_suspended = backup
-        .data
+        .and_then(|backup| backup.data)
         .is_some_and(|files| files.contains_key(SUSPENDED_FILE));
     match result {
         Ok((rows, total)) if rows.rows.len() < total => problem(format!(

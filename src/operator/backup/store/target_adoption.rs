@@ -10,11 +10,15 @@
 //! There are two exceptions, in which the workflow cannot complete any request. The restore does
 //! not wait for adoption if the workflow has no workers, or if its ledger is unavailable. The
 //! ledger may have been lost together with the store that made the backups.
+//!
+//! Neither exception applies to a ledger in a multi-cluster store, because the workers of another
+//! Kubernetes cluster may be completing requests.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use domicile_api::conditions::reasons;
-use domicile_api::{RightsWorkflow, labels, names};
+use domicile_api::{PrivacyDataStore, RightsWorkflow, labels, names};
 use domicile_ledger::workflow_file::Workflow;
 use k8s_openapi::api::core::v1::{ConfigMap, Pod};
 use kube::api::ListParams;
@@ -23,11 +27,16 @@ use kube::{Api, ResourceExt};
 use crate::common::context::call_api;
 use crate::common::effective_policy::Problem;
 use crate::common::mounted_files::refresh_mounted_files;
+use crate::store::recorded_status::is_initialized;
+use crate::store::restore_container::{DataSource, data_source};
 use crate::topology::ReferenceCaches;
 use crate::workflow::backlog::connect_to_ledger;
 use crate::workflow::build::CONFIG_KEY;
 use crate::workflow::components::WORKER;
 use crate::workflow::controller_state::WorkflowControllerState;
+
+/// A primary whose cluster is lost does not close its connections.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns a problem if a workflow could still complete requests without executing them on `store`.
 pub async fn find_pending_adoption(
@@ -42,6 +51,35 @@ pub async fn find_pending_adoption(
             continue;
         }
         let name = workflow.name_any();
+        let problem = |message| {
+            Ok(Some(Problem {
+                reason: reasons::NOT_A_TARGET,
+                message,
+            }))
+        };
+        if let Some(ledger) = references.ledger_store(&workflow)
+            && !ledger.spec.other_clusters().is_empty()
+        {
+            if ledger.name_any() == store || is_being_restored(&ledger) {
+                continue;
+            }
+            match adopted_targets(workflows, references, &workflow).await {
+                Some(adopted) if store_targets.is_subset(&adopted) => continue,
+                Some(_) => {
+                    return problem(format!(
+                        "waiting for the ledger of RightsWorkflow {name} to list store {store} as a target; if this persists, check the \
+                     workflow's Ready condition"
+                    ));
+                }
+                None => {
+                    return problem(format!(
+                        "failed to read the targets from the ledger of RightsWorkflow {name}, so other clusters may be closing requests \
+                     without store {store}. Make store {} available, or remove its lost clusters from its spec.clusters",
+                        ledger.name_any()
+                    ));
+                }
+            }
+        }
         let client = &workflows.ctx.client;
         let config_maps: Api<ConfigMap> = Api::namespaced(client.clone(), namespace);
         let config = names::rights::config(&name);
@@ -50,12 +88,6 @@ pub async fn find_pending_adoption(
         // store.
         let Some(config) = config.await? else {
             continue;
-        };
-        let problem = |message| {
-            Ok(Some(Problem {
-                reason: reasons::NOT_A_TARGET,
-                message,
-            }))
         };
         if !store_targets.is_subset(&configured_targets(&config)) {
             return problem(format!(
@@ -86,6 +118,13 @@ pub async fn find_pending_adoption(
     Ok(None)
 }
 
+/// Returns whether the store is known to have no data in any cluster yet.
+fn is_being_restored(store: &PrivacyDataStore) -> bool {
+    store.spec.restore.is_some()
+        && !is_initialized(store)
+        && data_source(store) == DataSource::Backup
+}
+
 /// Returns the names of the workflow's targets that refer to `store`. A shadow workflow (a chaos
 /// test's temporary copy) has none, because it erases only synthetic data.
 pub(super) fn targets_for_store(workflow: &RightsWorkflow, store: &str) -> BTreeSet<String> {
@@ -110,7 +149,7 @@ fn configured_targets(config: &ConfigMap) -> BTreeSet<String> {
 }
 
 /// Returns the targets on which the ledger requires a request to run before it completes. Returns
-/// `None` if the ledger is unavailable, in which case no request can complete.
+/// `None` if the ledger is unavailable.
 async fn adopted_targets(
     workflows: &WorkflowControllerState,
     references: &ReferenceCaches,
@@ -118,10 +157,8 @@ async fn adopted_targets(
 ) -> Option<BTreeSet<String>> {
     let ledger = references.ledger_store(workflow)?;
     let session = connect_to_ledger(workflows, workflow, &ledger).await.ok()?;
-    let row = session
-        .client
-        .query_one("SELECT observer.targets()", &[])
-        .await;
+    let query = session.client.query_one("SELECT observer.targets()", &[]);
+    let row = tokio::time::timeout(QUERY_TIMEOUT, query).await.ok()?;
     let targets: Vec<String> = row.ok()?.try_get(0).ok()?;
     Some(targets.into_iter().collect())
 }

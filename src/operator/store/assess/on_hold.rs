@@ -45,6 +45,7 @@ fn preserve_status(
         retained_volumes: status.kept_volumes,
         refused_image: status.refused_image,
         system_identifier: status.system_identifier,
+        restore_id: status.restore_id,
         instances: status
             .instances
             .into_iter()
