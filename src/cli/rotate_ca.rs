@@ -17,7 +17,8 @@ use super::output::print_text;
 use super::watch::await_condition;
 use domicile_api::conditions::{self, reasons};
 use domicile_api::{PrivacyDataStore, labels};
-use domicile_operator::store::ca_rotation::parse_grace_period;
+use domicile_operator::store::ca_rotation::grace_period::parse_grace_period;
+use domicile_operator::store::ca_rotation::shared_rotation_hint;
 
 /// How long to wait for the operator to start the rotation.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
@@ -62,6 +63,9 @@ pub async fn run(
         && reason == reasons::ROTATING
     {
         bail!("a CA rotation is already in progress: {message}");
+    }
+    if store.spec.shared_secret_ref.is_some() {
+        bail!(shared_rotation_hint(&store));
     }
     let api: Api<PrivacyDataStore> = Api::namespaced(client, namespace);
     set_annotation(&api, store, labels::ROTATE_AUTHORITY, |_| {

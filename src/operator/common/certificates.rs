@@ -99,7 +99,7 @@ pub struct CaSet {
     /// The IDs of previous CAs that are still trusted.
     pub old: Vec<String>,
     /// The earliest time at which `next` may become active. Clients have until then to load its
-    /// certificate.
+    /// certificate. Without `next`, the earliest time at which `old` may be retired.
     pub switch_after: Option<Timestamp>,
     /// The [`fingerprint`] of the CA bundle that instances and clients receive.
     pub bundle_fingerprint: String,

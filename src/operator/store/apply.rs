@@ -132,7 +132,14 @@ impl StepExecutor<'_> {
             }
             Step::CreateCa => self.create_ca().await,
             Step::AddNextCa { switch_after } => self.add_next_ca(*switch_after).await,
-            Step::ActivateNextCa { next } => self.activate_next_ca(next).await,
+            Step::ActivateNextCa { next, retire_after } => {
+                self.activate_next_ca(next, *retire_after).await
+            }
+            Step::RemoveNextCa => self.remove_next_ca().await,
+            Step::DeclareCaProgress(declaration) => {
+                self.declare_ca_progress(declaration).await;
+                Ok(())
+            }
             Step::RetireOldCas { active } => self.retire_old_cas(active).await,
             Step::UpdateCaBundle { instance } => self.update_ca_bundle(instance).await,
             Step::IssueCertificate { instance, names } => {

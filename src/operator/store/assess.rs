@@ -36,10 +36,12 @@ use super::storage;
 use super::validate::ValidatedSpec;
 use crate::common::pods::is_pod_ready;
 use crate::common::settings::Settings;
+use crate::coordination::CoordinationError;
 use available::{AvailabilityInput, available_condition, durable_condition};
 use domicile_api::PrivacyDataStore;
 use domicile_api::conditions::ConditionDraft;
 use domicile_api::privacy_data_store::{InstanceStatus, RefusedImage};
+use domicile_coordination::ClusterView;
 use domicile_rules::placement::Placement;
 use retained_volumes::{retained_volumes, retained_volumes_message};
 
@@ -66,6 +68,7 @@ pub struct StatusDraft {
     pub refused_image: Option<RefusedImage>,
     /// The PostgreSQL system identifier, once known.
     pub system_identifier: Option<String>,
+    pub restore_id: Option<String>,
     /// The location of each instance, whether it may be primary, and whether it is being removed.
     pub instances: Vec<InstanceStatus>,
 }
@@ -81,12 +84,14 @@ pub struct AssessmentInput<'a> {
     pub children: &'a ChildObjects,
     pub secrets: &'a ObservedSecrets,
     pub topology: &'a NodeTopology,
+    pub clusters: &'a Result<ClusterView, CoordinationError>,
     pub storage_classes: &'a StorageClasses,
     pub validated: &'a ValidatedSpec,
     pub placement: &'a Placement,
     pub instances: &'a [Instance<'a>],
     pub violations: &'a ResidencyViolations,
     pub removals: &'a InstanceRemovals,
+    pub rotation: ca_rotation::RotationInput<'a>,
     /// The primary.
     pub leader: Leader<'a>,
     pub settings: &'a Settings,
@@ -163,11 +168,12 @@ pub fn assess(input: &AssessmentInput<'_>) -> StatusDraft {
         leader,
         input.primary_update_pending(),
     ));
-    conditions.extend(pool_capacity::condition(store));
+    conditions.extend(pool_capacity::condition(store, input.clusters));
     conditions.extend([
-        ca_rotation::certified_condition(store, pods, secrets, instances, input.now),
+        ca_rotation::certified_condition(input.rotation),
         provisioned,
     ]);
+    let (system_identifier, restore_id) = data_identity(store, leader.name).unzip();
     StatusDraft {
         conditions,
         summary: Some(input.summary()),
@@ -176,23 +182,22 @@ pub fn assess(input: &AssessmentInput<'_>) -> StatusDraft {
         volume_size: storage::largest_size(store, pvcs).map(str::to_owned),
         retained_volumes: retained,
         refused_image: input.refused_image.cloned(),
-        system_identifier: system_identifier(store, leader.name),
+        system_identifier,
+        restore_id: restore_id.flatten(),
         instances: input.instance_statuses(),
     }
 }
 
-/// Returns the recorded system identifier, or else the one that the primary or the bootstrap
-/// cluster reports.
-fn system_identifier(store: &PrivacyDataStore, primary: &str) -> Option<String> {
-    store
-        .status
-        .as_ref()
-        .and_then(|s| s.system_identifier.clone())
-        .or_else(|| instance_status(store, primary)?.system_identifier.clone())
-        .or_else(|| {
-            remote_clusters::remote_status(store, primary)?
-                .system_identifier
-                .clone()
-        })
-        .or_else(|| remote_clusters::bootstrap_system_identifier(store))
+/// Returns the recorded system identifier and restore ID, or else those that the primary or the
+/// bootstrap cluster reports. Both come from one source, and neither changes once it is recorded.
+fn data_identity(store: &PrivacyDataStore, primary: &str) -> Option<(String, Option<String>)> {
+    let recorded = store.status.iter();
+    let recorded = recorded.map(|s| (&s.system_identifier, &s.restore_id));
+    let local = instance_status(store, primary).map(|e| (&e.system_identifier, &e.restore_id));
+    let remote = remote_clusters::remote_status(store, primary)
+        .into_iter()
+        .chain(remote_clusters::initialized_bootstrap_instance(store))
+        .map(|e| (&e.system_identifier, &e.restore_id));
+    let mut sources = recorded.chain(local).chain(remote);
+    sources.find_map(|(system, restore)| Some((system.clone()?, restore.clone())))
 }

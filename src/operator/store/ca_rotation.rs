@@ -12,6 +12,13 @@
 //! Each stage waits for the instances' reports instead of assuming how fast a Secret reaches a pod.
 //! A CA is therefore never activated while a running instance does not trust it, and never retired
 //! while a running instance uses one of its certificates.
+//!
+//! `shared` runs these stages for a CA that several Kubernetes clusters share, using the records of
+//! [`agreement`].
+
+pub mod agreement;
+pub mod grace_period;
+mod shared;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -20,6 +27,10 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 
+use self::grace_period::{
+    DEFAULT_CLIENT_GRACE_PERIOD, MAX_CLIENT_GRACE_PERIOD, parse_grace_period,
+};
+use self::shared::SharedRotation;
 use super::instances::Instance;
 use super::observed_state::ObservedSecrets;
 use super::pod::is_pod_finished;
@@ -29,15 +40,21 @@ use crate::common::certificates::{CaInfo, CaSet, CertificateInfo};
 use domicile_api::conditions::{self, ConditionDraft, event_reasons, reasons};
 use domicile_api::privacy_data_store::InstanceStatus;
 use domicile_api::{PrivacyDataStore, labels, names};
+use domicile_coordination::ClusterView;
 
 /// How long before its expiry a CA is rotated. This leaves enough time for all waits of a rotation.
 const ROTATE_BEFORE_EXPIRY: SignedDuration = SignedDuration::from_hours(24 * 180);
-/// The default time that clients have to load the new CA bundle. The kubelet takes up to two
-/// minutes to update a mounted Secret, and libpq and JDBC drivers read the file for every
-/// connection.
-pub const DEFAULT_CLIENT_GRACE_PERIOD: SignedDuration = SignedDuration::from_mins(10);
-/// The longest grace period that a user may request.
-const MAX_CLIENT_GRACE_PERIOD: SignedDuration = SignedDuration::from_hours(24 * 30);
+
+#[derive(Clone, Copy)]
+pub struct RotationInput<'a> {
+    pub store: &'a PrivacyDataStore,
+    pub pods: &'a [Pod],
+    pub secrets: &'a ObservedSecrets,
+    pub instances: &'a [Instance<'a>],
+    /// The state of all of the store's Kubernetes clusters, if it is known.
+    pub clusters: Option<&'a ClusterView>,
+    pub now: Timestamp,
+}
 
 /// The progress of a CA rotation.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -68,34 +85,28 @@ pub fn is_trusted_by_all(store: &PrivacyDataStore, ca_id: &str) -> bool {
 
 /// Plans the next step of the rotation. Returns the remaining client grace period if the rotation
 /// waits for nothing else.
-pub fn plan_rotation(
-    store: &PrivacyDataStore,
-    pods: &[Pod],
-    secrets: &ObservedSecrets,
-    instances: &[Instance<'_>],
-    now: Timestamp,
-    steps: &mut Vec<Step>,
-) -> Option<Duration> {
+pub fn plan_rotation(input: RotationInput<'_>, steps: &mut Vec<Step>) -> Option<Duration> {
+    let RotationInput {
+        store,
+        pods,
+        secrets,
+        instances,
+        now,
+        ..
+    } = input;
     let cas = secrets.cas.as_ref()?;
-    let active = &cas.active.id;
     let stage = current_stage(store, pods, secrets, cas, instances);
     let request = store.annotations().get(labels::ROTATE_AUTHORITY);
-    if secrets.shared.is_some() {
-        // The CA is shared between Kubernetes clusters, so no single operator may replace it.
+    if let Some(shared) = SharedRotation::new(input, cas, &stage) {
         if let Some(value) = request {
-            let message = "CA rotation is not supported yet for a store that shares its CA between Kubernetes clusters \
-                 (spec.sharedSecretRef)";
-            steps.push(event_step(
-                event_reasons::ROTATION_REFUSED,
-                true,
-                message.to_owned(),
-            ));
+            let message = shared_rotation_hint(store);
+            steps.push(event_step(event_reasons::ROTATION_REFUSED, true, message));
             steps.push(Step::RemoveAnnotation {
                 name: labels::ROTATE_AUTHORITY,
                 value: value.clone(),
             });
         }
-        return None;
+        return shared.plan(steps);
     }
     let requested = request.map(|value| parse_grace_period(value));
     if let (Some(value), Some(requested)) = (request, &requested) {
@@ -121,72 +132,89 @@ pub fn plan_rotation(
     }
     match stage {
         RotationStage::Idle => {
-            let expires_soon = now
-                .saturating_add(ROTATE_BEFORE_EXPIRY)
-                .is_ok_and(|soon| soon >= cas.active.not_after);
-            let automatic = expires_soon.then_some(DEFAULT_CLIENT_GRACE_PERIOD);
+            let automatic = expires_soon(&cas.active, now).then_some(DEFAULT_CLIENT_GRACE_PERIOD);
             let grace_period = requested.and_then(Result::ok).or(automatic)?;
-            let switch_after = now.saturating_add(grace_period).ok()?;
-            steps.push(Step::AddNextCa { switch_after });
-            steps.push(event_step(
-                event_reasons::AUTHORITY_ANNOUNCED,
-                false,
-                format!(
-                    "CA rotation started: the new CA is being added to the CA bundle. The new CA becomes active once every instance \
-                     trusts it, but not before {switch_after:.0}"
-                ),
-            ));
-            None
+            announce(now.saturating_add(grace_period).ok()?, steps);
         }
         RotationStage::Announced(next, pending) if pending.is_empty() => {
-            let remaining = cas
-                .switch_after
-                .map(|at| now.duration_until(at))
-                // A wait longer than the maximum means that the clock was set back.
-                .filter(|remaining| *remaining <= MAX_CLIENT_GRACE_PERIOD)
-                .unwrap_or_default();
-            if let Some(remaining) = Duration::try_from(remaining).ok().filter(|d| !d.is_zero()) {
+            if let Some(remaining) = remaining_wait(cas, now) {
                 return Some(remaining);
             }
-            let next = next.id.clone();
-            let note = format!(
-                "CA {} is now active; the previous CA {} remains trusted until every instance uses a new certificate",
-                short_id(&next),
-                short_id(active)
-            );
-            steps.push(Step::ActivateNextCa { next });
-            steps.push(event_step(event_reasons::AUTHORITY_SWITCHED, false, note));
-            None
+            activate(cas, next, None, steps);
         }
-        RotationStage::Signing(pending) if pending.is_empty() => {
-            let old: Vec<&str> = cas.old.iter().map(|o| short_id(o)).collect();
-            let note = format!(
-                "removed the previous CA {} from the CA bundle, and clients should no longer trust it; CA {} is active",
-                old.join(", "),
-                short_id(active)
-            );
-            steps.push(Step::RetireOldCas {
-                active: active.clone(),
-            });
-            steps.push(event_step(event_reasons::AUTHORITY_RETIRED, false, note));
-            None
-        }
-        RotationStage::Announced(..) | RotationStage::Signing(_) | RotationStage::Retiring(_) => {
-            None
-        }
+        RotationStage::Signing(pending) if pending.is_empty() => retire(cas, steps),
+        RotationStage::Announced(..) | RotationStage::Signing(_) | RotationStage::Retiring(_) => {}
     }
+    None
+}
+
+/// Returns the instructions for rotating a CA that no single operator may replace.
+#[must_use]
+pub fn shared_rotation_hint(store: &PrivacyDataStore) -> String {
+    format!(
+        "the store takes its CA from spec.sharedSecretRef: to rotate it, run `kubectl domicile shared-secret {} --next-ca` once, and \
+         apply the output in every cluster",
+        store.name_any()
+    )
+}
+
+fn expires_soon(ca: &CaInfo, now: Timestamp) -> bool {
+    now.saturating_add(ROTATE_BEFORE_EXPIRY)
+        .is_ok_and(|soon| soon >= ca.not_after)
+}
+
+/// Returns how long the current stage must still wait for clients.
+fn remaining_wait(cas: &CaSet, now: Timestamp) -> Option<Duration> {
+    let remaining = now.duration_until(cas.switch_after?);
+    // A wait longer than the maximum means that the clock was set back.
+    (remaining.is_positive() && remaining <= MAX_CLIENT_GRACE_PERIOD)
+        .then(|| remaining.unsigned_abs())
+}
+
+fn announce(switch_after: Timestamp, steps: &mut Vec<Step>) {
+    let note = format!(
+        "CA rotation started: the new CA is being added to the CA bundle. The new CA becomes active once every instance trusts it, but \
+         not before {switch_after:.0}"
+    );
+    steps.push(Step::AddNextCa { switch_after });
+    steps.push(event_step(event_reasons::AUTHORITY_ANNOUNCED, false, note));
+}
+
+fn activate(cas: &CaSet, next: &CaInfo, retire_after: Option<Timestamp>, steps: &mut Vec<Step>) {
+    let next = next.id.clone();
+    let note = format!(
+        "CA {} is now active; the previous CA {} remains trusted until every instance uses a new certificate",
+        short_id(&next),
+        short_id(&cas.active.id)
+    );
+    steps.push(Step::ActivateNextCa { next, retire_after });
+    steps.push(event_step(event_reasons::AUTHORITY_SWITCHED, false, note));
+}
+
+fn retire(cas: &CaSet, steps: &mut Vec<Step>) {
+    let active = cas.active.id.clone();
+    let old: Vec<&str> = cas.old.iter().map(|o| short_id(o)).collect();
+    let note = format!(
+        "removed the previous CA {} from the CA bundle, and clients should no longer trust it; CA {} is active",
+        old.join(", "),
+        short_id(&active)
+    );
+    steps.push(Step::RetireOldCas { active });
+    steps.push(event_step(event_reasons::AUTHORITY_RETIRED, false, note));
 }
 
 /// Returns the `Certified` condition, which is false if a certificate is about to expire (reason
 /// `EndsSoon`), and otherwise describes the active CA or the progress of a rotation.
 #[must_use]
-pub fn certified_condition(
-    store: &PrivacyDataStore,
-    pods: &[Pod],
-    secrets: &ObservedSecrets,
-    instances: &[Instance<'_>],
-    now: Timestamp,
-) -> ConditionDraft {
+pub fn certified_condition(input: RotationInput<'_>) -> ConditionDraft {
+    let RotationInput {
+        store,
+        pods,
+        secrets,
+        instances,
+        now,
+        ..
+    } = input;
     let kind = conditions::CERTIFIED;
     let Some(cas) = &secrets.cas else {
         let message = "the CA of the store is being created";
@@ -210,9 +238,23 @@ pub fn certified_condition(
         return ConditionDraft::new(kind, false, reasons::ENDS_SOON, message);
     }
     let active = short_id(&cas.active.id);
-    match current_stage(store, pods, secrets, cas, instances) {
+    let day = cas.active.not_after.strftime("%Y-%m-%d");
+    let stage = current_stage(store, pods, secrets, cas, instances);
+    if let Some(shared) = SharedRotation::new(input, cas, &stage) {
+        let waiting = shared.waiting_message();
+        // A rotation that waits for a user must not hide the expiry.
+        if expires_soon(&cas.active, now) && (waiting.is_some() || stage == RotationStage::Idle) {
+            let remedy = waiting.unwrap_or_else(|| shared_rotation_hint(store));
+            let message = format!("CA {active} expires on {day}; {remedy}");
+            return ConditionDraft::new(kind, false, reasons::ENDS_SOON, message);
+        }
+        if let Some(waiting) = waiting {
+            let message = format!("CA rotation in progress: CA {active} is active; {waiting}");
+            return ConditionDraft::new(kind, true, reasons::ROTATING, message);
+        }
+    }
+    match stage {
         RotationStage::Idle => {
-            let day = cas.active.not_after.strftime("%Y-%m-%d");
             let message = format!("CA {active} is active and expires on {day}");
             ConditionDraft::new(kind, true, reasons::AS_SPECIFIED, message)
         }
@@ -307,38 +349,6 @@ fn lagging_instances(
         .filter(|name| names::slot(&store.name_any(), name).is_some())
         .filter(|name| !instance_status(store, name).is_some_and(&is_current))
         .collect()
-}
-
-/// The value of the rotation annotation is not a duration, or is out of range.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "invalid value {value:?} for the annotation {annotation}: {reason}. Specify how long clients \
-     have to load the new CA bundle, for example \"10m\"",
-    annotation = labels::ROTATE_AUTHORITY
-)]
-pub struct GracePeriodError {
-    value: String,
-    reason: &'static str,
-}
-
-/// Parses the client grace period from the value of the rotation annotation.
-pub fn parse_grace_period(value: &str) -> Result<SignedDuration, GracePeriodError> {
-    let invalid = |reason: &'static str| {
-        Err(GracePeriodError {
-            value: value.to_owned(),
-            reason,
-        })
-    };
-    match value.trim().parse::<SignedDuration>() {
-        Ok(grace_period) if grace_period.is_negative() => {
-            invalid("the duration must not be negative")
-        }
-        Ok(grace_period) if grace_period > MAX_CLIENT_GRACE_PERIOD => {
-            invalid("the duration must not exceed 30 days (720h)")
-        }
-        Ok(grace_period) => Ok(grace_period),
-        Err(_) => invalid("the value is not a duration"),
-    }
 }
 
 fn join_names(names: &BTreeSet<String>) -> String {

@@ -194,8 +194,10 @@ fn plan_phases(
         ..
     } = observed;
     let (store, pods, violations) = (basis.store, &workload.pods, &basis.violations);
-    let lifecycle = basis.lifecycle_input(workload, topology, settings);
+    let drill_running = crate::drills::clusters::blocks_disruption(&observed.clusters, now);
+    let lifecycle = basis.lifecycle_input(workload, topology, settings, drill_running);
     let children_input = ChildrenInput {
+        drill_running,
         store,
         pods,
         children,
@@ -215,8 +217,8 @@ fn plan_phases(
     let fencing_delay = phases::fence_violations(basis, workload, now, steps);
     ensure_children(&children_input, now, steps);
     phases::ensure_instances(&lifecycle, &basis.instances, secrets, now, steps);
-    let rotation_delay =
-        ca_rotation::plan_rotation(store, pods, secrets, &basis.instances, now, steps);
+    let rotation = basis.rotation_input(observed, now);
+    let rotation_delay = ca_rotation::plan_rotation(rotation, steps);
     phases::maintain_volumes(basis, workload, topology, storage_classes, now, steps);
     let update = phases::update_pods(&lifecycle, &basis.instances, violations, now, steps);
     if !update.deletes_pod {

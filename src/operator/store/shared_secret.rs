@@ -1,6 +1,6 @@
 //! Reads the Secret that users apply in every Kubernetes cluster when a store (PostgreSQL cluster)
 //! spans several. `spec.sharedSecretRef` names the Secret. It holds the CA and a seed for
-//! passwords.
+//! passwords, and the next CA during a rotation.
 //!
 //! With it, each operator signs certificates with the same CA and derives the same role passwords,
 //! without contacting the others. The contents of the Secret are never logged.
@@ -8,13 +8,15 @@
 use std::collections::BTreeSet;
 
 use base64::Engine as _;
+use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Secret;
 use kube::ResourceExt;
 use rand::RngCore as _;
 use ring::hmac;
 
 use super::app_secret::{self, PasswordError};
-use crate::common::certificates::{self, CertKeyPair, keys};
+use super::ca_rotation::grace_period::{DEFAULT_CLIENT_GRACE_PERIOD, parse_grace_period};
+use crate::common::certificates::{self, CaSet, CertKeyPair, keys};
 use domicile_api::privacy_data_store::InstanceElsewhere;
 use domicile_api::{PrivacyDataStore, names};
 
@@ -22,6 +24,11 @@ use domicile_api::{PrivacyDataStore, names};
 pub const SEED_KEY: &str = "seed";
 /// The optional key of the application's password.
 pub const APP_PASSWORD_KEY: &str = "password";
+/// The optional key of the time that clients have to load the next CA.
+pub const GRACE_PERIOD_KEY: &str = "clients-have";
+/// Marks the fingerprint of a Secret that has a next CA. It is comparable only with other such
+/// fingerprints, because a cluster that has finished the rotation uses another key.
+const ROTATING_PREFIX: &str = "rotating:";
 /// The minimum length of the seed, in bytes.
 const MIN_SEED_LEN: usize = 32;
 
@@ -39,9 +46,25 @@ pub fn role_password_key(role: &str) -> String {
 pub struct SharedSecretInfo {
     /// The identifier of the CA.
     pub ca_id: String,
+    pub next_ca_id: Option<String>,
+    /// The time that clients have to load the next CA.
+    pub grace_period: SignedDuration,
     /// A keyed hash for comparing the Secret between clusters. It reveals nothing without the
     /// Secret's contents.
     pub fingerprint: String,
+}
+
+impl SharedSecretInfo {
+    #[must_use]
+    pub fn has_ca(&self, id: &str) -> bool {
+        self.ca_id == id || self.next_ca_id.as_deref() == Some(id)
+    }
+
+    /// Returns whether the Secret has the store's active CA, or completes its current rotation.
+    #[must_use]
+    pub fn matches(&self, cas: &CaSet) -> bool {
+        self.has_ca(&cas.active.id) || cas.next.as_ref().is_some_and(|next| next.id == self.ca_id)
+    }
 }
 
 /// Why the shared Secret is unusable. The message never contains the Secret's contents.
@@ -56,7 +79,11 @@ pub struct SharedSecretError {
 }
 
 /// Validates the shared Secret and returns its non-sensitive information.
-pub fn inspect(name: &str, secret: Option<&Secret>) -> Result<SharedSecretInfo, SharedSecretError> {
+pub fn inspect(
+    name: &str,
+    secret: Option<&Secret>,
+    now: Timestamp,
+) -> Result<SharedSecretInfo, SharedSecretError> {
     let error = |problem: &'static str| SharedSecretError {
         name: name.to_owned(),
         problem,
@@ -70,15 +97,33 @@ pub fn inspect(name: &str, secret: Option<&Secret>) -> Result<SharedSecretInfo, 
             "has no value of at least 32 characters under the key \"seed\"",
         ));
     }
+    // An empty value counts as absent, because `kubectl apply` removes no key of `stringData`.
+    let text = |key| {
+        certificates::read_secret_text(secret, key)
+            .ok()
+            .filter(|t| !t.is_empty())
+    };
+    let next = cas.next.filter(|next| next.not_after > now);
+    if next.is_none() && text(keys::NEXT.0).is_some() {
+        return Err(error(
+            "has no unexpired CA certificate and matching private key in next.crt and next.key",
+        ));
+    }
+    let next_ca_id = next.map(|next| next.id).filter(|id| *id != cas.active.id);
+    let grace_period = text(GRACE_PERIOD_KEY)
+        .map_or(Ok(DEFAULT_CLIENT_GRACE_PERIOD), |t| parse_grace_period(&t))
+        .map_err(|_| error("has no duration between 0s and 720h under the key \"clients-have\""))?;
     Ok(SharedSecretInfo {
         ca_id: cas.active.id,
-        fingerprint: fingerprint(secret),
+        fingerprint: fingerprint(secret, next_ca_id.is_some()),
+        next_ca_id,
+        grace_period,
     })
 }
 
 /// Returns an HMAC of the seed and the explicit passwords, keyed with the seed and the CA's private
 /// key.
-fn fingerprint(secret: &Secret) -> String {
+fn fingerprint(secret: &Secret, is_rotating: bool) -> String {
     let data = secret.data.iter().flatten();
     let key = |name: &str| data.clone().find(|(key, _)| *key == name);
     let key_material = [key(SEED_KEY), key(keys::ACTIVE.1)].into_iter().flatten();
@@ -100,8 +145,15 @@ fn fingerprint(secret: &Secret) -> String {
             mac.update(part);
         }
     }
-    let tag = mac.sign();
-    base64::engine::general_purpose::URL_SAFE_NO_PAD.encode(tag)
+    let tag = base64::engine::general_purpose::URL_SAFE_NO_PAD.encode(mac.sign());
+    let prefix = if is_rotating { ROTATING_PREFIX } else { "" };
+    format!("{prefix}{tag}")
+}
+
+/// Returns whether two fingerprints show that their Secrets differ by more than a CA rotation.
+#[must_use]
+pub fn fingerprints_conflict(a: &str, b: &str) -> bool {
+    a != b && a.starts_with(ROTATING_PREFIX) == b.starts_with(ROTATING_PREFIX)
 }
 
 /// Returns the fingerprint that the clusters compare, if the store spans several.
@@ -127,7 +179,7 @@ pub fn mismatch_message(
     let differs = |e: &&InstanceElsewhere| {
         e.shared_secret
             .as_deref()
-            .is_some_and(|s| s != local_fingerprint)
+            .is_some_and(|s| fingerprints_conflict(s, local_fingerprint))
     };
     let cluster_numbers: BTreeSet<_> = remote
         .filter(differs)
@@ -162,9 +214,12 @@ fn seed(secret: &Secret) -> Option<&[u8]> {
     Some(seed.0.as_slice()).filter(|seed| seed.len() >= MIN_SEED_LEN)
 }
 
-/// Returns the certificate and private key of the shared CA.
-pub fn ca_key_pair(secret: &Secret) -> anyhow::Result<CertKeyPair> {
-    certificates::read_cert_key_pair(secret, keys::ACTIVE)
+/// Returns the CA that replaces the current one, if the Secret has a valid one.
+#[must_use]
+pub fn next_ca(secret: &Secret) -> Option<CertKeyPair> {
+    let cas = certificates::parse_ca_set(secret)?;
+    cas.next.filter(|next| next.id != cas.active.id)?;
+    certificates::read_cert_key_pair(secret, keys::NEXT).ok()
 }
 
 /// Returns the password stored under `key`, or derives one from the seed. One derived password
@@ -221,11 +276,12 @@ mod tests {
 
     #[test]
     fn validates_secret_and_fingerprints_passwords() {
+        let inspect = |name, secret: Option<&Secret>| inspect(name, secret, Timestamp::now());
         let message = inspect("shared", None).unwrap_err().to_string();
         assert!(
             message.contains("Secret shared") && message.contains("kubectl domicile shared-secret")
         );
-        let ca = certificates::generate_ca("s", "n", jiff::Timestamp::now()).unwrap();
+        let ca = certificates::generate_ca("s", "n", Timestamp::now()).unwrap();
         let ca_entries = [
             ("ca.crt", ca.certificate.as_str()),
             ("ca.key", ca.key.as_str()),
@@ -247,6 +303,14 @@ mod tests {
                 .unwrap()
                 .fingerprint
         };
+        for (key, value) in [
+            (keys::NEXT.0, ca.certificate.as_str()),
+            (GRACE_PERIOD_KEY, "soon"),
+        ] {
+            let invalid = secret(&[&valid_entries[..], &[(key, value)]].concat());
+            let message = inspect("shared", Some(&invalid)).unwrap_err().to_string();
+            assert!(message.contains(key), "{message}");
+        }
         let baseline = fingerprint(&[(APP_PASSWORD_KEY, "own")]);
         assert_eq!(
             baseline,

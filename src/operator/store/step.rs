@@ -11,6 +11,7 @@ use serde_json::Value;
 use std::fmt;
 
 use super::app_secret::AppSecret;
+use super::ca_rotation::agreement::CaDeclaration;
 use super::child_kinds::ChildKind;
 use super::connection_variants::VariantSecret;
 use super::failover_events::FailoverEvent;
@@ -34,7 +35,7 @@ pub enum Step {
     },
     /// Creates the store's CA. The CAs that instances already trust remain in the bundle.
     CreateCa,
-    /// Creates the next CA and adds it to the CA bundle.
+    /// Creates or imports the next CA and adds it to the CA bundle.
     AddNextCa {
         /// The earliest time at which the new CA may become active.
         switch_after: Timestamp,
@@ -43,7 +44,13 @@ pub enum Step {
     ActivateNextCa {
         /// The identifier of the next CA.
         next: String,
+        /// The earliest time at which the previous CA may be retired.
+        retire_after: Option<Timestamp>,
     },
+    /// Removes the next CA from the CA bundle, because the shared Secret no longer holds it.
+    RemoveNextCa,
+    /// Reports the progress of a CA rotation to the store's other Kubernetes clusters.
+    DeclareCaProgress(CaDeclaration),
     /// Removes the previous CAs from the CA bundle.
     RetireOldCas {
         /// The identifier of the active CA.
@@ -246,7 +253,9 @@ impl fmt::Display for Step {
             Self::AddNextCa { switch_after } => {
                 write!(f, "add a new CA that becomes active after {switch_after}")
             }
-            Self::ActivateNextCa { next } => write!(f, "activate CA {next}"),
+            Self::ActivateNextCa { next, .. } => write!(f, "activate CA {next}"),
+            Self::RemoveNextCa => write!(f, "remove the next CA"),
+            Self::DeclareCaProgress(_) => write!(f, "report the CA to the other clusters"),
             Self::RetireOldCas { active } => {
                 write!(f, "retire all CAs except {active}")
             }

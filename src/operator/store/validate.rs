@@ -208,12 +208,13 @@ fn check_multi_cluster(
              PVC if its data is not needed"
         ));
     }
-    let active = secrets.cas.as_ref().map(|a| &a.active.id);
+    let cas = secrets.cas.as_ref();
     match secrets.shared.as_ref()? {
         Err(error) => problem(error.to_string()),
-        Ok(shared) if active.is_some_and(|active| *active != shared.ca_id) => problem(format!(
+        Ok(shared) if cas.is_some_and(|cas| !shared.matches(cas)) => problem(format!(
             "the Secret named in spec.sharedSecretRef contains a different CA than store {name} already uses: generate the Secret \
-             with `kubectl domicile shared-secret {name}` in the cluster in which the store first ran"
+             with `kubectl domicile shared-secret {name}` in the cluster in which the store first ran. During or after a CA \
+             rotation, apply the same Secret as in the other clusters"
         )),
         Ok(_) => None,
     }

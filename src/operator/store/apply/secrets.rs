@@ -16,8 +16,10 @@ use super::StepExecutor;
 use crate::common::certificates::{self, CertKeyPair, keys, read_secret_text};
 use crate::common::context::call_api;
 use crate::common::owned_objects::NameConflictError;
+use crate::coordination::transact;
 use crate::store::app_secret::{self, AppSecret, PASSWORD_KEY, PasswordError};
 use crate::store::build;
+use crate::store::ca_rotation::agreement::CaDeclaration;
 use crate::store::connection_variants::VariantSecret;
 use crate::store::observe::{get_shared_secret, referenced_password, referenced_role_password};
 use crate::store::{role_secrets, shared_secret, witness_secret};
@@ -37,13 +39,13 @@ impl StepExecutor<'_> {
     /// the instances can authenticate each other until their certificates are reissued.
     pub(super) async fn create_ca(&self) -> anyhow::Result<()> {
         let now = Timestamp::now();
-        let pair = if self.store.spec.shared_secret_ref.is_some() {
-            let secret = get_shared_secret(self.ctx, self.store).await?;
-            shared_secret::ca_key_pair(
-                &secret.context("the Secret named in spec.sharedSecretRef does not exist")?,
-            )?
-        } else {
-            certificates::generate_ca(&self.name, &self.namespace, now)?
+        let (pair, next) = match self.shared_secret().await? {
+            // Other clusters may already use the next CA.
+            Some(shared) => (active_ca(&shared)?, shared_secret::next_ca(&shared)),
+            None => (
+                certificates::generate_ca(&self.name, &self.namespace, now)?,
+                None,
+            ),
         };
         let selector = ListParams::default().labels(&format!("{}={}", labels::STORE, self.name));
         let store_secrets = call_api(
@@ -57,6 +59,10 @@ impl StepExecutor<'_> {
             .filter_map(|s| read_secret_text(s, keys::ACTIVE.0).ok())
             .collect();
         let mut content = key_pair_entries(keys::ACTIVE, pair);
+        content.extend(
+            next.into_iter()
+                .flat_map(|next| key_pair_entries(keys::NEXT, next)),
+        );
         content.extend(old_cas_entry(&certificates::prune_ca_bundle(&trusted, now)));
         self.put_ca_secret(None, &content).await
     }
@@ -67,18 +73,44 @@ impl StepExecutor<'_> {
         if certificates::parse_ca_set(&secret).is_some_and(|a| a.next.is_some()) {
             return Ok(());
         }
-        let pair = certificates::generate_ca(&self.name, &self.namespace, Timestamp::now())?;
-        let mut content = key_pair_entries(keys::ACTIVE, active_ca(&secret)?);
+        let pair = match self.shared_secret().await? {
+            Some(shared) => shared_secret::next_ca(&shared)
+                .context("the Secret named in spec.sharedSecretRef no longer has a next CA")?,
+            None => certificates::generate_ca(&self.name, &self.namespace, Timestamp::now())?,
+        };
+        let mut content = entries_without_next_ca(&secret)?;
         content.extend(key_pair_entries(keys::NEXT, pair));
-        content.extend(old_cas_entry(
-            &read_secret_text(&secret, keys::OLD).unwrap_or_default(),
-        ));
-        let switch_time = switch_after.to_string();
-        self.put_ca_secret(Some(&switch_time), &content).await
+        self.put_ca_secret(Some(switch_after), &content).await
+    }
+
+    pub(super) async fn remove_next_ca(&self) -> anyhow::Result<()> {
+        let content = entries_without_next_ca(&self.get_ca_secret().await?)?;
+        self.put_ca_secret(None, &content).await
+    }
+
+    /// A failure only delays the rotation, and the `ClustersAgree` condition reports its cause.
+    pub(super) async fn declare_ca_progress(&self, declaration: &CaDeclaration) {
+        let declared = transact(self.ctx, self.store, |view| Ok(declaration.record(view)?));
+        if let Err(error) = Box::pin(declared).await {
+            tracing::warn!(store = %self.name, namespace = %self.namespace, %error, "failed to report the CA to the other clusters");
+        }
+    }
+
+    /// Returns the validated Secret in `spec.sharedSecretRef`, or `None` if the field is unset.
+    async fn shared_secret(&self) -> anyhow::Result<Option<Secret>> {
+        let secret = get_shared_secret(self.ctx, self.store).await?;
+        if let Some(reference) = &self.store.spec.shared_secret_ref {
+            shared_secret::inspect(&reference.name, secret.as_ref(), Timestamp::now())?;
+        }
+        Ok(secret)
     }
 
     /// Makes the CA with the identifier `next` the one that signs. The previous CA stays trusted.
-    pub(super) async fn activate_next_ca(&self, next: &str) -> anyhow::Result<()> {
+    pub(super) async fn activate_next_ca(
+        &self,
+        next: &str,
+        retire_after: Option<Timestamp>,
+    ) -> anyhow::Result<()> {
         let secret = self.get_ca_secret().await?;
         let stored_next = certificates::parse_ca_set(&secret).and_then(|a| a.next);
         if stored_next.is_none_or(|stored_next| stored_next.id != next) {
@@ -92,7 +124,7 @@ impl StepExecutor<'_> {
             &trusted,
             Timestamp::now(),
         )));
-        self.put_ca_secret(None, &content).await
+        self.put_ca_secret(retire_after, &content).await
     }
 
     /// Ends a CA rotation by removing all CAs except the one with the identifier `active`.
@@ -308,11 +340,12 @@ impl StepExecutor<'_> {
 
     async fn put_ca_secret(
         &self,
-        switch_after: Option<&str>,
+        switch_after: Option<Timestamp>,
         content: &[(&str, String)],
     ) -> anyhow::Result<()> {
         let name = names::ca_secret(&self.name);
-        let annotation = switch_after.map(|at| (keys::SWITCH_AFTER, at));
+        let switch_after = switch_after.map(|at| at.to_string());
+        let annotation = switch_after.as_deref().map(|at| (keys::SWITCH_AFTER, at));
         self.put_secret(&name, &[], annotation, content).await
     }
 
@@ -361,7 +394,16 @@ fn key_pair_entries(
     keys: (&'static str, &'static str),
     pair: CertKeyPair,
 ) -> Vec<(&'static str, String)> {
-    vec![(keys.0, pair.certificate), (keys.1, pair.key)]
+    // The certificates are concatenated into a bundle, and secret managers often trim values.
+    let certificate = format!("{}\n", pair.certificate.trim_end());
+    vec![(keys.0, certificate), (keys.1, pair.key)]
+}
+
+fn entries_without_next_ca(secret: &Secret) -> anyhow::Result<Vec<(&'static str, String)>> {
+    let mut entries = key_pair_entries(keys::ACTIVE, active_ca(secret)?);
+    let old = read_secret_text(secret, keys::OLD).unwrap_or_default();
+    entries.extend(old_cas_entry(&old));
+    Ok(entries)
 }
 
 fn old_cas_entry(bundle: &str) -> Option<(&'static str, String)> {

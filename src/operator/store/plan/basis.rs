@@ -9,6 +9,7 @@ use kube::ResourceExt;
 use crate::common::settings::Settings;
 use crate::store::assess::available::AvailabilityInput;
 use crate::store::assess::{self, AssessmentInput, StatusDraft};
+use crate::store::ca_rotation::RotationInput;
 use crate::store::effective_store::EffectiveStore;
 use crate::store::first_primary::{FirstPrimary, choose_first_primary, last_primary_pvc};
 use crate::store::instances::{Instance, collect_instances};
@@ -172,8 +173,10 @@ impl<'a> PlanBasis<'a> {
         workload: &'b Workload,
         topology: &'b NodeTopology,
         settings: &'b Settings,
+        drill_running: bool,
     ) -> LifecycleInput<'b> {
         LifecycleInput {
+            drill_running,
             store: self.store,
             workload,
             topology,
@@ -181,6 +184,21 @@ impl<'a> PlanBasis<'a> {
             leader: self.leader(),
             settings,
             adding_temporary_standby: self.adding_temporary_standby,
+        }
+    }
+
+    pub fn rotation_input<'b>(
+        &'b self,
+        observed: &'b ObservedState,
+        now: Timestamp,
+    ) -> RotationInput<'b> {
+        RotationInput {
+            store: self.store,
+            pods: &observed.workload.pods,
+            secrets: &observed.secrets,
+            instances: &self.instances,
+            clusters: observed.clusters.as_ref().ok(),
+            now,
         }
     }
 
@@ -200,12 +218,14 @@ impl<'a> PlanBasis<'a> {
             children: &observed.children,
             secrets: &observed.secrets,
             topology: &observed.topology,
+            clusters: &observed.clusters,
             storage_classes: &observed.storage_classes,
             validated: &self.validated,
             placement: &self.placement,
             instances,
             violations: &self.violations,
             removals,
+            rotation: self.rotation_input(observed, now),
             leader: self.leader(),
             settings,
             now,

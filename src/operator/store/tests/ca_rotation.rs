@@ -6,7 +6,7 @@ use jiff::SignedDuration;
 use kube::ResourceExt;
 use proptest::prelude::*;
 
-use super::super::ca_rotation::DEFAULT_CLIENT_GRACE_PERIOD;
+use super::super::ca_rotation::grace_period::DEFAULT_CLIENT_GRACE_PERIOD;
 use super::super::step::Step;
 use super::world::{World, sample_world};
 use domicile_api::conditions::{self, reasons};

@@ -1,7 +1,11 @@
 //! Tests a store that spans several Kubernetes clusters, from the perspective of one cluster's
 //! operator.
 
+mod ca_rotation;
+mod client_access;
+mod drills;
 mod reporting;
+mod restore;
 
 use jiff::SignedDuration;
 use kube::ResourceExt;
@@ -18,6 +22,15 @@ use domicile_api::privacy_data_store::{
     AgreedConfiguration, InstanceElsewhere, InstanceRole, declared_fingerprint,
 };
 use domicile_rules::placement::SlotAssignment;
+
+fn shared_secret_info(ca: &str, next: Option<&str>) -> SharedSecretInfo {
+    SharedSecretInfo {
+        ca_id: ca.into(),
+        next_ca_id: next.map(str::to_owned),
+        grace_period: SignedDuration::ZERO,
+        fingerprint: "ours".into(),
+    }
+}
 
 /// Returns a store in us-west (the bootstrap cluster), us-east and eu-central, as the operator of
 /// `local_cluster` observes it.
@@ -36,10 +49,7 @@ fn world_in_cluster(local_cluster: &str) -> World {
         &["us-west", "us-east"],
         &["us-west", "us-east", "eu-central"],
     ));
-    world.observed.secrets.shared = Some(Ok(SharedSecretInfo {
-        ca_id: "ca-1".into(),
-        fingerprint: "ours".into(),
-    }));
+    world.observed.secrets.shared = Some(Ok(shared_secret_info("ca-1", None)));
     let mut mismatch = None;
     world.update_store(|s| {
         s.spec.clusters = serde_json::from_value(clusters).unwrap();
@@ -417,7 +427,7 @@ fn stalls_on_cluster_mismatch_or_missing_shared_secret() {
         );
     }
     let mut world = world_in_cluster("us-east");
-    world.observed.secrets.shared = Some(shared_secret::inspect("shared", None));
+    world.observed.secrets.shared = Some(shared_secret::inspect("shared", None, world.now));
     world.settle();
     assert!(
         world.observed.workload.pods.is_empty()

@@ -42,12 +42,12 @@ impl World {
                 status.term = Some(term);
             }),
             Step::CreateCa => {
-                let active = self.new_ca();
+                let (active, next) = self.shared_cas().unwrap_or_else(|| (self.new_ca(), None));
                 let certificates = self.observed.secrets.certificates.values();
                 let old: BTreeSet<String> = certificates
                     .flat_map(|f| f.bundle_fingerprint.split('+').map(str::to_owned))
                     .collect();
-                self.set_cas(active, None, old.into_iter().collect());
+                self.set_cas(active, next, old.into_iter().collect());
                 self.observed
                     .secrets
                     .uids
@@ -56,16 +56,28 @@ impl World {
             Step::AddNextCa { switch_after } => {
                 let cas = self.observed.secrets.cas.clone().unwrap();
                 assert_eq!(cas.next, None, "a CA rotation is already in progress");
-                let next = self.new_ca();
+                let next = self
+                    .shared_cas()
+                    .map_or_else(|| self.new_ca(), |cas| cas.1.unwrap());
                 self.set_cas(cas.active, Some(next), cas.old);
                 self.observed.secrets.cas.as_mut().unwrap().switch_after = Some(switch_after);
             }
-            Step::ActivateNextCa { next } => {
+            Step::ActivateNextCa { next, retire_after } => {
                 let mut cas = self.observed.secrets.cas.clone().unwrap();
                 let successor = cas.next.take().unwrap();
                 assert_eq!(successor.id, next);
                 cas.old.push(cas.active.id);
                 self.set_cas(successor, None, cas.old);
+                self.observed.secrets.cas.as_mut().unwrap().switch_after = retire_after;
+            }
+            Step::RemoveNextCa => {
+                let cas = self.observed.secrets.cas.clone().unwrap();
+                self.set_cas(cas.active, None, cas.old);
+            }
+            Step::DeclareCaProgress(declaration) => {
+                declaration
+                    .record(self.observed.clusters.as_mut().unwrap())
+                    .unwrap();
             }
             Step::RetireOldCas { active } => {
                 let cas = self.observed.secrets.cas.clone().unwrap();
@@ -320,6 +332,14 @@ impl World {
                 self.observed.children.remove(&(kind, name.to_owned()));
             }
         }
+    }
+
+    /// Returns the CA and the next CA of the shared Secret.
+    fn shared_cas(&self) -> Option<(CaInfo, Option<CaInfo>)> {
+        let shared = self.observed.secrets.usable_shared()?.clone();
+        let not_after = self.now + SignedDuration::from_hours(24 * 3650);
+        let info = |id| CaInfo { id, not_after };
+        Some((info(shared.ca_id), shared.next_ca_id.map(info)))
     }
 
     fn new_ca(&mut self) -> CaInfo {
