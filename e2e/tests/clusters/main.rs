@@ -3,7 +3,11 @@
 //!
 //! `make soak PART=each_region` starts the test bed once in each shape, and stops it afterward.
 
+mod ca_rotation;
 mod changes;
+mod cluster_loss;
+mod drills;
+mod restore;
 mod store;
 
 use std::time::Duration;
