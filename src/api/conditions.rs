@@ -81,6 +81,12 @@ pub mod reasons {
     pub const CLUSTER_UNREACHABLE: &str = "ClusterUnreachable";
     /// This operator cannot use the coordination database of a multi-cluster store.
     pub const NOT_COORDINATED: &str = "NotCoordinated";
+    /// An encryption key has not reached a second Kubernetes cluster.
+    pub const KEYS_PENDING: &str = "KeysPending";
+    /// Two Kubernetes clusters hold different encryption keys under the same name.
+    pub const KEY_CONFLICT: &str = "KeyConflict";
+    /// A Kubernetes cluster has not confirmed the deletion of an expired encryption key.
+    pub const KEYS_REMAIN: &str = "KeysRemain";
     /// Instances are being created or are starting.
     pub const STARTING: &str = "Starting";
     /// Some instances are not ready.

@@ -143,6 +143,9 @@ pub const ACCEPT_LOST_KEYS: &str = "domicile.dev/accept-lost-keys";
 /// scaling the workers, although a user or another controller last set their number. An
 /// administrator sets it, and the operator removes it after taking over.
 pub const TAKE_REPLICAS: &str = "domicile.dev/take-replicas";
+/// On a multi-cluster store: a comma-separated list of clusters that were removed from
+/// `spec.clusters`, and whose copies of the encryption keys an administrator confirms as destroyed.
+pub const CLUSTER_DESTROYED: &str = "domicile.dev/cluster-destroyed";
 /// On a workflow's key Secret: requests submitted before this time can no longer be decrypted,
 /// because their keys are lost.
 pub const KEYS_LOST_AT: &str = "domicile.dev/keys-lost-at";

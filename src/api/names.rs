@@ -209,6 +209,13 @@ pub fn backup_keys(store: &str) -> String {
     format!("{store}-backup-keys")
 }
 
+/// Returns the name of the Secret that holds new keys for the Secret `keys` until they have reached
+/// the other clusters of a multi-cluster store. No pod mounts it.
+#[must_use]
+pub fn staged_keys(keys: &str) -> String {
+    format!("{keys}.staged")
+}
+
 /// Returns the name of the Secret that describes the source of a restore. It contains no backup
 /// keys.
 #[must_use]

@@ -8,10 +8,12 @@
 //! - `credentials`: the client certificates and the MAC keys
 //! - [`poll`]: declares each store, and triggers reconciliations when the document changes
 //! - [`agreement`]: the `ClustersAgree` condition
+//! - [`keys`]: replicates encryption keys
 
 pub mod agreement;
 mod connection;
 mod credentials;
+pub mod keys;
 pub mod poll;
 
 use std::collections::{BTreeSet, HashMap};
@@ -81,6 +83,9 @@ impl Coordinators {
 struct Coordinator {
     connection: tokio::sync::Mutex<Option<Connection>>,
     latest: Mutex<LatestRead>,
+    key_sets: keys::KeySetStates,
+    /// The values of [`poll::keep_declared`], by record name.
+    kept_declarations: Mutex<HashMap<&'static str, serde_json::Value>>,
 }
 
 #[derive(Clone, Default, PartialEq, Eq)]

@@ -9,7 +9,7 @@ use kube::ResourceExt;
 use kube::runtime::reflector::ObjectRef;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{CoordinationError, LatestRead, agreement, is_single_cluster, lock, transact};
+use super::{CoordinationError, LatestRead, agreement, is_single_cluster, keys, lock, transact};
 use crate::common::context::Context;
 use crate::common::work_queue::{Priority, object_key};
 use crate::topology::{ReferenceCaches, Triggers};
@@ -32,8 +32,9 @@ pub async fn run(ctx: Arc<Context>, references: Arc<ReferenceCaches>, triggers: 
             let uid = store.uid().unwrap_or_default();
             let task = previous.remove(&uid).unwrap_or_else(|| {
                 let store = ObjectRef::from_obj(&*store);
+                let keys = keys::task::run(ctx.clone(), references.clone(), store.clone());
                 let task = poll_store(ctx.clone(), references.clone(), triggers.clone(), store);
-                AbortOnDropHandle::new(tokio::spawn(task))
+                AbortOnDropHandle::new(tokio::spawn(futures::future::join(task, keys)))
             });
             tasks.insert(uid, task);
         }
@@ -67,13 +68,28 @@ async fn poll_store(
     }
 }
 
+/// Makes every following poll declare `value` as `record`. The caller never waits for the primary,
+/// and the declaration returns after a reset of the database. Requires an available view.
+pub fn keep_declared(
+    ctx: &Context,
+    store: &PrivacyDataStore,
+    record: &'static str,
+    value: serde_json::Value,
+) {
+    lock(&ctx.caches.coordinators.get(store).kept_declarations).insert(record, value);
+}
+
 /// Publishes the parts of the store that the other clusters need.
 pub async fn declare_store(
     ctx: &Context,
     store: &PrivacyDataStore,
 ) -> Result<(), CoordinationError> {
     let declaration = StoreDeclaration::new(store, agreement::spec_digests(&store.spec));
+    let coordinator = ctx.caches.coordinators.get(store);
     transact(ctx, store, |view| {
+        for (record, value) in lock(&coordinator.kept_declarations).iter() {
+            view.declare(record, value)?;
+        }
         Ok(view.declare(store_declaration::RECORD, &declaration)?)
     })
     .await

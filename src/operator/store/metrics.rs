@@ -3,6 +3,7 @@
 //! - `store_instances_wanted`: the desired instances
 //! - `store_instances_ready`: the ready instances
 //! - `store_unavailable_seconds`: how long the store has not accepted writes
+//! - `store_keys_not_replicated`, `store_keys_not_destroyed`: the conditions of replicated keys
 //!
 //! The values are computed from the stores' statuses at scrape time, so that they agree with
 //! `kubectl`. Only the operator replica that is the leader exports them.
@@ -10,7 +11,7 @@
 use std::fmt;
 
 use domicile_api::PrivacyDataStore;
-use domicile_api::conditions::{AVAILABLE, reasons};
+use domicile_api::conditions::{AVAILABLE, KEYS_DESTROYED, KEYS_REPLICATED, reasons};
 use jiff::Timestamp;
 use kube::ResourceExt;
 use prometheus_client::collector::Collector;
@@ -51,11 +52,15 @@ struct StoreSample {
     ready_instances: Option<i64>,
     /// The reason why the store accepts no writes, and the duration in seconds.
     unavailable: Option<(String, i64)>,
+    /// The types of the conditions that are `False`.
+    false_conditions: Vec<String>,
 }
 
 fn sample_store(store: &PrivacyDataStore, now: Timestamp) -> StoreSample {
     let summary = store.status.as_ref().and_then(|s| s.summary.as_deref());
     let placement = store.spec.placement().iter();
+    let conditions = store.status.iter().flat_map(|s| &s.conditions);
+    let false_conditions = conditions.filter(|c| c.status == "False");
     StoreSample {
         labels: StoreLabels {
             namespace: store.namespace().unwrap_or_default(),
@@ -64,6 +69,7 @@ fn sample_store(store: &PrivacyDataStore, now: Timestamp) -> StoreSample {
         desired_instances: placement.map(|p| i64::from(p.instances)).sum(),
         ready_instances: summary.and_then(|s| s.split_once('/')?.0.parse().ok()),
         unavailable: unavailability(store, now),
+        false_conditions: false_conditions.map(|c| c.type_.clone()).collect(),
     }
 }
 
@@ -114,6 +120,26 @@ fn encode_samples(samples: &[StoreSample], encoder: &mut DescriptorEncoder<'_>) 
         .filter_map(|l| Some((l.labels.clone(), l.ready_instances?)));
     let help = "Number of ready instances of the store";
     write_gauges(encoder, "store_instances_ready", help, ready)?;
+    let failing = |condition: &'static str| {
+        let failing = samples
+            .iter()
+            .filter(move |l| l.false_conditions.iter().any(|c| c == condition));
+        failing.map(|l| (l.labels.clone(), 1))
+    };
+    let help = "1 while the store's KeysReplicated condition is False";
+    write_gauges(
+        encoder,
+        "store_keys_not_replicated",
+        help,
+        failing(KEYS_REPLICATED),
+    )?;
+    let help = "1 while the store's KeysDestroyed condition is False";
+    write_gauges(
+        encoder,
+        "store_keys_not_destroyed",
+        help,
+        failing(KEYS_DESTROYED),
+    )?;
     let unavailable = samples.iter().filter_map(|sample| {
         let (reason, seconds) = sample.unavailable.clone()?;
         let labels = UnavailableLabels {
@@ -196,7 +222,12 @@ mod tests {
     #[test]
     fn docs_alerts_and_dashboards_match_exported_metrics() {
         let (reader, mut writer) = reflector::store();
-        let status = status("False", "NoPrimary", "2026-11-22T11:00:00.000000Z");
+        let mut status = status("False", "NoPrimary", "2026-11-22T11:00:00.000000Z");
+        for kind in [KEYS_REPLICATED, KEYS_DESTROYED] {
+            let mut condition = status["conditions"][0].clone();
+            condition["type"] = json!(kind);
+            status["conditions"].as_array_mut().unwrap().push(condition);
+        }
         writer.apply_watcher_event(&Event::Apply(store(&status)));
         let store_cache = SharedStoreCache::default();
         assert!(store_cache.set(reader).is_ok());
@@ -207,6 +238,8 @@ mod tests {
         for line in [
             r#"domicile_store_instances_wanted{namespace="n",store="s"} 3"#,
             r#"domicile_store_instances_ready{namespace="n",store="s"} 2"#,
+            r#"domicile_store_keys_not_replicated{namespace="n",store="s"} 1"#,
+            r#"domicile_store_keys_not_destroyed{namespace="n",store="s"} 1"#,
             r#"domicile_store_unavailable_seconds{namespace="n",store="s",reason="NoPrimary"} "#,
         ] {
             assert!(text.contains(line), "{line} in\n{text}");

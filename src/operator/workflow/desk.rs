@@ -12,6 +12,7 @@ use jiff::tz::TimeZone;
 use super::keys::required_days;
 use super::observe::ObservedState;
 use super::referenced_secrets::missing_key_message;
+use super::shared_keys::cookie_inventory;
 use super::step::Step;
 use domicile_api::rights_desk::DeskSpec;
 use domicile_api::rights_targets::SecretKeyRef;
@@ -54,8 +55,16 @@ pub fn plan_cookie_keys(observed: &ObservedState, now: Timestamp) -> Option<Step
     observed.workflow.spec.desk.as_ref()?;
     let mut epochs: BTreeSet<Date> = required_days(now);
     epochs.extend(now.to_zoned(TimeZone::UTC).date().yesterday());
-    let up_to_date = observed.cookie_keys.as_ref().is_some_and(|inventory| {
-        inventory.has_hash_key && inventory.damaged.is_empty() && inventory.epochs == epochs
+    let up_to_date = cookie_inventory(observed).ok()?.is_some_and(|inventory| {
+        let has_days = match observed.shared_view() {
+            None => inventory.damaged.is_empty() && inventory.epochs == epochs,
+            // Another operator's clock may already be past midnight.
+            Some(_) => {
+                inventory.epochs.is_superset(&required_days(now))
+                    && inventory.epochs.first() >= epochs.first()
+            }
+        };
+        inventory.has_hash_key && has_days
     });
     (!up_to_date).then_some(Step::RenewCookieKeys { epochs })
 }

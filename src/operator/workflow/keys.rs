@@ -40,6 +40,9 @@ pub struct KeyInventory {
     pub has_hash_key: bool,
     /// The days that have a valid key.
     pub epochs: BTreeSet<Date>,
+    /// The days whose replicated key no cluster holds. They still expire, which deletes their
+    /// escrowed copies.
+    pub lost_epochs: BTreeSet<Date>,
     /// The names of entries that have the wrong length or an unrecognized name.
     pub damaged: BTreeSet<String>,
     /// Requests submitted before this time are unreadable, and an administrator has accepted the
@@ -54,17 +57,25 @@ pub struct KeyInventory {
 }
 
 impl KeyInventory {
+    /// Returns an inventory without keys, with the accepted loss in a Secret's annotations.
     #[must_use]
-    pub fn from_secret(secret: &Secret) -> Self {
-        let get_annotation = |annotation: &str| secret.annotations().get(annotation);
-        let mut inventory = Self {
+    pub fn from_annotations(annotations: &BTreeMap<String, String>) -> Self {
+        let get_annotation = |annotation: &str| annotations.get(annotation);
+        Self {
             lost_at: get_annotation(labels::KEYS_LOST_AT).and_then(|at| at.parse().ok()),
             lost_days: get_annotation(labels::LOST_DAYS)
                 .and_then(|days| serde_json::from_str(days).ok())
                 .unwrap_or_default(),
             accepted_code: get_annotation(labels::ACCEPT_LOST_KEYS).cloned(),
-            version: secret.resource_version().unwrap_or_default(),
             ..Self::default()
+        }
+    }
+
+    #[must_use]
+    pub fn from_secret(secret: &Secret) -> Self {
+        let mut inventory = Self {
+            version: secret.resource_version().unwrap_or_default(),
+            ..Self::from_annotations(secret.annotations())
         };
         for (name, bytes) in secret.data.iter().flatten() {
             let is_valid = bytes.0.len() == KEY_LEN;
@@ -242,7 +253,7 @@ pub fn plan_keys(
         };
         let unused: BTreeSet<Date> = inventory
             .epochs
-            .iter()
+            .union(&inventory.lost_epochs)
             .filter(|day| is_expired(day) && !summary.epochs.contains(*day))
             .copied()
             .collect();

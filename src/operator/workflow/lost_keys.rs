@@ -200,6 +200,7 @@ pub enum LossDecision {
 /// determines which days get keys.
 pub fn plan_recovery(
     observed: &ObservedState,
+    inventory: Option<&KeyInventory>,
     loss: &KeyLoss,
     now: Timestamp,
     steps: &mut Vec<Step>,
@@ -225,7 +226,7 @@ pub fn plan_recovery(
         return LossDecision::Accepted;
     }
     // `observe` has read the ledger after the last gateway or desk pod terminated.
-    let (accepted, impact) = accept_loss(code, loss, summary, observed.keys.as_ref());
+    let (accepted, impact) = accept_loss(code, loss, summary, inventory);
     // Record the event first: a duplicate event is better than a missing one.
     steps.push(Step::EmitEvent {
         reason: reasons::LOST_KEYS_ACCEPTED,
@@ -234,7 +235,7 @@ pub fn plan_recovery(
         ),
     });
     let required = keys::required_days(now);
-    steps.push(match (&observed.keys, loss) {
+    steps.push(match (inventory, loss) {
         (Some(inventory), KeyLoss::Partial { damaged, .. }) => Step::ReplaceLostKeys {
             damaged: damaged.clone(),
             epochs: required.difference(&inventory.epochs).copied().collect(),

@@ -95,3 +95,19 @@
   annotations:
     summary: The TLS certificate of instance {{ $labels.namespace }}/{{ $labels.pod }} was not renewed and expires in {{ $value | humanizeDuration }}
     runbook: docs/monitoring.md#storecertificateends
+- alert: StoreKeysNotReplicated
+  expr: max by (namespace, store) (domicile_store_keys_not_replicated) > 0
+  for: 15m
+  labels:
+    severity: warning
+  annotations:
+    summary: An encryption key of store {{ $labels.namespace }}/{{ $labels.store }} has no copy in a second cluster, or differs between clusters
+    runbook: docs/monitoring.md#storekeysnotreplicated
+- alert: StoreKeysNotDestroyed
+  expr: max by (namespace, store) (domicile_store_keys_not_destroyed) > 0
+  for: 1h
+  labels:
+    severity: warning
+  annotations:
+    summary: A cluster of store {{ $labels.namespace }}/{{ $labels.store }} has not deleted its expired encryption keys
+    runbook: docs/monitoring.md#storekeysnotdestroyed

@@ -6,6 +6,9 @@
 //! backups and all copies of them unreadable. If it is overwritten, for example with an old copy,
 //! the old and new keys are merged. A key is never generated for a past day, and never destroyed
 //! while a retained object needs it.
+//!
+//! In a multi-cluster store, the same rules apply to the keys of all clusters, and
+//! [`coordination::keys`] writes the Secret. A missing key is then fetched from another cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,6 +16,7 @@ use anyhow::Context as _;
 use domicile_api::{PrivacyDataStore, names};
 use domicile_backup::layout::{day_from_key_name, key_name, key_suffix};
 use domicile_backup::retention::{self, format_day};
+use domicile_coordination::keys::{KeySetId, KeyStatus, SecretKind};
 use domicile_shared::encryption::{KeyPair, derive_public_key};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::ByteString;
@@ -21,9 +25,10 @@ use kube::ResourceExt;
 use kube::api::PostParams;
 
 use super::inventory::AvailableKeys;
-use crate::common::context::call_api;
+use crate::common::context::{Context, call_api};
 use crate::common::owned_objects::OwnedObjects;
-use crate::store::build;
+use crate::coordination::keys::{KeyChange, KeySet, replicate};
+use crate::coordination::{self, CoordinationError};
 
 /// For how many past days the instances receive public keys. An instance whose clock is behind may
 /// need them.
@@ -35,6 +40,13 @@ pub type PrivateKeys = BTreeMap<String, ByteString>;
 /// A store's backup keys, as persisted in their Secret.
 pub struct BackupKeys {
     secret: Secret,
+    /// `None` for a single-cluster store.
+    replication: Option<Box<Replication>>,
+}
+
+struct Replication {
+    store: PrivacyDataStore,
+    status: KeyStatus,
 }
 
 impl BackupKeys {
@@ -49,38 +61,25 @@ impl BackupKeys {
         previous: &PrivateKeys,
         now: Timestamp,
     ) -> anyhow::Result<Self> {
+        let set = KeySet::new(store, KeySetId::Backup, None);
+        if !store.spec.other_clusters().is_empty() {
+            return Box::pin(Self::ensure_replicated(owned.ctx, store, &set, now)).await;
+        }
         let (api, name) = (owned.secrets(), names::backup_keys(&store.name_any()));
         let existing = call_api("get the backup keys Secret", api.get_opt(&name)).await?;
-        let mut metadata = build::metadata(store, &name, &[]);
-        if let Some(fields) = metadata.as_object_mut() {
-            fields.remove("ownerReferences");
-        }
         let is_new = existing.is_none();
-        let mut secret = match existing {
-            Some(secret) if !secret.owner_references().is_empty() => {
-                anyhow::bail!(
-                    "Secret {name} is owned by another resource and cannot hold the backup keys; use a different store name, or delete \
-                     the Secret if it is not needed"
-                );
-            }
-            // A user may have copied the Secret from another cluster, without labels.
-            Some(secret) => secret,
-            None => Secret {
-                metadata: serde_json::from_value(metadata)?,
-                ..Secret::default()
-            },
-        };
+        let mut secret = existing.map_or_else(|| set.new_secret(SecretKind::Mounted), Ok)?;
+        set.check_ownership(SecretKind::Mounted, &secret)?;
         let data = secret.data.get_or_insert_default();
         let merged = !is_new && merge(data, previous);
         let missing = missing_days(data.keys().map(String::as_str), now);
         if missing.is_empty() && !merged {
-            return Ok(Self { secret });
+            return Ok(Self {
+                secret,
+                replication: None,
+            });
         }
-        for day in missing {
-            let pair = KeyPair::new();
-            let name = key_name(&day, &pair.public);
-            data.insert(name, ByteString(pair.private().as_bytes().to_vec()));
-        }
+        data.extend(generate(&missing));
         let params = PostParams::default();
         // Return only persisted keys, so that nothing is encrypted with a key that could be lost.
         let secret = match is_new {
@@ -90,11 +89,69 @@ impl BackupKeys {
                 call_api("save the backup keys Secret", request).await?
             }
         };
-        Ok(Self { secret })
+        Ok(Self {
+            secret,
+            replication: None,
+        })
+    }
+
+    async fn ensure_replicated(
+        ctx: &Context,
+        store: &PrivacyDataStore,
+        set: &KeySet<'_>,
+        now: Timestamp,
+    ) -> anyhow::Result<Self> {
+        let known = KeyStatus::read(&coordination::view(ctx, store)?, &KeySetId::Backup)?;
+        let create = generate(&missing_days(known.available_names().into_iter(), now));
+        let (status, secret) = match replicate(
+            ctx,
+            set,
+            KeyChange {
+                create,
+                ..KeyChange::default()
+            },
+        )
+        .await
+        {
+            Ok(keys) => (keys.status, keys.secret),
+            // A failover is no error. The local keys are withheld, as some may have been destroyed.
+            Err(error)
+                if matches!(
+                    error.downcast_ref(),
+                    Some(CoordinationError::Unavailable(_))
+                ) =>
+            {
+                (known, None)
+            }
+            Err(error) => return Err(error),
+        };
+        Ok(Self {
+            secret: secret.unwrap_or_default(),
+            replication: Some(Box::new(Replication {
+                store: store.clone(),
+                status,
+            })),
+        })
+    }
+
+    /// Returns whether this cluster is known to hold every key that any cluster holds.
+    #[must_use]
+    pub fn is_complete(&self) -> bool {
+        self.replication
+            .as_ref()
+            .is_none_or(|r| r.status.is_complete() && self.secret.data.is_some())
+    }
+
+    /// Iterates over the names of the active keys in all clusters of a multi-cluster store.
+    fn replicated_names(&self) -> impl Iterator<Item = &str> {
+        self.replication.iter().flat_map(|r| r.status.held_names())
     }
 
     fn days(&self) -> BTreeSet<&str> {
-        self.private_keys_by_day().map(|(day, _)| day).collect()
+        let local = self.private_keys_by_day().map(|(day, _)| day);
+        local
+            .chain(self.replicated_names().map(day_from_key_name))
+            .collect()
     }
 
     /// Returns the identifiers of the keys, which determine what can be restored.
@@ -105,9 +162,12 @@ impl BackupKeys {
             Some((_, suffix)) => Some(suffix.to_owned()),
             None => Some(key_suffix(&public_key(key)?).to_owned()),
         });
+        let replicated = self
+            .replicated_names()
+            .filter_map(|name| Some(name.split_once('.')?.1.to_owned()));
         AvailableKeys {
             days: self.days().into_iter().map(str::to_owned).collect(),
-            suffixes: suffixes.collect(),
+            suffixes: suffixes.chain(replicated).collect(),
             secret_created_at: self.created_at(),
         }
     }
@@ -119,16 +179,25 @@ impl BackupKeys {
         timestamp.map_or(Timestamp::MIN, |at| at.0)
     }
 
-    /// Returns a copy of the private keys, to pass to `ensure` in the next reconcile.
+    /// Returns a copy of the private keys, to pass to `ensure` in the next reconcile. Replicated
+    /// keys are not cached, because another cluster can destroy them in the meantime.
     #[must_use]
     pub fn private_keys(&self) -> PrivateKeys {
-        self.secret.data.clone().unwrap_or_default()
+        let keys = self
+            .secret
+            .data
+            .as_ref()
+            .filter(|_| self.replication.is_none());
+        keys.cloned().unwrap_or_default()
     }
 
     /// Returns the public keys that the instances need, by day (`YYYY-MM-DD`). The private key of
-    /// each is in the Secret.
+    /// each is in the Secret of at least one cluster.
     #[must_use]
     pub fn recipients(&self, now: Timestamp) -> BTreeMap<String, String> {
+        if let Some(replication) = &self.replication {
+            return replication.status.recipients();
+        }
         let since = format_day(retention::days_before(now, PAST_RECIPIENT_DAYS));
         let entries = self.secret.data.iter().flatten();
         let recent = entries.filter(|(name, _)| day_from_key_name(name) >= since.as_str());
@@ -151,7 +220,30 @@ impl BackupKeys {
     ) -> anyhow::Result<Vec<String>> {
         let expired_days = retention::expired_key_days(self.days().into_iter(), oldest);
         let expired_days: Vec<String> = expired_days.into_iter().map(str::to_owned).collect();
-        if expired_days.is_empty() {
+        let Some(last_day) = expired_days.last() else {
+            return Ok(expired_days);
+        };
+        if let Some(Replication { store, status }) = self.replication.as_deref_mut() {
+            // This includes lost keys and corrupt entries.
+            let local = self
+                .secret
+                .data
+                .iter()
+                .flatten()
+                .map(|(name, _)| name.as_str());
+            let names = status.registered_names().chain(local);
+            let expired = names.filter(|name| day_from_key_name(name) <= last_day.as_str());
+            let change = KeyChange {
+                destroy: expired.map(str::to_owned).collect(),
+                ..KeyChange::default()
+            };
+            let keys = replicate(
+                owned.ctx,
+                &KeySet::new(store, KeySetId::Backup, None),
+                change,
+            )
+            .await?;
+            (*status, self.secret) = (keys.status, keys.secret.unwrap_or_default());
             return Ok(expired_days);
         }
         let mut secret = self.secret.clone();
@@ -170,6 +262,17 @@ impl BackupKeys {
         self.secret = call_api("delete expired backup keys", request).await?;
         Ok(expired_days)
     }
+}
+
+fn generate(days: &[String]) -> PrivateKeys {
+    let generate_key = |day: &String| {
+        let pair = KeyPair::new();
+        (
+            key_name(day, &pair.public),
+            ByteString(pair.private().into()),
+        )
+    };
+    days.iter().map(generate_key).collect()
 }
 
 fn public_key(private: &ByteString) -> Option<String> {
@@ -246,6 +349,7 @@ mod tests {
                 data: Some(data),
                 ..Secret::default()
             },
+            replication: None,
         };
         let recipients = keys.recipients("2026-11-30T12:00:00Z".parse().unwrap());
         assert_eq!(
