@@ -9,6 +9,8 @@ use domicile::api::names::rights::{Role, role};
 use domicile::operator::common::context::Context;
 use domicile::operator::coordination::poll::declare_store;
 use domicile::operator::coordination::{CoordinationError, transact, view};
+use domicile::operator::workflow::key_pins::update_key_pins;
+use domicile::shared::postgres::{PgConnector, StoreDatabase};
 use domicile_coordination::schema::{DATABASE, DATABASE_EXISTS_SQL, DROP_DATABASE_SQL};
 use futures::future::join_all;
 use serde_json::json;
@@ -75,6 +77,46 @@ impl<'a> Operator<'a> {
     }
 }
 
+/// Checks that `stale`, whose cached document names a superseded key, pins the current one.
+async fn check_key_pins(stale: &Operator<'_>, other: &Operator<'_>, primary: &Node) {
+    for (operator, fingerprint) in [(stale, "01"), (other, "02")] {
+        let keys = json!([{ "name": "hash", "fingerprint": fingerprint }]);
+        let registry = json!({ "active": keys, "clusters": { "c0": { "mounted": keys } } });
+        transact(&operator.ctx, &operator.store(), |view| {
+            Ok(view.set_shared("keys/requests/third", &registry)?)
+        })
+        .await
+        .unwrap();
+    }
+    let (observer, dir) = (role("third", Role::Observer), tempfile::tempdir().unwrap());
+    let tls_dir = dir.path().join("tls");
+    stale.fixture.ca.write_tls_secret(&tls_dir, &observer);
+    let hosts = [1, 101, 201].map(|host| stale.fixture.address(host).to_string());
+    let ledger = StoreDatabase {
+        hosts: hosts.into(),
+        port: PORT,
+        name: "rights-third".to_owned(),
+        kept_volumes: Vec::new(),
+    };
+    let connector = PgConnector::for_store(&ledger, &observer, &tls_dir, "test").unwrap();
+    let session = connector.connect_primary(WAIT_TIMEOUT).await.unwrap();
+    let workflow = serde_json::from_value(json!({
+        "metadata": { "name": "third" },
+        "spec": { "ledgerRef": { "name": "s" }, "residencyPolicyRef": { "name": "p" }, "regimes": [],
+                  "identifiers": [], "targets": [], "workers": { "pools": [] } },
+    })).unwrap();
+    let update = async || {
+        update_key_pins(&stale.ctx, &workflow, &stale.store(), &session)
+            .await
+            .unwrap();
+        let sql = "SELECT encode(fingerprint, 'hex') || ' ' || xmin FROM ledger.key_pin";
+        primary.sql_in("rights-third", sql).await.unwrap()
+    };
+    let pinned = update().await;
+    assert!(pinned.starts_with("02 "), "{pinned}");
+    assert_eq!(update().await, pinned, "an idle poll wrote");
+}
+
 /// Returns the transaction that last changed the workflow's worker role, if the role can log in.
 async fn login_version(node: &Node, workflow: &str) -> Option<String> {
     let worker = role(workflow, Role::Worker);
@@ -119,6 +161,9 @@ async fn state_and_privileges_survive_the_loss_of_the_cluster_that_declared_them
         let clusters = view(&third.ctx, &third.store()).unwrap();
         assert!(clusters.is_connected(clusters.local()));
         assert!(!clusters.is_connected(&format!("c{lost}")));
+
+        operators[next].declare().await;
+        Box::pin(check_key_pins(third, &operators[next], primary)).await;
 
         let revision = async || primary.sql_in(DATABASE, "SELECT revision FROM state").await;
         let before_poll = revision().await.unwrap();
