@@ -69,13 +69,14 @@ use tokio::task::JoinHandle;
 use crate::apiserver::store_view::WitnessStorage;
 use crate::config::InstanceConfig;
 use crate::peers::{PeerEvent, Peers, PeersConfig};
-use crate::poolers::Poolers;
+use crate::poolers::{PollResponder, Poolers};
 use crate::postgres::process_state::PostgresProcess;
 use crate::postgres::reaper::ChildRegistry;
 use crate::postgres::volume::Volume;
 use crate::replication::relay::{Relay, RelayConfig};
 use applied_quorum::AppliedQuorum;
 pub use cluster_link::ClusterLink;
+use domicile_api::pooling::PrimaryStatus;
 use domicile_api::suspension::StandStill;
 use domicile_failover::{Event, Node, Role, Timing};
 use domicile_shared::clock::boottime_ms;
@@ -106,8 +107,7 @@ pub struct AgentHandle {
     pub view: watch::Receiver<AgentView>,
     /// The PostgreSQL process, shared between the agent and the manager.
     pub server: PostgresProcess,
-    /// The connection poolers to notify before a switchover.
-    pub poolers: Poolers,
+    pub poll_responder: PollResponder,
     task: JoinHandle<()>,
 }
 
@@ -223,6 +223,16 @@ pub fn start(
         rand::random(),
     );
     let (view_tx, view) = watch::channel(AgentView::from_node(&node, &me));
+    let polled_view = view.clone();
+    let poll_responder = PollResponder::new(move |poll| {
+        let view = polled_view.borrow();
+        PrimaryStatus {
+            serves: view.serving,
+            term: view.configuration.as_ref().map_or(0, |c| c.term),
+            leaves: poolers.handle_poll(poll),
+        }
+    });
+    peers.serve_poolers(poll_responder.clone());
     let (input, inputs) = mpsc::unbounded_channel();
     let agent = Agent {
         config: config.clone(),
@@ -251,7 +261,7 @@ pub fn start(
         input,
         view,
         server,
-        poolers,
+        poll_responder,
         task,
     })
 }

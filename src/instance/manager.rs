@@ -74,7 +74,6 @@ use super::postgres::reaper::ChildRegistry;
 use super::postgres::volume::Volume;
 use super::probes::{NotReadyError, ProbeState, StatusSnapshot};
 use domicile_api::instance_status::Status;
-use domicile_api::pooling::PrimaryStatus;
 use domicile_shared::tls;
 
 /// Resources that live as long as the manager.
@@ -168,16 +167,8 @@ impl Manager {
             Arc::new(witness),
             ClusterLink::new(&clusters),
         )?;
-        let (agent_view, poolers) = (agent.view.clone(), agent.poolers.clone());
         let view = ProbeState {
-            primary: Arc::new(move |poll| {
-                let agent_view = agent_view.borrow();
-                PrimaryStatus {
-                    serves: agent_view.serving,
-                    term: agent_view.configuration.as_ref().map_or(0, |c| c.term),
-                    leaves: poolers.handle_poll(poll),
-                }
-            }),
+            primary: agent.poll_responder.clone(),
             snapshot: view,
             metrics: metrics.clone(),
         };

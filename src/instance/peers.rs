@@ -26,6 +26,7 @@
 //! - `dial`: opens a connection to a peer
 //! - `outgoing`: maintains that connection, sends on it, and reports a peer as down
 //! - `incoming`: accepts connections and reads their messages
+//! - `pooler_polls`: answers the connection poolers of other Kubernetes clusters
 //! - `peer`: each peer's addresses and queue of outgoing messages
 //! - `identity`: TLS configuration and peer names
 //! - `frames`: message framing and the hello, which is the first frame of each side
@@ -37,18 +38,20 @@ mod identity;
 mod incoming;
 mod outgoing;
 mod peer;
+mod pooler_polls;
 pub(super) mod socket;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use tokio::sync::{mpsc, watch};
 use tokio::task::{AbortHandle, JoinHandle};
 
+use crate::poolers::PollResponder;
 use domicile_api::names;
 use domicile_shared::{clock, tls};
 pub use frames::MAX_MESSAGE_BYTES;
@@ -127,6 +130,7 @@ impl Peers {
             detection_timeout_ms: AtomicU64::new(millis(config.detection_timeout)),
             identity,
             events,
+            poll_responder: OnceLock::new(),
             peers: Mutex::default(),
             routable_clusters: Mutex::default(),
             connected_addresses: watch::channel(BTreeMap::new()).0,
@@ -138,6 +142,11 @@ impl Peers {
             ],
             shared,
         })
+    }
+
+    /// Starts accepting the store's poolers. Only the first call has an effect.
+    pub fn serve_poolers(&self, responder: PollResponder) {
+        self.shared.poll_responder.get_or_init(|| responder);
     }
 
     /// Queues a message for a peer without blocking. The message is dropped if it cannot be sent
@@ -257,6 +266,7 @@ struct SharedState {
     detection_timeout_ms: AtomicU64,
     identity: watch::Receiver<Option<Arc<PeerIdentity>>>,
     events: mpsc::Sender<PeerEvent>,
+    poll_responder: OnceLock<PollResponder>,
     peers: Mutex<BTreeMap<String, PeerEntry>>,
     /// Must be locked before `peers`.
     routable_clusters: Mutex<BTreeSet<u32>>,

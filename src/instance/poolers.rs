@@ -1,7 +1,7 @@
 //! Lets the primary pause the connection poolers (PgBouncer pods) before a switchover, so that
 //! their clients' transactions can finish first.
 //!
-//! Poolers poll each instance's HTTP endpoint to find the primary. Before a switchover, the primary
+//! Poolers of all clusters poll each instance to find the primary. Before a switchover, the primary
 //! announces it in its responses and waits for the poolers to pause. It waits at most one second,
 //! and not at all if no pooler is polling.
 
@@ -9,29 +9,40 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use serde::Deserialize;
 use tokio::time::{Instant, sleep};
 
 use crate::postgres::session::Session;
+use domicile_api::pooling::{PoolerPoll, PrimaryStatus};
 
 /// A pooler that has not polled for this long is considered gone.
 const POOLER_EXPIRY: Duration = Duration::from_secs(1);
-/// More than any store has. The limit is needed because polls are not authenticated.
-const MAX_POOLERS: usize = 64;
+/// More than any store has. The limit is needed because HTTP polls are not authenticated.
+pub(crate) const MAX_POOLERS: usize = 128;
 /// The maximum time to wait for poolers to pause and for sessions to become idle.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 const BUSY_SESSIONS_SQL: &str = "SELECT 1 FROM pg_stat_activity WHERE backend_type = 'client backend' AND state <> 'idle' AND pid <> pg_backend_pid()";
 
-/// The query parameters of a pooler's poll.
-#[derive(Clone, Copy, Debug, Default, Deserialize)]
-#[serde(default)]
-pub struct PoolerPoll {
-    /// The pooler's unique ID.
-    pub pooler: u64,
-    /// Whether its clients' transactions have finished and it starts no new ones.
-    pub paused: bool,
+/// Computes the response to a pooler's poll, on the HTTP port and on the peer port.
+#[derive(Clone)]
+pub struct PollResponder(Arc<dyn Fn(PoolerPoll) -> PrimaryStatus + Send + Sync>);
+
+impl PollResponder {
+    pub fn new(respond: impl Fn(PoolerPoll) -> PrimaryStatus + Send + Sync + 'static) -> Self {
+        Self(Arc::new(respond))
+    }
+
+    #[must_use]
+    pub fn respond(&self, poll: PoolerPoll) -> PrimaryStatus {
+        self.0(poll)
+    }
+}
+
+impl std::fmt::Debug for PollResponder {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("PollResponder(..)")
+    }
 }
 
 /// The poolers that poll this instance. Clones share their state.

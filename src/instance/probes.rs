@@ -16,9 +16,9 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 
 use super::metrics::Metrics;
-use super::poolers::PoolerPoll;
+use super::poolers::PollResponder;
 use domicile_api::instance_status::Status;
-use domicile_api::pooling::{PRIMARY, PrimaryStatus};
+use domicile_api::pooling::{PRIMARY, PoolerPoll};
 use domicile_shared::http::serve_routes;
 use domicile_shared::telemetry;
 
@@ -53,8 +53,7 @@ pub struct StatusSnapshot {
 /// The state that the handlers share.
 #[derive(Clone)]
 pub struct ProbeState {
-    /// Computes the response to a pooler's poll.
-    pub primary: Arc<dyn Fn(PoolerPoll) -> PrimaryStatus + Send + Sync>,
+    pub primary: PollResponder,
     /// The control loop's latest snapshot.
     pub snapshot: watch::Receiver<StatusSnapshot>,
     pub metrics: Arc<Metrics>,
@@ -115,7 +114,7 @@ async fn status(State(state): State<ProbeState>) -> Response {
 }
 
 async fn primary(State(state): State<ProbeState>, Query(params): Query<PoolerPoll>) -> Response {
-    axum::Json((state.primary)(params)).into_response()
+    axum::Json(state.primary.respond(params)).into_response()
 }
 
 /// Serves the endpoints until the future is dropped.
@@ -128,12 +127,13 @@ mod tests {
     use super::*;
     use axum::body::{Body, to_bytes};
     use axum::http::Request;
+    use domicile_api::pooling::PrimaryStatus;
 
     async fn http_get(snapshot: StatusSnapshot, path: &str) -> (u16, String) {
         use tower::ServiceExt as _;
         let (_tx, snapshot) = watch::channel(snapshot);
         let state = ProbeState {
-            primary: Arc::new(|_| PrimaryStatus::default()),
+            primary: PollResponder::new(|_| PrimaryStatus::default()),
             snapshot,
             metrics: Arc::new(Metrics::default()),
         };

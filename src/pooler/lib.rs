@@ -2,7 +2,7 @@
 //! in the same pod that connects PgBouncer to the current primary.
 //!
 //! - [`process`], [`configuration`]: the PgBouncer process, from any image, and its files
-//! - [`status_poller`], [`routing`]: finding the primary
+//! - [`status_poller`], [`status_client`], [`routing`]: finding the primary
 //! - [`proxy`], [`login`], [`socket`], [`termination_filter`]: connecting PgBouncer to the primary
 //! - [`console`]: draining the pools during a switchover
 //! - [`peers`]: discovering the other poolers, for cancel requests
@@ -21,6 +21,7 @@ pub mod process;
 pub mod proxy;
 pub mod routing;
 pub mod socket;
+pub mod status_client;
 pub mod status_poller;
 pub mod termination_filter;
 
@@ -38,7 +39,7 @@ use tracing::{info, warn};
 
 use configuration::{PgBouncerVersion, PoolSettings};
 use console::AdminConsole;
-use domicile_api::names::{HTTP_PORT, POSTGRES_PORT, env, paths};
+use domicile_api::names::{HTTP_PORT, PEER_PORT, POSTGRES_PORT, env, paths};
 use domicile_shared::http::serve_routes;
 use domicile_shared::tls::Certificate;
 use process::PgBouncerBinary;
@@ -79,6 +80,12 @@ pub struct Args {
     /// HTTP port of the instances.
     #[arg(long, default_value_t = HTTP_PORT)]
     pub instances_http: u16,
+    /// Peer port of the instances in other Kubernetes clusters.
+    #[arg(long, default_value_t = PEER_PORT)]
+    pub instances_peer_port: u16,
+    /// Hosts to poll over HTTP, in addition to the instances' Services in this Kubernetes cluster.
+    #[arg(long, value_delimiter = ',')]
+    pub local_hosts: Vec<String>,
     /// Host names that resolve to all poolers of the store, including this one. Cancel requests are
     /// forwarded between them.
     #[arg(long, value_delimiter = ',', requires = "address")]
@@ -132,7 +139,11 @@ pub async fn run(args: Args, stop: CancellationToken) -> anyhow::Result<()> {
     let (route_tx, route) = watch::channel(routing::Route::default());
     let list = InstanceList {
         file: args.app.join("hosts"),
+        service: args.server.clone(),
+        local_hosts: args.local_hosts.clone(),
         http_port: args.instances_http,
+        peer_port: args.instances_peer_port,
+        tls_dir: args.tls.clone(),
     };
     let authenticator = login::Authenticator {
         server_name: args.server.clone(),

@@ -1,5 +1,5 @@
-//! Finds the primary for the connection pooler by polling the HTTP status of each instance of a
-//! store (a replicated PostgreSQL cluster) ten times per second. Each poll also reports whether
+//! Finds the primary for the connection pooler by polling the status of each instance of a store
+//! (a replicated PostgreSQL cluster) ten times per second. Each poll also reports whether
 //! this pooler has drained its pools for a switchover.
 //!
 //! The poller keeps one connection to each instance, and reads the list of instances from the
@@ -14,25 +14,22 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, ensure};
-use axum::body::{Body, to_bytes};
-use axum::http::{Request, StatusCode, header};
-use hyper::client::conn::http1::{SendRequest, handshake};
-use hyper_util::rt::TokioIo;
-use tokio::net::{TcpStream, lookup_host};
+use anyhow::Context as _;
+use tokio::net::lookup_host;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
-use tokio::time::{interval, sleep, timeout};
-use tracing::info;
+use tokio::time::{interval, sleep};
+use tracing::{info, warn};
 
-use domicile_api::pooling::{PRIMARY, PrimaryStatus};
+use domicile_api::names;
+use domicile_api::pooling::{PoolerPoll, PrimaryStatus};
 
 use crate::routing::{InstanceStatuses, Route};
+use crate::status_client::{InstanceDialer, Transport};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Timeout for a DNS lookup, and for a poll including its connection setup.
-const POLL_TIMEOUT: Duration = Duration::from_secs(1);
-const MAX_RESPONSE_BYTES: usize = 4096;
+/// An instance that cannot be polled for this long is logged as a warning, at this interval.
+const WARN_INTERVAL: Duration = Duration::from_secs(30);
 /// Interval at which the list of instances is read again.
 const LIST_REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -41,7 +38,13 @@ const LIST_REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 pub struct InstanceList {
     /// The mounted Secret key `hosts`: comma-separated host names with PostgreSQL's port.
     pub file: PathBuf,
+    /// The host name of the store's read-write Service, `STORE-rw.NAMESPACE.svc`.
+    pub service: String,
+    /// Further host names of instances in the local Kubernetes cluster.
+    pub local_hosts: Vec<String>,
     pub http_port: u16,
+    pub peer_port: u16,
+    pub tls_dir: PathBuf,
 }
 
 impl InstanceList {
@@ -51,6 +54,29 @@ impl InstanceList {
         let hosts = text.trim().split(',').filter(|host| !host.is_empty());
         Ok(hosts.map(str::to_owned).collect())
     }
+
+    fn select_transport(&self, entry: &str) -> Transport {
+        let host = entry.rsplit_once(':').map_or(entry, |(host, _)| host);
+        if is_instance_service(host, &self.service) || self.local_hosts.iter().any(|h| h == host) {
+            return Transport::Http {
+                port: self.http_port,
+            };
+        }
+        Transport::MutualTls {
+            port: self.peer_port,
+            server_name: host.to_owned(),
+            tls_dir: self.tls_dir.clone(),
+        }
+    }
+}
+
+/// Returns whether `host` is `STORE-N.NAMESPACE.svc`. Local instances are recognized by name, so
+/// that adding or removing a cluster does not restart the poolers.
+fn is_instance_service(host: &str, rw_service: &str) -> bool {
+    let parts = host.split_once('.').zip(rw_service.split_once("-rw."));
+    parts.is_some_and(|((instance, domain), (store, local_domain))| {
+        domain == local_domain && names::slot(store, instance).is_some()
+    })
 }
 
 /// The ID and drain state that this pooler reports with each poll. During a switchover, the primary
@@ -76,9 +102,11 @@ impl PoolerIdentity {
         self.paused.store(paused, Ordering::Relaxed);
     }
 
-    fn poll_path(&self) -> String {
-        let paused = self.paused.load(Ordering::Relaxed);
-        format!("{PRIMARY}?pooler={}&paused={paused}", self.id)
+    fn next_poll(&self) -> PoolerPoll {
+        PoolerPoll {
+            pooler: self.id,
+            paused: self.paused.load(Ordering::Relaxed),
+        }
     }
 }
 
@@ -124,7 +152,7 @@ pub async fn track_primary(
                 });
                 statuses.retain(&hosts);
                 for name in hosts.iter().filter(|name| !pollers.contains_key(*name)).cloned().collect::<Vec<_>>() {
-                    let task = tasks.spawn(poll_loop(name.clone(), list.http_port, identity.clone(), results.clone()));
+                    let task = tasks.spawn(poll_loop(name.clone(), list.select_transport(&name), identity.clone(), results.clone()));
                     pollers.insert(name, task);
                 }
             }
@@ -147,82 +175,60 @@ pub async fn track_primary(
 /// Polls one instance in a loop, and reuses the connection until a poll fails.
 async fn poll_loop(
     instance: String,
-    http_port: u16,
+    transport: Transport,
     identity: PoolerIdentity,
     results: mpsc::Sender<PollResult>,
 ) {
+    let mut dialer = InstanceDialer::new(transport);
+    let mut warn_at = Instant::now() + WARN_INTERVAL;
     loop {
-        let Ok(Ok(Some(address))) = timeout(POLL_TIMEOUT, resolve(&instance)).await else {
-            sleep(POLL_INTERVAL).await;
-            continue;
+        let lookup = async { Ok(lookup_host(&instance).await?.collect()) };
+        let error = match dialer.connect(lookup).await {
+            Err(error) => error,
+            Ok(mut connection) => loop {
+                let status = connection.fetch_status(identity.next_poll()).await;
+                let result = PollResult {
+                    instance: instance.clone(),
+                    address: connection.address,
+                    status: status.as_ref().ok().map(|status| (*status, Instant::now())),
+                };
+                if results.send(result).await.is_err() {
+                    return;
+                }
+                if let Err(error) = status {
+                    break error;
+                }
+                warn_at = Instant::now() + WARN_INTERVAL;
+                sleep(POLL_INTERVAL).await;
+            },
         };
-        let mut connection = None;
-        loop {
-            let status = timeout(
-                POLL_TIMEOUT,
-                fetch_status(
-                    &mut connection,
-                    SocketAddr::new(address.ip(), http_port),
-                    &identity,
-                ),
-            )
-            .await;
-            let status = status
-                .ok()
-                .and_then(Result::ok)
-                .map(|status| (status, Instant::now()));
-            let failed = status.is_none();
-            let instance = instance.clone();
-            if results
-                .send(PollResult {
-                    instance,
-                    address,
-                    status,
-                })
-                .await
-                .is_err()
-            {
-                return;
-            }
-            sleep(POLL_INTERVAL).await;
-            if failed {
-                // Resolve the name again, because the instance may have a new address.
-                break;
-            }
+        if Instant::now() >= warn_at {
+            warn_at = Instant::now() + WARN_INTERVAL;
+            warn!(
+                instance,
+                error = format!("{error:#}"),
+                "failed to poll an instance"
+            );
         }
+        sleep(POLL_INTERVAL).await;
     }
 }
 
-async fn resolve(host: &str) -> std::io::Result<Option<SocketAddr>> {
-    Ok(lookup_host(host).await?.next())
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-async fn fetch_status(
-    connection: &mut Option<SendRequest<Body>>,
-    address: SocketAddr,
-    identity: &PoolerIdentity,
-) -> anyhow::Result<PrimaryStatus> {
-    let mut sender = match connection.take().filter(|sender| !sender.is_closed()) {
-        Some(sender) => sender,
-        None => {
-            let stream = TcpStream::connect(address).await?;
-            let (sender, task) = handshake::<_, Body>(TokioIo::new(stream)).await?;
-            // The task ends when the sender is dropped.
-            tokio::spawn(task);
-            sender
+    #[test]
+    fn only_instance_services_in_the_own_namespace_are_local() {
+        let is_local = |host| is_instance_service(host, "s-rw.ns.svc");
+        assert!(is_local("s-1.ns.svc") && is_local("s-102.ns.svc"));
+        for remote in [
+            "s-1.west.example.com",
+            "s-1-west.ns.svc",
+            "s-1.west.svc",
+            "s-1.ns.svc.clusterset.local",
+        ] {
+            assert!(!is_local(remote), "{remote}");
         }
-    };
-    sender.ready().await?;
-    let request = Request::get(identity.poll_path())
-        .header(header::HOST, address.to_string())
-        .body(Body::empty())?;
-    let response = sender.send_request(request).await?;
-    ensure!(
-        response.status() == StatusCode::OK,
-        "the instance returned HTTP status {}",
-        response.status()
-    );
-    let body = to_bytes(Body::new(response.into_body()), MAX_RESPONSE_BYTES).await?;
-    *connection = Some(sender);
-    Ok(serde_json::from_slice(&body)?)
+    }
 }

@@ -8,7 +8,7 @@ use crate::failover::{reset_table, start_instances, wait_for_primary, wait_for_r
 use crate::fixture::pooler::{POOLER_HOST, Pooler, PoolerClients};
 use crate::fixture::writer::wait_for_session;
 use crate::fixture::*;
-use crate::with_timeout;
+use crate::{multi_cluster, with_timeout};
 
 const STATEMENT_INTERVAL: Duration = Duration::from_millis(5);
 
@@ -81,6 +81,49 @@ async fn pooler_hides_switchovers_and_recovers_from_failover() {
         };
         tokio::join!(transaction, pooler.shut_down());
         assert!(!rows.is_empty());
+        kill_all(nodes.into_iter().flatten()).await;
+    })
+    .await;
+}
+
+/// The pooler runs in the cluster of `s-1`, and polls the other two instances over mutual TLS.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn pooler_follows_the_primary_between_clusters() {
+    with_timeout(async {
+        let (fixtures, mut nodes, primary) = multi_cluster::start_store().await;
+        assert_eq!(primary, 0);
+        let local = &fixtures[0];
+        reset_table(&nodes, 0).await;
+        let local_host = local.address(1).to_string();
+        let options = [("--connections", "4"), ("--local-hosts", &local_host)];
+        let _pooler = Pooler::start_for(local, &[1, 101, 201], POOLER_HOST, &options);
+
+        let clients = PoolerClients::start(local, STATEMENT_INTERVAL);
+        clients.wait_for_statements(100).await;
+        for (from, name) in ["s-101", "s-201"].into_iter().enumerate() {
+            fixtures[from].update_store(|store| {
+                store.metadata.annotations = Some([(PROMOTE.to_owned(), name.to_owned())].into());
+            });
+            wait_until("the old primary follows the new one", async || {
+                let status = nodes[from].as_ref().unwrap().status().await;
+                status.is_some_and(|s| s.ready && s.primary.as_deref() == Some(name))
+            })
+            .await;
+            fixtures[from].update_store(|store| store.metadata.annotations = None);
+            multi_cluster::wait_for_primary(&nodes, 2).await;
+            clients.wait_for_statements(100).await;
+        }
+        let (failed, _) = clients.finish(nodes[2].as_ref().unwrap()).await;
+        assert!(failed.is_empty(), "{failed:?}");
+
+        reset_table(&nodes, 2).await;
+        let clients = PoolerClients::start(local, STATEMENT_INTERVAL);
+        clients.wait_for_statements(100).await;
+        nodes[2].take().unwrap().kill().await;
+        let next = multi_cluster::wait_for_primary(&nodes, 1).await as usize;
+        clients.wait_for_statements(100).await;
+        let (failed, _) = clients.finish(nodes[next].as_ref().unwrap()).await;
+        assert!(failed.len() <= 4, "at most one per connection: {failed:?}");
         kill_all(nodes.into_iter().flatten()).await;
     })
     .await;

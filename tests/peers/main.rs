@@ -12,6 +12,7 @@
 )]
 
 mod fixture;
+mod poolers;
 mod remote_clusters;
 
 use std::net::SocketAddr;

@@ -13,7 +13,7 @@ use crate::fixture::{SHORT_DETECTION_TIMEOUT, TestCa, TestNetwork, TestPeer, WAI
 const REMOTE: &str = "s-101";
 
 /// Listens with a full accept queue, so that the kernel drops further SYNs without a response.
-async fn drop_packets(address: SocketAddr) -> (TcpListener, TcpStream) {
+pub async fn drop_packets(address: SocketAddr) -> (TcpListener, TcpStream) {
     let socket = TcpSocket::new_v4().unwrap();
     socket.set_reuseaddr(true).unwrap();
     socket.bind(address).unwrap();

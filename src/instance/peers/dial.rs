@@ -265,6 +265,7 @@ mod tests {
             detection_timeout_ms: AtomicU64::new(60_000),
             identity: watch::channel(Some(Arc::new(identity))).1,
             events: mpsc::channel(1).0,
+            poll_responder: std::sync::OnceLock::new(),
             peers: std::sync::Mutex::default(),
             routable_clusters: std::sync::Mutex::default(),
             connected_addresses: watch::channel(BTreeMap::new()).0,

@@ -16,9 +16,10 @@ use rustls::version::TLS13;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use tokio::sync::watch;
 use tracing::{info, warn};
+use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
 
-use domicile_api::names;
+use domicile_api::{names, pooling};
 use domicile_shared::tls::Certificate;
 
 /// The ALPN identifier of the peer protocol. A new protocol version needs a new identifier.
@@ -88,7 +89,7 @@ impl PeerIdentity {
             .with_single_cert(chain, key)?;
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.send_tls13_tickets = 0;
-        server.alpn_protocols = vec![ALPN_PROTOCOL.to_vec()];
+        server.alpn_protocols = vec![ALPN_PROTOCOL.to_vec(), pooling::ALPN_PROTOCOL.to_vec()];
 
         Ok(Self {
             client: Arc::new(client),
@@ -136,6 +137,40 @@ pub(super) async fn watch_certificate(
     }
 }
 
+fn parse_client_certificate<'a>(
+    chain: Option<&'a [CertificateDer<'_>]>,
+) -> anyhow::Result<X509Certificate<'a>> {
+    let certificate = chain
+        .and_then(<[_]>::first)
+        .context("the client presented no certificate")?;
+    let (_, parsed) = x509_parser::parse_x509_certificate(certificate)
+        .map_err(|_| anyhow!("failed to parse the client certificate"))?;
+    Ok(parsed)
+}
+
+fn common_name<'a>(certificate: &'a X509Certificate<'_>) -> Option<&'a str> {
+    certificate
+        .subject()
+        .iter_common_name()
+        .next()?
+        .as_str()
+        .ok()
+}
+
+/// Checks that a client certificate that the TLS handshake has verified belongs to this store's
+/// poolers. The store's CA also issues certificates to other clients.
+pub(super) fn ensure_pooler(
+    store: &str,
+    chain: Option<&[CertificateDer<'_>]>,
+) -> anyhow::Result<()> {
+    let (parsed, pooler) = (parse_client_certificate(chain)?, names::pooler(store));
+    ensure!(
+        common_name(&parsed) == Some(pooler.as_str()),
+        "the client requested the pooler protocol, but its certificate is not for {pooler}"
+    );
+    Ok(())
+}
+
 /// Returns the instance name in a client certificate that the TLS handshake has verified. Fails if
 /// the certificate does not belong to another instance of this store.
 pub(super) fn client_instance_name(
@@ -143,16 +178,8 @@ pub(super) fn client_instance_name(
     local_name: &str,
     chain: Option<&[CertificateDer<'_>]>,
 ) -> anyhow::Result<String> {
-    let certificate = chain
-        .and_then(<[_]>::first)
-        .context("the client presented no certificate")?;
-    let (_, parsed) = x509_parser::parse_x509_certificate(certificate)
-        .map_err(|_| anyhow!("failed to parse the client certificate"))?;
-    let subject = parsed
-        .subject()
-        .iter_common_name()
-        .next()
-        .and_then(|name| name.as_str().ok());
+    let parsed = parse_client_certificate(chain)?;
+    let subject = common_name(&parsed);
     let alt_names = parsed.subject_alternative_name().ok().flatten();
     let mut instance_names = alt_names
         .iter()

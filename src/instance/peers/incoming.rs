@@ -21,14 +21,18 @@ use tokio_rustls::server::TlsStream;
 use tracing::{debug, warn};
 
 use super::frames::{FrameReader, Hello, RENEW_FRAME};
-use super::identity::{PeerIdentity, client_instance_name};
+use super::identity::{PeerIdentity, client_instance_name, ensure_pooler};
+use super::pooler_polls::PoolerConnection;
 use super::socket::configure_keepalive;
 use super::{PeerEvent, SharedState};
+use crate::poolers::MAX_POOLERS;
+use domicile_api::pooling;
 
 const MAX_CONNECTIONS: usize = 64;
 /// The connection in use, plus its replacement.
 const MAX_CONNECTIONS_PER_PEER: usize = 2;
-const MAX_PENDING_HANDSHAKES: usize = 8;
+/// After a restart, all remote poolers connect at once. They must not evict a peer's handshake.
+const MAX_PENDING_HANDSHAKES: usize = 64;
 /// Covers the TLS handshake and the exchange of hellos.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long connections that were accepted under the previous certificate stay open. The kubelets
@@ -37,6 +41,11 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 const OLD_CERTIFICATE_GRACE_PERIOD: Duration = Duration::from_secs(120);
 /// The minimum time between two log messages about rejected connections.
 const REJECTION_LOG_INTERVAL: Duration = Duration::from_secs(10);
+
+enum Client {
+    Peer(IncomingConnection),
+    Pooler(PoolerConnection),
+}
 
 struct IncomingConnection {
     name: String,
@@ -52,9 +61,11 @@ pub(super) async fn run(shared: Arc<SharedState>, listener: TcpListener) {
     if identity.wait_for(Option::is_some).await.is_err() {
         return;
     }
-    let mut handshakes: JoinSet<anyhow::Result<Option<IncomingConnection>>> = JoinSet::new();
+    let mut handshakes: JoinSet<anyhow::Result<Option<Client>>> = JoinSet::new();
     let mut pending: VecDeque<AbortHandle> = VecDeque::new();
     let mut readers = JoinSet::new();
+    // Counted separately, so that poolers never take a peer's connection.
+    let mut poolers = JoinSet::new();
     let mut open: VecDeque<(String, AbortHandle)> = VecDeque::new();
     let mut rejections = RejectionLog::default();
     loop {
@@ -78,7 +89,12 @@ pub(super) async fn run(shared: Arc<SharedState>, listener: TcpListener) {
             },
             Some(handshake) = handshakes.join_next(), if !handshakes.is_empty() => match handshake {
                 Ok(Ok(None)) => {}
-                Ok(Ok(Some(incoming))) => {
+                Ok(Ok(Some(Client::Pooler(connection)))) => {
+                    if poolers.len() < MAX_POOLERS {
+                        poolers.spawn(connection.serve());
+                    }
+                }
+                Ok(Ok(Some(Client::Peer(incoming)))) => {
                     open.retain(|(_, task)| !task.is_finished());
                     let peer_connections = open.iter().filter(|(name, _)| *name == incoming.name).count();
                     if peer_connections >= MAX_CONNECTIONS_PER_PEER
@@ -97,6 +113,7 @@ pub(super) async fn run(shared: Arc<SharedState>, listener: TcpListener) {
                 Err(_) => {}
             },
             Some(_) = readers.join_next(), if !readers.is_empty() => {}
+            Some(_) = poolers.join_next(), if !poolers.is_empty() => {}
         }
     }
 }
@@ -130,7 +147,7 @@ impl RejectionLog {
 async fn handshake_with_timeout(
     shared: Arc<SharedState>,
     stream: TcpStream,
-) -> anyhow::Result<Option<IncomingConnection>> {
+) -> anyhow::Result<Option<Client>> {
     let from = stream
         .peer_addr()
         .map(|a| a.to_string())
@@ -148,10 +165,7 @@ async fn handshake_with_timeout(
 /// Authenticates the client and exchanges hellos (the first frames, with each side's listen
 /// address). Returns `None` if the client closed the connection without sending anything, or after
 /// it was authenticated.
-async fn handshake(
-    shared: &Arc<SharedState>,
-    stream: TcpStream,
-) -> anyhow::Result<Option<IncomingConnection>> {
+async fn handshake(shared: &Arc<SharedState>, stream: TcpStream) -> anyhow::Result<Option<Client>> {
     configure_keepalive(&stream, shared.detection_timeout())?;
     let mut identity = shared.identity.clone();
     let server = match &*identity.borrow_and_update() {
@@ -164,11 +178,19 @@ async fn handshake(
         return Ok(None);
     }
     let mut stream = TlsAcceptor::from(server).accept(stream).await?;
-    let name = client_instance_name(
-        &shared.store,
-        &shared.instance,
-        stream.get_ref().1.peer_certificates(),
-    )?;
+    let session = stream.get_ref().1;
+    if session.alpn_protocol() == Some(pooling::ALPN_PROTOCOL) {
+        ensure_pooler(&shared.store, session.peer_certificates())?;
+        let responder = shared.poll_responder.get().cloned();
+        return Ok(responder.map(|responder| {
+            Client::Pooler(PoolerConnection {
+                stream,
+                responder,
+                identity,
+            })
+        }));
+    }
+    let name = client_instance_name(&shared.store, &shared.instance, session.peer_certificates())?;
     let mut reader = FrameReader::default();
     let Some(hello) = parse_first_frame(reader.read_frame(&mut stream).await)? else {
         return Ok(None);
@@ -179,12 +201,12 @@ async fn handshake(
     stream.write_all(&own_hello.to_frame()?).await?;
     stream.flush().await?;
     shared.learn_address(&name, hello.address);
-    Ok(Some(IncomingConnection {
+    Ok(Some(Client::Peer(IncomingConnection {
         name,
         stream,
         reader,
         identity,
-    }))
+    })))
 }
 
 /// Parses the hello of an authenticated client. Returns `None` if the client closed the connection

@@ -126,8 +126,8 @@ pub fn children(
     }
     if settings.create_network_policies {
         let mut peers = json!({ "ports": [port_rule(names::PEER_PORT)] });
-        // Peers in other clusters connect through a gateway and are authenticated by their
-        // certificates.
+        // Peers and poolers in other clusters connect through a gateway and are authenticated by
+        // their certificates.
         if store.spec.other_clusters().is_empty() {
             peers["from"] = json!([{ "podSelector": { "matchLabels": selector } }]);
         }

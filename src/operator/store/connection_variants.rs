@@ -9,6 +9,7 @@ use kube::ResourceExt;
 use serde_json::json;
 
 use super::app_secret::{AppSecret, PASSWORD_KEY, percent_encode};
+use super::remote_clusters;
 use crate::common::manifests::hash;
 use domicile_api::{PrivacyDataStore, names};
 
@@ -68,12 +69,13 @@ impl VariantSecret {
             ConnectionVariant::External => {
                 let cluster = store.spec.cluster()?;
                 cluster.address.as_ref()?;
+                let remote_hosts = remote_clusters::hosts(store);
                 let address = |host: &String| {
-                    let Some(local_host) = host.strip_suffix(".svc") else {
-                        // An instance in a remote cluster already has an external host name.
+                    // An instance in a remote cluster already has an external host name.
+                    if remote_hosts.contains(host) {
                         return Some(host.clone());
-                    };
-                    let (instance, _) = local_host.split_once('.')?;
+                    }
+                    let (instance, _) = host.split_once('.')?;
                     cluster.address_of(instance)
                 };
                 app.hosts = app.hosts.iter().filter_map(address).collect();

@@ -11,17 +11,34 @@ use kube::runtime::events::{Event, EventType};
 
 use super::image;
 use crate::common::owned_objects::{EVENT_ACTION, truncate_note};
+use crate::coordination::CoordinationError;
 use domicile_api::conditions::{ConditionDraft, POOLS_FIT, reasons};
 use domicile_api::privacy_data_store::PrivacyDataStoreSpec;
 use domicile_api::{PrivacyDataStore, parameters};
+use domicile_coordination::ClusterView;
+use domicile_coordination::store_declaration::{self, StoreDeclaration};
 
-/// Returns the `PoolsFit` condition, or `None` for a store without poolers.
+/// Returns the `PoolsFit` condition, or `None` for a store without poolers in this cluster.
 #[must_use]
-pub fn condition(store: &PrivacyDataStore) -> Option<ConditionDraft> {
+pub fn condition(
+    store: &PrivacyDataStore,
+    clusters: &Result<ClusterView, CoordinationError>,
+) -> Option<ConditionDraft> {
     let spec = &store.spec;
-    let pooler = spec.pooler.as_ref()?;
+    spec.pooler.as_ref()?;
+    let remote = match remote_pool_size(clusters) {
+        Ok(size) => size,
+        Err(error) => {
+            let message = format!("failed to count the poolers of the other clusters: {error}");
+            return Some(ConditionDraft::unknown(
+                POOLS_FIT,
+                reasons::NOT_COORDINATED,
+                message,
+            ));
+        }
+    };
     let unsigned = |number: i32| u64::try_from(number).unwrap_or(0);
-    let per_database = unsigned(pooler.instances) * unsigned(pooler.connections);
+    let per_database = store_declaration::pool_size(store) + remote;
     let declared = spec.roles.iter();
     let pooled: u64 = declared
         .map(|role| (role.name.as_str(), role.connection_limit))
@@ -32,8 +49,9 @@ pub fn condition(store: &PrivacyDataStore) -> Option<ConditionDraft> {
         .sum();
     let max = parameters::max_connections(&spec.postgres.parameters);
     let available = max.saturating_sub(count_reserved(store, max));
+    let scope = if remote > 0 { " of all clusters" } else { "" };
     let summary = format!(
-        "the poolers can open {pooled} connections, and PostgreSQL has {available} for applications (max_connections is {max})"
+        "the poolers{scope} can open {pooled} connections, and PostgreSQL has {available} for applications (max_connections is {max})"
     );
     Some(if pooled < available {
         ConditionDraft::new(POOLS_FIT, true, reasons::AS_SPECIFIED, summary)
@@ -43,6 +61,16 @@ pub fn condition(store: &PrivacyDataStore) -> Option<ConditionDraft> {
         );
         ConditionDraft::new(POOLS_FIT, false, reasons::POOLS_TOO_LARGE, message)
     })
+}
+
+/// Sums the pool sizes of the other clusters, whose poolers connect to the same primary.
+fn remote_pool_size(
+    clusters: &Result<ClusterView, CoordinationError>,
+) -> Result<u64, CoordinationError> {
+    let view = clusters.as_ref().map_err(Clone::clone)?;
+    let mut declarations = view.declarations::<StoreDeclaration>(store_declaration::RECORD)?;
+    declarations.remove(view.local());
+    Ok(declarations.values().map(|remote| remote.pool_size).sum())
 }
 
 /// Counts the databases that the spec lets `role` connect to: the application's, and those that it
@@ -108,7 +136,8 @@ mod tests {
         for (field, value) in extra.as_object().unwrap() {
             store["spec"][field] = value.clone();
         }
-        condition(&serde_json::from_value(store).unwrap()).unwrap()
+        let store = serde_json::from_value(store).unwrap();
+        condition(&store, &Ok(ClusterView::local_only(&store))).unwrap()
     }
 
     #[test]
