@@ -13,12 +13,14 @@
 //! it as valid.
 
 mod json;
+mod store_wide;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::{Api, Client};
 
@@ -31,9 +33,8 @@ use domicile_rules::residency::attestation::chain::{
     self, AttestationExport, ChainError, TrustAnchors, VerifiedAttestation,
 };
 use domicile_rules::residency::attestation::signing::PublicKey;
-use domicile_rules::residency::attestation::{
-    AttestationContent, AttestedFinding, ResidencyVerdict, StatementBody,
-};
+use domicile_rules::residency::attestation::store_wide::{StoreSummary, summarize_store};
+use domicile_rules::residency::attestation::{AttestedFinding, ResidencyVerdict, StatementBody};
 
 /// The command line of `attest`.
 #[derive(Debug, clap::Args)]
@@ -102,7 +103,8 @@ impl VerifyCommand {
 pub struct VerifyArgs {
     /// File to verify: the output of `attest -o` or `drill-report --out`, or an audit log from `requests --record` or the desk.
     pub file: PathBuf,
-    /// Trusted public key of the operator, as a PEM file or a key ID (64 hex digits). Can be repeated.
+    /// Trusted public key of the operator, as a PEM file or a key ID (64 hex digits). Can be repeated. For a multi-cluster
+    /// store, pass the key of every cluster's operator.
     #[arg(long = "key", value_name = "PEM|ID")]
     pub keys: Vec<String>,
     /// Expected hash of the last entry in the file. For an audit log, this can be the hash of any entry that must be present. Without
@@ -134,34 +136,33 @@ pub async fn attest(
              Attested condition with `kubectl domicile status {store}`"
         );
     };
-    let stored = StoredEnvelopes::from_config_map(&config_map)
-        .parse()
+    let export = StoredEnvelopes::from_config_map(&config_map)
+        .export_attestations(Timestamp::now())
         .with_context(|| format!("failed to parse the attestations in ConfigMap {name}"))?;
-    let export = AttestationExport::new(stored.envelopes, &stored.keys);
-    let verified = chain::verify_chain(&export, &TrustAnchors::default());
+    let verified = verify_entries(&export, &TrustAnchors::default());
     if let Some(file) = file {
         let text = serde_json::to_string_pretty(&export)?;
         std::fs::write(file, text + "\n")
             .with_context(|| format!("failed to write {}", file.display()))?;
-        let verified = verified.with_context(|| {
+        let (verified, summary) = verified.with_context(|| {
             format!(
                 "wrote {}, but its attestations failed verification",
                 file.display()
             )
         })?;
-        return Ok(render_verification(
-            file,
-            &verified,
-            &TrustAnchors::default(),
-        ));
+        let local = render_verification(file, &verified, &TrustAnchors::default());
+        return Ok(store_wide::add_to_text(summary.as_ref(), local));
     }
-    let verified = verified.with_context(|| {
+    let (verified, summary) = verified.with_context(|| {
         format!("the attestations in ConfigMap {name} failed verification (use `-o FILE` to export them unchanged as evidence)")
     })?;
     Ok(if args.all {
         format.render(|| render_list(&verified), || json::list(&verified))
     } else {
-        format.render(|| render_latest(&verified), || json::latest(&verified))
+        format.render(
+            || store_wide::add_to_text(summary.as_ref(), render_latest(&verified)),
+            || store_wide::add_to_json(summary.as_ref(), json::latest(&verified)),
+        )
     })
 }
 
@@ -205,23 +206,49 @@ pub fn verify_with_format(args: &VerifyArgs, format: OutputFormat) -> anyhow::Re
             }
         });
     }
-    let verified = verify_export(&text, &anchors)
+    let (verified, summary) = verify_export(&text, &anchors)
         .with_context(|| format!("verification of {} FAILED", args.file.display()))?;
     Ok(format.render(
-        || render_verification(&args.file, &verified, &anchors),
-        || json::verification(&args.file, &verified, &anchors),
+        || {
+            store_wide::add_to_text(
+                summary.as_ref(),
+                render_verification(&args.file, &verified, &anchors),
+            )
+        },
+        || {
+            store_wide::add_to_json(
+                summary.as_ref(),
+                json::verification(&args.file, &verified, &anchors),
+            )
+        },
     ))
 }
 
 /// Parses an attestation export and verifies its chain. `anchors` holds the keys and hashes that
 /// the user supplied with `--key`, `--head` and `--since`.
-fn verify_export(text: &str, anchors: &TrustAnchors) -> anyhow::Result<Vec<VerifiedAttestation>> {
+fn verify_export(
+    text: &str,
+    anchors: &TrustAnchors,
+) -> anyhow::Result<(Vec<VerifiedAttestation>, Option<StoreSummary>)> {
     let export: AttestationExport = serde_json::from_str(text).map_err(|e| {
         ChainError::File(format!(
             "the file is not an export of attestations, drill reports or an audit log, or it was modified: {e}"
         ))
     })?;
-    Ok(chain::verify_chain(&export, anchors)?)
+    Ok(verify_entries(&export, anchors)?)
+}
+
+/// Verifies the chain and, for a multi-cluster store, the entries of the other clusters.
+fn verify_entries(
+    export: &AttestationExport,
+    anchors: &TrustAnchors,
+) -> Result<(Vec<VerifiedAttestation>, Option<StoreSummary>), ChainError> {
+    let verified = chain::verify_chain(export, anchors)?;
+    let summary = match verified.last() {
+        Some(last) => summarize_store(export, last, anchors)?,
+        None => None,
+    };
+    Ok((verified, summary))
 }
 
 fn is_hash(text: &str) -> bool {
@@ -432,7 +459,7 @@ fn render_latest(verified: &[VerifiedAttestation]) -> String {
         "{}/{}  entry {}, observed {}",
         statement.store.namespace, statement.store.name, statement.sequence, statement.observed_at
     );
-    let _ = writeln!(out, "  verdict  {}", describe_verdict(content));
+    let _ = writeln!(out, "  verdict  {}", describe_verdict(content.verdict));
     match (&content.policy, &content.not_applied) {
         (Some(policy), _) => {
             let citation = if policy.citation.is_empty() {
@@ -513,8 +540,8 @@ fn render_latest(verified: &[VerifiedAttestation]) -> String {
     out
 }
 
-fn describe_verdict(content: &AttestationContent) -> &'static str {
-    match content.verdict {
+fn describe_verdict(verdict: ResidencyVerdict) -> &'static str {
+    match verdict {
         ResidencyVerdict::Within => {
             "within policy: all observed data is in locations that the residency policy permits"
         }

@@ -1,12 +1,14 @@
 //! Tests for rendering and verifying residency attestations.
 
+mod multi_cluster;
+
 use super::*;
 use domicile_api::residency_policy::{Basis, Data};
 use domicile_rules::residency::attestation::chain::{ChainTail, StatementMetadata, next_statement};
 use domicile_rules::residency::attestation::signing::{Envelope, NamedKey, SigningKey};
 use domicile_rules::residency::attestation::{
-    AttestedKind, AttestedLocation, EvidenceSource, Observation, PermittedRegions, PolicyRef,
-    StoreRef, Unobserved,
+    AttestationContent, AttestedKind, AttestedLocation, EvidenceSource, Observation,
+    PermittedRegions, PolicyRef, StoreRef, Unobserved,
 };
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
@@ -74,6 +76,7 @@ fn sample_content(verdict: ResidencyVerdict) -> AttestationContent {
             },
         ],
         restored: None,
+        scope: None,
         unobserved: vec![
             Unobserved {
                 kind: AttestedKind::Backup,
@@ -341,7 +344,7 @@ fn verify_rejects_invalid_export_with_entry_and_cause() {
 #[test]
 fn verifies_export_from_first_release() {
     let text = include_str!("../testdata/attestations-0.1.0.json");
-    let verified = verify_export(text, &TrustAnchors::default()).unwrap();
+    let (verified, _) = verify_export(text, &TrustAnchors::default()).unwrap();
     let verdicts: Vec<ResidencyVerdict> = verified.iter().map(|c| c.content.verdict).collect();
     assert_eq!(
         verdicts,

@@ -21,6 +21,10 @@ use super::owned_objects::{is_already_exists, is_conflict, is_not_found};
 use domicile_api::{labels, names};
 use domicile_rules::residency::attestation::signing::{Envelope, PublicKey};
 
+/// The ConfigMap key of the other clusters' latest attestations. It must not end in `.json`, which
+/// marks an envelope of the local chain.
+pub const REMOTE_ENTRIES_KEY: &str = "clusters";
+
 /// Returns the ConfigMap key of an envelope. The keys sort in sequence order.
 #[must_use]
 pub fn entry_key(number: u64) -> String {
@@ -37,6 +41,8 @@ pub struct StoredEnvelopes {
     pub(crate) entries: BTreeMap<String, String>,
     /// Public keys as PEM, by ConfigMap key.
     pub(crate) keys: BTreeMap<String, String>,
+    /// The JSON under [`REMOTE_ENTRIES_KEY`].
+    pub(crate) remote_entries: Option<String>,
 }
 
 /// The parsed contents of a ConfigMap.
@@ -57,6 +63,7 @@ impl StoredEnvelopes {
             uid: config_map.uid(),
             version: config_map.resource_version(),
             entries,
+            remote_entries: rest.get(REMOTE_ENTRIES_KEY).cloned(),
             keys: rest
                 .into_iter()
                 .filter(|(k, _)| k.ends_with(".pem"))

@@ -6,7 +6,8 @@
 //! defines their content.
 //!
 //! `evidence` collects that content, `status_client` fetches each instance's report for it, and
-//! `stored_chain` verifies and extends the chain.
+//! `stored_chain` verifies and extends the chain. `exchange` shares its last entry with the
+//! store's other Kubernetes clusters.
 //!
 //! - A failure never blocks or fails reconciliation. It is reported in the `Attested` condition and
 //!   retried in the next reconciliation. Only the deletion of a store waits briefly for that retry.
@@ -16,12 +17,14 @@
 //!   attestation records that.
 
 pub(super) mod evidence;
+mod exchange;
 mod status_client;
 mod stored_chain;
 
 use std::collections::HashMap;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use anyhow::Context as _;
 use jiff::Timestamp;
 use kube::runtime::events::{Event, EventType};
 use kube::{Api, Resource, ResourceExt};
@@ -30,7 +33,8 @@ use tokio::sync::OnceCell;
 use super::observed_state::ObservedState;
 use crate::common::context::{Context, call_api, format_error};
 use crate::common::envelopes::{
-    EnvelopeConfigMap, ForeignConfigMapError, StoredEnvelopes, entry_key, is_concurrent_write,
+    EnvelopeConfigMap, ForeignConfigMapError, REMOTE_ENTRIES_KEY, StoredEnvelopes, entry_key,
+    is_concurrent_write,
 };
 use crate::common::keyring::{self, Keyring};
 use crate::common::owned_objects::truncate_note;
@@ -39,6 +43,7 @@ use domicile_api::{labels, names};
 use domicile_rules::residency::attestation::chain::{self, ChainTail, StatementMetadata};
 use domicile_rules::residency::attestation::signing::{Envelope, NamedKey, PublicKey};
 use domicile_rules::residency::attestation::{AttestationContent, StoreRef};
+use exchange::Exchange;
 use stored_chain::{ResumePoint, append_patch, find_resume_point};
 
 /// The in-memory state of the attestation chains.
@@ -46,11 +51,19 @@ use stored_chain::{ResumePoint, append_patch, find_resume_point};
 pub struct Attestor {
     /// The last known entry of each chain, by (namespace, store name).
     tails: Mutex<HashMap<(String, String), ChainTail>>,
+    /// The fingerprint of each multi-cluster store's last exchange, by (namespace, store name).
+    exchanged: Mutex<HashMap<(String, String), String>>,
     /// The keys that verify the stored chains after a restart. They never sign.
     startup_keyring: OnceCell<Keyring>,
 }
 
 impl Attestor {
+    fn exchanged(&self) -> MutexGuard<'_, HashMap<(String, String), String>> {
+        self.exchanged
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn with_tails<T>(&self, f: impl FnOnce(&mut HashMap<(String, String), ChainTail>) -> T) -> T {
         f(&mut self.tails.lock().unwrap_or_else(PoisonError::into_inner))
     }
@@ -64,13 +77,11 @@ pub async fn is_current(
     observed: &ObservedState,
     now: Timestamp,
 ) -> bool {
-    let Some(tail) = AttestationWriter::new(ctx, attestor, observed)
-        .load_tail()
-        .await
-    else {
+    let writer = AttestationWriter::new(ctx, attestor, observed);
+    let Some(tail) = writer.load_tail().await else {
         return false;
     };
-    if tail.needs_renewal(now) {
+    if tail.needs_renewal(now) || writer.is_exchange_due(&tail) {
         return false;
     }
     let reports = evidence::fetch_reports(&observed.workload.pods).await;
@@ -125,6 +136,7 @@ struct AttestationWriter<'a> {
     namespace: String,
     name: String,
     config_map: EnvelopeConfigMap,
+    exchange: Option<Exchange<'a>>,
 }
 
 impl<'a> AttestationWriter<'a> {
@@ -135,6 +147,7 @@ impl<'a> AttestationWriter<'a> {
             ctx,
             attestor,
             observed,
+            exchange: Exchange::new(observed),
             config_map: EnvelopeConfigMap {
                 api: Api::namespaced(ctx.client.clone(), &namespace),
                 name: names::attestations(&name),
@@ -180,14 +193,31 @@ impl<'a> AttestationWriter<'a> {
         let content = evidence::attestation_content(self.observed, reports);
         // The cached tail lets most reconciliations skip reading the ConfigMap and the keys.
         let last = self.attestor.with_tails(|t| t.get(&self.key()).cloned());
-        if last.is_some() && !chain::is_entry_due(last.as_ref(), &content, now) {
+        if last.is_some_and(|last| {
+            !chain::is_entry_due(Some(&last), &content, now) && !self.is_exchange_due(&last)
+        }) {
             return Ok(());
         }
         let keyring = keyring::load_or_create(&self.ctx.client, &self.ctx.namespace).await?;
         match self.append(&keyring, &content, now).await {
-            Err(error) if is_concurrent_write(&error) => self.append(&keyring, &content, now).await,
-            result => result,
+            Err(error) if is_concurrent_write(&error) => {
+                self.append(&keyring, &content, now).await?;
+            }
+            result => result?,
         }
+        let tail = self.attestor.with_tails(|t| t.get(&self.key()).cloned());
+        if let (Some(exchange), Some(tail)) = (&self.exchange, tail) {
+            let result = Box::pin(exchange.run(self.ctx, &self.config_map, &tail)).await;
+            result.context("failed to exchange attestations with the other clusters")?;
+            let fingerprint = exchange.fingerprint(&tail);
+            self.attestor.exchanged().insert(self.key(), fingerprint);
+        }
+        Ok(())
+    }
+
+    fn is_exchange_due(&self, tail: &ChainTail) -> bool {
+        let fingerprint = self.exchange.as_ref().map(|e| e.fingerprint(tail));
+        fingerprint.is_some_and(|f| self.attestor.exchanged().get(&self.key()) != Some(&f))
     }
 
     /// Appends an entry if one is due according to the stored chain.
@@ -247,8 +277,11 @@ impl<'a> AttestationWriter<'a> {
             observed_at: now,
         };
         let note = (!notes.is_empty()).then(|| notes.join("; "));
-        let statement =
+        let mut statement =
             chain::next_statement(tail.as_ref(), content.clone(), metadata, note, next_key);
+        if let Some(exchange) = &self.exchange {
+            statement.received = exchange.received_entries();
+        }
         let envelope = signer.sign(&statement)?;
         let tail = ChainTail::from_entry(tail.as_ref(), &envelope, &statement)?;
         self.write_entry(
@@ -283,7 +316,12 @@ impl<'a> AttestationWriter<'a> {
         tail: &ChainTail,
     ) -> anyhow::Result<()> {
         let text = serde_json::to_string(envelope)?;
-        let data = append_patch(stored, discard_stored, entry_key(tail.sequence), text, key);
+        let mut data = append_patch(stored, discard_stored, entry_key(tail.sequence), text, key);
+        if self.observed.store.spec.other_clusters().is_empty()
+            && stored.is_some_and(|stored| stored.remote_entries.is_some())
+        {
+            data.insert(REMOTE_ENTRIES_KEY.to_owned(), serde_json::Value::Null);
+        }
         self.config_map.write(stored, data).await
     }
 

@@ -4,7 +4,7 @@
 //!
 //! This module defines the document ([`AttestationStatement`]). [`evidence`] holds the inputs,
 //! [`evaluate`] derives the findings, [`signing`] signs a statement, and [`chain`] links it to the
-//! previous one.
+//! previous one. [`store_wide`] combines the attestations of several Kubernetes clusters.
 //!
 //! An attestation claims only what was observed: uncertain findings are `Unknown`, and what cannot
 //! be observed is listed. It contains no personal data: names that Domicile did not assign, such as
@@ -14,7 +14,9 @@ pub mod chain;
 pub mod evaluate;
 pub mod evidence;
 pub mod signing;
+pub mod store_wide;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use jiff::Timestamp;
@@ -48,7 +50,42 @@ pub struct AttestationStatement {
     /// Announces the key that signs the next entry, during a key rotation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub introduces: Option<signing::NamedKey>,
+    /// The latest known entry of each other cluster. This is not part of the content, because each
+    /// entry would then cause another one in the other clusters.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub received: BTreeMap<String, ReceivedEntry>,
     pub content: StatementBody,
+}
+
+/// A reference to an entry in another cluster's chain.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct ReceivedEntry {
+    pub hash: String,
+    pub observed_at: Timestamp,
+}
+
+/// A cluster's latest entry, in a form that can be verified without its chain.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PublishedEntry {
+    /// The key that signed `entry`.
+    pub key: signing::NamedKey,
+    pub entry: signing::Envelope,
+    /// The full entry that `entry` refers to, if its content is unchanged.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub full: Option<signing::Envelope>,
+}
+
+/// The part of a multi-cluster store that an attestation covers.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct ClusterScope {
+    /// The Kubernetes cluster that was observed.
+    pub cluster: String,
+    pub other_clusters: BTreeSet<String>,
+    /// The instances of other clusters that stream WAL from this cluster. They have no finding
+    /// here, so their own clusters must attest them.
+    pub remote_standbys: BTreeSet<String>,
 }
 
 /// Identifies a store to readers who have only the document.
@@ -106,6 +143,9 @@ pub struct AttestationContent {
     /// accepted connections.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restored: Option<Box<RestoreRecord>>,
+    /// `None` for a single-cluster store.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub scope: Option<ClusterScope>,
 }
 
 /// A ResidencyPolicy at the time of observation.

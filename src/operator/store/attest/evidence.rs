@@ -25,7 +25,9 @@ use domicile_rules::residency::attestation::evaluate::evaluate_evidence;
 use domicile_rules::residency::attestation::evidence::{
     EvidenceError, ObservedEndpoint, ObservedVolume, ReplicationReport, StoreEvidence,
 };
-use domicile_rules::residency::attestation::{AttestationContent, AttestedKind, Unobserved};
+use domicile_rules::residency::attestation::{
+    AttestationContent, AttestedKind, ClusterScope, Unobserved,
+};
 
 /// The report of each instance, or the reason why it is unavailable, by instance name.
 pub type InstanceReports = BTreeMap<String, Result<ReplicationReport, EvidenceError>>;
@@ -121,6 +123,7 @@ pub fn attestation_content(
         remote_clusters::is_remote(&observed.store, name)
             && remote_clusters::remote_status(&observed.store, name).is_some()
     };
+    let scope = cluster_scope(&observed.store, &reports);
     let reports = reports.into_iter().map(|(name, report)| {
         let report = report.map(|mut report| {
             let remote_slots: BTreeSet<String> =
@@ -157,7 +160,8 @@ pub fn attestation_content(
             .as_ref()
             .and_then(|s| s.restored.as_ref()),
     });
-    if !observed.store.spec.other_clusters().is_empty() {
+    content.scope = scope;
+    if content.scope.is_some() {
         content.unobserved.push(Unobserved {
             kind: AttestedKind::Endpoint,
             subject: None,
@@ -167,6 +171,28 @@ pub fn attestation_content(
         content.unobserved.sort();
     }
     content
+}
+
+/// Returns the clusters and standbys that other operators must attest, or `None` for a
+/// single-cluster store.
+fn cluster_scope(store: &PrivacyDataStore, reports: &InstanceReports) -> Option<ClusterScope> {
+    let others = store.spec.other_clusters();
+    let local = store.spec.cluster().filter(|_| !others.is_empty())?;
+    let is_streaming = |name: &String| {
+        reports.values().flatten().any(|report| {
+            report.clients.as_ref().is_some_and(|c| c.contains(name))
+                || report.slots.get(&names::replication_slot(name)) == Some(&true)
+        })
+    };
+    let remote = store.status.iter().flat_map(|status| &status.elsewhere);
+    Some(ClusterScope {
+        cluster: local.name.clone(),
+        other_clusters: others.iter().map(|c| c.name.clone()).collect(),
+        remote_standbys: remote
+            .map(|i| i.name.clone())
+            .filter(is_streaming)
+            .collect(),
+    })
 }
 
 /// Returns the addresses in the store's read-write and read-only EndpointSlices.

@@ -10,15 +10,41 @@
 //! continues from the remembered one.
 
 use anyhow::Context as _;
+use jiff::Timestamp;
 use serde_json::{Map, Value};
 
-use crate::common::envelopes::{StoredEnvelopes, entry_key};
+use crate::common::envelopes::{REMOTE_ENTRIES_KEY, StoredEnvelopes, entry_key};
 use crate::common::keyring::Keyring;
-use domicile_rules::residency::attestation::StatementBody;
-use domicile_rules::residency::attestation::chain::{self, ChainTail, MAX_CHAIN_BYTES};
+use domicile_rules::residency::attestation::chain::{
+    self, AttestationExport, ChainTail, MAX_CHAIN_BYTES,
+};
 use domicile_rules::residency::attestation::signing::{Envelope, PublicKey};
+use domicile_rules::residency::attestation::{PublishedEntry, StatementBody};
 
 impl StoredEnvelopes {
+    /// Exports the local chain and the other clusters' entries, without verifying them.
+    pub fn export_attestations(&self, now: Timestamp) -> anyhow::Result<AttestationExport> {
+        let parsed = self.parse()?;
+        let mut export = AttestationExport::new(parsed.envelopes, &parsed.keys);
+        if let Some(text) = &self.remote_entries {
+            export.clusters = serde_json::from_str(text).context(REMOTE_ENTRIES_KEY)?;
+            export.exported_at = Some(now);
+        }
+        Ok(export)
+    }
+
+    /// Returns the entry that `tail` describes, for the other clusters.
+    pub(super) fn published_entry(&self, tail: &ChainTail) -> anyhow::Result<PublishedEntry> {
+        let entry = self.parse_entry(&entry_key(tail.sequence))?;
+        let full = (tail.last_full.sequence != tail.sequence)
+            .then(|| self.parse_entry(&entry_key(tail.last_full.sequence)));
+        Ok(PublishedEntry {
+            key: (&self.stored_public_key(&entry)?).into(),
+            entry,
+            full: full.transpose()?,
+        })
+    }
+
     fn parse_entry(&self, key: &str) -> anyhow::Result<Envelope> {
         let text = self.entries.get(key);
         let text = text.with_context(|| format!("entry {key} is missing"))?;
@@ -56,9 +82,13 @@ impl StoredEnvelopes {
     }
 
     fn public_key(&self, envelope: &Envelope, keyring: &Keyring) -> anyhow::Result<PublicKey> {
-        if let Some(key) = keyring.get(envelope.keyid()) {
-            return Ok(key.public_key());
+        match keyring.get(envelope.keyid()) {
+            Some(key) => Ok(key.public_key()),
+            None => self.stored_public_key(envelope),
         }
+    }
+
+    fn stored_public_key(&self, envelope: &Envelope) -> anyhow::Result<PublicKey> {
         let name = format!("{}.pem", envelope.keyid());
         let pem = self.keys.get(&name);
         let pem = pem.with_context(|| format!("public key {} is missing", envelope.keyid()))?;

@@ -15,7 +15,8 @@ use serde::{Deserialize, Serialize};
 
 use super::signing::{Envelope, NamedKey, PublicKey, SigningError, json_digest};
 use super::{
-    AttestationContent, AttestationStatement, EntryRef, ResidencyVerdict, StatementBody, StoreRef,
+    AttestationContent, AttestationStatement, EntryRef, PublishedEntry, ResidencyVerdict,
+    StatementBody, StoreRef,
 };
 
 /// The age at which a new entry is due. Reconciliation runs every minute and takes time, so this
@@ -173,6 +174,7 @@ pub fn next_statement(
         operator: metadata.operator,
         store: metadata.store,
         introduces,
+        received: BTreeMap::new(),
         content: match same {
             Some(reference) => StatementBody::Same(reference),
             None => StatementBody::Full(Box::new(content)),
@@ -200,7 +202,7 @@ pub fn count_to_prune(entries: &[(usize, bool)], new_bytes: usize, max_bytes: us
 
 /// An exported chain, with the public keys needed to verify it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct AttestationExport {
     /// Always [`FORMAT`].
     pub format: String,
@@ -208,6 +210,12 @@ pub struct AttestationExport {
     pub keys: Vec<NamedKey>,
     /// The entries, oldest first.
     pub entries: Vec<Envelope>,
+    /// The latest entry of each other cluster of a multi-cluster store, by cluster name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub clusters: BTreeMap<String, PublishedEntry>,
+    /// The time of the export, which is not signed. Set only for a multi-cluster store.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub exported_at: Option<Timestamp>,
 }
 
 /// The format identifier of an [`AttestationExport`].
@@ -226,6 +234,8 @@ impl AttestationExport {
                 .map(|(_, key)| key.into())
                 .collect(),
             entries,
+            clusters: BTreeMap::new(),
+            exported_at: None,
         }
     }
 }

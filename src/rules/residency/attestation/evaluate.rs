@@ -71,6 +71,7 @@ pub fn evaluate_evidence(evidence: &StoreEvidence<'_>) -> AttestationContent {
         findings,
         unobserved,
         restored: evidence.restored.cloned().map(Box::new),
+        scope: None,
     }
 }
 

@@ -7,7 +7,7 @@ use domicile_rules::residency::attestation::evidence::ReplicationReport;
 use domicile_rules::residency::attestation::{AttestedKind, ResidencyVerdict};
 
 /// Returns a ready store in us-east whose primary `consumers-1` is in us-west.
-fn ready_in_east() -> World {
+pub(super) fn ready_in_east() -> World {
     let mut east = world_in_cluster("us-east");
     report_remote_instances(&mut east, "consumers-1", true);
     east.settle();
@@ -44,6 +44,25 @@ fn attestation_flags_replication_clients_unknown_to_all_clusters() {
             verdicts(lookalike),
             [ResidencyVerdict::Unknown],
             "{lookalike}"
+        );
+    }
+}
+
+#[test]
+fn attestation_names_the_standbys_that_other_clusters_must_attest() {
+    let east = ready_in_east();
+    for (active, expected) in [
+        (false, json!(["consumers-201"])),
+        (true, json!(["consumers-1", "consumers-201"])),
+    ] {
+        let report = ReplicationReport {
+            clients: Some(["consumers-201".to_owned()].into()),
+            slots: [(domicile_api::names::replication_slot("consumers-1"), active)].into(),
+        };
+        let reports = [("consumers-101".to_owned(), Ok(report))].into();
+        assert_eq!(
+            json!(attestation_content(&east.observed, reports).scope),
+            json!({ "cluster": "us-east", "otherClusters": ["eu-central", "us-west"], "remoteStandbys": expected })
         );
     }
 }
