@@ -237,6 +237,25 @@ pub struct BackupStatus {
     /// Result of the most recent restore test.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_drill: Option<RestoreTestResult>,
+
+    /// Identity under which the store writes to the bucket. Set if the store spans several Kubernetes clusters or used to, because its
+    /// UID differs in each cluster. Defaults to the store's own UID and creation time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub archive: Option<BackupArchive>,
+}
+
+/// Identity of a store's backups in the bucket.
+#[derive(KubeSchema, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct BackupArchive {
+    /// UID of the store in the cluster that started the archive. It is part of the folder names in the bucket.
+    #[schemars(length(min = 1, max = 64))]
+    pub id: String,
+
+    /// Creation time of the store in that cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "date_time_schema")]
+    pub created_at: Option<MicroTime>,
 }
 
 /// A base backup that the operator has requested from an instance.

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use domicile_api::object_storage::ObjectStore;
+use domicile_api::object_storage::{ObjectStore, Provider};
 pub use domicile_buckets::BucketCredentials;
 use domicile_shared::files::read_bounded;
 use jiff::Timestamp;
@@ -117,7 +117,7 @@ pub struct BackupDestination {
     pub bucket: ObjectStore,
     /// The store's key prefix in the bucket, with a trailing slash.
     pub folder: String,
-    /// The store's UID, which is part of the directory name of each lineage (unforked WAL history).
+    /// The archive ID, which is part of the directory name of each lineage (unforked WAL history).
     pub store_uid: String,
     /// Interval at which the partial WAL segment is uploaded (the RPO), in seconds.
     pub tail_seconds: u64,
@@ -127,6 +127,24 @@ pub struct BackupDestination {
     /// Day of the oldest retained backup. Journal rows of earlier erasures are no longer needed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub oldest_day: Option<String>,
+}
+
+impl BackupDestination {
+    /// Identifies the folder regardless of the credentials, which may differ between the Kubernetes
+    /// clusters of a store. Different releases compare the result, so its format must not change.
+    #[must_use]
+    pub fn folder_id(&self) -> String {
+        let service = match &self.bucket.provider {
+            Provider::S3 => "s3://".to_owned(),
+            Provider::Gcs => "gs://".to_owned(),
+            Provider::AzureBlob(account) => format!("azure://{}/", account.name),
+        };
+        let folder = format!("{service}{}/{}", self.bucket.bucket, self.folder);
+        match &self.bucket.endpoint {
+            Some(endpoint) => format!("{folder} at {}", endpoint.trim_end_matches('/')),
+            None => folder,
+        }
+    }
 }
 
 /// The parsed contents of the mounted backup Secret.
@@ -178,14 +196,22 @@ impl BackupSecret {
         }))
     }
 
-    /// Returns the public key for data written on `day`: that day's key, or else the newest earlier
-    /// key, or else the oldest key.
     #[must_use]
     pub fn recipient(&self, day: &str) -> Option<&str> {
-        let latest_until_day = self.recipients.range(..=day.to_owned()).next_back();
-        let entry = latest_until_day.or_else(|| self.recipients.first_key_value());
-        entry.map(|(_, key)| key.as_str())
+        select_recipient(&self.recipients, day)
     }
+}
+
+/// Returns the public key for data written on `day`: that day's key, or else the newest earlier key,
+/// or else the oldest key.
+#[must_use]
+pub fn select_recipient<'a>(
+    recipients: &'a BTreeMap<String, String>,
+    day: &str,
+) -> Option<&'a str> {
+    let latest_until_day = recipients.range(..=day.to_owned()).next_back();
+    let entry = latest_until_day.or_else(|| recipients.first_key_value());
+    entry.map(|(_, key)| key.as_str())
 }
 
 /// Renders the content of [`RECIPIENTS_FILE`].
@@ -196,7 +222,8 @@ pub fn format_recipients(recipients: &BTreeMap<String, String>) -> String {
 }
 
 /// Parses the content of `RECIPIENTS_FILE` into public keys by day.
-fn parse_recipients(text: &str) -> BTreeMap<String, String> {
+#[must_use]
+pub fn parse_recipients(text: &str) -> BTreeMap<String, String> {
     let lines = text.lines().filter_map(|line| line.trim().split_once(' '));
     lines
         .map(|(day, key)| (day.to_owned(), key.trim().to_owned()))

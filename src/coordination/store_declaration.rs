@@ -23,6 +23,8 @@ pub struct StoreDeclaration {
     pub rights: Vec<RightsAccess>,
     pub drills: Vec<String>,
     pub retained_volumes: Vec<String>,
+    /// See [`pool_size`].
+    pub pool_size: u64,
     /// The fields that `status.elsewhere` lacks. None of them changes while the store is idle.
     pub instances: Vec<InstanceStatus>,
 }
@@ -45,9 +47,18 @@ impl StoreDeclaration {
             rights: status.rights,
             drills: status.drills,
             retained_volumes: status.kept_volumes,
+            pool_size: pool_size(store),
             instances: status.instances.into_iter().map(name_and_reports).collect(),
         }
     }
+}
+
+/// Returns how many connections the local poolers together can open per role and database.
+#[must_use]
+pub fn pool_size(store: &PrivacyDataStore) -> u64 {
+    let unsigned = |number: i32| u64::try_from(number).unwrap_or(0);
+    let pooler = store.spec.pooler.as_ref();
+    pooler.map_or(0, |p| unsigned(p.instances) * unsigned(p.connections))
 }
 
 fn with_reports(instance: InstanceStatus, reports: InstanceStatus) -> InstanceStatus {
@@ -57,7 +68,6 @@ fn with_reports(instance: InstanceStatus, reports: InstanceStatus) -> InstanceSt
         signed_by: reports.signed_by,
         rights_troubles: reports.rights_troubles,
         drills: reports.drills,
-        archive_trouble: reports.archive_trouble,
         failed_backup: reports.failed_backup,
         ..instance
     }
@@ -93,6 +103,15 @@ pub fn merge_into(store: &mut PrivacyDataStore, view: &ClusterView) -> Result<()
                 *entry = with_reports(std::mem::take(entry), reports);
             }
         }
+    }
+    // The primary drops the database of an expired run, even if its coordinator never returns.
+    if let Some(status) = store
+        .status
+        .as_mut()
+        .filter(|s| view.is_multi_cluster() && !s.drills.is_empty())
+    {
+        let open = crate::drill::current_run(view)?.map(|run| run.name);
+        status.drills.retain(|run| Some(run) == open.as_ref());
     }
     Ok(())
 }

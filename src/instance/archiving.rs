@@ -4,6 +4,7 @@
 //! A backup lineage is a bucket directory with one unforked WAL history and its base backups. The
 //! erasure journal is the encrypted list of erasures that a restore re-applies.
 //!
+//! - `configuration`: combines the backup Secret with the settings that all clusters share
 //! - `control`: the files through which the instance manager and the archiver communicate
 //! - `lineage`: selects the backup lineage that this WAL continues, or starts a new one
 //! - `durable_lsn`: the LSN up to which WAL survives any failover
@@ -17,6 +18,7 @@
 //! commit that a later primary might lack, and it holds no private key.
 
 mod base_backup;
+pub mod configuration;
 pub mod control;
 mod durable_lsn;
 mod erasure_journal;
@@ -44,7 +46,7 @@ use domicile_failover::Lsn;
 use domicile_shared::backoff::Backoff;
 use domicile_shared::lsn::parse_lsn;
 
-pub use self::slot::ARCHIVE_SLOT_NAME;
+pub use self::slot::{ARCHIVE_SLOT_NAME, ensure as ensure_archive_slot};
 
 /// Archives WAL and uploads base backups to a bucket. Started by the instance manager.
 #[derive(clap::Args, Clone, Debug)]
@@ -99,6 +101,8 @@ pub async fn run(args: ArchiveArgs) -> anyhow::Result<()> {
             }
         };
         let directive = control::read_directive(&archiver.args.run_dir);
+        let shared = directive.as_ref().and_then(|d| d.shared.as_ref());
+        let secret = configuration::with_shared_settings(secret, shared);
         match directive {
             None => {}
             Some(directive) => match archiver.tick(&secret, &directive).await {

@@ -77,6 +77,9 @@ impl StoreSnapshot {
     ) -> Self {
         let mut store = remotes.merge(local, addresses, now);
         let is_multi_cluster = !local.spec.other_clusters().is_empty();
+        if is_multi_cluster {
+            coordination::require_erasure_journal(&mut store);
+        }
         let mut document = remotes.document.clone().filter(|_| is_multi_cluster);
         if let Some(shared) = document.clone() {
             coordination::bar_older_instances(&mut store);

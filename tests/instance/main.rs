@@ -12,6 +12,7 @@
 mod fixture;
 
 mod archive_gap;
+mod attestations;
 mod backup;
 mod backup_controllers;
 mod benchmarks;
@@ -31,7 +32,9 @@ mod libraries;
 mod locale;
 mod logical_slots;
 mod minio;
+mod key_replication;
 mod multi_cluster;
+mod multi_cluster_backups;
 mod pooler_failover;
 mod pooler_sessions;
 mod released;

@@ -281,7 +281,10 @@ impl PrivacyDataStore {
             commits_wait: remote.commits_wait,
             term: remote.term,
             feature_level: remote.feature_level,
+            records_erasures: remote.records_erasures,
+            archive_trouble: remote.archive_trouble.clone(),
             system_identifier: remote.system_identifier.clone(),
+            restore_id: remote.restore_id.clone(),
             may_be_primary: configuration.map(|_| {
                 candidates
                     .iter()

@@ -73,6 +73,12 @@ pub struct PrivacyDataStoreStatus {
     #[schemars(length(max = 32))]
     pub system_identifier: Option<String>,
 
+    /// Random identifier of the restore that initialized the store, set together with `systemIdentifier`. It distinguishes two restores of
+    /// the same backup, which have the same system identifier.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 32))]
+    pub restore_id: Option<String>,
+
     /// Status of each instance in this Kubernetes cluster.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 32))]
@@ -393,6 +399,11 @@ pub struct InstanceStatus {
     #[schemars(length(max = 32))]
     pub system_identifier: Option<String>,
 
+    /// Identifier of the restore from which the instance's data originates. Reported by the instance.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 32))]
+    pub restore_id: Option<String>,
+
     /// PostgreSQL version that the instance runs, such as `17.6`. Reported by the instance.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 32))]
@@ -508,6 +519,11 @@ pub struct InstanceStatus {
     #[x_kube(merge_strategy = MapMerge::Atomic)]
     pub failed_backup: Option<FailedBackup>,
 
+    /// True if the instance has the public key for the erasure journal, from which a restore re-applies erasures. An instance of a
+    /// multi-cluster store with backups needs the key to become eligible for promotion. Reported by the instance.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub records_erasures: Option<bool>,
+
     /// Whether the instance can be promoted: its location is verified, and the residency policy permits a primary there. Set by the
     /// operator.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -580,6 +596,11 @@ pub struct InstanceElsewhere {
     #[schemars(length(max = 32))]
     pub system_identifier: Option<String>,
 
+    /// Identifier of the restore from which the remote instance's data originates.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 32))]
+    pub restore_id: Option<String>,
+
     /// Size of the primary's volume, or the size requested for it if it is being expanded. The volumes of all other instances are expanded
     /// to this size. Set for the primary only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -605,6 +626,15 @@ pub struct InstanceElsewhere {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0))]
     pub feature_level: Option<i32>,
+
+    /// True if the instance has the public key for the erasure journal.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub records_erasures: Option<bool>,
+
+    /// Error that currently prevents WAL archiving to the backup bucket. Set only for the primary.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 512))]
+    pub archive_trouble: Option<String>,
 }
 
 /// The values of [`InstanceStatus::feature_level`].

@@ -45,7 +45,10 @@ const PIPE_BUFFER_BYTES: i32 = 1 << 20;
 const LABEL_PREFIX_BYTES: usize = 4096;
 /// How long to wait for the WAL that a backup needs to be archived.
 const WAL_ARCHIVE_TIMEOUT: Duration = Duration::from_secs(3600);
-/// Intervals between checks for that WAL.
+/// How long to wait for the primary to start archiving. Its kubelet may mount the backup Secret later
+/// than this instance's.
+const LINEAGE_TIMEOUT: Duration = Duration::from_secs(120);
+/// Intervals between checks of the bucket during these waits.
 const WAL_POLL_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
 
 /// Start of the backup's `postgresql.conf`. Domicile ignores that file; it applies when a user
@@ -73,11 +76,7 @@ async fn try_take_base_backup(
 ) -> anyhow::Result<()> {
     let session = Session::connect(&args.run_dir, args.port, "postgres", STATEMENT_TIMEOUT).await?;
     let store_bucket = BackupBucket::open(&destination.destination, &destination.credentials)?;
-    let Some(lineage_dir) =
-        lineage::find_latest(&store_bucket, &destination.destination.store_uid).await?
-    else {
-        anyhow::bail!("the primary has not started WAL archiving yet");
-    };
+    let lineage_dir = wait_for_lineage(&store_bucket, &destination.destination.store_uid).await?;
     let bucket = store_bucket.with_subdir(&lineage_dir);
     let manifest_key = format!("{}{BACKUP_METADATA_FILE}", base_backup_dir(id));
     if bucket.get(&manifest_key, 64 << 10).await?.is_some() {
@@ -116,6 +115,20 @@ async fn try_take_base_backup(
         .put(&manifest_key, serde_json::to_vec_pretty(&manifest)?)
         .await?;
     Ok(())
+}
+
+async fn wait_for_lineage(bucket: &BackupBucket, archive_id: &str) -> anyhow::Result<String> {
+    let (started_at, mut backoff) = (Instant::now(), WAL_POLL_BACKOFF);
+    loop {
+        if let Some(dir) = lineage::find_latest(bucket, archive_id).await? {
+            return Ok(dir);
+        }
+        anyhow::ensure!(
+            started_at.elapsed() < LINEAGE_TIMEOUT,
+            "timed out after {LINEAGE_TIMEOUT:?} waiting for the primary to start WAL archiving"
+        );
+        backoff.wait().await;
+    }
 }
 
 /// The result of uploading the backup stream.

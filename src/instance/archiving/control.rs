@@ -8,6 +8,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use domicile_coordination::backup::InstanceSettings;
 use domicile_failover::EraHistory;
 use domicile_shared::files;
 use serde::{Deserialize, Serialize};
@@ -30,6 +31,9 @@ pub struct ArchiverDirective {
     pub owner: Option<String>,
     /// The ID of the base backup that this instance must take.
     pub backup: Option<String>,
+    /// The settings of a multi-cluster store, which take precedence over the backup Secret.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shared: Option<InstanceSettings>,
 }
 
 /// The archiver's status (`state.json`).

@@ -4,22 +4,27 @@
 //! In a file called the *directive*, the manager tells the archiver whether this instance is the
 //! primary and which base backup to take. It never waits for the archiver.
 
+use std::collections::BTreeSet;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
+use jiff::Timestamp;
 use tokio::process::{Child, Command};
 use tracing::{info, warn};
 
-use super::Manager;
 use super::running_postgres::RunningPostgres;
-use crate::archiving::ARCHIVE_SLOT_NAME;
+use super::{Manager, take_if_due};
 use crate::archiving::control::{self, ArchiverDirective, ArchiverStatus, BaseBackupStatus};
+use crate::archiving::{ARCHIVE_SLOT_NAME, ensure_archive_slot};
 use crate::postgres::postmaster::RunMode;
 use crate::postgres::reaper::ChildGuard;
 use crate::postgres::server_status::ServerStatus;
+use crate::postgres::settings::BackupSettings;
 use domicile_api::names;
 use domicile_api::privacy_data_store::FailedBackup;
 use domicile_cloud::environment::SERVICE_ACCOUNT_VARIABLE;
+use domicile_coordination::ClusterView;
+use domicile_coordination::backup::{self, BackupAgreement};
 
 /// Minimum time between two starts of the archiver.
 const RESTART_INTERVAL: Duration = Duration::from_secs(5);
@@ -30,6 +35,10 @@ const ERROR_GRACE_PERIOD: Duration = Duration::from_secs(60);
 const MAX_NORMAL_LAG_BYTES: u64 = 128 << 20;
 const LAG_MESSAGE: &str = "more than 128 MiB of WAL is waiting to be archived, either because WAL is written faster than it is \
     uploaded, or because archiving is catching up after an outage";
+const NO_BUCKET_MESSAGE: &str = "the instance has no credentials for the store's backup bucket; check the operator and the \
+    BackupLocation in its Kubernetes cluster";
+/// Interval at which an instance without the bucket checks the slot that retains its WAL.
+const SLOT_CHECK_INTERVAL: Duration = Duration::from_secs(15);
 
 /// The archiver process and its last known status.
 #[derive(Default)]
@@ -39,6 +48,7 @@ pub(super) struct ArchiverSupervisor {
     last_directive: Option<ArchiverDirective>,
     pub(super) status: ArchiverStatus,
     unhealthy_since: Option<Instant>,
+    slot_checked_at: Option<Instant>,
     /// Kept until the archiver starts another backup or completes this one.
     failed_backup: Option<FailedBackup>,
 }
@@ -83,11 +93,43 @@ impl ArchiverSupervisor {
 }
 
 impl Manager {
+    /// Reads the clusters' agreement on backups. The document is cached on the volume, so this needs
+    /// neither PostgreSQL nor the API server. The last agreement stays while the document has none,
+    /// so that erasures are still recorded after a reset of the coordination database.
+    pub(super) fn read_backup_agreement(&mut self) {
+        let Some(store) = &self.store_cache.store else {
+            return;
+        };
+        let (documents, backups) = (&self.channels.clusters.documents, &mut self.secrets.backups);
+        if store.spec.other_clusters().is_empty() {
+            // The cached document would be outdated if the store grew again.
+            documents.send_if_modified(|document| document.take().is_some());
+            backups.agreement = None;
+            return;
+        }
+        let document = documents.borrow().clone().unwrap_or_default();
+        let view = ClusterView::new(store, document, BTreeSet::new());
+        // The local operator reports a record that this release cannot parse.
+        if let Ok(Some(mut agreement)) = view.shared::<BackupAgreement>(backup::RECORD) {
+            let previous = backups.agreement.take().and_then(|a| a.instances);
+            agreement.instances = agreement.instances.or(previous);
+            backups.agreement = Some(agreement);
+        }
+    }
+
+    pub(super) fn journal_settings(&self) -> Option<BackupSettings> {
+        self.secrets.backups.journal_settings(Timestamp::now())
+    }
+
     /// Keeps the archiver running, updates its directive, and reads its status.
     pub(super) async fn reconcile_archiver(&mut self, mode: RunMode, server_status: &ServerStatus) {
-        if self.secrets.backup.is_none() {
+        let backups = &self.secrets.backups;
+        if backups.lacks_bucket() {
+            return self.retain_wal_without_bucket().await;
+        }
+        if backups.usable_secret().is_none() {
             self.archiving = ArchiverSupervisor::default();
-            if !self.secrets.retains_wal() {
+            if !backups.retains_wal(Timestamp::now()) {
                 self.drop_archive_slot(server_status).await;
             }
             return;
@@ -101,6 +143,10 @@ impl Manager {
             .status
             .as_ref()
             .and_then(|s| s.backup.as_ref()?.wanted.as_ref());
+        let requested = backups
+            .agreement
+            .as_ref()
+            .map_or(requested, |agreed| agreed.wanted.as_ref());
         let assigned = requested.filter(|w| w.instance == self.context.config.instance);
         let directive = ArchiverDirective {
             is_primary: mode == RunMode::Primary && view.serving && !server_status.in_recovery,
@@ -109,6 +155,7 @@ impl Manager {
             database: store.spec.database.name.clone(),
             owner: Some(store.spec.database.owner.clone()),
             backup: assigned.map(|w| w.id.clone()),
+            shared: backups.shared_settings().cloned(),
         };
         let run_dir = &self.context.config.run_dir;
         if self.archiving.last_directive.as_ref() != Some(&directive) {
@@ -135,6 +182,27 @@ impl Manager {
         if let Some(status) = control::read_status(&self.context.config.run_dir) {
             self.context.metrics.record_archiving(&status);
             self.archiving.update_status(status);
+        }
+    }
+
+    /// Stops the archiver and retains WAL, so that the archive can later continue without a gap.
+    async fn retain_wal_without_bucket(&mut self) {
+        self.archiving.process = None;
+        let status = ArchiverStatus {
+            error: Some(NO_BUCKET_MESSAGE.to_owned()),
+            ..ArchiverStatus::default()
+        };
+        self.context.metrics.record_archiving(&status);
+        self.archiving.update_status(status);
+        if let Some(session) = self.postgres.as_ref().and_then(RunningPostgres::session)
+            && take_if_due(&mut self.archiving.slot_checked_at, SLOT_CHECK_INTERVAL)
+            && let Err(e) = ensure_archive_slot(session).await
+        {
+            warn!(
+                slot = ARCHIVE_SLOT_NAME,
+                error = format!("{e:#}"),
+                "failed to create the replication slot of the WAL archiver"
+            );
         }
     }
 

@@ -234,7 +234,7 @@ impl Manager {
                 .as_deref()
                 .is_some_and(residue::is_erasure_target),
             all_instances_ready: self.maintenance.all_instances_ready,
-            backups: self.secrets.backup_settings().as_ref(),
+            backups: self.journal_settings().as_ref(),
             user_parameters: &self.parameters.in_use,
             primary_minimums: &self.maintenance.primary_minimums,
             stat_statements_enabled: self.maintenance.stat_statements_enabled,

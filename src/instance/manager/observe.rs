@@ -41,6 +41,7 @@ impl Manager {
         if let Some(certificate) = self.secrets.reload_if_due(&self.context.config) {
             self.apply_certificate(certificate);
         }
+        self.read_backup_agreement();
         if let Ok(space) = self.context.volume.space() {
             self.disk.space = space;
             self.context.metrics.set_volume_space(space.0, space.1);

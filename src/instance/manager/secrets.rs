@@ -8,13 +8,11 @@ use std::time::Instant;
 
 use tracing::warn;
 
+use crate::archiving::configuration::BackupConfiguration;
 use crate::config::InstanceConfig;
-use crate::postgres::settings::BackupSettings;
 use domicile_backup::mounted_secret::{self, SuspendedBackups};
-use domicile_backup::retention;
 use domicile_shared::ca_ids;
 use domicile_shared::tls::{Certificate, Credentials, RolePasswords};
-use jiff::Timestamp;
 
 /// The last loaded contents of the mounted Secrets.
 #[derive(Default)]
@@ -30,41 +28,11 @@ pub(super) struct MountedSecrets {
     pub(super) credentials: Option<Credentials>,
     /// The passwords of the roles that the spec declares.
     pub(super) role_passwords: RolePasswords,
-    /// The backup destination. `None` if no backups are to be written.
-    pub(super) backup: Option<mounted_secret::BackupSecret>,
-    /// The settings that apply while backups exist but writing to the bucket is suspended.
-    suspended_backups: Option<SuspendedBackups>,
+    pub(super) backups: BackupConfiguration,
     loaded_at: Option<Instant>,
 }
 
 impl MountedSecrets {
-    /// Returns the backup settings that the workers (which erase personal data) need, or `None` if
-    /// no backup could restore erased data.
-    pub(super) fn backup_settings(&self) -> Option<BackupSettings> {
-        let today = retention::format_day(Timestamp::now());
-        let Some(backup) = &self.backup else {
-            return self
-                .suspended_backups
-                .clone()
-                .map(|suspended| BackupSettings {
-                    journal_recipient: suspended.recipient,
-                    expiry_days: suspended.gone_after_days,
-                    suspended: true,
-                });
-        };
-        Some(BackupSettings {
-            journal_recipient: backup.recipient(&today)?.to_owned(),
-            expiry_days: backup.destination.gone_after_days,
-            suspended: false,
-        })
-    }
-
-    /// Returns whether WAL must be retained for a bucket to which archiving is currently suspended.
-    pub(super) fn retains_wal(&self) -> bool {
-        let suspended = self.suspended_backups.as_ref();
-        suspended.is_some_and(|suspended| suspended.retains_wal(Timestamp::now()))
-    }
-
     /// Reloads the Secrets if a reload is due or a required one is missing. Returns the certificate
     /// if it has changed. In that case the new certificate has been written for PostgreSQL, but
     /// PostgreSQL has not reloaded it.
@@ -89,11 +57,11 @@ impl MountedSecrets {
             }
         }
         match mounted_secret::BackupSecret::read(&config.backup) {
-            Ok(backup) => self.backup = backup,
+            Ok(backup) => self.backups.secret = backup,
             Err(error) => warn!(error = %error, "failed to read the backup destination Secret"),
         }
         match SuspendedBackups::read(&config.backup) {
-            Ok(suspended) => self.suspended_backups = suspended,
+            Ok(suspended) => self.backups.suspended = suspended,
             Err(error) => warn!(error = %error, "failed to read the backup destination Secret"),
         }
         let new = match Certificate::read(&config.tls) {

@@ -41,6 +41,22 @@ pub(super) fn bar_older_instances(store: &mut PrivacyDataStore) {
     }
 }
 
+/// Keeps an instance from becoming eligible for promotion until it records erasures, if any other
+/// instance does. This needs no document, so it also holds while a store grows to several clusters.
+///
+/// An eligible instance stays eligible, or enabling backups would briefly prevent a failover. The
+/// operator instead delays the first base backup.
+pub(super) fn require_erasure_journal(store: &mut PrivacyDataStore) {
+    let records = |instance: &InstanceStatus| instance.records_erasures == Some(true);
+    let status = store.status.iter_mut();
+    let with_backups = status.filter(|status| status.instances.iter().any(records));
+    for instance in with_backups.flat_map(|status| &mut status.instances) {
+        if !records(instance) && instance.may_be_primary == Some(true) {
+            instance.may_be_primary = None;
+        }
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum SyncMode {
     ReadOnStandby,

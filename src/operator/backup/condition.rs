@@ -11,7 +11,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 
 use crate::common::progress::Progress;
 
-/// All reasons that the backup controller writes to `status.backup.reason`. The less obvious ones:
+/// The failures that the backup controller writes to `status.backup.reason`. The less obvious ones:
 ///
 /// - `BEYOND_CEILING`: the residency policy permits more than the namespace's policy.
 /// - `LIST_INCOMPLETE`: the journal of erasures that a restore re-applies is incomplete.
@@ -19,12 +19,13 @@ use crate::common::progress::Progress;
 /// - `NOT_A_TARGET`: erasure requests would not reach the restored store yet.
 /// - `OUTSIDE`: a residency violation.
 /// - `WHEREABOUTS_UNKNOWN`: the bucket's location is unverified.
-const REASONS: [&str; 26] = [
+const REASONS: [&str; 27] = [
     reasons::APPLY_FAILED,
     reasons::BACKUP_DAMAGED,
     reasons::BACKUP_OVERDUE,
     reasons::BEYOND_CEILING,
     reasons::BUCKET_FAILS,
+    reasons::CLUSTERS_DIFFER,
     reasons::CREDENTIALS_MISSING,
     reasons::FIRST_BACKUP,
     reasons::INVALID,
@@ -58,12 +59,24 @@ fn static_reason(reported: &str) -> &'static str {
 /// throughout the retention window. Returns `None` if backups are disabled.
 #[must_use]
 pub fn backed_up_condition(store: &PrivacyDataStore) -> Option<ConditionDraft> {
-    store.spec.backup.as_ref()?;
     let kind = conditions::BACKED_UP;
     let backup_status = store.status.as_ref().and_then(|s| s.backup.clone());
     let backup_status = backup_status.unwrap_or_default();
+    // While only other clusters enable backups, the status always has a message.
+    let is_enabled_elsewhere = backup_status.archive.is_some() && backup_status.message.is_some();
+    if store.spec.backup.is_none() && !is_enabled_elsewhere {
+        return None;
+    }
     if let Some(reason) = &backup_status.reason {
         let message = backup_status.message.unwrap_or_default();
+        // The instances archive without the operator, so the backups may well be intact.
+        if reason == reasons::NOT_COORDINATED {
+            return Some(ConditionDraft::unknown(
+                kind,
+                reasons::NOT_COORDINATED,
+                message,
+            ));
+        }
         return Some(ConditionDraft::new(
             kind,
             false,
@@ -105,8 +118,15 @@ fn format_time(at: &MicroTime) -> String {
 /// Describes an earlier restorable range. A store that is recreated after losing its volumes starts
 /// empty, and this message shows the user that the old data is still in the bucket.
 fn describe_earlier_span(store: &PrivacyDataStore, span: &BackupSpan) -> String {
-    let created_at = store.metadata.creation_timestamp.as_ref();
-    let origin = match created_at.is_some_and(|created_at| span.to.0 < created_at.0) {
+    let archive = store
+        .status
+        .as_ref()
+        .and_then(|s| s.backup.as_ref()?.archive.as_ref());
+    let created_at = match archive {
+        Some(archive) => archive.created_at.as_ref().map(|at| at.0),
+        None => store.metadata.creation_timestamp.as_ref().map(|at| at.0),
+    };
+    let origin = match created_at.is_some_and(|created_at| span.to.0 < created_at) {
         true => " (from a previous store with the same name)",
         false => "",
     };

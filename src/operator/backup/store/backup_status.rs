@@ -6,7 +6,9 @@
 //! overwrite each other. An unchanged status is not written.
 
 use domicile_api::PrivacyDataStore;
+use domicile_api::conditions::reasons;
 use domicile_api::store_backup::{BackupSeen, BackupSpan, BackupStatus, RestoreRecord};
+use domicile_coordination::backup::BackupAgreement;
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use kube::api::{Patch, PatchParams};
@@ -38,6 +40,33 @@ impl BackupStatusFields {
         Self {
             backup: status.and_then(|s| s.backup.clone()),
             restored: status.and_then(|s| s.restored.clone()),
+        }
+    }
+
+    /// Copies the agreed fields. They outlive the coordination database here.
+    pub fn adopt(&mut self, agreed: &BackupAgreement, is_multi_cluster: bool) {
+        if agreed.spec.is_none() && agreed.instances.is_none() {
+            return;
+        }
+        let backup = self.backup.get_or_insert_default();
+        backup.wanted.clone_from(&agreed.wanted);
+        backup.last_drill.clone_from(&agreed.last_test);
+        if is_multi_cluster {
+            backup.archive = Some(agreed.archive.clone());
+        }
+    }
+
+    /// Keeps only the fields that describe existing backups, which can still be restored.
+    pub fn set_disabled(&mut self, is_enabled_locally: bool) {
+        self.set_problem(is_enabled_locally.then(|| Problem {
+            reason: reasons::CLUSTERS_DIFFER,
+            message: "backups are disabled until a majority of the store's clusters set spec.backup; apply the same manifest in every \
+                      cluster".to_owned(),
+        }));
+        let backup = self.backup.get_or_insert_default();
+        backup.wanted = None;
+        if backup.backups.is_empty() && backup.archive.is_none() && !is_enabled_locally {
+            self.backup = None;
         }
     }
 

@@ -50,6 +50,8 @@ pub struct BackupCatalog {
     location: Option<(ObjectStore, String)>,
     last_full_list: Option<Instant>,
     last_wal_poll: Option<Instant>,
+    /// The catalog revision in the clusters' agreement that the listing reflects.
+    pub revision: u64,
     pub key_escrow: KeyEscrow,
     /// The available keys at the last full listing, and whether a user had then asked to discard
     /// the backups that cannot be decrypted (`InventoryParams::forget`).
@@ -91,6 +93,19 @@ impl BackupCatalog {
             location: place,
             ..Self::default()
         }
+    }
+
+    /// Makes a full listing due if a cluster has announced a change of the base backups.
+    pub fn set_revision(&mut self, revision: u64) {
+        if mem::replace(&mut self.revision, revision) != revision {
+            self.last_full_list = None;
+        }
+    }
+
+    /// Returns the number of completed base backups, including expired ones.
+    #[must_use]
+    pub fn base_backup_count(&self) -> usize {
+        self.manifests.len()
     }
 
     /// Lists the whole directory or only the new WAL, if either is due. Returns `true` after a full

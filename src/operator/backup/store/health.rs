@@ -31,7 +31,7 @@ pub struct HealthInputs<'a> {
     /// The status that is about to be written.
     pub status: &'a BackupStatus,
     pub instances: &'a [InstanceStatus],
-    /// Why the bucket cannot be used, if it cannot. Takes precedence over all other problems.
+    /// Why the bucket cannot be used, or no backup can be taken. Precedes all other problems.
     pub bucket_problem: Option<Problem>,
     /// The observed bucket configuration, including its lifecycle rules.
     pub bucket_config: &'a BucketSeen,
@@ -189,7 +189,11 @@ fn recent_failure_message(instances: &[InstanceStatus], now: Timestamp) -> Optio
 
 /// Returns warnings that do not affect the recovery window.
 #[must_use]
-pub fn warning_message(inputs: &HealthInputs<'_>, now: Timestamp) -> Option<String> {
+pub fn warning_message(
+    inputs: &HealthInputs<'_>,
+    cluster_warnings: Vec<String>,
+    now: Timestamp,
+) -> Option<String> {
     let inventory = inputs.inventory?;
     let foreign_writer = inventory.foreign_lineages.first().map(|folder| {
         format!(
@@ -198,7 +202,11 @@ pub fn warning_message(inputs: &HealthInputs<'_>, now: Timestamp) -> Option<Stri
         )
     });
     let failed = recent_failure_message(inputs.instances, now);
-    let notes: Vec<String> = [failed, foreign_writer].into_iter().flatten().collect();
+    let notes: Vec<String> = [failed, foreign_writer]
+        .into_iter()
+        .flatten()
+        .chain(cluster_warnings)
+        .collect();
     (!notes.is_empty()).then(|| notes.join("; "))
 }
 

@@ -223,7 +223,7 @@ pub enum ExpiredObjects {
 /// The store's identity, retention settings and keys, by which a listing is evaluated.
 #[derive(Clone, Copy, Debug)]
 pub struct InventoryParams<'a> {
-    /// The store's UID.
+    /// The archive ID, which is the store's UID in the cluster that started the archive.
     pub uid: &'a str,
     /// When the store was created, if known.
     pub store_created_at: Option<Timestamp>,

@@ -19,6 +19,8 @@ use domicile_api::{RightsWorkflow, names};
 use domicile_backup::bucket::BackupBucket;
 use domicile_backup::layout::{self, KEYS_DIR, WORKFLOW_KEYS_DIR};
 use domicile_backup::retention;
+use domicile_coordination::keys::{KeySetId, KeyStatus};
+use domicile_coordination::{ClusterView, RecordError};
 use domicile_shared::encryption::{derive_public_key, encrypt};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Secret;
@@ -40,8 +42,19 @@ pub struct KeyEscrow {
     recipient: Option<String>,
 }
 
+/// The keys of the workflows whose ledger is in the store.
+pub struct WorkflowKeys {
+    local: Vec<WorkflowKeySet>,
+    /// Set for a multi-cluster store, where a key that is missing locally may exist elsewhere.
+    clusters: Option<ClusterView>,
+}
+
+fn replicated_keys(view: &ClusterView, workflow: &str) -> Result<KeyStatus, RecordError> {
+    KeyStatus::read(view, &KeySetId::Requests(workflow.to_owned()))
+}
+
 /// The current contents of a workflow's key Secret.
-pub struct WorkflowKeySet {
+struct WorkflowKeySet {
     /// The workflow's name.
     name: String,
     /// Identifies the Secret, because the replacement of a lost Secret has different keys.
@@ -75,7 +88,8 @@ impl WorkflowKeySet {
 pub async fn read_workflow_keys(
     owned: &OwnedObjects<'_>,
     workflows: &[std::sync::Arc<RightsWorkflow>],
-) -> anyhow::Result<Vec<WorkflowKeySet>> {
+    view: &ClusterView,
+) -> anyhow::Result<WorkflowKeys> {
     let mut key_sets = Vec::new();
     for workflow in workflows {
         let same_namespace = workflow.namespace().as_deref() == Some(owned.namespace());
@@ -90,7 +104,17 @@ pub async fn read_workflow_keys(
         let existing = call_api("get the workflow's keys Secret", secrets.get_opt(&name)).await?;
         key_sets.extend(existing.and_then(|secret| WorkflowKeySet::new(workflow, secret)));
     }
-    Ok(key_sets)
+    // A returning cluster must not escrow a key that was destroyed in its absence.
+    for key_set in &mut key_sets {
+        let replicated = replicated_keys(view, &key_set.name)?;
+        key_set
+            .keys
+            .retain(|name, _| !replicated.is_destroyed(name));
+    }
+    Ok(WorkflowKeys {
+        local: key_sets,
+        clusters: view.is_multi_cluster().then(|| view.clone()),
+    })
 }
 
 impl KeyEscrow {
@@ -122,7 +146,7 @@ impl KeyEscrow {
         bucket: &BackupBucket,
         recipient: Option<&str>,
         keys: &BackupKeys,
-        workflows: &[WorkflowKeySet],
+        workflows: &WorkflowKeys,
     ) -> anyhow::Result<()> {
         let Some(recipient) = recipient else {
             self.recipient = None;
@@ -144,7 +168,7 @@ impl KeyEscrow {
         let same_recipient = self.recipient.as_deref() == Some(recipient);
         let desired = backup_key_objects(keys)?
             .into_iter()
-            .chain(workflow_key_objects(workflows));
+            .chain(workflow_key_objects(&workflows.local));
         for (name, key) in desired {
             if same_recipient && escrowed.contains(&name) {
                 continue;
@@ -171,7 +195,7 @@ impl KeyEscrow {
         &mut self,
         bucket: &BackupBucket,
         bucket_config: &BucketSeen,
-        workflows: &[WorkflowKeySet],
+        workflows: &WorkflowKeys,
         oldest: Option<Timestamp>,
     ) -> anyhow::Result<()> {
         let Some(escrowed) = &mut self.object_names else {
@@ -232,7 +256,7 @@ fn workflow_key_objects(workflows: &[WorkflowKeySet]) -> impl Iterator<Item = (S
 /// Returns the names of the escrowed objects that `KeyEscrow::expire` deletes.
 fn expired_objects(
     escrowed: &BTreeSet<String>,
-    workflows: &[WorkflowKeySet],
+    workflows: &WorkflowKeys,
     oldest: Option<Timestamp>,
 ) -> Vec<String> {
     let days = escrowed
@@ -252,7 +276,14 @@ fn expired_objects(
         let Some(day) = key.strip_prefix(DAILY_KEY_PREFIX) else {
             return false;
         };
+        let predates_backups = first.as_deref().is_some_and(|first| day < first);
+        if let Some(view) = &workflows.clusters {
+            return replicated_keys(view, workflow).is_ok_and(|keys| {
+                keys.is_destroyed(key) || predates_backups && !keys.is_held(key)
+            });
+        }
         match workflows
+            .local
             .iter()
             .find(|key_set| key_set.name == workflow && key_set.set_id == set)
         {
@@ -261,7 +292,7 @@ fn expired_objects(
             Some(key_set) => !key_set.has_lost_keys && !key_set.keys.contains_key(key),
             // The Secret or the workflow was lost. Keep the key while a backup may contain requests
             // of that day.
-            None => first.as_deref().is_some_and(|first| day < first),
+            None => predates_backups,
         }
     };
     escrowed.iter().filter(is_expired).cloned().collect()
@@ -292,23 +323,31 @@ mod tests {
         ]
         .into();
         let oldest = Some("2026-11-20T01:00:00Z".parse().unwrap());
-        let expired_for =
-            |workflows: &[WorkflowKeySet], oldest| expired_objects(&escrowed, workflows, oldest);
+        let expired_for = |local, oldest| {
+            expired_objects(
+                &escrowed,
+                &WorkflowKeys {
+                    local,
+                    clusters: None,
+                },
+                oldest,
+            )
+        };
         assert_eq!(
-            expired_for(&[key_set("a", false)], None),
+            expired_for(vec![key_set("a", false)], None),
             [name("epoch-2026-11-20")]
         );
         assert!(
-            expired_for(&[key_set("a", true)], None).is_empty(),
+            expired_for(vec![key_set("a", true)], None).is_empty(),
             "some are lost"
         );
         assert!(
-            expired_for(&[key_set("b", false)], None).is_empty(),
+            expired_for(vec![key_set("b", false)], None).is_empty(),
             "all were lost"
         );
-        assert_eq!(expired_for(&[], oldest), ["keys/2026-11-18.x.age"]);
+        assert_eq!(expired_for(vec![], oldest), ["keys/2026-11-18.x.age"]);
         let later = Some("2026-11-21T01:00:00Z".parse().unwrap());
-        assert!(expired_for(&[], later).contains(&name("epoch-2026-11-20")));
+        assert!(expired_for(vec![], later).contains(&name("epoch-2026-11-20")));
     }
 
     #[test]

@@ -94,16 +94,15 @@ pub async fn collect_result(
         let mut backups = inventory.iter().flat_map(|inventory| &inventory.backups);
         let base_backup = backups.find(|backup| Some(&backup.id) == base_backup);
         let behind = base_backup.and_then(|backup| backup.behind_seconds);
-        let recorded = status.last_drill.as_ref();
-        let recorded = recorded.filter(|last| last.finished_at == result.finished_at);
-        let lag_seconds = behind.and_then(|seconds| i64::try_from(seconds).ok());
-        result.lost_seconds = lag_seconds.or_else(|| recorded?.lost_seconds);
+        result.lost_seconds = behind.and_then(|seconds| i64::try_from(seconds).ok());
         // Delete the pod only once the result is in the status. A lost result would look like a
-        // test that never ran.
-        if status.last_drill.as_ref() == Some(&result) {
+        // test that never ran. A later result from another cluster supersedes it.
+        let last = status.last_drill.as_ref();
+        if last.is_some_and(|last| last.finished_at.0 >= result.finished_at.0) {
             delete_pod_and_secret(owned, &pod).await?;
+        } else {
+            status.last_drill = Some(result);
         }
-        status.last_drill = Some(result);
     }
     Ok(true)
 }
