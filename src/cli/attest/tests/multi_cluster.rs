@@ -186,7 +186,7 @@ fn modified_entry_of_another_cluster_fails_verification() {
         |east, _| east.full = None,
         |east, compliant| east.full = compliant.full,
         |east, compliant| {
-            (east.entry.payload, east.full) = (compliant.entry.payload, compliant.full)
+            (east.entry.payload, east.full) = (compliant.entry.payload, compliant.full);
         },
     ];
     for edit in edits {
