@@ -35,6 +35,7 @@ pub(super) struct ChildrenInput<'a> {
     pub(super) validated: &'a ValidatedSpec,
     pub(super) placed: &'a [SlotAssignment],
     pub(super) settings: &'a Settings,
+    pub(super) drill_running: bool,
 }
 
 /// Plans the steps that create missing child objects, update outdated ones and delete obsolete
@@ -63,7 +64,8 @@ fn ensure_objects(input: &ChildrenInput<'_>, now: Timestamp, steps: &mut Vec<Ste
         store,
         placed,
         settings,
-        remote_clusters::allows_eviction(store, topology.is_draining(pods), now),
+        !input.drill_running
+            && remote_clusters::allows_eviction(store, topology.is_draining(pods), now),
     );
     for (kind, desired) in store_objects.into_iter().chain(poolers).chain(external) {
         match children.get(&(kind, desired.name_any())) {

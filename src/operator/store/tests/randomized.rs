@@ -297,7 +297,7 @@ impl PartialPlan {
         let mut steps: Vec<Step> = basis.record_primary.clone().into_iter().collect();
         violations.plan_fencing(store, workload, leader, now, &mut steps);
         violations.plan_pvc_annotations(store, pvcs, now, &mut steps);
-        let lifecycle = basis.lifecycle_input(workload, topology, &settings);
+        let lifecycle = basis.lifecycle_input(workload, topology, &settings, false);
         for instance in &instances {
             ensure_pvc_and_pod(&lifecycle, instance, &mut steps);
         }

@@ -39,3 +39,5 @@ Only negative amounts and amounts in an implausible unit are rejected, and an un
 - "rightsworkflows: v1alpha1.spec.workers.pools[].resources.requests.cpu: pattern is new or narrower: ^[+]?([0-9]+[.]?[0-9]*|[.][0-9]+)([numk]|[eE][-+]?[0-9][0-9]?)?$"
 - "rightsworkflows: v1alpha1.spec.workers.pools[].resources.requests.memory: minimum is tighter"
 - "rightsworkflows: v1alpha1.spec.workers.pools[].resources.requests.memory: pattern is new or narrower: ^[+]?(([0-9]+[.]?[0-9]*|[.][0-9]+)([KMGTPE]i|[kMGTPE]|[eE][-+]?[0-9][0-9]?)|0|[0-9]{7,}([.][0-9]*)?|[0-9]{10,}m)$"
+The rule also accepts ClusterLost, and everything that it accepted before:
+- "failoverdrills: v1alpha1.spec.fault: rule is new or changed: !has(self.seconds) || self.type in ['Frozen', 'ZoneLost', 'RegionLost', 'ClusterLost']"
