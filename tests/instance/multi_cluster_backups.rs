@@ -197,6 +197,7 @@ async fn restore_latest(template: &OperatorFixture, cluster: &Cluster) -> String
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "make soak: two base backups, a failover and a restore"]
 async fn archive_survives_growth_cluster_loss_reset_and_shrinking() {
     with_timeout(Box::pin(async {
         let (template, clusters) = create_clusters().await;
