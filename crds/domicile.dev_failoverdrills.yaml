@@ -129,7 +129,7 @@ spec:
                   seconds:
                     description: >-
                       Time in seconds for which the affected instances are suspended. Only for the
-                      types `Frozen`, `ZoneLost` and `RegionLost`. Defaults to 60.
+                      types `Frozen`, `ZoneLost`, `RegionLost` and `ClusterLost`. Defaults to 60.
                     format: int32
                     maximum: 600
                     minimum: 5
@@ -140,14 +140,17 @@ spec:
                       Type of fault. `PodKilled` deletes the primary's pod without a grace period.
                       `HandOver` performs a planned switchover. `Frozen` suspends the primary, and its
                       open sessions hang. `ZoneLost` and `RegionLost` suspend all instances in a zone or
-                      Region, and their sessions are terminated after a few seconds. Defaults to
-                      `PodKilled`.
+                      Region, and their sessions are terminated after a few seconds. `ClusterLost` does
+                      the same to all instances in the primary's Kubernetes cluster. It requires a
+                      multi-cluster store, and the same FailoverDrill in that cluster and in at least one
+                      other. Defaults to `PodKilled`.
                     enum:
                     - PodKilled
                     - HandOver
                     - Frozen
                     - ZoneLost
                     - RegionLost
+                    - ClusterLost
                     type: string
                   zone:
                     description: >-
@@ -160,8 +163,8 @@ spec:
                 type: object
                 x-kubernetes-validations:
                 - fieldPath: .seconds
-                  message: "seconds applies only to the fault types Frozen, ZoneLost and RegionLost: remove it, or change the type"
-                  rule: "!has(self.seconds) || self.type in ['Frozen', 'ZoneLost', 'RegionLost']"
+                  message: "seconds applies only to the fault types Frozen, ZoneLost, RegionLost and ClusterLost: remove it, or change the type"
+                  rule: "!has(self.seconds) || self.type in ['Frozen', 'ZoneLost', 'RegionLost', 'ClusterLost']"
                 - fieldPath: .zone
                   message: "zone applies only to the fault type ZoneLost: remove it, or change the type"
                   rule: "!has(self.zone) || self.type == 'ZoneLost'"

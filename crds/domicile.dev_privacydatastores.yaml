@@ -1575,9 +1575,6 @@ spec:
             - fieldPath: .witness
               message: "spec.witness applies only to multi-cluster stores: remove it, because a single-cluster store uses the Kubernetes API server as its witness"
               rule: "!has(self.witness) || (has(self.clusters) && size(self.clusters) > 1)"
-            - fieldPath: .clusters
-              message: "multi-cluster stores do not support pooling, backups or restores yet: remove spec.pooler, spec.backup and spec.restore"
-              rule: "!has(self.clusters) || size(self.clusters) == 1 || (!has(self.pooler) && !has(self.backup) && !has(self.restore))"
             - fieldPath: .placement
               message: "a store can have at most 9 instances in total: reduce the number of instances in the placement"
               rule: "(has(self.placement) ? self.placement.map(p, p.instances).sum() : 0) + (has(self.clusters) ? self.clusters.map(c, c.placement.map(p, p.instances).sum()).sum() : 0) <= 9"
@@ -1599,6 +1596,26 @@ spec:
               backup:
                 description: Status of base backups, WAL archiving and restore tests. Set by the operator.
                 properties:
+                  archive:
+                    description: >-
+                      Identity under which the store writes to the bucket. Set if the store spans
+                      several Kubernetes clusters or used to, because its UID differs in each cluster.
+                      Defaults to the store's own UID and creation time.
+                    properties:
+                      createdAt:
+                        description: Creation time of the store in that cluster.
+                        format: date-time
+                        type: string
+                      id:
+                        description: >-
+                          UID of the store in the cluster that started the archive. It is part of the
+                          folder names in the bucket.
+                        maxLength: 64
+                        minLength: 1
+                        type: string
+                    required:
+                    - id
+                    type: object
                   backups:
                     description: Completed base backups, newest first. At most 32 are listed.
                     items:
@@ -1813,7 +1830,7 @@ spec:
                 type: object
                 x-kubernetes-map-type: atomic
               conditions:
-                description: "Conditions of the store. `Ready`: the store matches its spec. `Reconciling`: the operator is applying the spec. `Stalled`: manual intervention is required. `Available`: the primary accepts writes, and commits are not blocked by a missing standby. `Resident`: the residency policy permits the location of every data copy. `Durable`: acknowledged commits survive the loss of an instance. `Attested`: the latest residency attestation is signed and stored in the ConfigMap `STORE-attestations`. `Certified`: the instance certificates are valid and not about to expire. `Provisioned`: the volumes match `spec.storage`. `BackedUp`: point-in-time recovery is possible for the last `spec.backup.keepDays` days. `Declared`: the databases, roles and extensions in the spec exist. `PoolsFit`: the connection pools fit within `max_connections`."
+                description: "Conditions of the store. `Ready`: the store matches its spec. `Reconciling`: the operator is applying the spec. `Stalled`: manual intervention is required. `Available`: the primary accepts writes, and commits are not blocked by a missing standby. `Resident`: the residency policy permits the location of every data copy. `Durable`: acknowledged commits survive the loss of an instance. `Attested`: the latest residency attestation is signed and stored in the ConfigMap `STORE-attestations`. `Certified`: the instance certificates are valid and not about to expire. `Provisioned`: the volumes match `spec.storage`. `BackedUp`: point-in-time recovery is possible for the last `spec.backup.keepDays` days. `Declared`: the databases, roles and extensions in the spec exist. `PoolsFit`: the connection pools fit within `max_connections`. Multi-cluster stores also have these conditions. `ClustersAgree`: all Kubernetes clusters have the same release and store-wide settings. `KeysReplicated`: at least two clusters hold each encryption key. `KeysDestroyed`: every cluster has deleted the expired keys."
                 items:
                   properties:
                     lastTransitionTime:
@@ -1956,6 +1973,12 @@ spec:
                 items:
                   description: Last known status of an instance in another Kubernetes cluster.
                   properties:
+                    archiveTrouble:
+                      description: >-
+                        Error that currently prevents WAL archiving to the backup bucket. Set only for
+                        the primary.
+                      maxLength: 512
+                      type: string
                     commitsWait:
                       description: >-
                         Whether commits are blocked until a missing synchronous standby returns. Set
@@ -1972,6 +1995,13 @@ spec:
                         Whether commits are currently replicated synchronously to enough standbys. Set
                         for the primary only.
                       type: boolean
+                    featureLevel:
+                      description: >-
+                        Number that identifies which multi-cluster features the remote instance's
+                        Domicile release supports.
+                      format: int32
+                      minimum: 0
+                      type: integer
                     name:
                       description: Name of the remote instance, as listed in `status.instances` in its own cluster.
                       maxLength: 63
@@ -1982,9 +2012,16 @@ spec:
                         Whether the remote instance is ready. A primary is ready when it accepts
                         writes. A standby is ready when it streams WAL from the primary.
                       type: boolean
+                    recordsErasures:
+                      description: True if the instance has the public key for the erasure journal.
+                      type: boolean
                     region:
                       description: Region in which the remote instance is placed.
                       maxLength: 63
+                      type: string
+                    restoreId:
+                      description: Identifier of the restore from which the remote instance's data originates.
+                      maxLength: 32
                       type: string
                     role:
                       description: "Current role of the instance: `Primary`, `Standby`, `Starting` (not serving), or `Failed` (needs manual intervention)."
@@ -2117,6 +2154,14 @@ spec:
                       format: int32
                       minimum: 0
                       type: integer
+                    featureLevel:
+                      description: >-
+                        Number that identifies which multi-cluster features the instance's Domicile
+                        release supports. Unset for a release that supports only replication and failover
+                        across clusters. Reported by the instance.
+                      format: int32
+                      minimum: 0
+                      type: integer
                     fenced:
                       description: >-
                         Whether the instance has stopped PostgreSQL because the annotation
@@ -2205,9 +2250,21 @@ spec:
                         Whether the instance is ready. A primary is ready when it accepts writes. A
                         standby is ready when it streams WAL from the primary. Reported by the instance.
                       type: boolean
+                    recordsErasures:
+                      description: >-
+                        True if the instance has the public key for the erasure journal, from which a
+                        restore re-applies erasures. An instance of a multi-cluster store with backups
+                        needs the key to become eligible for promotion. Reported by the instance.
+                      type: boolean
                     region:
                       description: Region in which the instance is placed. Set by the operator.
                       maxLength: 63
+                      type: string
+                    restoreId:
+                      description: >-
+                        Identifier of the restore from which the instance's data originates. Reported
+                        by the instance.
+                      maxLength: 32
                       type: string
                     rightsTroubles:
                       description: >-
@@ -2429,6 +2486,13 @@ spec:
                 - version
                 type: object
                 x-kubernetes-map-type: atomic
+              restoreId:
+                description: >-
+                  Random identifier of the restore that initialized the store, set together with
+                  `systemIdentifier`. It distinguishes two restores of the same backup, which have
+                  the same system identifier.
+                maxLength: 32
+                type: string
               restored:
                 description: >-
                   Result of the restore that initialized this store, including the erasures that
@@ -2634,9 +2698,6 @@ spec:
             has(self.spec.restore) || !has(oldSelf.spec.restore) || !has(self.status) ||
             has(self.status.systemIdentifier) || !has(self.status.backup) ||
             !has(self.status.backup.reason) || self.status.backup.reason != 'Restoring'
-        - fieldPath: .spec.clusters
-          message: "cannot add a Kubernetes cluster while a RightsWorkflow uses this store (see status.rights), because a failover to another cluster would revoke the workflow's database roles: keep the store in one cluster, or remove the store from the workflow first"
-          rule: "!has(self.status) || !has(self.status.rights) || size(self.status.rights) == 0 || !has(self.spec.clusters) || size(self.spec.clusters) == 1 || (has(oldSelf.spec.clusters) && self.spec.clusters.all(a, oldSelf.spec.clusters.exists(b, a.name == b.name)))"
         - fieldPath: .spec.database
           message: "spec.database.name and spec.database.owner cannot be changed: add another database in spec.databases, or create a new store"
           rule: >-

@@ -1100,6 +1100,16 @@ spec:
                         rule: >-
                           (has(self.workloadIdentity) && self.workloadIdentity) !=
                           has(self.servicePrincipal)
+                    cluster:
+                      description: >-
+                        Name of the Kubernetes cluster whose workers access the target, if the ledger
+                        is in a multi-cluster store. Only that cluster needs the target's Secrets or
+                        store. Required for a store that exists in only one cluster. Defaults to the clusters
+                        that run the worker pools of the target's regions.
+                      maxLength: 63
+                      minLength: 1
+                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                      type: string
                     gcs:
                       description: >-
                         Connection settings and object name patterns for a Google Cloud Storage bucket.
@@ -3438,6 +3448,15 @@ spec:
                     items:
                       description: The pool of workers in one region.
                       properties:
+                        cluster:
+                          description: >-
+                            Name of the Kubernetes cluster that runs the pool, if the ledger is in a
+                            multi-cluster store. Defaults to every cluster in that store's `spec.clusters` whose
+                            placement names the region.
+                          maxLength: 63
+                          minLength: 1
+                          pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                          type: string
                         max:
                           description: >-
                             Maximum number of workers in this pool. The workflow's `DeadlinesFeasible`
@@ -3721,7 +3740,7 @@ spec:
                     type: integer
                 type: object
               conditions:
-                description: "Conditions of the workflow. `Ready`: the workflow matches its spec. `Reconciling`: the operator is applying the spec. `Stalled`: manual intervention is required. `Resident`: gateways, workers and the desk run in permitted regions. `Respected`: the locations of the running pods are still permitted after any edits to the residency policy or to Regions. `TargetsReady`: no known problem prevents privacy requests from completing in a target. `RulesComplete`: the coverage scan found no omissions other than those in `spec.acceptedOmissions`. `Reviewed`: no privacy request is waiting for manual review. `KeysPresent`: the keys that decrypt open privacy requests are available. `DeadlinesFeasible`: all deadlines can be met without exceeding the `max` of any worker pool. `Scaled`: each region has the workers needed to meet the deadlines. `BacklogKnown`: the operator could read the backlog from the ledger."
+                description: "Conditions of the workflow. `Ready`: the workflow matches its spec. `Reconciling`: the operator is applying the spec. `Stalled`: manual intervention is required. `Resident`: gateways, workers and the desk run in permitted regions. `Respected`: the locations of the running pods are still permitted after any edits to the residency policy or to Regions. `TargetsReady`: no known problem prevents privacy requests from completing in a target. `RulesComplete`: the coverage scan found no omissions other than those in `spec.acceptedOmissions`. `Reviewed`: no privacy request is waiting for manual review. `KeysPresent`: the keys that decrypt open privacy requests are available. `DeadlinesFeasible`: all deadlines can be met without exceeding the `max` of any worker pool. `Scaled`: each region has the workers needed to meet the deadlines. `BacklogKnown`: the operator could read the backlog from the ledger. `ClustersAgree`: the workflow is the same in all Kubernetes clusters of a multi-cluster ledger."
                 items:
                   properties:
                     lastTransitionTime:

@@ -75,7 +75,7 @@ pub mod pooler;
 pub mod predecessor;
 pub mod primary;
 mod pvc;
-mod recorded_status;
+pub(crate) mod recorded_status;
 pub mod remote_clusters;
 pub mod removal;
 pub mod report;
@@ -117,6 +117,7 @@ use child_kinds::ChildKind;
 use controller_state::StoreControllerState;
 use domicile_api::conditions::{ConditionDraft, reasons};
 use domicile_api::{PrivacyDataStore, labels};
+use domicile_coordination::keys::conditions::key_conditions;
 use observe::Freshness;
 use observed_state::ObservedState;
 use plan::Plan;
@@ -388,6 +389,8 @@ fn status_after_apply(
         &observed.clusters,
         observed.coordination_error.as_ref(),
     ));
+    let keys = key_conditions(&observed.store, observed.clusters.as_ref().ok());
+    draft.conditions.extend(keys);
     condition::add_backup_conditions(&observed.store, &mut draft.conditions);
     draft
 }

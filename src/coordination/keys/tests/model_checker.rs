@@ -353,7 +353,12 @@ impl Model {
                 Violation::MountedKeyRemoved,
             )?;
             // The cluster that released a key can be lost just before the deletion, as just after.
-            let is_excused = is_leaving && world.had(Fault::Rebuild);
+            // A new proposal can also displace a staged key if a rollback has undone its activation,
+            // and with it every commit that used the key.
+            let is_displaced = kind == SecretKind::Staged
+                && world.had(Fault::ReplicationStops)
+                && !world.registry.active.contains(removed);
+            let is_excused = (is_leaving || is_displaced) && world.had(Fault::Rebuild);
             let is_needed = world.used.contains(removed) || world.registry.active.contains(removed);
             require(
                 !is_needed || is_excused || world.copies(removed) > 0,
