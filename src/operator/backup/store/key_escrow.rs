@@ -277,16 +277,23 @@ fn expired_objects(
             return false;
         };
         let predates_backups = first.as_deref().is_some_and(|first| day < first);
+        let local = workflows.local.iter().find(|local| local.name == workflow);
+        let same_set = local.filter(|local| local.set_id == set);
         if let Some(view) = &workflows.clusters {
             return replicated_keys(view, workflow).is_ok_and(|keys| {
-                keys.is_destroyed(key) || predates_backups && !keys.is_held(key)
+                // The record describes only the current set, not one whose Secret was lost.
+                let is_destroyed = match local {
+                    Some(_) => same_set.is_some() && keys.is_destroyed(key),
+                    None => keys.has_tombstone(key),
+                };
+                // A lost key stays registered while requests need it. A local key is unregistered
+                // just after a reset of the record.
+                let is_needed = keys.registered_names().any(|other| other == key)
+                    || same_set.is_some_and(|local| local.keys.contains_key(key));
+                !is_needed && (is_destroyed || predates_backups)
             });
         }
-        match workflows
-            .local
-            .iter()
-            .find(|key_set| key_set.name == workflow && key_set.set_id == set)
-        {
+        match same_set {
             // The workflow destroyed the key, so no copy may reveal the data subjects of that day's
             // requests.
             Some(key_set) => !key_set.has_lost_keys && !key_set.keys.contains_key(key),
@@ -348,6 +355,43 @@ mod tests {
         assert_eq!(expired_for(vec![], oldest), ["keys/2026-11-18.x.age"]);
         let later = Some("2026-11-21T01:00:00Z".parse().unwrap());
         assert!(expired_for(vec![], later).contains(&name("epoch-2026-11-20")));
+    }
+
+    #[test]
+    fn multi_cluster_store_keeps_lost_keys_and_those_of_an_earlier_set() {
+        let (lost, earlier, destroyed) =
+            ("epoch-2026-11-01", "epoch-2026-11-20", "epoch-2026-11-22");
+        let store: domicile_api::PrivacyDataStore = serde_json::from_value(serde_json::json!({
+            "apiVersion": "domicile.dev/v1alpha1", "kind": "PrivacyDataStore", "metadata": { "name": "s" },
+            "spec": {
+                "residencyPolicyRef": { "name": "p" }, "storage": { "size": "1Gi" },
+                "clusters": [{ "name": "west", "placement": [] }, { "name": "east", "placement": [] }],
+            },
+        }))
+        .unwrap();
+        let record = serde_json::json!({
+            "active": [{ "name": lost, "fingerprint": "1" }],
+            "tombstones": [{ "name": destroyed, "fingerprint": "2" }],
+            "clusters": { "west": {}, "east": {} },
+        });
+        let mut view = ClusterView::local_only(&store);
+        view.set_shared("keys/requests/readers", &record).unwrap();
+        let path = |set: &str, key: &str| layout::workflow_key_path("readers", set, key);
+        let expired = [path("a", "epoch-2026-11-02"), path("b", destroyed)];
+        let mut escrowed = BTreeSet::from([path("a", earlier), path("b", lost)]);
+        escrowed.extend(expired.clone());
+        let current = WorkflowKeySet {
+            name: "readers".into(),
+            set_id: "b".into(),
+            keys: BTreeMap::new(),
+            has_lost_keys: true,
+        };
+        let oldest = Some("2026-11-10T01:00:00Z".parse().unwrap());
+        for local in [vec![current], vec![]] {
+            let clusters = Some(view.clone());
+            let workflows = WorkflowKeys { local, clusters };
+            assert_eq!(expired_objects(&escrowed, &workflows, oldest), expired);
+        }
     }
 
     #[test]
