@@ -12,6 +12,7 @@ use domicile_coordination::{ClusterView, RecordError};
 use domicile_rules::drill::RunEnd;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
+use kube::runtime::reflector::ObjectRef;
 use tokio::time::{Instant, sleep};
 
 use super::clusters::{is_multi_cluster, locate_primary};
@@ -42,8 +43,19 @@ impl DrillRun {
         &self,
         change: impl Fn(&mut ClusterView) -> Result<R, RecordError> + Send + Sync,
     ) -> anyhow::Result<R> {
-        let store = self.store.as_ref().context("the store was deleted")?;
-        let transaction = coordination::transact(&self.drills.ctx, store, |view| Ok(change(view)?));
+        // `self.store` lists remote instances as local ones, so a new connection would look for
+        // them under the wrong host names.
+        let store = self.store.as_deref().and_then(|merged| {
+            let local = self
+                .drills
+                .references
+                .stores
+                .get(&ObjectRef::from_obj(merged));
+            local.filter(|local| local.metadata.uid == merged.metadata.uid)
+        });
+        let store = store.context("the store was deleted")?;
+        let transaction =
+            coordination::transact(&self.drills.ctx, &store, |view| Ok(change(view)?));
         Ok(Box::pin(transaction).await?)
     }
 
