@@ -41,6 +41,12 @@ pub fn decide_start(
         if is_due_run(run, due, view.local()) {
             return Ok(StartDecision::Join(Box::new(run.clone())));
         }
+        if may_be_late_manifest(run, due, view.local()) {
+            return wait(format!(
+                "cluster {} ran this drill just before it was created here: see the result there, or use another name for a new run",
+                run.coordinator
+            ));
+        }
         if due.is_scheduled && run.scheduled_at >= Some(due.due_at) {
             return wait(format!(
                 "cluster {} has already started this drill with a different spec or due time: apply the same FailoverDrill in every cluster",
@@ -100,9 +106,17 @@ fn is_due_run(run: &SharedRun, due: &DueDrill, local: &str) -> bool {
     match run.drill_uids.get(local) {
         // Recreating a drill requests a new run.
         Some(uid) => *uid == due.uid,
-        // A manifest reaches the clusters at different times, and must not cause a fault in each.
-        None => due.due_at.duration_since(run.ends_at) < due.start_window,
+        None => due.due_at <= run.ends_at,
     }
+}
+
+/// A manifest reaches the clusters at different times, and must not cause a fault in each. A late
+/// one is indistinguishable from a request for a new run, so it does not get the old result either.
+fn may_be_late_manifest(run: &SharedRun, due: &DueDrill, local: &str) -> bool {
+    !due.is_scheduled
+        && run.spec_digest == due.spec_digest
+        && !run.drill_uids.contains_key(local)
+        && due.due_at.duration_since(run.ends_at) < due.start_window
 }
 
 /// Joins the due run, or opens it as `new_name` if that is given. Returns the run's name and the

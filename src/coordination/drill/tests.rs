@@ -232,6 +232,27 @@ fn a_drill_runs_once_although_the_primary_moves_to_a_cluster_where_it_is_due() {
 }
 
 #[test]
+fn a_drill_created_after_a_run_does_not_report_its_result() {
+    let mut drill = DueDrill {
+        is_scheduled: false,
+        ..due(FaultKind::PodKilled)
+    };
+    let mut database = Database::new(&drill, &[WEST]);
+    database.enter(WEST, &drill, WEST).unwrap();
+    database.transact(WEST, |view, now| close_run(view, RUN, None, now));
+    drill.due_at += SignedDuration::from_mins(1);
+    assert_mentions(
+        &decide_start(&database.view(EAST), &drill, "east"),
+        "use another name",
+    );
+    drill.due_at += drill.start_window;
+    assert_eq!(
+        database.enter(EAST, &drill, EAST),
+        Some(RunRole::Coordinator)
+    );
+}
+
+#[test]
 fn a_rolling_update_in_another_cluster_holds_back_the_fault() {
     let mut database = Database::with_run();
     database.declare(WEST, |_| {});
