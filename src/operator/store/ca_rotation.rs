@@ -203,8 +203,8 @@ fn retire(cas: &CaSet, steps: &mut Vec<Step>) {
     steps.push(event_step(event_reasons::AUTHORITY_RETIRED, false, note));
 }
 
-/// Returns the `Certified` condition, which is false if a certificate is about to expire (reason
-/// `EndsSoon`), and otherwise describes the active CA or the progress of a rotation.
+/// Returns the `Certified` condition, which is false if a certificate is about to expire, and
+/// otherwise describes the active CA or the progress of a rotation.
 #[must_use]
 pub fn certified_condition(input: RotationInput<'_>) -> ConditionDraft {
     let RotationInput {
@@ -244,9 +244,15 @@ pub fn certified_condition(input: RotationInput<'_>) -> ConditionDraft {
         let waiting = shared.waiting_message();
         // A rotation that waits for a user must not hide the expiry.
         if expires_soon(&cas.active, now) && (waiting.is_some() || stage == RotationStage::Idle) {
+            // Failover drills recognize a rotation by its reason.
+            let reason = if waiting.is_some() {
+                reasons::ROTATING
+            } else {
+                reasons::ENDS_SOON
+            };
             let remedy = waiting.unwrap_or_else(|| shared_rotation_hint(store));
             let message = format!("CA {active} expires on {day}; {remedy}");
-            return ConditionDraft::new(kind, false, reasons::ENDS_SOON, message);
+            return ConditionDraft::new(kind, false, reason, message);
         }
         if let Some(waiting) = waiting {
             let message = format!("CA rotation in progress: CA {active} is active; {waiting}");

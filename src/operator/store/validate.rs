@@ -211,6 +211,16 @@ fn check_multi_cluster(
     let cas = secrets.cas.as_ref();
     match secrets.shared.as_ref()? {
         Err(error) => problem(error.to_string()),
+        Ok(shared)
+            if cas.is_some_and(|cas| !shared.matches(cas) && cas.old.contains(&shared.ca_id)) =>
+        {
+            problem(format!(
+                "the Secret named in spec.sharedSecretRef lacks the new CA of store {name}, which is already active, so the rotation can no \
+             longer be canceled: apply the Secret that started the rotation again in every cluster. If you no longer have it, copy ca.crt \
+             and ca.key of Secret {} to next.crt and next.key of the shared Secret",
+                names::ca_secret(&name)
+            ))
+        }
         Ok(shared) if cas.is_some_and(|cas| !shared.matches(cas)) => problem(format!(
             "the Secret named in spec.sharedSecretRef contains a different CA than store {name} already uses: generate the Secret \
              with `kubectl domicile shared-secret {name}` in the cluster in which the store first ran. During or after a CA \

@@ -194,8 +194,19 @@ fn a_withdrawn_ca_is_removed_unless_it_was_approved() {
         clusters.worlds[0]
             .condition(STALLED)
             .2
-            .contains("different CA")
+            .contains("can no longer be canceled")
     );
+    clusters.apply(&ALL, NEXT);
+    clusters.assert_waiting(0, "ca-2+ca-1", "--finish");
+}
+
+#[test]
+fn an_expiring_ca_does_not_hide_its_rotation() {
+    let mut clusters = Clusters::new();
+    clusters.worlds[0].now += SignedDuration::from_hours(24 * (3650 - 179));
+    clusters.apply(&[0], NEXT);
+    clusters.assert_waiting(0, "ca-1+ca-2", "CA ca-1 expires on");
+    assert_eq!(clusters.worlds[0].condition(CERTIFIED).0, "False");
 }
 
 #[test]
