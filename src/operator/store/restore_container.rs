@@ -100,18 +100,25 @@ pub fn needs_restore(store: &PrivacyDataStore, instance: &Instance<'_>, primary:
         DataSource::Backup => true,
         DataSource::OtherCluster => false,
         // Without the container, the data on a retained PVC would pass for the restored data.
-        DataSource::Undecided => instance
-            .pvc
-            .and_then(|pvc| pvc.annotations().get(labels::PRIMARY_TERM))
-            .is_some_and(|term| term != "0"),
+        DataSource::Undecided => has_been_primary(instance),
     }
+}
+
+fn has_been_primary(instance: &Instance<'_>) -> bool {
+    instance
+        .pvc
+        .and_then(|pvc| pvc.annotations().get(labels::PRIMARY_TERM))
+        .is_some_and(|term| term != "0")
 }
 
 /// Returns whether the instance's pod must be replaced to start or to cancel a restore.
 #[must_use]
 pub fn needs_new_pod(store: &PrivacyDataStore, instance: &Instance<'_>, primary: &str) -> bool {
     if !instance.pod.is_some_and(has_restore_container) {
-        return needs_restore(store, instance, primary);
+        // Only a pod that waited for other clusters lacks the container by design. Any other may be
+        // the running primary of a store that has lost its status.
+        let has_waited = !store.spec.clusters.is_empty() && !has_been_primary(instance);
+        return has_waited && needs_restore(store, instance, primary);
     }
     !is_initialized(store)
         && (store.spec.restore.is_none() || data_source(store) == DataSource::OtherCluster)

@@ -203,6 +203,14 @@ fn only_first_primary_restores_and_only_once() {
     world.settle();
     assert_eq!(world.observed.workload.pods.len(), 3);
     assert_eq!(mounted_keys(&world), Vec::<String>::new());
+    // Losing the status does not restart the restore.
+    world.update_store(|s| s.status = None);
+    for _ in 0..4 {
+        let plan = world.plan();
+        plan.steps.iter().for_each(|step| world.execute(step));
+        world.write_status(&plan);
+    }
+    assert_eq!(mounted_keys(&world), Vec::<String>::new());
 }
 
 #[test]
