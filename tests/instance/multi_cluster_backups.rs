@@ -479,3 +479,28 @@ async fn lagging_and_concurrent_leaders_delete_only_what_has_expired() {
     }))
     .await;
 }
+
+#[tokio::test]
+async fn a_restore_waits_for_an_unreachable_source_whose_backups_may_be_disabled() {
+    use domicile::operator::backup::store::source_journal::read_unarchived_entries;
+
+    let server = FakeApiServer::default();
+    let client = server.operator_context().client;
+    let is_complete = async || {
+        Box::pin(read_unarchived_entries(&client, "n", "s"))
+            .await
+            .unwrap()
+            .is_ok()
+    };
+    let source = json!({
+        "apiVersion": "domicile.dev/v1alpha1", "kind": "PrivacyDataStore", "metadata": { "name": "s" },
+        "spec": {
+            "residencyPolicyRef": { "name": "p" }, "storage": { "size": "1Gi" },
+            "clusters": [{ "name": "west", "placement": [] }, { "name": "east", "placement": [] }],
+        },
+    });
+    server.update(STORE_PATH, |store| *store = source);
+    assert!(!is_complete().await);
+    server.remove(STORE_PATH);
+    assert!(is_complete().await);
+}

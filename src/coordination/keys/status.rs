@@ -146,7 +146,11 @@ impl KeyStatus {
     /// registered. Old tombstones are pruned, so a later day's tombstone stands in for them.
     #[must_use]
     pub fn is_destroyed(&self, name: &str) -> bool {
-        let newest = self.registry.tombstones.last();
+        let newest = self
+            .registry
+            .tombstones
+            .iter()
+            .rfind(|key| key.starts_at().is_some());
         let is_pruned = newest.is_some_and(|key| *key.name > *name) && self.unreported().is_empty();
         (self.has_tombstone(name) || is_pruned)
             && self.registered_names().all(|other| other != name)

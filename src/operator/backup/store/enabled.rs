@@ -130,7 +130,8 @@ impl EnabledBackups<'_> {
             instances: self.instance_settings(&keys, &catalog),
             prune_fails: catalog.prune_error.is_some(),
         };
-        let (leads, agreed) = Box::pin(self.commit(&proposal)).await?;
+        let (leads, agreed) = Box::pin(self.commit(&proposal, &workflows)).await?;
+        let forgets = params.forget && self.has_same_settings(&agreed);
         status.wanted = agreed.wanted;
         if let Some(settings) = agreed.instances {
             self.update_instance_secret(settings).await?;
@@ -211,7 +212,7 @@ impl EnabledBackups<'_> {
             owned.remove_annotation(labels::BACKUP, value).await?;
         }
 
-        let may_prune = (leads || params.forget) && self.is_retention_known();
+        let may_prune = (leads || forgets) && self.is_retention_known();
         if may_prune && refreshed.is_ok_and(|refreshed| refreshed.fully_listed) {
             Box::pin(self.prune(&mut catalog, &mut keys, &workflows)).await?;
         }
@@ -224,6 +225,12 @@ impl EnabledBackups<'_> {
             .annotations()
             .get(labels::BACKUP)
             .map(String::as_str)
+    }
+
+    /// Listing the bucket can take minutes, during which the settings may have changed.
+    fn has_same_settings(&self, agreed: &BackupAgreement) -> bool {
+        let read = &self.shared.agreement;
+        agreed.spec == read.spec && agreed.bucket == read.bucket
     }
 
     fn is_retention_known(&self) -> bool {
@@ -286,7 +293,11 @@ impl EnabledBackups<'_> {
 
     /// Commits the parts of the proposal that this cluster decides. Returns whether it leads, and
     /// the resulting agreement.
-    async fn commit(&self, proposal: &Proposal) -> anyhow::Result<(bool, BackupAgreement)> {
+    async fn commit(
+        &self,
+        proposal: &Proposal,
+        workflows: &WorkflowKeys,
+    ) -> anyhow::Result<(bool, BackupAgreement)> {
         let read = &self.shared.agreement;
         let committed = self
             .shared
@@ -296,8 +307,8 @@ impl EnabledBackups<'_> {
                     Some(_) => view.declare(backup::CANDIDATE_RECORD, &proposal.can_list)?,
                     None => view.withdraw(backup::CANDIDATE_RECORD),
                 }
-                // Listing the bucket can take minutes, during which the settings may have changed.
-                let is_current = agreed.spec == read.spec && agreed.bucket == read.bucket;
+                workflows.declare_set_ids(view)?;
+                let is_current = self.has_same_settings(agreed);
                 let leads = is_current && backup::leads(view)?;
                 if leads {
                     agreed.instances = proposal.instances.clone().or(agreed.instances.take());

@@ -21,6 +21,7 @@ use domicile_backup::layout::{self, KEYS_DIR, WORKFLOW_KEYS_DIR};
 use domicile_backup::retention;
 use domicile_coordination::keys::{KeySetId, KeyStatus};
 use domicile_coordination::{ClusterView, RecordError};
+use domicile_ledger::key_fingerprint;
 use domicile_shared::encryption::{derive_public_key, encrypt};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Secret;
@@ -32,6 +33,9 @@ use crate::common::context::call_api;
 use crate::common::owned_objects::OwnedObjects;
 use crate::workflow::keys::{DAILY_KEY_PREFIX, HASH_KEY};
 use crate::workflow::lost_keys::current_confirmation_code;
+
+/// Each cluster's declaration of its key sets' identifiers, by the fingerprint of their hash key.
+const SET_IDS_RECORD: &str = "escrow-sets";
 
 /// The cached state of the escrowed keys in a bucket.
 #[derive(Default)]
@@ -47,6 +51,29 @@ pub struct WorkflowKeys {
     local: Vec<WorkflowKeySet>,
     /// Set for a multi-cluster store, where a key that is missing locally may exist elsewhere.
     clusters: Option<ClusterView>,
+}
+
+impl WorkflowKeys {
+    /// Lets a leader that does not run a workflow distinguish its current set from earlier ones.
+    pub fn declare_set_ids(&self, view: &mut ClusterView) -> Result<(), RecordError> {
+        let ids: BTreeMap<String, &String> = self
+            .local
+            .iter()
+            .filter_map(|set| Some((key_fingerprint(set.keys.get(HASH_KEY)?), &set.set_id)))
+            .collect();
+        view.declare(SET_IDS_RECORD, &ids)
+    }
+}
+
+/// Returns the identifier of the set that `keys` describes, if a cluster has declared it.
+fn declared_set_id(view: &ClusterView, keys: &KeyStatus) -> Option<String> {
+    let fingerprint = keys.fingerprints().remove(HASH_KEY)?;
+    let declared = view
+        .declarations::<BTreeMap<String, String>>(SET_IDS_RECORD)
+        .ok()?;
+    declared
+        .into_values()
+        .find_map(|mut ids| ids.remove(&fingerprint))
 }
 
 fn replicated_keys(view: &ClusterView, workflow: &str) -> Result<KeyStatus, RecordError> {
@@ -282,10 +309,8 @@ fn expired_objects(
         if let Some(view) = &workflows.clusters {
             return replicated_keys(view, workflow).is_ok_and(|keys| {
                 // The record describes only the current set, not one whose Secret was lost.
-                let is_destroyed = match local {
-                    Some(_) => same_set.is_some() && keys.is_destroyed(key),
-                    None => keys.has_tombstone(key),
-                };
+                let is_destroyed = keys.is_destroyed(key)
+                    && declared_set_id(view, &keys).map_or(same_set.is_some(), |id| id == set);
                 // A lost key stays registered while requests need it. A local key is unregistered
                 // just after a reset of the record.
                 let is_needed = keys.registered_names().any(|other| other == key)
@@ -369,25 +394,36 @@ mod tests {
             },
         }))
         .unwrap();
+        let hash = serde_json::json!({ "name": HASH_KEY, "fingerprint": key_fingerprint(&[1]) });
         let record = serde_json::json!({
-            "active": [{ "name": lost, "fingerprint": "1" }],
-            "tombstones": [{ "name": destroyed, "fingerprint": "2" }],
-            "clusters": { "west": {}, "east": {} },
+            "active": [{ "name": lost, "fingerprint": "1" }, hash],
+            "tombstones": [{ "name": destroyed, "fingerprint": "2" }, { "name": HASH_KEY, "fingerprint": "3" }],
+            "clusters": { "west": { "mounted": [hash] }, "east": {} },
         });
         let mut view = ClusterView::local_only(&store);
         view.set_shared("keys/requests/readers", &record).unwrap();
         let path = |set: &str, key: &str| layout::workflow_key_path("readers", set, key);
         let expired = [path("a", "epoch-2026-11-02"), path("b", destroyed)];
-        let mut escrowed = BTreeSet::from([path("a", earlier), path("b", lost)]);
+        let mut escrowed = BTreeSet::from([
+            path("a", earlier),
+            path("a", destroyed),
+            path("b", lost),
+            path("b", "epoch-2026-11-23"),
+        ]);
         escrowed.extend(expired.clone());
         let current = WorkflowKeySet {
             name: "readers".into(),
             set_id: "b".into(),
-            keys: BTreeMap::new(),
+            keys: [(HASH_KEY.to_owned(), vec![1])].into(),
             has_lost_keys: true,
         };
         let oldest = Some("2026-11-10T01:00:00Z".parse().unwrap());
-        for local in [vec![current], vec![]] {
+        let running = WorkflowKeys {
+            local: vec![current],
+            clusters: None,
+        };
+        running.declare_set_ids(&mut view).unwrap();
+        for local in [running.local, vec![]] {
             let clusters = Some(view.clone());
             let workflows = WorkflowKeys { local, clusters };
             assert_eq!(expired_objects(&escrowed, &workflows, oldest), expired);

@@ -8,7 +8,7 @@
 //! them.
 //!
 //! If the source store's backups are disabled, the bucket may lack entries. The restore then waits
-//! until that store responds.
+//! until that store responds. It also waits if only other clusters know whether they are disabled.
 
 use std::time::Duration;
 
@@ -71,6 +71,7 @@ pub async fn read_unarchived_entries(
         let reason = reasons::LIST_INCOMPLETE;
         Ok(Err(Problem { reason, message }))
     };
+    let is_state_unknown = backup.is_none();
     let backups_suspended = backup
         .and_then(|backup| backup.data)
         .is_some_and(|files| files.contains_key(SUSPENDED_FILE));
@@ -81,6 +82,11 @@ pub async fn read_unarchived_entries(
         )),
         Ok((rows, _)) if rows.rows.is_empty() => Ok(Ok(None)),
         Ok((rows, _)) => Ok(Ok(Some(serde_json::to_vec(&rows)?))),
+        Err(error) if is_state_unknown => problem(format!(
+            "failed to read the erasure journal from source store {namespace}/{name}: {error:#}. This cluster has no backup Secret of that \
+             store, so its backups may be disabled and the bucket may lack recent erasures; make the source store available again. If it \
+             is lost, delete it from this cluster to restore with only the erasures in the bucket"
+        )),
         // While backups are enabled, no request completes before its entry is in the bucket.
         Err(_) if !backups_suspended => Ok(Ok(None)),
         Err(error) => problem(format!(
