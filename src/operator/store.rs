@@ -109,6 +109,7 @@ use super::common::owned_objects::report_apply_error;
 use super::common::unparsable;
 use super::common::work_queue::{Job, ObjectKey, Priority, QueueConfig, Requeue};
 use super::coordination::agreement;
+use super::coordination::keys::leftovers;
 use super::topology::{ReferenceCaches, Triggers, affected};
 use apply::ApplyError;
 use assess::StatusDraft;
@@ -228,7 +229,10 @@ async fn reconcile_cached(
     let plan = plan::plan(&observed, &ctx.settings, now);
     let draft = status_after_apply(&plan, &observed, &Ok(()), None);
     let requeue = match pending_work(store, &plan, &draft, now) {
-        PendingWork::Nothing if attest::is_current(ctx, &stores.attestor, &observed, now).await => {
+        PendingWork::Nothing
+            if leftovers::find(store, None, &observed.secrets.uids).is_empty()
+                && attest::is_current(ctx, &stores.attestor, &observed, now).await =>
+        {
             next_reconcile(&plan, Requeue::Settled)
         }
         PendingWork::MissingPods if is_urgent => {
@@ -261,6 +265,7 @@ async fn reconcile_live(
     let semaphore = &stores.ctx.reconcile_permits;
     let permit = semaphore.acquire().await.map_err(anyhow::Error::from)?;
     let Some(store) = get_store(&stores.ctx, key).await? else {
+        stores.attestor.forget_exchange(key);
         return Ok(Requeue::Never);
     };
     let mut observed =
@@ -294,6 +299,8 @@ async fn reconcile_live(
         report::update_status(&stores.ctx, &observed.store, &draft, now).await?;
     }
     applied?;
+    let staged = leftovers::find(&observed.store, None, &observed.secrets.uids);
+    Box::pin(leftovers::mount(&stores.ctx, staged)).await?;
     record_success(
         &stores.ctx.metrics,
         &observed.store,

@@ -81,6 +81,7 @@ use super::common::owned_objects::{ApplyError, report_apply_error};
 use super::common::reader::Reader;
 use super::common::unparsable;
 use super::common::work_queue::{Job, ObjectKey, QueueConfig, Requeue};
+use super::coordination::keys::{KeySet, leftovers};
 use super::topology::{ReferenceCaches, Triggers, affected};
 use assess::StatusDraft;
 use controller_state::WorkflowControllerState;
@@ -207,7 +208,7 @@ async fn check_cached(
     .await?;
     let now = Timestamp::now();
     let Plan { steps, draft } = plan::plan(&observed, &ctx.settings, now);
-    if !steps.is_empty() {
+    if !steps.is_empty() || !leftover_keys(&observed).is_empty() {
         return Ok(None);
     }
     if job.is_initial
@@ -223,6 +224,15 @@ async fn check_cached(
     Ok(pending
         .is_none()
         .then(|| next_reconcile(&draft, Requeue::Settled)))
+}
+
+fn leftover_keys(observed: &observe::ObservedState) -> Vec<KeySet<'_>> {
+    let workflow = &*observed.workflow;
+    let is_writable = !observed.keys_unlabeled && !observed.namespace_terminating;
+    match observed.stores.get(&workflow.spec.ledger_ref.name) {
+        Some(store) if is_writable => leftovers::find(store, Some(workflow), &observed.secrets),
+        _ => Vec::new(),
+    }
 }
 
 async fn reconcile_live(
@@ -246,6 +256,10 @@ async fn reconcile_live(
         Reader::live(ctx),
     ))
     .await?;
+    // The plan would report a staged key as lost, or create another key for its day.
+    if Box::pin(leftovers::mount(ctx, leftover_keys(&observed))).await? {
+        return Ok(Requeue::After(QUEUE.debounce));
+    }
     let workflow = &observed.workflow;
     let now = Timestamp::now();
     let Plan { steps, mut draft } = plan::plan(&observed, &ctx.settings, now);

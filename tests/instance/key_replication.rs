@@ -10,7 +10,7 @@ use domicile::operator::backup::store::keys::{BackupKeys, PrivateKeys};
 use domicile::operator::common::context::Context;
 use domicile::operator::common::owned_objects::OwnedObjects;
 use domicile::operator::coordination::keys::task::key_sets;
-use domicile::operator::coordination::keys::{KeyChange, leave, replicate};
+use domicile::operator::coordination::keys::{KeyChange, leave, leftovers, replicate};
 use domicile::operator::coordination::poll::declare_store;
 use domicile::operator::coordination::{transact, view};
 use domicile::operator::workflow::apply::apply;
@@ -324,6 +324,25 @@ async fn accept_a_loss_only_if_no_cluster_has_the_keys(operators: &[Operator], n
     assert_eq!(lost_at(), json!(now));
 }
 
+async fn mount_staged_keys_after_shrinking(operator: &Operator) {
+    let (name, mut expected) = (format!("{COOKIE_KEYS}.staged"), operator.keys(COOKIE_KEYS));
+    let (mut staged, key) = (operator.secret(COOKIE_KEYS), ByteString(vec![7; 32]));
+    staged["metadata"]["name"] = json!(name);
+    staged["data"] = json!({ "epoch-2020-01-05": key, "epoch-2020-01-06": key, "corrupt": "AAAA" });
+    operator
+        .server
+        .update(&format!("{SECRETS_PATH}/{name}"), |secret| *secret = staged);
+    let secrets = BTreeMap::from([(name.clone(), String::new())]);
+    let (mut store, workflow) = (operator.store.clone(), Some(&*operator.workflows[0]));
+    assert!(leftovers::find(&store, workflow, &secrets).is_empty());
+    store.spec.clusters.truncate(1);
+    let sets = leftovers::find(&store, workflow, &secrets);
+    assert!(leftovers::mount(&operator.ctx, sets).await.unwrap());
+    expected.insert("epoch-2020-01-06".into(), key);
+    assert_eq!(operator.keys(COOKIE_KEYS), expected);
+    assert!(operator.secret(&name).is_null());
+}
+
 async fn leave_all_clusters(operators: &mut [Operator]) {
     let keys = common_keys(operators, REQUEST_KEYS, 2);
     operators[2]
@@ -362,6 +381,8 @@ async fn keys_reach_every_cluster_and_cannot_be_recovered_once_destroyed() {
             &operators, now,
         ))
         .await;
+        Box::pin(mount_staged_keys_after_shrinking(&operators[0])).await;
+        settle(&operators).await;
         Box::pin(leave_all_clusters(&mut operators)).await;
         kill_all(nodes.into_iter().flatten()).await;
     }))

@@ -4,16 +4,19 @@
 //!
 //! - `cipher`: encrypts keys for another operator
 //! - `key_set`: the local cluster's role, and the ownership of the Secrets
+//! - [`leftovers`]: mounts the staged keys of a store that has shrunk to one cluster
 //! - `secret`: reads and writes one Secret
 //! - [`task`]: keeps every key set in sync, independently of the controllers
 
 mod cipher;
 mod key_set;
+pub mod leftovers;
 mod secret;
 pub mod task;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
+use std::time::Instant;
 
 use anyhow::{bail, ensure};
 use jiff::Timestamp;
@@ -24,7 +27,7 @@ use self::cipher::AgeCipher;
 pub use self::key_set::KeySet;
 use self::secret::{KeySecret, identify, parse_accepted_loss};
 use super::{is_single_cluster, lock, transact};
-use crate::common::context::Context;
+use crate::common::context::{Context, backoff, format_error};
 use crate::workflow::key_material::NamedKeys;
 use domicile_api::{PrivacyDataStore, RightsWorkflow, labels};
 use domicile_coordination::keys::{KeySetId, KeyStatus, Role, RoundInput, SecretKind};
@@ -42,6 +45,16 @@ pub(super) struct KeySetState {
     one_time_key: Option<Arc<KeyPair>>,
     /// The UID of the workflow that is leaving, and must not fetch its keys again.
     leaving_owner: Option<String>,
+    write_failure: Option<WriteFailure>,
+}
+
+/// A failed write of a Secret discards the received keys. Requesting them again changes the
+/// document, which triggers the next round, so all callers must back off.
+struct WriteFailure {
+    /// The number of failures since a round last wrote successfully.
+    count: u32,
+    at: Instant,
+    message: String,
 }
 
 /// A change to a key set in all clusters.
@@ -94,6 +107,11 @@ pub async fn replicate(
         .or_default()
         .clone();
     let mut state = state.lock().await;
+    if let Some(failure) = &state.write_failure
+        && failure.at.elapsed() < backoff(failure.count)
+    {
+        bail!("{}", failure.message);
+    }
     for _ in 0..MAX_ROUNDS {
         let round = run_round(ctx, set, &mut state, std::mem::take(&mut change));
         if let Some(keys) = Box::pin(round).await? {
@@ -185,7 +203,21 @@ async fn run_round(
             SecretKind::Mounted => &mounted,
             SecretKind::Staged => &staged,
         };
-        has_written |= secret.write(keys, &status, &input.destroy).await?;
+        let written = secret
+            .write(keys, &status, &input.destroy, status.accepted_loss())
+            .await;
+        if let Err(error) = &written {
+            let earlier = state.write_failure.as_ref().map_or(0, |f| f.count);
+            state.write_failure = Some(WriteFailure {
+                count: earlier.saturating_add(1),
+                at: Instant::now(),
+                message: format_error(error),
+            });
+        }
+        has_written |= written?;
+    }
+    if has_written {
+        state.write_failure = None;
     }
     Ok((!has_written).then_some(ReplicatedKeys {
         status,

@@ -1,5 +1,6 @@
 //! Polls the coordination database of every multi-cluster store. Each poll keeps the operator's
-//! session alive and its store declaration current, and writes nothing while the store is idle.
+//! session alive and its store declaration current, and publishes the values of [`keep_declared`].
+//! While the store is idle, the only write is that of its hourly attestation.
 
 use std::collections::HashMap;
 use std::sync::Arc;

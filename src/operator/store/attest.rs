@@ -58,6 +58,11 @@ pub struct Attestor {
 }
 
 impl Attestor {
+    /// Drops the last exchange of a deleted store.
+    pub fn forget_exchange(&self, store: &(String, String)) {
+        self.exchanged().remove(store);
+    }
+
     fn exchanged(&self) -> MutexGuard<'_, HashMap<(String, String), String>> {
         self.exchanged
             .lock()

@@ -51,8 +51,9 @@ impl<'a> KeySet<'a> {
 
     /// Returns whether the Secrets belong to a workflow of the same name with another ledger.
     pub(super) fn is_name_reused(&self) -> bool {
-        self.workflow
-            .is_some_and(|workflow| !is_replicated(workflow, self.store))
+        self.workflow.is_some_and(|workflow| {
+            workflow.spec.ledger_ref.name != self.store.name_any() || workflow.is_shadow()
+        })
     }
 
     pub(super) fn secret_name(&self, kind: SecretKind) -> String {

@@ -83,6 +83,7 @@ impl<'a> KeySecret<'a> {
         keys: Keys,
         status: &KeyStatus,
         destroyed: &BTreeSet<String>,
+        loss: Option<&AcceptedLoss>,
     ) -> anyhow::Result<bool> {
         let mut secret = match &self.existing {
             Some(existing) => existing.clone(),
@@ -99,7 +100,7 @@ impl<'a> KeySecret<'a> {
                 .map(|(key, material)| (key.name, ByteString(material))),
         );
         secret.data = Some(data).filter(|data| !data.is_empty());
-        if let (SecretKind::Mounted, Some(loss)) = (self.kind, status.accepted_loss()) {
+        if let Some(loss) = loss {
             let annotations = secret.annotations_mut();
             annotations.retain(|name, _| !LOSS_ANNOTATIONS.contains(&name.as_str()));
             annotations.extend(loss.annotations.clone());
