@@ -215,9 +215,9 @@ fn check_multi_cluster(
             if cas.is_some_and(|cas| !shared.matches(cas) && cas.old.contains(&shared.ca_id)) =>
         {
             problem(format!(
-                "the Secret named in spec.sharedSecretRef lacks the new CA of store {name}, which is already active, so the rotation can no \
-             longer be canceled: apply the Secret that started the rotation again in every cluster. If you no longer have it, copy ca.crt \
-             and ca.key of Secret {} to next.crt and next.key of the shared Secret",
+                "the Secret named in spec.sharedSecretRef lacks the new CA of store {name}, which is already active, so the rotation \
+                 can no longer be canceled: apply the Secret that started the rotation again in every cluster. If you no longer have \
+                 it, copy ca.crt and ca.key of Secret {} to next.crt and next.key of the shared Secret",
                 names::ca_secret(&name)
             ))
         }
