@@ -24,6 +24,12 @@ fn record(workflow: &str) -> String {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct WorkflowDeclaration {
+    /// The workflow's UID in the cluster. It changes when the cluster is rebuilt.
+    pub uid: String,
+    /// The rules digest that the ledger enforces for each target. This is an input to the merge of a
+    /// first declaration, and is not stored.
+    #[serde(skip)]
+    pub ledger_rules: BTreeMap<String, String>,
     /// A digest of each spec field that should be equal in all clusters, by field path.
     pub spec_digests: BTreeMap<String, String>,
     pub targets: BTreeMap<String, DeclaredTarget>,
@@ -62,7 +68,8 @@ pub struct MergedWorkflow {
     pub closed_requests_months: i32,
     pub has_desk: bool,
     /// The members that may run the workflow but have not declared it, for example after the store
-    /// has grown or the document was reset. While there are any, the ledger must drop no target.
+    /// has grown or the document was reset. While there are any, the ledger keeps its targets,
+    /// accepted omissions and response tracking.
     pub undeclared: BTreeSet<String>,
 }
 
@@ -76,6 +83,9 @@ pub struct MergedTarget {
     pub clusters: BTreeSet<String>,
     /// The known versions, oldest first.
     history: Vec<String>,
+    /// The rules digest that the ledger enforced before the target was declared, while only an
+    /// undeclared cluster can have those rules. No cluster processes the target meanwhile.
+    awaited_rules: Option<String>,
 }
 
 impl MergedWorkflow {
@@ -145,6 +155,8 @@ pub fn declare(
     bounds: RevisionBounds,
 ) -> Result<(), RecordError> {
     let record = record(workflow);
+    let replaced = declarations(view, workflow)?.remove(view.local());
+    let joining = declaration.filter(|new| replaced.is_none_or(|old| old.uid != new.uid));
     match declaration {
         Some(declaration) => view.declare(&record, declaration)?,
         None => view.withdraw(&record),
@@ -157,8 +169,8 @@ pub fn declare(
     let (users, mut undeclared) = (ledger_users(view, workflow)?, view.members());
     undeclared.retain(|c| !declared.contains_key(*c) && users.get(*c) != Some(&false));
     let previous = MergedWorkflow::read(view, workflow)?.unwrap_or_default();
-    let mut merged = merge(&declared, &previous);
-    merged.undeclared = undeclared.into_iter().map(str::to_owned).collect();
+    let undeclared = undeclared.into_iter().map(str::to_owned).collect();
+    let mut merged = merge(&declared, undeclared, joining, &previous);
     let latest = previous.revision.max(bounds.published.unwrap_or(0));
     if merged == previous && latest == previous.revision {
         return Ok(());
@@ -167,10 +179,14 @@ pub fn declare(
     view.set_shared(&record, &merged)
 }
 
+/// `joining` is the local declaration if it is the cluster's first.
 fn merge(
     declared: &BTreeMap<String, WorkflowDeclaration>,
+    undeclared: BTreeSet<String>,
+    joining: Option<&WorkflowDeclaration>,
     previous: &MergedWorkflow,
 ) -> MergedWorkflow {
+    let is_complete = undeclared.is_empty();
     let all = || declared.values();
     let mut by_target: BTreeMap<&String, BTreeMap<&String, &DeclaredTarget>> = BTreeMap::new();
     for (cluster, declaration) in declared {
@@ -179,10 +195,15 @@ fn merge(
         }
     }
     let targets = by_target.into_iter().filter_map(|(name, by_cluster)| {
-        let merged = merge_target(by_cluster, previous.targets.get(name))?;
+        let inherited = MergedTarget {
+            awaited_rules: joining.and_then(|d| d.ledger_rules.get(name).cloned()),
+            ..MergedTarget::default()
+        };
+        let known = previous.targets.get(name).unwrap_or(&inherited);
+        let merged = merge_target(by_cluster, known, joining.is_some(), is_complete)?;
         Some((name.clone(), merged))
     });
-    let accepted = majority(all().map(|d| &d.accepted_omissions));
+    let accepted = majority(all().map(|d| &d.accepted_omissions)).filter(|_| is_complete);
     MergedWorkflow {
         revision: previous.revision,
         targets: targets.collect(),
@@ -190,24 +211,40 @@ fn merge(
         accepted_omissions: accepted.unwrap_or(&previous.accepted_omissions).clone(),
         closed_requests_months: all().map(|d| d.closed_requests_months).max().unwrap_or(0),
         has_desk: all().any(|d| d.has_desk),
-        undeclared: BTreeSet::new(),
+        undeclared,
     }
 }
 
-/// Selects the declared version that first appeared most recently.
+/// Selects the declared version that first appeared most recently. A joining cluster may have an
+/// outdated manifest, so its version counts as the oldest unless the ledger already enforces it.
 fn merge_target(
     mut by_cluster: BTreeMap<&String, &DeclaredTarget>,
-    previous: Option<&MergedTarget>,
+    previous: &MergedTarget,
+    is_joining: bool,
+    is_complete: bool,
 ) -> Option<MergedTarget> {
     let versions: BTreeSet<String> = by_cluster.values().map(|t| t.version.clone()).collect();
-    let mut history = previous.map(|p| p.history.clone()).unwrap_or_default();
+    let mut history = previous.history.clone();
     // After a rollback in all clusters, the restored version is the newest.
     history.retain(|known| versions.len() > 1 || !versions.contains(known));
     for version in &versions {
         if !history.contains(version) {
-            history.push(version.clone());
+            let position = if is_joining { 0 } else { history.len() };
+            history.insert(position, version.clone());
         }
     }
+    let awaited = previous.awaited_rules.as_ref();
+    let enforced = by_cluster.values().find(|t| {
+        awaited.is_some_and(|rules| t.rules_digest.as_ref() == Some(rules) || t.version == *rules)
+    });
+    if let Some(target) = enforced {
+        history.retain(|known| *known != target.version);
+        history.push(target.version.clone());
+    }
+    let is_edited = !is_joining && versions.iter().any(|v| !previous.history.contains(v));
+    let awaited_rules = awaited
+        .filter(|_| enforced.is_none() && !is_edited && !is_complete)
+        .cloned();
     // A forgotten version would count as new, so only undeclared ones are dropped.
     while history.len() > MAX_HISTORY
         && let Some(oldest) = history.iter().position(|known| !versions.contains(known))
@@ -217,18 +254,18 @@ fn merge_target(
     let newest = history.iter().rfind(|known| versions.contains(*known))?;
     by_cluster.retain(|_, target| target.version == *newest);
     let unprocessed = *by_cluster.values().next()?;
-    by_cluster.retain(|_, target| target.rules_digest.is_some());
+    by_cluster.retain(|_, target| target.rules_digest.is_some() && awaited_rules.is_none());
     // Without workers, the previous digest keeps the finished steps valid.
-    let unchanged = previous
-        .map(|p| &p.current)
-        .filter(|p| p.version == *newest);
+    let unchanged = Some(&previous.current).filter(|p| p.version == *newest);
     let processed = by_cluster.values().next().copied();
     let mut current = processed.or(unchanged).unwrap_or(unprocessed).clone();
     let regions = by_cluster.values().flat_map(|t| t.regions.clone());
     current.regions.extend(regions);
+    current.rules_digest = awaited_rules.clone().or(current.rules_digest);
     Some(MergedTarget {
         current,
         clusters: by_cluster.into_keys().cloned().collect(),
         history,
+        awaited_rules,
     })
 }

@@ -84,7 +84,7 @@ mod tests {
     use crate::migrate::SCHEMA_VERSION;
 
     /// The current schema version and the digest of its functions.
-    const VERSION_AND_DIGEST: (i32, &str) = (28, "c20522815d6b1ede");
+    const VERSION_AND_DIGEST: (i32, &str) = (28, "03b39df3fb0b3047");
 
     fn lines() -> impl Iterator<Item = &'static str> {
         let files = std::iter::once(TABLE_FUNCTIONS_SQL).chain(FUNCTION_FILES);

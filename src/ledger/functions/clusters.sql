@@ -85,11 +85,23 @@ BEGIN
     IF FOUND THEN
         SELECT names || array_agg(t.name), target_regions || array_agg(array_to_string(t.regions, ',')), digests || array_agg(t.rules)
         INTO names, target_regions, digests FROM ledger.target t WHERE keep_others AND t.name <> ALL (names);
-        PERFORM worker.track_responses(adopt.revision, has_desk);
+        -- A cluster that has yet to declare the workflow may have a desk, or accept other omissions.
+        IF has_desk OR NOT keep_others THEN
+            PERFORM worker.track_responses(adopt.revision, has_desk);
+        END IF;
         PERFORM worker.adopt(adopt.revision, names, target_regions, digests);
-        PERFORM worker.accept(adopt.revision, accepted);
+        IF NOT keep_others THEN
+            PERFORM worker.accept(adopt.revision, accepted);
+        END IF;
         UPDATE ledger.revision SET coordinated = true;
     END IF;
     RETURN (SELECT r.revision FROM ledger.revision r);
 END
+$$;
+
+-- Returns the rules digest of each target, by name. It identifies the version in effect when the
+-- coordination database has no record of the target.
+CREATE OR REPLACE FUNCTION observer.rules_digests() RETURNS jsonb
+LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+    SELECT coalesce(jsonb_object_agg(t.name, t.rules), '{}') FROM ledger.target t WHERE t.rules IS NOT NULL
 $$;

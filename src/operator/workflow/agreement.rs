@@ -57,6 +57,19 @@ pub fn spec_digests(spec: &RightsWorkflowSpec) -> BTreeMap<String, String> {
 #[must_use]
 pub fn condition(observed: &ObservedState) -> Option<ConditionDraft> {
     let view = observed.shared_view()?.map_err(Clone::clone);
+    if let Some(error) = observed
+        .ledger
+        .summary()
+        .and_then(|s| s.sync_error.as_ref())
+    {
+        let store = &observed.workflow.spec.ledger_ref.name;
+        let message = format!("ledger in store {store}: {error}. Check the store's conditions");
+        return Some(ConditionDraft::unknown(
+            CLUSTERS_AGREE,
+            reasons::NOT_COORDINATED,
+            message,
+        ));
+    }
     let compared = view.and_then(|view| compare(&observed.workflow, view));
     Some(compared.unwrap_or_else(|error| {
         ConditionDraft::unknown(CLUSTERS_AGREE, reasons::NOT_COORDINATED, error.to_string())

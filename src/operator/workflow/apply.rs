@@ -189,9 +189,20 @@ impl StepApplier<'_> {
             Api::namespaced(ctx.client.clone(), self.owned.namespace());
         let store = call_api(
             "get the ledger's store",
-            stores.get(&workflow.spec.ledger_ref.name),
+            stores.get_opt(&workflow.spec.ledger_ref.name),
         )
         .await?;
+        let Some(store) = store else {
+            // Without the store, the planner renews only local keys.
+            anyhow::ensure!(
+                matches!(
+                    step,
+                    Step::AddDailyKeys { .. } | Step::RenewCookieKeys { .. }
+                ),
+                "the ledger's store does not exist"
+            );
+            return Ok(false);
+        };
         if !is_replicated(workflow, &store) {
             return Ok(false);
         }

@@ -28,7 +28,7 @@ use super::key_pins::update_key_pins;
 use super::ledger_summary::{LedgerReadError, LedgerSummary};
 use super::store_database::{on_recorded_primary, store_database};
 use crate::common::certificates::{self, CertificateUsage};
-use crate::common::context::{Context, call_api};
+use crate::common::context::{Context, call_api, format_error};
 use crate::common::work_queue::{Priority, WorkQueue, object_key};
 use crate::topology::ReferenceCaches;
 use domicile_api::names::rights::{Role, role};
@@ -163,7 +163,7 @@ pub async fn connect_to_ledger(
         Some(identity) => identity,
         None => {
             let issued = issue_client_identity(&controller_state.ctx, store, &role).await.map_err(|error| {
-                let error = crate::common::context::format_error(&error);
+                let error = format_error(&error);
                 tracing::warn!(workflow = %name, error, "failed to issue the operator's client certificate for the ledger");
                 LedgerReadError("the operator could not issue itself a client certificate from the store's CA")
             })?;
@@ -208,28 +208,67 @@ async fn connect(
     Box::pin(connector.connect_primary(timeout)).await
 }
 
+/// Pins the keys and publishes the targets if several Kubernetes clusters share the ledger. Returns
+/// a summary in which only the fields for such a ledger are set.
+async fn sync_shared_ledger(
+    ctx: &Context,
+    workflow: &RightsWorkflow,
+    store: &PrivacyDataStore,
+    session: &Session,
+) -> LedgerSummary {
+    let mut summary = LedgerSummary::default();
+    if clusters::connected_view(ctx, workflow, store).is_none() {
+        return summary;
+    }
+    let describe = |error: &tokio_postgres::Error| match sqlstate(error) {
+        Some(code) if code.code() == "42883" => {
+            "the ledger schema has not been migrated to this release yet".to_owned()
+        }
+        Some(code) => format!("the primary returned SQLSTATE {}", code.code()),
+        None => "the connection failed".to_owned(),
+    };
+    let mut errors = Vec::new();
+    if let Err(error) = Box::pin(update_key_pins(ctx, workflow, store, session)).await {
+        errors.push(format!("failed to pin the encryption keys: {error}"));
+    }
+    if let Some(merged) = clusters::read_merged(ctx, workflow, store) {
+        match clusters::publish(&session.client, &merged).await {
+            Ok(stored) => summary.revision = (!session.take_unreplicated()).then_some(stored),
+            Err(error) => errors.push(format!(
+                "failed to publish the targets: {}",
+                describe(&error)
+            )),
+        }
+    }
+    let row = session
+        .client
+        .query_one("SELECT observer.rules_digests()", &[])
+        .await;
+    match row.and_then(|row| row.try_get::<_, serde_json::Value>(0)) {
+        Ok(digests) => summary.rules_digests = serde_json::from_value(digests).ok(),
+        Err(error) => errors.push(format!("failed to read the targets: {}", describe(&error))),
+    }
+    if !errors.is_empty() {
+        let ((namespace, workflow), error) = (object_key(workflow), errors.join("; "));
+        tracing::warn!(%workflow, %namespace, %error, "failed to update the shared ledger");
+        summary.sync_error = Some(error);
+    }
+    summary
+}
+
 async fn query_summary(
     controller_state: &WorkflowControllerState,
     workflow: &RightsWorkflow,
     store: &PrivacyDataStore,
 ) -> Result<LedgerSummary, LedgerReadError> {
     let session = connect_to_ledger(controller_state, workflow, store).await?;
-    let pinned = update_key_pins(&controller_state.ctx, workflow, store, &session);
-    if let Err(error) = Box::pin(pinned).await {
-        let (name, namespace) = (workflow.name_any(), workflow.namespace());
-        let error = crate::common::context::format_error(&error);
-        tracing::warn!(workflow = %name, namespace, error, "failed to pin the encryption keys in the ledger");
-    }
-    let mut revision = None;
-    if let Some(merged) = clusters::read_merged(&controller_state.ctx, workflow, store) {
-        match clusters::publish(&session.client, &merged).await {
-            Ok(stored) => revision = (!session.take_unreplicated()).then_some(stored),
-            Err(error) => {
-                let ((namespace, workflow), code) = (object_key(workflow), sqlstate(&error));
-                tracing::warn!(%workflow, %namespace, ?code, "failed to publish the targets of all clusters to the ledger");
-            }
-        }
-    }
+    let shared = Box::pin(sync_shared_ledger(
+        &controller_state.ctx,
+        workflow,
+        store,
+        &session,
+    ))
+    .await;
     let [latest, fallbacks @ ..] = BACKLOG_QUERIES;
     let mut result = session.client.query_one(latest, &[]).await;
     // Instances are upgraded after the operator, and until then the ledger has only the older
@@ -254,7 +293,9 @@ async fn query_summary(
     let value: serde_json::Value = row.try_get(0).map_err(|_| unparsable)?;
     let counts: LedgerCounts = serde_json::from_value(value).map_err(|_| unparsable)?;
     Ok(LedgerSummary {
-        revision,
+        revision: shared.revision,
+        rules_digests: shared.rules_digests,
+        sync_error: shared.sync_error,
         ..LedgerSummary::from(&counts)
     })
 }

@@ -5,7 +5,7 @@
 //! A summary holds counts, the names of targets (the systems to erase from) and messages about
 //! them, and never personal data.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
 use jiff::civil::Date;
@@ -44,6 +44,10 @@ pub struct LedgerSummary {
     pub pending_targets: BTreeSet<String>,
     /// The revision of the merged targets in a ledger that several Kubernetes clusters share.
     pub revision: Option<i64>,
+    /// The rules digest of each target in such a ledger, by target name.
+    pub rules_digests: Option<BTreeMap<String, String>>,
+    /// Why the operator failed to update the targets or key fingerprints in such a ledger.
+    pub sync_error: Option<String>,
     /// The targets that were removed from the spec while requests still wait for them.
     pub retired: BTreeSet<String>,
     /// What the workers found when they checked the erasure rules against each target, as (target
@@ -107,6 +111,8 @@ impl From<&LedgerCounts> for LedgerSummary {
             }),
             pending_targets: pending.map(|s| s.target.clone()).collect(),
             revision: None,
+            rules_digests: None,
+            sync_error: None,
             retired: retired.iter().map(|s| s.target.clone()).collect(),
             // The set deduplicates identical findings from several regions.
             findings: counts

@@ -2,7 +2,7 @@
 //! The planners get the keys of all clusters as their inventory, so a key that another cluster holds
 //! is neither created again nor reported as lost. This module does no I/O.
 
-use anyhow::{Context as _, ensure};
+use anyhow::ensure;
 use jiff::Timestamp;
 use kube::ResourceExt;
 
@@ -22,10 +22,14 @@ fn read_status(
     observed: &ObservedState,
     set: fn(String) -> KeySetId,
 ) -> anyhow::Result<Option<KeyStatus>> {
-    // Only the store shows whether other clusters share the keys.
-    observed
-        .ledger_store()
-        .context("the ledger's store does not exist")?;
+    // Without the store, only the pods' configuration shows whether other clusters share the keys.
+    ensure!(
+        observed.ledger_store().is_some()
+            || observed
+                .running_config()
+                .is_some_and(|c| c.cluster.is_none()),
+        "the ledger's store does not exist"
+    );
     let Some(view) = observed.shared_view() else {
         return Ok(None);
     };

@@ -116,7 +116,7 @@ async fn only_operators_publish_targets_while_store_has_several_clusters() {
         publish_as_worker(100).await;
         execute(&format!("CREATE DATABASE \"{DATABASE}\"")).await;
         assert_eq!(adopt(2, "a", true).await, Ok(2));
-        assert_eq!(published().await, "{a,local} accepts-a desk");
+        assert_eq!(published().await, "{a,local} desk");
         assert_eq!(adopt(3, "b", false).await, Ok(3));
         execute("UPDATE ledger.revision SET said_at = now() - interval '1 hour'").await;
         for revision in [2, 3] {
@@ -127,7 +127,12 @@ async fn only_operators_publish_targets_while_store_has_several_clusters() {
         }
         assert_eq!(published().await, "{b} accepts-b desk");
 
-        assert_eq!(adopt(4, "b", false).await, Ok(4));
+        let incomplete = "SELECT observer.adopt(4, '{b}', '{here}', '{other}', '[]', false, true)";
+        operator.client.batch_execute(incomplete).await.unwrap();
+        assert_eq!(published().await, "{b} accepts-b desk");
+        let rules = operator.client.query_one("SELECT observer.rules_digests()", &[]).await;
+        assert_eq!(rules.unwrap().get::<_, serde_json::Value>(0), json!({ "b": "other" }));
+
         execute(&format!("DROP DATABASE \"{DATABASE}\"")).await;
         publish_as_worker(1).await;
         let refused = LedgerError::Rejected("DR010".to_owned());

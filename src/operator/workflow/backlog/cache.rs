@@ -35,6 +35,8 @@ pub(super) struct PollState {
     pub(super) identity: Option<(Instant, Arc<ClientIdentity>)>,
     /// The backlog that is in the workflow's status, and when that was last recorded.
     last_reported: Option<(Instant, Backlog)>,
+    /// Whether the previous read had a `sync_error`.
+    sync_failed: bool,
     /// The targets that were failing for some requests at the previous read.
     partially_failing: BTreeSet<String>,
     /// The generation of the latest spec change, and when that change was observed.
@@ -108,6 +110,9 @@ impl PollState {
             summary
                 .partially_failing
                 .retain(|f| previous.contains(&f.target));
+            if !std::mem::replace(&mut self.sync_failed, summary.sync_error.is_some()) {
+                summary.sync_error = None;
+            }
             summary
         });
         let previous = std::mem::take(&mut self.state);
@@ -148,6 +153,7 @@ fn is_significant_change(before: &LedgerState, after: &LedgerState) -> bool {
                     without_details(t.partially_failing),
                 ),
                 (t.retired, t.findings, t.revision),
+                (t.rules_digests, t.sync_error),
             )
         });
         (failed, facts)

@@ -63,7 +63,9 @@ fn withdrawal_step(observed: &ObservedState) -> Option<Step> {
         observed.ledger_store()?.clone(),
     );
     let never_served = view.is_none() && observed.keys.is_none();
-    let withdrawal = if never_served || is_abandoned(observed) || observed.namespace_terminating {
+    // Clusters whose namespaces are deleted together must not leave open requests to each other.
+    let is_drained = observed.namespace_terminating && !has_open_requests(observed);
+    let withdrawal = if never_served || is_abandoned(observed) || is_drained {
         Withdrawal::Forced
     } else {
         let declared =
@@ -106,14 +108,14 @@ pub(super) fn can_finalize(observed: &ObservedState) -> bool {
     }
     let has_frontends = observed.frontend_pod_count() > 0;
     match &observed.ledger {
-        LedgerState::Known(summary) if observed.namespace_terminating => summary.open == 0,
+        LedgerState::Known(_) if observed.namespace_terminating => !needs_frontends(observed),
         // `observe` has read the ledger after the last gateway or desk pod terminated.
         LedgerState::Known(_) => !has_frontends && !needs_frontends(observed),
         // The ledger's pods are deleted with the namespace, so rely on the last successful read.
         LedgerState::Failed {
             last: Some(summary),
             ..
-        } => observed.namespace_terminating && summary.open == 0,
+        } => observed.namespace_terminating && (summary.open == 0 || can_others_continue(observed)),
         LedgerState::Failed { last: None, .. } | LedgerState::Unread => {
             let reported = workflow.status.as_ref().and_then(|s| s.backlog.as_ref());
             observed.namespace_terminating && reported.is_some_and(|b| b.open == 0)

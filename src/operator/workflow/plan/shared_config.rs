@@ -1,6 +1,8 @@
 //! Plans the declaration of a `RightsWorkflow` that several Kubernetes clusters share, and gives its
 //! pods the merged settings once the ledger enforces them.
 
+use std::collections::BTreeMap;
+
 use anyhow::Context as _;
 use jiff::Timestamp;
 use kube::ResourceExt;
@@ -16,6 +18,9 @@ use domicile_coordination::workflow::{
     self as records, DeclaredTarget, MergedWorkflow, RevisionBounds, WorkflowDeclaration,
 };
 use domicile_ledger::workflow_file::{self, System, Workflow};
+
+/// Workers delete no closed requests while the retention period is negative.
+const RETENTION_UNKNOWN: i32 = -1;
 
 /// Returns the configuration for the pods, given the one that the local spec resolves to. After an
 /// error, the pods keep their current configuration.
@@ -43,11 +48,17 @@ pub(super) fn merge_config(
 
     let running = observed.running_config();
     let mut config = apply_merged(config, view.local(), &merged)?;
-    if let Some(running) = running.as_ref().filter(|_| !merged.undeclared.is_empty()) {
-        let months = &mut config.closed_requests_months;
-        *months = running.closed_requests_months.max(*months);
+    if !merged.undeclared.is_empty() {
+        // An undeclared cluster may have a longer retention period.
+        config.closed_requests_months = match running.as_ref().map(|r| r.closed_requests_months) {
+            None | Some(RETENTION_UNKNOWN) => RETENTION_UNKNOWN,
+            Some(months) => months.max(config.closed_requests_months),
+        };
     }
-    if !is_declared && view.is_connected(view.local()) {
+    // A first declaration must be compared with the rules that the ledger enforces.
+    let may_declare = ledger_rules(observed).is_some()
+        || records::declarations(view, &name)?.contains_key(view.local());
+    if !is_declared && may_declare && view.is_connected(view.local()) {
         steps.push(Step::Declare {
             store: store.clone(),
             declaration: Box::new(declaration),
@@ -60,6 +71,10 @@ pub(super) fn merge_config(
         store.name_any()
     );
     Ok(config)
+}
+
+fn ledger_rules(observed: &ObservedState) -> Option<&BTreeMap<String, String>> {
+    observed.ledger.summary()?.rules_digests.as_ref()
 }
 
 fn build_declaration(observed: &ObservedState, config: &Workflow) -> WorkflowDeclaration {
@@ -91,6 +106,8 @@ fn build_declaration(observed: &ObservedState, config: &Workflow) -> WorkflowDec
     accepted_omissions.sort_by_key(|a| (a.target.clone(), a.omission.clone()));
     let store = observed.ledger_store();
     WorkflowDeclaration {
+        uid: workflow.uid().unwrap_or_default(),
+        ledger_rules: ledger_rules(observed).cloned().unwrap_or_default(),
         spec_digests: spec_digests(&workflow.spec),
         targets: workflow
             .spec

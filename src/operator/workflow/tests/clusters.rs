@@ -142,6 +142,14 @@ impl World {
             self.published = merged;
         }
         cluster.ledger.revision = Some(self.published.revision);
+        let digests = self.published.targets.iter().map(|(name, target)| {
+            let current = target.current.clone();
+            (
+                name.clone(),
+                current.rules_digest.unwrap_or(current.version),
+            )
+        });
+        cluster.ledger.rules_digests = Some(digests.collect());
         cluster
             .observed
             .clusters
@@ -429,6 +437,93 @@ fn newest_rules_apply_and_a_rollback_needs_every_cluster() {
     world.edit(&[CENTRAL], table("customer"));
     world.edit(&[WEST], table("client"));
     assert_eq!(world.processors("accounts"), ["central", "east"]);
+}
+
+fn rename_table(spec: &mut RightsWorkflowSpec) {
+    spec.targets[0].postgresql.as_mut().unwrap().erase[0].table = "client".into();
+}
+
+#[test]
+fn joining_cluster_does_not_displace_the_current_rules() {
+    let mut world = World::new();
+    world.applied = vec![WEST];
+    world.edit(&[WEST], rename_table);
+    world.applied = vec![WEST, EAST, CENTRAL];
+    world.settle();
+    assert_eq!(world.processors("accounts"), ["west"]);
+}
+
+#[test]
+fn rules_survive_a_reset_in_any_order_of_declaration() {
+    let digest = |world: &World| {
+        world.published.targets["accounts"]
+            .current
+            .rules_digest
+            .clone()
+    };
+    for order in [[WEST, EAST, CENTRAL], [EAST, CENTRAL, WEST]] {
+        let mut world = World::settled();
+        world.edit(&[WEST], rename_table);
+        let enforced = digest(&world);
+        (world.document, world.connected) = (Arc::default(), Vec::new());
+        for n in order {
+            world.connected.push(n);
+            world.settle();
+            assert_eq!(digest(&world), enforced);
+        }
+        assert_eq!(world.processors("accounts"), ["west"]);
+    }
+}
+
+#[test]
+fn first_cluster_to_declare_loosens_nothing() {
+    let mut world = World::settled();
+    (world.document, world.connected) = (Arc::default(), vec![EAST]);
+    let children = &mut world.clusters[EAST].observed.children;
+    children.retain(|(kind, _), _| *kind != ChildKind::ConfigMap);
+    let accepted = json!([{ "target": "accounts", "omission": "log", "reason": "NobodyInIt" }]);
+    world.edit(&[EAST], |spec| {
+        spec.retention.closed_requests_months = 1;
+        spec.accepted_omissions = from_value(accepted.clone()).unwrap();
+    });
+    for months in [-1, 24] {
+        assert!(world.published.accepted_omissions.is_empty());
+        assert_eq!(
+            workflow_config(&world.clusters[EAST]).closed_requests_months,
+            months
+        );
+        world.connected = vec![WEST, EAST, CENTRAL];
+        world.settle();
+    }
+}
+
+#[test]
+fn failure_to_update_the_ledger_is_reported() {
+    let mut world = World::settled();
+    world.clusters[EAST].ledger.sync_error = Some("failed to publish".into());
+    world.settle();
+    assert_condition(
+        &world.clusters[EAST],
+        CLUSTERS_AGREE,
+        reasons::NOT_COORDINATED,
+        "failed to publish",
+    );
+}
+
+#[test]
+fn terminating_namespaces_leave_open_requests_to_the_last_cluster() {
+    let mut world = World::settled();
+    world.set_backlog(&["accounts"]);
+    let plans = [WEST, EAST, CENTRAL].map(|n| {
+        world.clusters[n].delete_workflow();
+        world.clusters[n].observed.namespace_terminating = true;
+        world.poll(n);
+        (n, world.clusters[n].plan().steps)
+    });
+    let left = plans.map(|(n, steps)| world.apply(n, &steps).is_ok());
+    assert_eq!(left, [true, false, false]);
+    world.settle();
+    assert_eq!(world.applied, [CENTRAL]);
 }
 
 #[test]
