@@ -13,9 +13,9 @@
 //! - [`store_declaration`]: each cluster's privileges, retained volumes and instance errors
 //! - [`workflow`]: each cluster's erasure targets and request settings
 
+pub mod backup;
 pub mod drill;
 pub mod keys;
-pub mod backup;
 pub mod schema;
 pub mod store_declaration;
 mod view;

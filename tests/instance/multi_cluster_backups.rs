@@ -296,7 +296,7 @@ async fn archive_survives_growth_cluster_loss_reset_and_shrinking() {
             store
                 .spec
                 .clusters
-                .retain(|c| c.first() == survivor.instance)
+                .retain(|c| c.first() == survivor.instance);
         });
         assert!(all_have_backups(2)(&[survivor.reconcile().await]));
         let destination = String::from_utf8(survivor.secret("s-backup")["place.json"].clone());
@@ -315,7 +315,7 @@ async fn primary_without_the_bucket_records_erasures_and_leaves_no_gap() {
         let odd = &clusters[2];
         odd.fixture.update_store(|store| store.spec.backup = None);
         odd.server.update(LOCATION_PATH, |l| {
-            l["spec"]["s3"]["prefix"] = json!("other")
+            l["spec"]["s3"]["prefix"] = json!("other");
         });
         let nodes: Vec<_> = clusters.iter().map(Cluster::start).collect();
         let old = wait_for_primary(&nodes, 2).await as usize;

@@ -196,7 +196,7 @@ fn distributes_new_ca_before_reissuing_certificates() {
 fn adds_daily_keys_while_the_store_is_missing() {
     let mut cluster = cluster_with_requests(1);
     cluster.observed.stores.clear();
-    cluster.now += jiff::SignedDuration::from_hours(24);
+    cluster.now += SignedDuration::from_hours(24);
     let steps = cluster.plan().steps;
     assert!(steps.iter().any(|s| matches!(s, Step::AddDailyKeys { .. })));
 }
