@@ -154,8 +154,8 @@ pub fn render(snapshot: &StoreSnapshot) -> String {
     }
     out.push_str(&render_instances(snapshot, &instances));
     out.push('\n');
-    for condition in &status.conditions {
-        let _ = writeln!(out, "  {}", format_condition(condition));
+    for line in format_conditions(&status.conditions) {
+        let _ = writeln!(out, "  {line}");
     }
     out
 }
@@ -241,14 +241,20 @@ fn format_permitted_regions(snapshot: &StoreSnapshot) -> String {
     )
 }
 
-fn format_condition(condition: &Condition) -> String {
+fn format_conditions(conditions: &[Condition]) -> impl Iterator<Item = String> {
+    let type_lengths = conditions.iter().map(|c| c.type_.len());
+    let width = type_lengths.fold("Reconciling".len(), usize::max);
+    conditions.iter().map(move |c| format_condition(c, width))
+}
+
+fn format_condition(condition: &Condition, type_width: usize) -> String {
     let message = if condition.message.is_empty() {
         String::new()
     } else {
         format!("  {}", condition.message)
     };
     format!(
-        "{:<12}{:<8}{}{message}",
+        "{:<type_width$} {:<8}{}{message}",
         condition.type_, condition.status, condition.reason
     )
 }
@@ -538,6 +544,20 @@ records/consumers  1/2 instances ready
         assert_eq!(
             (&instance["stale"], &instance["lastReportedRole"]),
             (&json!(true), &json!("Primary"))
+        );
+    }
+
+    #[test]
+    fn aligns_conditions_with_the_longest_type() {
+        let conditions = ["Ready", "KeysReplicated"].map(|kind| {
+            let condition = format!(
+                r#"{{"type":"{kind}","status":"True","reason":"R","message":"","lastTransitionTime":"2026-01-01T00:00:00Z"}}"#
+            );
+            serde_json::from_str(&condition).unwrap()
+        });
+        assert_eq!(
+            Vec::from_iter(format_conditions(&conditions)),
+            ["Ready          True    R", "KeysReplicated True    R"]
         );
     }
 }
