@@ -97,6 +97,8 @@ mod tests {
                 "hostssl all +domicile_rights all cert",
                 "hostssl samerole +domicile_drills all cert",
                 "host all +domicile_drills all reject",
+                "hostssl domicile-coordination domicile-operator all cert",
+                "host all domicile-operator all reject",
                 "hostssl all all all scram-sha-256",
             ]
         );

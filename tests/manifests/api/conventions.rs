@@ -82,7 +82,11 @@ type ConventionCheck = fn(&SchemaNode<'_>) -> Option<String>;
 
 /// Boolean fields that will never need a third value, each with the reason. A path that starts
 /// with a dot stands for every field of that name.
-const ALLOWED_BOOLEANS: [(&str, &str); 24] = [
+const ALLOWED_BOOLEANS: [(&str, &str); 25] = [
+    (
+        ".recordsErasures",
+        "an observation: PostgreSQL has loaded the setting or has not",
+    ),
     (
         ".workloadIdentity",
         "every other authentication method has its own fields",
