@@ -110,33 +110,19 @@ async fn wait_until_ended(fixture: &Fixture, name: &str) -> Result<Vec<Value>> {
     Ok(statuses)
 }
 
+async fn list_names<K>(api: Api<K>) -> Result<Vec<String>>
+where
+    K: kube::Resource + Clone + std::fmt::Debug + k8s_openapi::serde::de::DeserializeOwned,
+{
+    let objects = api.list(&ListParams::default()).await?;
+    Ok(objects.iter().map(ResourceExt::name_any).collect())
+}
+
 async fn ensure_no_leftovers(fixture: &Fixture) -> Result<()> {
-    let all = ListParams::default();
     for (cluster, scope) in fixture.scopes.iter().enumerate() {
-        let mut names = Vec::new();
-        names.extend(
-            scope
-                .api::<Pod>()
-                .list(&all)
-                .await?
-                .iter()
-                .map(ResourceExt::name_any),
-        );
-        names.extend(
-            scope
-                .api::<Secret>()
-                .list(&all)
-                .await?
-                .iter()
-                .map(ResourceExt::name_any),
-        );
-        names.extend(
-            workflows(scope)
-                .list(&all)
-                .await?
-                .iter()
-                .map(ResourceExt::name_any),
-        );
+        let mut names = list_names(scope.api::<Pod>()).await?;
+        names.extend(list_names(scope.api::<Secret>()).await?);
+        names.extend(list_names(workflows(scope)).await?);
         names.extend(
             scope
                 .stores()
