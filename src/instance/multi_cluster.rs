@@ -76,7 +76,7 @@ impl StoreSnapshot {
         now: Instant,
     ) -> Self {
         let mut store = remotes.merge(local, addresses, now);
-        let is_multi_cluster = !local.spec.other_clusters().is_empty();
+        let is_multi_cluster = local.spec.is_multi_cluster();
         if is_multi_cluster {
             coordination::require_erasure_journal(&mut store);
         }

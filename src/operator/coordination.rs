@@ -100,10 +100,6 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn is_single_cluster(store: &PrivacyDataStore) -> bool {
-    store.spec.other_clusters().is_empty()
-}
-
 /// Returns the store with the operator's cluster first in `spec.clusters`.
 fn localize(
     ctx: &Context,
@@ -118,7 +114,7 @@ fn localize(
 /// view does not show the local cluster as connected. Base an irreversible action on the result of
 /// [`transact`] instead.
 pub fn view(ctx: &Context, store: &PrivacyDataStore) -> Result<ClusterView, CoordinationError> {
-    if is_single_cluster(store) {
+    if !store.spec.is_multi_cluster() {
         return Ok(ClusterView::local_only(store));
     }
     let store = localize(ctx, store)?;
@@ -149,7 +145,7 @@ pub async fn transact<R: Send>(
     let mut change = move |view: &mut ClusterView| {
         change(view).map_err(|error| CoordinationError::Aborted(format_error(&error)))
     };
-    if is_single_cluster(store) {
+    if !store.spec.is_multi_cluster() {
         return change(&mut ClusterView::local_only(store));
     }
     let store = Box::new(localize(ctx, store)?);

@@ -212,12 +212,17 @@ impl PrivacyDataStoreSpec {
         self.clusters.get(1..).unwrap_or_default()
     }
 
+    /// Returns whether the store spans several clusters.
+    #[must_use]
+    pub fn is_multi_cluster(&self) -> bool {
+        self.clusters.len() > 1
+    }
+
     /// Returns the cluster that runs `initdb`, or `None` unless the store spans several clusters.
     #[must_use]
     pub fn bootstrap_cluster(&self) -> Option<&Cluster> {
-        let multi_cluster = self.clusters.len() > 1;
         let first = self.clusters.iter().min_by_key(|cluster| cluster.first());
-        first.filter(|_| multi_cluster)
+        first.filter(|_| self.is_multi_cluster())
     }
 
     /// Former name of [`Self::bootstrap_cluster`].

@@ -16,7 +16,7 @@ use domicile_rules::drill::{FaultLocationError, forecast};
 pub(super) fn check_fault(store: &PrivacyDataStore, args: &DrillArgs) -> anyhow::Result<()> {
     if args.fault().kind == FaultKind::ClusterLost {
         anyhow::ensure!(
-            !store.spec.other_clusters().is_empty(),
+            store.spec.is_multi_cluster(),
             FaultLocationError::SingleCluster
         );
         anyhow::ensure!(

@@ -13,7 +13,7 @@ use crate::{ClusterView, RecordError};
 pub fn key_conditions(store: &PrivacyDataStore, view: Option<&ClusterView>) -> Vec<ConditionDraft> {
     let sets = view.map(KeySetId::list).unwrap_or_default();
     let mut reported = store.status.iter().flat_map(|status| &status.conditions);
-    if store.spec.other_clusters().is_empty()
+    if !store.spec.is_multi_cluster()
         || sets.is_empty() && reported.all(|c| c.type_ != KEYS_REPLICATED)
     {
         return Vec::new();

@@ -228,7 +228,7 @@ impl Agent {
             !voter_ids::is_witness(v) && !self.is_in_local_cluster(voter_ids::instance_of(v))
         };
         let in_bucket = store.spec.witness.is_some();
-        if in_bucket || store.spec.other_clusters().is_empty() || !voters.any(is_remote) {
+        if in_bucket || !store.spec.is_multi_cluster() || !voters.any(is_remote) {
             self.witness
                 .add_to_configuration(&mut desired, current, in_bucket);
         }
@@ -243,7 +243,7 @@ impl Agent {
     /// reports.
     pub(super) async fn refresh_desired_configuration(&mut self) {
         if let Some(store) = self.directory.store()
-            && !store.spec.other_clusters().is_empty()
+            && store.spec.is_multi_cluster()
             && self.clusters.desired_computed_for
                 != Some(self.node.persistent_state().term_version())
         {

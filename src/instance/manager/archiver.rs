@@ -101,7 +101,7 @@ impl Manager {
             return;
         };
         let (documents, backups) = (&self.channels.clusters.documents, &mut self.secrets.backups);
-        if store.spec.other_clusters().is_empty() {
+        if !store.spec.is_multi_cluster() {
             // The cached document would be outdated if the store grew again.
             documents.send_if_modified(|document| document.take().is_some());
             backups.agreement = None;

@@ -43,7 +43,7 @@ pub(super) fn build_remote_status(
     primary_configuration: Option<&Configuration<String>>,
 ) -> Option<RemoteStatus> {
     let store = merged_store.metadata.name.as_deref()?;
-    if merged_store.spec.other_clusters().is_empty() {
+    if !merged_store.spec.is_multi_cluster() {
         return None;
     }
     let instances = &merged_store.status.as_ref()?.instances;

@@ -252,7 +252,7 @@ impl Manager {
     /// is the primary.
     fn send_patch(&self, mut patch: StatusPatch, serving: bool) {
         let multi_cluster = self.store_cache.store.as_deref();
-        let multi_cluster = multi_cluster.is_some_and(|s| !s.spec.other_clusters().is_empty());
+        let multi_cluster = multi_cluster.is_some_and(|s| s.spec.is_multi_cluster());
         self.channels.desired_status.send_if_modified(|current| {
             // In a multi-cluster store, another instance may by now publish the endpoints of a
             // remote primary.

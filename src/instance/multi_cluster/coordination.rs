@@ -69,12 +69,12 @@ enum SyncMode {
 fn select_mode(store: &PrivacyDataStore, is_primary: bool) -> Option<SyncMode> {
     let instances = store.status.iter().flat_map(|s| &s.instances);
     let mut voters = instances.filter(|instance| instance.voter == Some(true));
-    match (store.spec.other_clusters().is_empty(), is_primary) {
-        (true, false) => None,
-        (true, true) => Some(SyncMode::Drop),
-        (false, false) => Some(SyncMode::ReadOnStandby),
-        (false, true) if voters.all(supports_coordination) => Some(SyncMode::CreateAndRead),
-        (false, true) => Some(SyncMode::ReadOnPrimary),
+    match (store.spec.is_multi_cluster(), is_primary) {
+        (false, false) => None,
+        (false, true) => Some(SyncMode::Drop),
+        (true, false) => Some(SyncMode::ReadOnStandby),
+        (true, true) if voters.all(supports_coordination) => Some(SyncMode::CreateAndRead),
+        (true, true) => Some(SyncMode::ReadOnPrimary),
     }
 }
 

@@ -46,7 +46,7 @@ impl ClusterReport {
     pub fn from_store(store: &PrivacyDataStore) -> Option<Self> {
         let name = store.metadata.name.as_deref()?;
         let local_number = cluster_number(store.spec.cluster()?);
-        if store.spec.other_clusters().is_empty() {
+        if !store.spec.is_multi_cluster() {
             return None;
         }
         let status = store.status.clone().unwrap_or_default();

@@ -168,7 +168,7 @@ fn needs_reconcile(store: &PrivacyDataStore) -> bool {
     let is_terminating = store.metadata.deletion_timestamp.is_some();
     let has_spec = store.spec.backup.is_some() || store.spec.restore.is_some();
     // The other clusters may have backups, and wait for this cluster's settings.
-    let is_multi_cluster = !store.spec.other_clusters().is_empty();
+    let is_multi_cluster = store.spec.is_multi_cluster();
     !paused && !is_terminating && (has_spec || has_status || is_multi_cluster)
 }
 
@@ -255,7 +255,7 @@ pub async fn reconcile_backups(
             }
         }
     }
-    if !is_initialized && !store.spec.other_clusters().is_empty() {
+    if !is_initialized && store.spec.is_multi_cluster() {
         // The coordination database does not exist yet.
         return Ok(RESYNC_INTERVAL);
     }

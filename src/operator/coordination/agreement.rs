@@ -61,7 +61,7 @@ pub fn condition(
     view: &Result<ClusterView, CoordinationError>,
     connection_error: Option<&CoordinationError>,
 ) -> Option<ConditionDraft> {
-    if store.spec.other_clusters().is_empty() {
+    if !store.spec.is_multi_cluster() {
         return None;
     }
     let compared = match (connection_error, view) {

@@ -26,7 +26,7 @@ use kube::ResourceExt;
 use self::cipher::AgeCipher;
 pub use self::key_set::KeySet;
 use self::secret::{KeySecret, identify, parse_accepted_loss};
-use super::{is_single_cluster, lock, transact};
+use super::{lock, transact};
 use crate::common::context::{Context, backoff, format_error};
 use crate::workflow::key_material::NamedKeys;
 use domicile_api::{PrivacyDataStore, RightsWorkflow, labels};
@@ -90,7 +90,7 @@ pub fn inventory_version(status: &KeyStatus) -> String {
 #[must_use]
 pub fn is_replicated(workflow: &RightsWorkflow, store: &PrivacyDataStore) -> bool {
     workflow.spec.ledger_ref.name == store.name_any()
-        && !is_single_cluster(store)
+        && store.spec.is_multi_cluster()
         && !workflow.is_shadow()
 }
 

@@ -10,7 +10,7 @@ use kube::ResourceExt;
 use kube::runtime::reflector::ObjectRef;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{CoordinationError, LatestRead, agreement, is_single_cluster, keys, lock, transact};
+use super::{CoordinationError, LatestRead, agreement, keys, lock, transact};
 use crate::common::context::Context;
 use crate::common::work_queue::{Priority, object_key};
 use crate::topology::{ReferenceCaches, Triggers};
@@ -27,7 +27,9 @@ pub async fn run(ctx: Arc<Context>, references: Arc<ReferenceCaches>, triggers: 
         let mut previous = std::mem::take(&mut tasks);
         for store in references.stores.state() {
             let status = store.status.as_ref();
-            if is_single_cluster(&store) || status.is_none_or(|s| s.system_identifier.is_none()) {
+            if !store.spec.is_multi_cluster()
+                || status.is_none_or(|s| s.system_identifier.is_none())
+            {
                 continue;
             }
             let uid = store.uid().unwrap_or_default();

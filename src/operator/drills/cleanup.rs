@@ -19,7 +19,7 @@ use kube::{Api, ResourceExt};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use super::clusters::{is_multi_cluster, receives_primary_reports, with_all_clusters};
+use super::clusters::{receives_primary_reports, with_all_clusters};
 use crate::common::context::{Context, call_api};
 use crate::common::owned_objects::{OwnedObjects, is_not_found};
 use crate::store::primary;
@@ -105,7 +105,7 @@ impl RunCleanup {
         }
         let clean_since = *self.clean_since.get_or_insert_with(Instant::now);
         let settled = self.database_reported || !wait_for_database || run.is_none();
-        let wait = if store.as_ref().is_some_and(is_multi_cluster) {
+        let wait = if store.as_ref().is_some_and(|s| s.spec.is_multi_cluster()) {
             UNREPORTED_REMOTE_DATABASE_WAIT
         } else {
             UNREPORTED_DATABASE_WAIT

@@ -30,10 +30,6 @@ use crate::workflow::locality::Locality;
 
 const DECLARATION_INTERVAL: Duration = Duration::from_secs(1);
 
-pub(super) fn is_multi_cluster(store: &PrivacyDataStore) -> bool {
-    !store.spec.other_clusters().is_empty()
-}
-
 /// Returns whether a drill forbids replacing or evicting an instance of a multi-cluster store.
 ///
 /// An unavailable coordination database does not, because a rolling update may be what creates it.
@@ -74,7 +70,7 @@ pub(super) fn locate_primary(store: &PrivacyDataStore) -> Option<Primary> {
 
 /// Returns whether the primary's reports reach this operator.
 pub(super) fn receives_primary_reports(ctx: &Context, store: &PrivacyDataStore) -> bool {
-    !is_multi_cluster(store)
+    !store.spec.is_multi_cluster()
         || locate_primary(store).is_some_and(|primary| {
             coordination::view(ctx, store).is_ok_and(|view| view.is_connected(&primary.cluster))
         })
@@ -118,7 +114,10 @@ impl DrillController {
 
     /// Decides from the last known state whether the other clusters let a due drill start here.
     pub(super) fn decide_start(&self, drill: &FailoverDrill, due_at: Timestamp) -> StartDecision {
-        let Some(store) = self.store_of(drill).filter(|store| is_multi_cluster(store)) else {
+        let Some(store) = self
+            .store_of(drill)
+            .filter(|store| store.spec.is_multi_cluster())
+        else {
             return StartDecision::Open;
         };
         let Some(primary) = locate_primary(&store) else {
@@ -134,7 +133,7 @@ impl DrillController {
     pub(super) async fn publish_declarations(self: Arc<Self>) {
         loop {
             let mut stores = self.references.stores.state();
-            stores.retain(|store| is_multi_cluster(store));
+            stores.retain(|store| store.spec.is_multi_cluster());
             let updates = stores.iter().map(|store| self.publish_declaration(store));
             let results = futures::future::join_all(updates).await;
             for (store, result) in stores.iter().zip(results) {

@@ -16,7 +16,6 @@ use tokio::time::sleep;
 
 use super::DrillController;
 use super::client::POLL_INTERVAL;
-use super::clusters::is_multi_cluster;
 use super::completion::{self, EndedRun};
 use super::next_action::{DrillAction, next_action};
 use super::queue::SelectedDrill;
@@ -89,7 +88,11 @@ pub async fn execute_drill(drills: Arc<DrillController>, next: SelectedDrill) ->
             run.due_at = status.next.as_ref().map_or(run.due_at, |at| at.0);
             run.name.clone_from(&status.run);
             run.injected_fault = status.broken.clone().zip(status.broken_at.clone());
-            if run.store.as_deref().is_some_and(is_multi_cluster) {
+            if run
+                .store
+                .as_deref()
+                .is_some_and(|s| s.spec.is_multi_cluster())
+            {
                 let role = match status.operator {
                     Some(_) => RunRole::Coordinator,
                     None => RunRole::Participant,

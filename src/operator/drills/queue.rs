@@ -27,7 +27,6 @@ use tokio::time::Instant;
 use super::DrillController;
 use super::cleanup;
 use super::client::POLL_INTERVAL;
-use super::clusters::is_multi_cluster;
 use super::next_action::{DrillAction, next_action, start_window};
 use super::status::DrillStatusWriter;
 use crate::common::context::{call_api, format_error};
@@ -266,7 +265,7 @@ impl DrillController {
         let lacks_clusters = drill.spec.fault.kind == FaultKind::ClusterLost
             && self
                 .store_of(drill)
-                .is_some_and(|store| !is_multi_cluster(&store));
+                .is_some_and(|store| !store.spec.is_multi_cluster());
         lacks_clusters.then(|| FaultLocationError::SingleCluster.to_string())
     }
 

@@ -15,7 +15,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use kube::runtime::reflector::ObjectRef;
 use tokio::time::{Instant, sleep};
 
-use super::clusters::{is_multi_cluster, locate_primary};
+use super::clusters::locate_primary;
 use super::run::{DrillRun, RETRY_INTERVAL, RETRY_TIMEOUT, new_run_name};
 use crate::common::context::format_error;
 use crate::coordination;
@@ -79,7 +79,11 @@ impl DrillRun {
 
     /// Joins the due run, or opens it if `may_open`. Returns false if the drill must keep waiting.
     pub(super) async fn enter_shared_run(&mut self, may_open: bool) -> bool {
-        let Some(store) = self.store.as_ref().filter(|store| is_multi_cluster(store)) else {
+        let Some(store) = self
+            .store
+            .as_ref()
+            .filter(|store| store.spec.is_multi_cluster())
+        else {
             return may_open;
         };
         let Some(primary) = locate_primary(store) else {
@@ -110,7 +114,7 @@ impl DrillRun {
 
     /// Returns what would prevent [`Self::order_fault`], according to the last known state.
     pub(super) fn remote_blockers(&self, store: &PrivacyDataStore) -> Vec<String> {
-        if !is_multi_cluster(store) {
+        if !store.spec.is_multi_cluster() {
             return Vec::new();
         }
         let blockers = self
@@ -121,7 +125,7 @@ impl DrillRun {
 
     /// Records the fault for the other clusters. The fault must not be injected if this fails.
     pub(super) async fn order_fault(&mut self, store: &PrivacyDataStore) -> Result<(), RunEnd> {
-        if !is_multi_cluster(store) {
+        if !store.spec.is_multi_cluster() {
             return Ok(());
         }
         let ordered = self.transact(|view| self.add_order(view, store)).await;

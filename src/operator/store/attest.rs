@@ -322,7 +322,7 @@ impl<'a> AttestationWriter<'a> {
     ) -> anyhow::Result<()> {
         let text = serde_json::to_string(envelope)?;
         let mut data = append_patch(stored, discard_stored, entry_key(tail.sequence), text, key);
-        if self.observed.store.spec.other_clusters().is_empty()
+        if !self.observed.store.spec.is_multi_cluster()
             && stored.is_some_and(|stored| stored.remote_entries.is_some())
         {
             data.insert(REMOTE_ENTRIES_KEY.to_owned(), serde_json::Value::Null);

@@ -128,7 +128,7 @@ pub fn children(
         let mut peers = json!({ "ports": [port_rule(names::PEER_PORT)] });
         // Peers and poolers in other clusters connect through a gateway and are authenticated by
         // their certificates.
-        if store.spec.other_clusters().is_empty() {
+        if !store.spec.is_multi_cluster() {
             peers["from"] = json!([{ "podSelector": { "matchLabels": selector } }]);
         }
         objects.push((
@@ -234,7 +234,7 @@ pub fn commits_need_all_instances(store: &PrivacyDataStore) -> bool {
 /// has detected a drain.
 #[must_use]
 pub fn needs_drain_notice(store: &PrivacyDataStore) -> bool {
-    commits_need_all_instances(store) || !store.spec.other_clusters().is_empty()
+    commits_need_all_instances(store) || store.spec.is_multi_cluster()
 }
 
 /// Returns whether a user has opened the store's PodDisruptionBudget for node maintenance.

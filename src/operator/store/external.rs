@@ -80,7 +80,7 @@ fn build_service(
     selector[labels::INSTANCE] = json!(instance);
     let port = |name: &str, port: u16| json!({ "name": name, "port": port, "targetPort": port, "protocol": "TCP" });
     let mut ports = vec![port("postgres", names::POSTGRES_PORT)];
-    if !store.spec.other_clusters().is_empty() {
+    if store.spec.is_multi_cluster() {
         // Some load balancers forward no port unless the first one passes a health check. The peer
         // port must be reachable while PostgreSQL is down: for the bootstrap, and for elections.
         // The API server matches ports by name, so an existing Service keeps its node ports.

@@ -253,7 +253,7 @@ pub(super) fn disk_id<'a>(
     workload: &'a Workload,
     instance: &str,
 ) -> Option<&'a str> {
-    let multi_cluster = !store.spec.other_clusters().is_empty();
+    let multi_cluster = store.spec.is_multi_cluster();
     let volume = workload.volumes.get(instance).filter(|_| multi_cluster)?;
     volume.disk_id.as_deref()
 }
@@ -270,7 +270,7 @@ fn disk_id_for_pod(
     if let Some(disk) = disk_id(store, workload, &instance.name) {
         return Some(disk.to_owned());
     }
-    let multi_cluster = !store.spec.other_clusters().is_empty();
+    let multi_cluster = store.spec.is_multi_cluster();
     let pvc = instance.pvc.filter(|pvc| multi_cluster && !is_bound(pvc))?;
     Some(format!("{}{}", env::NEW_DISK, pvc.uid()?))
 }

@@ -67,7 +67,7 @@ pub fn select_local_cluster(
 #[must_use]
 pub fn is_remote(store: &PrivacyDataStore, instance: &str) -> bool {
     let local = store.spec.cluster().map(|cluster| cluster.first() / 100);
-    !store.spec.other_clusters().is_empty()
+    store.spec.is_multi_cluster()
         && names::cluster_of(&store.name_any(), instance)
             .is_some_and(|cluster| Some(cluster) != local)
 }
@@ -226,7 +226,7 @@ fn are_remote_voters_ready(store: &PrivacyDataStore) -> bool {
 /// that the remote voters are ready.
 #[must_use]
 pub fn allows_eviction(store: &PrivacyDataStore, draining: bool, now: Timestamp) -> bool {
-    store.spec.other_clusters().is_empty()
+    !store.spec.is_multi_cluster()
         || (is_in_node_maintenance(store) && are_remote_voters_ready(store))
         || (draining && allows_disruption(store, now))
 }
@@ -238,7 +238,7 @@ pub fn time_slot_requeue_delay(
     store: &PrivacyDataStore,
     disruption_pending: bool,
 ) -> Option<Duration> {
-    let waits_for_slot = disruption_pending && !store.spec.other_clusters().is_empty();
+    let waits_for_slot = disruption_pending && store.spec.is_multi_cluster();
     // Shorter than the start window, so that no time slot is missed.
     waits_for_slot.then(|| Duration::from_secs(10))
 }

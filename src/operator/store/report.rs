@@ -36,7 +36,7 @@ pub fn build_status(
     if store.spec.pooler.is_none() {
         old.conditions.retain(|c| c.type_ != conditions::POOLS_FIT);
     }
-    if store.spec.other_clusters().is_empty() {
+    if !store.spec.is_multi_cluster() {
         let multi_cluster = [
             conditions::CLUSTERS_AGREE,
             conditions::KEYS_REPLICATED,

@@ -162,7 +162,7 @@ pub fn multi_cluster_fingerprint<'a>(
     store: &PrivacyDataStore,
     shared: Option<&'a SharedSecretInfo>,
 ) -> Option<&'a str> {
-    let multi_cluster = !store.spec.other_clusters().is_empty();
+    let multi_cluster = store.spec.is_multi_cluster();
     shared
         .filter(|_| multi_cluster)
         .map(|s| s.fingerprint.as_str())

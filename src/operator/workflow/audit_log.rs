@@ -76,7 +76,7 @@ async fn connect_and_sign(
     };
     let ctx = &controller_state.ctx;
     let cluster = store.spec.cluster().map(|cluster| cluster.name.as_str());
-    let cluster = cluster.filter(|_| !store.spec.other_clusters().is_empty());
+    let cluster = cluster.filter(|_| store.spec.is_multi_cluster());
     match connect_to_ledger(controller_state, workflow, &store).await {
         Ok(session) => sign_head(ctx, workflow, cluster, &session, Timestamp::now()).await,
         // The `BacklogKnown` condition reports an unreachable ledger.

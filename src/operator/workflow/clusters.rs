@@ -42,9 +42,7 @@ impl ObservedClusters {
         workflow: &RightsWorkflow,
         stores: &[Arc<PrivacyDataStore>],
     ) -> Self {
-        let stores = stores
-            .iter()
-            .filter(|s| !s.spec.other_clusters().is_empty());
+        let stores = stores.iter().filter(|s| s.spec.is_multi_cluster());
         let views = stores.map(|store| (store.name_any(), coordination::view(ctx, store)));
         let views: BTreeMap<_, _> = views.collect();
         let mut ledger = views

@@ -286,7 +286,7 @@ fn resolve_target(
             // Stores of the same name in several clusters would count as one target.
             if locality.is_shared()
                 && target.cluster.is_none()
-                && store.is_none_or(|s| s.spec.other_clusters().is_empty())
+                && store.is_none_or(|s| !s.spec.is_multi_cluster())
             {
                 return Err(Problem {
                     reason: store.map_or(reasons::STORE_NOT_FOUND, |_| reasons::INVALID),

@@ -40,14 +40,14 @@ pub fn affected_instances(
     let instances = store.status.as_ref().map_or(&[][..], |s| &s.instances);
     let cluster_of = |instance: &str| names::cluster_of(&store.name_any(), instance);
     let shares_cluster = |instance: &str| {
-        store.spec.other_clusters().is_empty() || cluster_of(instance) == cluster_of(primary)
+        !store.spec.is_multi_cluster() || cluster_of(instance) == cluster_of(primary)
     };
     let location_of: fn(&InstanceStatus) -> Option<&str> = match fault.kind {
         // `HandOver` is the API name of a switchover.
         FaultKind::PodKilled | FaultKind::HandOver | FaultKind::Frozen => {
             return Ok(vec![primary.to_owned()]);
         }
-        FaultKind::ClusterLost if store.spec.other_clusters().is_empty() => {
+        FaultKind::ClusterLost if !store.spec.is_multi_cluster() => {
             return Err(FaultLocationError::SingleCluster);
         }
         FaultKind::ClusterLost => {

@@ -78,7 +78,7 @@ impl ClusterHealth<'_> {
     /// Returns the risks that do not affect the recovery window yet.
     pub fn warnings(&self, bucket_region: &str) -> Vec<String> {
         let (spec, mut warnings) = (&self.store.spec, Vec::new());
-        if spec.other_clusters().is_empty() {
+        if !spec.is_multi_cluster() {
             return warnings;
         }
         if spec.backup.is_none() {

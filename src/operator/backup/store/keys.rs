@@ -62,7 +62,7 @@ impl BackupKeys {
         now: Timestamp,
     ) -> anyhow::Result<Self> {
         let set = KeySet::new(store, KeySetId::Backup, None);
-        if !store.spec.other_clusters().is_empty() {
+        if store.spec.is_multi_cluster() {
             return Box::pin(Self::ensure_replicated(owned.ctx, store, &set, now)).await;
         }
         let (api, name) = (owned.secrets(), names::backup_keys(&store.name_any()));

@@ -182,7 +182,7 @@ pub async fn prepare(
     let (source_namespace, source_store) = source.unwrap_or((namespace, &restore.store));
     let source = ObjectRef::new(source_store).within(source_namespace);
     let source = references.stores.get(&source);
-    let source = source.filter(|s| !s.spec.other_clusters().is_empty() && s.uid() != store.uid());
+    let source = source.filter(|s| s.spec.is_multi_cluster() && s.uid() != store.uid());
     let remote = source.map_or(Ok(None), |source| erasing_workflow(owned, &source));
     let workflows = references.workflows.state();
     if let Some(no_workflow) = missing_workflow_problem(store, restore, &workflows, remote) {

@@ -54,8 +54,7 @@ pub async fn read_unarchived_entries(
     let backup = names::backup_secret(name);
     let backup = call_api("get a Secret of the source store", secrets.get_opt(&backup)).await?;
     // In a multi-cluster store, another cluster may be the only one that ever had the Secret.
-    let is_multi_cluster = |store: &PrivacyDataStore| !store.spec.other_clusters().is_empty();
-    if !store.is_some_and(|store| backup.is_some() || is_multi_cluster(&store)) {
+    if !store.is_some_and(|store| backup.is_some() || store.spec.is_multi_cluster()) {
         return Ok(Ok(None));
     }
     let app = call_api(

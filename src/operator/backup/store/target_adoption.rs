@@ -58,7 +58,7 @@ pub async fn find_pending_adoption(
             }))
         };
         if let Some(ledger) = references.ledger_store(&workflow)
-            && !ledger.spec.other_clusters().is_empty()
+            && ledger.spec.is_multi_cluster()
         {
             if ledger.name_any() == store || is_being_restored(&ledger) {
                 continue;

@@ -8,7 +8,6 @@ use kube::ResourceExt;
 use super::KeySet;
 use super::secret::{KeySecret, parse_accepted_loss};
 use crate::common::context::Context;
-use crate::coordination::is_single_cluster;
 use domicile_api::{PrivacyDataStore, RightsWorkflow};
 use domicile_coordination::ClusterView;
 use domicile_coordination::keys::{KeySetId, KeyStatus, Keys, SecretKind};
@@ -22,7 +21,7 @@ pub fn find<'a>(
     secrets: &BTreeMap<String, String>,
 ) -> Vec<KeySet<'a>> {
     let ids = match workflow.map(ResourceExt::name_any) {
-        _ if !is_single_cluster(store) => Vec::new(),
+        _ if store.spec.is_multi_cluster() => Vec::new(),
         Some(name) => vec![KeySetId::Requests(name.clone()), KeySetId::Cookies(name)],
         None => vec![KeySetId::Backup],
     };

@@ -225,7 +225,7 @@ fn node_maintenance_warning(store: &PrivacyDataStore) -> Option<String> {
             "evicting one of the two instances, which blocks commits until that instance is back",
         );
     }
-    if !store.spec.other_clusters().is_empty() {
+    if store.spec.is_multi_cluster() {
         risks.push(
             "evictions outside this cluster's turn, which can cost the store its quorum: set it in only one cluster at a time",
         );

@@ -215,7 +215,7 @@ fn observed_endpoints(
             .flat_map(|e| e["addresses"].as_array().into_iter().flatten())
             .filter_map(|a| a.as_str());
         for text in addresses {
-            let multi_cluster = !store.spec.other_clusters().is_empty();
+            let multi_cluster = store.spec.is_multi_cluster();
             let has_address = |p: &&Pod| match (pod_ip(p), text.parse::<IpAddr>()) {
                 (Some(pod_address), Ok(endpoint_address)) => pod_address == endpoint_address,
                 _ => false,
