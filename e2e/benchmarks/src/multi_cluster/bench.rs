@@ -61,12 +61,12 @@ pub enum MultiClusterCase {
 
 impl MultiClusterCase {
     const ALL: [Self; 6] = [
+        Self::Requests,
+        Self::DestroyedKeys,
         Self::CommitRate,
         Self::LostCluster,
         Self::LostClusterWithWitness,
         Self::SpuriousFailover,
-        Self::Requests,
-        Self::DestroyedKeys,
     ];
 
     fn name(self) -> &'static str {
