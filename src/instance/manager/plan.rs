@@ -257,6 +257,13 @@ fn desired_mode(observed: &ObservedInstance) -> Result<RunMode, NextStep> {
             if store.requests_restore {
                 return wait("waiting for the operator to start the restore");
             }
+            if !store.missing_clusters.requesting_restore.is_empty() {
+                return wait(&format!(
+                    "initdb will not run, because spec.restore is set in {} but not in this cluster: add the same spec.restore here, \
+                     or remove it from every cluster to start with an empty database",
+                    store.missing_clusters.requesting_restore.join(", ")
+                ));
+            }
             Err(prepare_job(observed, NextStep::InitDb))
         }
         VolumeContent::Empty => {

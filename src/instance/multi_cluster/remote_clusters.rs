@@ -28,6 +28,8 @@ pub struct PendingClusters {
     pub unreported: Vec<String>,
     /// Clusters that have not reported the store's system identifier and restore ID.
     pub without_system_identifier: Vec<String>,
+    /// Clusters that have `spec.restore`, so that the store must not start with an empty database.
+    pub requesting_restore: Vec<String>,
 }
 
 /// The latest reports of remote instances. Cached on the volume.
@@ -249,6 +251,9 @@ impl RemoteClusters {
             if report.is_none() {
                 pending.unreported.push(name.clone());
             }
+            if report.is_some_and(|report| report.requests_restore) {
+                pending.requesting_restore.push(name.clone());
+            }
             if system_identifier.is_none()
                 || report.and_then(|report| report.system_identifier.as_ref()) != system_identifier
                 || report.and_then(|report| report.restore_id.as_ref()) != restore_id
@@ -411,6 +416,23 @@ mod tests {
             cached.pending_clusters(&local(Some("7")), now).unreported,
             ["c1", "c2"]
         );
+    }
+
+    #[test]
+    fn remote_restore_request_is_pending_until_withdrawn() {
+        let (mut remotes, now) = (RemoteClusters::default(), Instant::now());
+        let (local, mut remote) = (store(&[0, 1], &json!({})), store(&[1, 0], &json!({})));
+        let restore = json!({ "locationRef": { "name": "vault" }, "store": "old" });
+        remote.spec.restore = serde_json::from_value(restore).unwrap();
+        let mut receive = |body: &[u8]| {
+            remotes.record_report("s-101", ClusterReport::decode(body).unwrap(), now);
+            remotes.pending_clusters(&local, now).requesting_restore
+        };
+        let request = ClusterReport::from_store(&remote).unwrap();
+        assert_eq!(receive(&request.encode().unwrap()), ["c1"]);
+        // Older releases send this form too.
+        let without_field = br#"{"cluster":{"clusters":{},"term":0,"instances":[]}}"#;
+        assert_eq!(receive(without_field), Vec::<String>::new());
     }
 
     #[test]

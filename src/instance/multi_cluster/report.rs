@@ -27,6 +27,9 @@ pub struct ClusterReport {
     /// The restore ID that was recorded with the system identifier.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore_id: Option<String>,
+    /// Whether the sender has `spec.restore`. Older releases omit and ignore this field.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub requests_restore: bool,
     /// The instances in the sender's cluster.
     pub instances: Vec<InstanceStatus>,
     /// The sender's `failover.detectionSeconds`.
@@ -60,6 +63,7 @@ impl ClusterReport {
             primary: status.primary.clone(),
             system_identifier: status.system_identifier.clone(),
             restore_id: status.restore_id.clone(),
+            requests_restore: store.spec.restore.is_some(),
             instances: local_instances
                 .map(|entry| shared_fields(entry, &status, grow_to))
                 .collect(),
@@ -210,6 +214,7 @@ mod tests {
             primary: long(63),
             system_identifier: long(32),
             restore_id: long(16),
+            requests_restore: true,
             instances: vec![shared_fields(&entry, &status, None); 32],
             detection_seconds: Some(300),
         };

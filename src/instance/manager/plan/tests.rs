@@ -87,6 +87,17 @@ fn restored_store_accepts_neither_initdb_nor_other_data() {
 }
 
 #[test]
+fn remote_restore_request_prevents_initdb() {
+    let mut store = new_store();
+    store.missing_clusters.requesting_restore = vec!["east".into()];
+    let step = next_step(&observed("s-1", Some(store), VolumeContent::Empty));
+    assert!(
+        matches!(&step, NextStep::Wait(message) if message.contains("spec.restore is set in east")),
+        "{step:?}"
+    );
+}
+
+#[test]
 fn plans_initdb_or_clone_for_empty_volume() {
     let plan = |name, store| next_step(&observed(name, Some(store), VolumeContent::Empty));
     assert_eq!(plan("s-1", new_store()), NextStep::InitDb);
