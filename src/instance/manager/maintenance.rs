@@ -36,6 +36,35 @@ const WAL_SIZE_POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// How long a standby must be without a WAL stream before PostgreSQL's error is reported.
 const STREAM_ERROR_REPORT_DELAY: Duration = Duration::from_secs(5);
 
+/// Whether PostgreSQL has a public key for the erasure journal. Workers read the key from
+/// PostgreSQL, and erase without a journal entry if it has none.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum JournalKeyState {
+    /// PostgreSQL will read the next `postgresql.conf` at startup, without a reload.
+    #[default]
+    BeforeStart,
+    Absent,
+    AwaitingReload,
+    Loaded,
+}
+
+impl JournalKeyState {
+    fn after_write(self, has_key: bool) -> Self {
+        match self {
+            _ if !has_key => Self::Absent,
+            Self::BeforeStart | Self::Loaded => Self::Loaded,
+            Self::Absent | Self::AwaitingReload => Self::AwaitingReload,
+        }
+    }
+
+    fn after_reload(self) -> Self {
+        match self {
+            Self::AwaitingReload => Self::Loaded,
+            other => other,
+        }
+    }
+}
+
 /// State that maintenance carries between ticks. It is reset when PostgreSQL next starts, not when
 /// it exits, so that workflow errors and unauthorized replication clients are still reported while
 /// PostgreSQL is down.
@@ -47,6 +76,7 @@ pub(super) struct MaintenanceState {
     conf_fingerprint: String,
     /// Whether PostgreSQL has loaded `conf`.
     conf_loaded: bool,
+    journal_key: JournalKeyState,
     reload_requested_at: Option<Instant>,
     /// The primary's values of the parameters that a standby must match or exceed.
     pub(super) primary_minimums: BTreeMap<String, u64>,
@@ -217,6 +247,7 @@ impl Manager {
         let Some(Ok(binaries)) = &self.disk.binaries else {
             return Ok(false);
         };
+        let backups = self.journal_settings();
         let text = settings::render(&ConfigurationInput {
             major: binaries.major,
             instance: &self.context.config.instance,
@@ -234,7 +265,7 @@ impl Manager {
                 .as_deref()
                 .is_some_and(residue::is_erasure_target),
             all_instances_ready: self.maintenance.all_instances_ready,
-            backups: self.journal_settings().as_ref(),
+            backups: backups.as_ref(),
             user_parameters: &self.parameters.in_use,
             primary_minimums: &self.maintenance.primary_minimums,
             stat_statements_enabled: self.maintenance.stat_statements_enabled,
@@ -251,7 +282,14 @@ impl Manager {
             self.maintenance.conf_loaded,
             self.maintenance.reload_requested_at,
         ) = (false, Some(Instant::now()));
+        self.maintenance.journal_key = self.maintenance.journal_key.after_write(backups.is_some());
         Ok(true)
+    }
+
+    /// Returns whether PostgreSQL has loaded the key for the erasure journal, or will start with it.
+    pub(super) fn records_erasures(&self) -> bool {
+        self.journal_settings().is_some()
+            && (self.postgres.is_none() || self.maintenance.journal_key == JournalKeyState::Loaded)
     }
 
     /// Returns the inputs for sizing the WAL on this volume.
@@ -349,6 +387,7 @@ impl Manager {
         }
         if self.maintenance.conf_loaded {
             self.parameters.record_loaded();
+            self.maintenance.journal_key = self.maintenance.journal_key.after_reload();
         } else if take_if_due(
             &mut self.maintenance.reload_requested_at,
             CONFIG_POLL_INTERVAL,
@@ -614,5 +653,20 @@ impl Manager {
             self.context.log_events.clear_wal_removed();
             let _ = self.channels.agent.input.send(agent::AgentInput::Stranded);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::JournalKeyState::{Absent, AwaitingReload, BeforeStart, Loaded};
+
+    #[test]
+    fn journal_key_counts_only_once_loaded() {
+        let without_key = BeforeStart.after_write(false).after_reload();
+        let written = without_key.after_write(true).after_write(true);
+        assert_eq!((written, written.after_reload()), (AwaitingReload, Loaded));
+        // Neither a restart nor a change to another setting interrupts the journal.
+        assert_eq!(BeforeStart.after_write(true).after_write(true), Loaded);
+        assert_eq!(Loaded.after_write(false), Absent);
     }
 }

@@ -438,7 +438,7 @@ impl Manager {
                 .persistent_error()
                 .map(|message| message.chars().take(MAX_MESSAGE_CHARS).collect()),
             failed_backup: self.archiving.failed_backup(),
-            records_erasures: self.journal_settings().map(|_| true),
+            records_erasures: self.records_erasures().then_some(true),
             signed_by: self.secrets.signed_by.clone(),
             pending_restart: (self.postgres.is_some()
                 && self
