@@ -149,7 +149,8 @@ pub fn children(
                 },
             }),
         ));
-        if store.spec.backup.is_some() {
+        // A cluster without `spec.backup` can test the backups that other clusters have enabled.
+        if store.spec.backup.is_some() || store.spec.is_multi_cluster() {
             let restore_test_labels =
                 json!({ labels::DRILL_OF: name, labels::MANAGED_BY: labels::MANAGED_BY_VALUE });
             objects.push((

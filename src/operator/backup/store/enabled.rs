@@ -302,7 +302,7 @@ impl EnabledBackups<'_> {
         let committed = self
             .shared
             .update(self.owned.ctx, self.store, |view, agreed| {
-                // Without `spec.backup`, the cluster has no NetworkPolicy for restore tests.
+                // Only a cluster whose own manifest enables backups is a candidate to lead them.
                 match self.store.spec.backup {
                     Some(_) => view.declare(backup::CANDIDATE_RECORD, &proposal.can_list)?,
                     None => view.withdraw(backup::CANDIDATE_RECORD),

@@ -2,7 +2,9 @@
 
 use serde_json::{Value, from_value, json};
 
+use super::reporting::ready_in_east;
 use super::world_in_cluster;
+use crate::store::child_kinds::ChildKind;
 use crate::store::restore_container::has_restore_container;
 use crate::store::tests::world::World;
 
@@ -69,4 +71,16 @@ fn another_cluster_never_restores_and_keeps_the_first_restore_id() {
     }
     let status = east.observed.store.status.as_ref().unwrap();
     assert_eq!(status.restore_id.as_deref(), Some("a"));
+}
+
+#[test]
+fn restore_tests_have_a_network_policy_without_local_backup_spec() {
+    let mut east = ready_in_east();
+    assert!(east.observed.store.spec.backup.is_none());
+    east.settings.create_network_policies = true;
+    let plan = east.plan();
+    plan.steps.iter().for_each(|step| east.execute(step));
+    let key = (ChildKind::NetworkPolicy, "consumers.drill".to_owned());
+    let policy = &east.observed.children[&key];
+    assert_eq!(policy.data["spec"]["egress"], json!([{}]));
 }
