@@ -104,7 +104,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::backup::condition;
-use super::common::context::{Context, Metrics, backoff, call_api};
+use super::common::context::{Context, Metrics, backoff, call_api, format_error};
 use super::common::owned_objects::report_apply_error;
 use super::common::unparsable;
 use super::common::work_queue::{Job, ObjectKey, Priority, QueueConfig, Requeue};
@@ -143,7 +143,7 @@ const TOPOLOGY_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 #[derive(Debug, thiserror::Error)]
 pub enum StoreReconcileError {
     /// Reading the cluster state or writing the status failed.
-    #[error("{}", super::common::context::format_error(.0))]
+    #[error("{}", format_error(.0))]
     Io(#[from] anyhow::Error),
     /// A step of the plan failed.
     #[error(transparent)]
@@ -300,7 +300,11 @@ async fn reconcile_live(
     }
     applied?;
     let staged = leftovers::find(&observed.store, None, &observed.secrets.uids);
-    Box::pin(leftovers::mount(&stores.ctx, staged)).await?;
+    // An error would replace the plan's timers with a backoff. The next reconciliation retries.
+    if let Err(error) = Box::pin(leftovers::mount(&stores.ctx, staged)).await {
+        let (namespace, name) = key;
+        tracing::warn!(store = %name, %namespace, error = format_error(&error), "failed to mount the staged backup keys");
+    }
     record_success(
         &stores.ctx.metrics,
         &observed.store,
