@@ -8,14 +8,16 @@ use super::registry::KeySetId;
 use super::status::KeyStatus;
 use crate::{ClusterView, RecordError};
 
-/// Returns both conditions, or none for a store that has never replicated a key.
+/// Returns both conditions, or none for a store that has never replicated a key. A store that has
+/// shrunk to one cluster reports at most `KeysDestroyed`.
 #[must_use]
 pub fn key_conditions(store: &PrivacyDataStore, view: Option<&ClusterView>) -> Vec<ConditionDraft> {
+    if !store.spec.is_multi_cluster() {
+        return removed_clusters_condition(store).into_iter().collect();
+    }
     let sets = view.map(KeySetId::list).unwrap_or_default();
     let mut reported = store.status.iter().flat_map(|status| &status.conditions);
-    if !store.spec.is_multi_cluster()
-        || sets.is_empty() && reported.all(|c| c.type_ != KEYS_REPLICATED)
-    {
+    if sets.is_empty() && reported.all(|c| c.type_ != KEYS_REPLICATED) {
         return Vec::new();
     }
     let unknown = |message: &str| {
@@ -35,6 +37,28 @@ pub fn key_conditions(store: &PrivacyDataStore, view: Option<&ClusterView>) -> V
         Ok(sets) => vec![replicated_condition(&sets), destroyed_condition(&sets)],
         Err(error) => unknown(&error.to_string()),
     }
+}
+
+/// Keeps `KeysDestroyed` until a user confirms that all removed clusters have lost their keys. Their
+/// names were dropped with the coordination database, so a list of names cannot confirm that.
+fn removed_clusters_condition(store: &PrivacyDataStore) -> Option<ConditionDraft> {
+    let reported = &store.status.as_ref()?.conditions;
+    let previous = reported.iter().find(|c| c.type_ == KEYS_DESTROYED)?;
+    let annotations = store.metadata.annotations.as_ref();
+    let confirmed = annotations.and_then(|all| all.get(labels::CLUSTER_DESTROYED));
+    if confirmed.is_some_and(|value| value == "*") {
+        return None;
+    }
+    let message = format!(
+        "the store has shrunk to one cluster, and the removed clusters may still hold encryption \
+         keys: delete their key Secrets, and then annotate the store with '{}=*'",
+        labels::CLUSTER_DESTROYED
+    );
+    Some(if previous.status == "False" {
+        ConditionDraft::new(KEYS_DESTROYED, false, reasons::KEYS_REMAIN, message)
+    } else {
+        ConditionDraft::unknown(KEYS_DESTROYED, reasons::KEYS_REMAIN, message)
+    })
 }
 
 /// A key set with the name of its Secret.

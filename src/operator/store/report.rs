@@ -42,8 +42,10 @@ pub fn build_status(
             conditions::KEYS_REPLICATED,
             conditions::KEYS_DESTROYED,
         ];
+        // A condition that is still reported must keep its transition time.
+        let is_reported = |kind: &str| draft.conditions.iter().any(|c| c.kind == kind);
         old.conditions
-            .retain(|c| !multi_cluster.contains(&c.type_.as_str()));
+            .retain(|c| !multi_cluster.contains(&c.type_.as_str()) || is_reported(&c.type_));
     }
     PrivacyDataStoreStatus {
         conditions: conditions::merge(

@@ -17,6 +17,7 @@ mod pods;
 mod pooler;
 mod randomized;
 mod released;
+mod removed_clusters;
 mod residency;
 mod rolling_update;
 mod storage;
