@@ -208,6 +208,40 @@ fn retire(cas: &CaSet, steps: &mut Vec<Step>) {
 #[must_use]
 pub fn certified_condition(input: RotationInput<'_>) -> ConditionDraft {
     let RotationInput {
+        secrets,
+        instances,
+        now,
+        ..
+    } = input;
+    let ca = ca_condition(input);
+    let expiring: Vec<String> = instances
+        .iter()
+        .filter_map(|i| {
+            let facts = secrets.certificates.get(&i.name)?;
+            let day = facts.not_after.strftime("%Y-%m-%d");
+            facts
+                .is_about_to_expire(now)
+                .then(|| format!("the certificate of {} expires on {day}", i.name))
+        })
+        .collect();
+    if expiring.is_empty() || secrets.cas.is_none() {
+        return ca;
+    }
+    let message = format!(
+        "certificate renewal has been failing for weeks: {}; check the operator's logs for errors about the store's Secrets",
+        expiring.join(", ")
+    );
+    // A rotation across clusters can wait for a user, who needs its message for the next step.
+    if ca.reason == reasons::ROTATING && input.store.spec.is_multi_cluster() {
+        let message = format!("{message}; {}", ca.message);
+        return ConditionDraft::new(ca.kind, false, ca.reason, message);
+    }
+    ConditionDraft::new(ca.kind, false, reasons::ENDS_SOON, message)
+}
+
+/// Returns the `Certified` condition without regard to the expiry of instance certificates.
+fn ca_condition(input: RotationInput<'_>) -> ConditionDraft {
+    let RotationInput {
         store,
         pods,
         secrets,
@@ -220,23 +254,6 @@ pub fn certified_condition(input: RotationInput<'_>) -> ConditionDraft {
         let message = "the CA of the store is being created";
         return ConditionDraft::unknown(kind, reasons::STARTING, message);
     };
-    let expiring: Vec<String> = instances
-        .iter()
-        .filter_map(|i| {
-            let facts = secrets.certificates.get(&i.name)?;
-            let day = facts.not_after.strftime("%Y-%m-%d");
-            facts
-                .is_about_to_expire(now)
-                .then(|| format!("the certificate of {} expires on {day}", i.name))
-        })
-        .collect();
-    if !expiring.is_empty() {
-        let message = format!(
-            "certificate renewal has been failing for weeks: {}; check the operator's logs for errors about the store's Secrets",
-            expiring.join(", ")
-        );
-        return ConditionDraft::new(kind, false, reasons::ENDS_SOON, message);
-    }
     let active = short_id(&cas.active.id);
     let day = cas.active.not_after.strftime("%Y-%m-%d");
     let stage = current_stage(store, pods, secrets, cas, instances);

@@ -210,6 +210,19 @@ fn an_expiring_ca_does_not_hide_its_rotation() {
 }
 
 #[test]
+fn an_expiring_instance_certificate_does_not_hide_the_rotation() {
+    let mut clusters = Clusters::new();
+    clusters.apply(&[0, 1], NEXT);
+    let world = &mut clusters.worlds[0];
+    world.now += SignedDuration::from_hours(24 * 85);
+    let plan = world.plan();
+    world.write_status(&plan);
+    assert_eq!(world.condition(CERTIFIED).0, "False");
+    clusters.assert_waiting(0, "ca-1+ca-2", "certificate renewal has been failing");
+    clusters.assert_waiting(0, "ca-1+ca-2", "eu-central has a different shared Secret");
+}
+
+#[test]
 fn a_cluster_can_be_rebuilt_in_each_stage() {
     let mut clusters = Clusters::new();
     for (updated, secret) in [
