@@ -21,6 +21,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use kube::ResourceExt;
+use kube::runtime::reflector::ObjectRef;
 
 use self::connection::Connection;
 use crate::common::context::{Context, format_error};
@@ -63,6 +64,8 @@ pub enum CoordinationError {
 #[derive(Default)]
 pub struct Coordinators {
     by_store: Mutex<HashMap<String, Arc<Coordinator>>>,
+    /// The stores that the last scan of [`poll::run`] found.
+    polled: Mutex<Vec<ObjectRef<PrivacyDataStore>>>,
     /// Replaces the instances' host names and port, for an operator that runs outside Kubernetes.
     address: Mutex<Option<(Vec<String>, u16)>>,
 }

@@ -81,6 +81,16 @@ impl ObjectCache {
         self.watch(client, resource, Some(owner_label), Some(queue.clone()));
     }
 
+    /// Watches the objects of a kind that have the owner label, unless they are already watched.
+    pub fn watch_labeled(
+        &self,
+        client: &Client,
+        resource: &ApiResource,
+        owner_label: &'static str,
+    ) {
+        self.watch(client, resource, Some(owner_label), None);
+    }
+
     /// Watches all objects of a cluster-scoped kind, unless they are already watched.
     pub fn watch_all(&self, client: &Client, resource: &ApiResource) {
         self.watch(client, resource, None, None);

@@ -25,13 +25,13 @@ pub async fn run(ctx: Arc<Context>, references: Arc<ReferenceCaches>, triggers: 
     let mut tasks = HashMap::new();
     loop {
         let mut previous = std::mem::take(&mut tasks);
-        for store in references.stores.state() {
+        let stores = references.stores.state_filter(|store| {
             let status = store.status.as_ref();
-            if !store.spec.is_multi_cluster()
-                || status.is_none_or(|s| s.system_identifier.is_none())
-            {
-                continue;
-            }
+            store.spec.is_multi_cluster() && status.is_some_and(|s| s.system_identifier.is_some())
+        });
+        *lock(&ctx.caches.coordinators.polled) =
+            stores.iter().map(|s| ObjectRef::from_obj(&**s)).collect();
+        for store in stores {
             let uid = store.uid().unwrap_or_default();
             let task = previous.remove(&uid).unwrap_or_else(|| {
                 let store = ObjectRef::from_obj(&*store);
@@ -45,6 +45,17 @@ pub async fn run(ctx: Arc<Context>, references: Arc<ReferenceCaches>, triggers: 
         lock(&ctx.caches.coordinators.by_store).retain(|uid, _| tasks.contains_key(uid));
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+}
+
+/// Returns the initialized multi-cluster stores, without scanning all stores.
+pub(crate) fn polled_stores(
+    ctx: &Context,
+    references: &ReferenceCaches,
+) -> Vec<Arc<PrivacyDataStore>> {
+    let polled = lock(&ctx.caches.coordinators.polled);
+    let stores = polled.iter().filter_map(|key| references.stores.get(key));
+    // A store may have shrunk to one cluster since the last scan.
+    stores.filter(|s| s.spec.is_multi_cluster()).collect()
 }
 
 async fn poll_store(

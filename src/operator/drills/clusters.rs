@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use domicile_api::failover_drill::{DrillFault, DrillPhase};
-use domicile_api::{FailoverDrill, FailoverDrillSpec, PrivacyDataStore, names};
+use domicile_api::{FailoverDrill, FailoverDrillSpec, PrivacyDataStore, labels, names};
 use domicile_coordination::ClusterView;
 use domicile_coordination::drill::{
     self, DrillDeclaration, DueDrill, Primary, StartDecision, StoreObservation,
@@ -17,12 +17,15 @@ use domicile_coordination::drill::{
 use domicile_coordination::store_declaration::whole_store;
 use domicile_rules::drill::{StartContext, safety_limit, start_blockers};
 use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
+use kube::core::ApiResource;
 use serde_json::json;
 
 use super::DrillController;
 use super::next_action::{DrillAction, next_action, start_window};
 use crate::common::context::{Context, format_error};
+use crate::common::object_cache::Owner;
 use crate::coordination::{self, CoordinationError, agreement};
 use crate::store::primary;
 use crate::store::remote_clusters::select_local_cluster;
@@ -132,8 +135,7 @@ impl DrillController {
     /// Keeps the declarations of all multi-cluster stores current, until the future is dropped.
     pub(super) async fn publish_declarations(self: Arc<Self>) {
         loop {
-            let mut stores = self.references.stores.state();
-            stores.retain(|store| store.spec.is_multi_cluster());
+            let stores = coordination::poll::polled_stores(&self.ctx, &self.references);
             let updates = stores.iter().map(|store| self.publish_declaration(store));
             let results = futures::future::join_all(updates).await;
             for (store, result) in stores.iter().zip(results) {
@@ -193,6 +195,22 @@ impl DrillController {
         .await
     }
 
+    /// Reads from a watch, which the first call starts, or from the API server while that is not ready.
+    async fn has_restore_test_pod(&self, namespace: &str, name: &str) -> anyhow::Result<bool> {
+        let (cache, label) = (&self.ctx.caches.objects, labels::DRILL_OF);
+        let resource = ApiResource::erase::<Pod>(&());
+        cache.watch_labeled(&self.ctx.client, &resource, label);
+        let owner = Owner {
+            label,
+            namespace,
+            name,
+        };
+        match cache.list::<Pod>(&resource.kind, owner) {
+            Some(pods) => Ok(!pods.is_empty()),
+            None => self.is_restore_test_running(namespace, name).await,
+        }
+    }
+
     async fn build_declaration(
         &self,
         store: &PrivacyDataStore,
@@ -201,7 +219,7 @@ impl DrillController {
     ) -> DrillDeclaration {
         let namespace = store.namespace().unwrap_or_default();
         let restore_test = self
-            .is_restore_test_running(&namespace, &store.name_any())
+            .has_restore_test_pod(&namespace, &store.name_any())
             .await;
         let workflows = self.workflows_in(&namespace);
         // The coordinator checks the preconditions that depend on the drill's spec.
