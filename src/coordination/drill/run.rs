@@ -100,9 +100,17 @@ pub(super) fn closed_run(
 }
 
 /// Returns whether a run forbids replacing or evicting an instance.
+///
+/// Only the lease is parsed, so that a run from an incompatible release is respected until it
+/// expires. A record without a valid lease would never expire, and is ignored.
 #[must_use]
 pub fn blocks_disruption(view: &ClusterView, now: Timestamp) -> bool {
-    current_run(view).map_or(true, |run| run.is_some_and(|run| now < run.ends_at))
+    #[derive(Deserialize)]
+    #[serde(rename_all = "camelCase")]
+    struct Lease {
+        ends_at: Timestamp,
+    }
+    matches!(view.shared::<Lease>(OPEN_RECORD), Ok(Some(lease)) if now < lease.ends_at)
 }
 
 /// Stops the run. Returns true if its fault was ordered but can now never be injected.

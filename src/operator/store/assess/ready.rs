@@ -24,6 +24,7 @@ use crate::store::storage;
 use domicile_api::conditions::{ConditionDraft, reasons};
 use domicile_api::privacy_data_store::{Durability, InstanceRole};
 use domicile_api::{PrivacyDataStore, labels};
+use domicile_coordination::drill;
 use domicile_rules::placement::Placement;
 use domicile_rules::residency::locate_node;
 
@@ -177,7 +178,17 @@ fn availability_issue(input: &AssessmentInput<'_>) -> Option<StoreIssue> {
 /// for `Ready` after a change would proceed too early.
 fn rollout_issue(input: &AssessmentInput<'_>, instance: &Instance<'_>) -> Option<StoreIssue> {
     let pending = pending_change(input.store, instance, input.settings)?;
-    let message = format!("{}: {}", instance.name, pending.message());
+    let mut message = format!("{}: {}", instance.name, pending.message());
+    if matches!(pending, PendingChange::PodOutdated | PendingChange::Restart)
+        && let Ok(view) = input.clusters
+        && drill::blocks_disruption(view, input.now)
+    {
+        let cause = match drill::current_run(view) {
+            Ok(Some(run)) => format!("FailoverDrill {} in cluster {}", run.drill, run.coordinator),
+            _ => "a failover drill".to_owned(),
+        };
+        message = format!("{message} (on hold until {cause} ends)");
+    }
     if !matches!(pending, PendingChange::Rejected(_)) {
         return Some(StoreIssue::new(
             Severity::Updating,
