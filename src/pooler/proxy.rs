@@ -150,7 +150,11 @@ async fn log_in_with_retries(
         let Some((server, address)) = connect_to_primary(route).await else {
             return Ok(None);
         };
-        let (error, delay) = match authenticator.log_in(server, packet, role).await {
+        let login = Box::pin(authenticator.log_in(server, packet, role));
+        let Some(login) = while_primary(route, address, login).await else {
+            continue;
+        };
+        let (error, delay) = match login {
             // The pools may already have been reported as drained.
             Ok(_) if route.borrow().switchover_pending => {
                 (anyhow!("a switchover began during the login"), RETRY_DELAY)
@@ -187,7 +191,23 @@ async fn log_in_with_retries(
                 "failed to log in to the primary, will retry"
             );
         }
-        sleep(delay).await;
+        while_primary(route, address, sleep(delay)).await;
+    }
+}
+
+/// Runs `future`, or returns `None` as soon as the primary is no longer at `address`.
+///
+/// PgBouncer opens one connection per pool at a time, so an attempt that waits for a lost primary
+/// would delay all clients of the pool.
+async fn while_primary<T>(
+    route: &mut watch::Receiver<Route>,
+    address: SocketAddr,
+    future: impl Future<Output = T>,
+) -> Option<T> {
+    tokio::select! {
+        biased;
+        Ok(_) = route.wait_for(|route| route.primary != Some(address)) => None,
+        output = future => Some(output),
     }
 }
 
@@ -261,10 +281,13 @@ async fn connect_to_primary(route: &mut watch::Receiver<Route>) -> Option<(TcpSt
             .await
             .ok()?
             .primary?;
-        if let Some(stream) = connect(address).await {
+        if let Some(stream) = while_primary(route, address, connect(address))
+            .await
+            .flatten()
+        {
             return Some((stream, address));
         }
-        sleep(RETRY_DELAY).await;
+        while_primary(route, address, sleep(RETRY_DELAY)).await;
     }
 }
 
@@ -313,6 +336,22 @@ mod tests {
             response.map_err(|e| e.kind()),
             Err(io::ErrorKind::WouldBlock)
         );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn abandons_attempt_only_for_another_primary() {
+        let [old, new] = [1, 2].map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
+        let (route_tx, mut route) = watch::channel(Route {
+            primary: Some(old),
+            accepting: true,
+            switchover_pending: false,
+        });
+        let mut attempt = std::pin::pin!(while_primary(&mut route, old, sleep(CONNECT_TIMEOUT)));
+        // The primary may only be slow.
+        route_tx.send_modify(|route| route.accepting = false);
+        assert!(timeout(RETRY_DELAY, &mut attempt).await.is_err());
+        route_tx.send_modify(|route| route.primary = Some(new));
+        assert_eq!(timeout(RETRY_DELAY, attempt).await, Ok(None));
     }
 
     /// Until PgBouncer sees the close, it assigns the session to clients, which then get an error.
