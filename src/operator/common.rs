@@ -2,6 +2,7 @@
 //!
 //! - `allowed_buckets`: the buckets for which the operator may use its own cloud identity
 //! - `certificates`: issues and inspects the TLS certificates of a store (a PostgreSQL cluster)
+//! - `client_identity`: issues the operator's own client certificates
 //! - `context`: the Kubernetes client, shared caches, API call timeout and reconcile triggers
 //! - `effective_policy`: computes the regions in which a resource may keep data
 //! - `envelopes`: stores signed documents in a ConfigMap
@@ -26,6 +27,7 @@
 
 pub mod allowed_buckets;
 pub mod certificates;
+pub(crate) mod client_identity;
 pub mod context;
 pub mod effective_policy;
 pub mod envelopes;

@@ -4,15 +4,15 @@
 //! hold. An instance or a database administrator therefore cannot forge a document, for example to
 //! request an encryption key. During a CA rotation, the document carries one MAC for each CA.
 
-use anyhow::{Context as _, ensure};
+use anyhow::ensure;
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::Secret;
-use kube::{Api, ResourceExt};
+use kube::ResourceExt;
 use ring::hmac;
 
-use crate::common::certificates::{self, CertKeyPair, CertificateUsage, keys};
-use crate::common::context::{Context, call_api};
-use domicile_api::{PrivacyDataStore, names};
+use crate::common::certificates::{self, CertKeyPair, keys};
+use crate::common::client_identity;
+use crate::common::context::Context;
+use domicile_api::PrivacyDataStore;
 use domicile_coordination::schema;
 use domicile_shared::postgres::ClientIdentity;
 
@@ -25,18 +25,18 @@ pub(super) struct Credentials {
 
 impl Credentials {
     pub(super) async fn load(ctx: &Context, store: &PrivacyDataStore) -> anyhow::Result<Self> {
-        let (namespace, name) = (store.namespace().unwrap_or_default(), store.name_any());
-        let secrets: Api<Secret> = Api::namespaced(ctx.client.clone(), &namespace);
-        let secret_name = names::ca_secret(&name);
-        let secret = call_api("get the store's CA Secret", secrets.get_opt(&secret_name)).await?;
-        let secret = secret.context("the store's CA has not been created yet")?;
+        let secret = client_identity::get_ca_secret(ctx, store).await?;
         let cas = [keys::ACTIVE, keys::NEXT]
             .into_iter()
             .filter(|(crt, key)| certificates::parse_certificate(&secret, crt, key).is_some())
             .map(|entries| certificates::read_cert_key_pair(&secret, entries))
             .collect::<anyhow::Result<Vec<_>>>()?;
-        ensure!(!cas.is_empty(), "Secret {secret_name} has no valid CA");
-        Self::new(cas, certificates::ca_bundle(&secret), &name)
+        ensure!(
+            !cas.is_empty(),
+            "Secret {} has no valid CA",
+            secret.name_any()
+        );
+        Self::new(cas, certificates::ca_bundle(&secret), &store.name_any())
     }
 
     fn new(cas: Vec<CertKeyPair>, bundle: String, store: &str) -> anyhow::Result<Self> {
@@ -57,15 +57,7 @@ impl Credentials {
     /// Issues a client certificate from each CA. A cluster that was rebuilt during a rotation does
     /// not know which of them the primary trusts.
     pub(super) fn identities(&self, now: Timestamp) -> anyhow::Result<Vec<ClientIdentity>> {
-        let issue = |ca| {
-            let usage = CertificateUsage::Client;
-            let pair = certificates::issue_certificate(usage, ca, schema::ROLE, &[], now)?;
-            Ok(ClientIdentity {
-                ca: self.bundle.clone().into_bytes(),
-                certificate: pair.certificate.into_bytes(),
-                key: pair.key.into_bytes(),
-            })
-        };
+        let issue = |ca| client_identity::issue(ca, self.bundle.clone(), schema::ROLE, now);
         self.cas.iter().map(issue).collect()
     }
 

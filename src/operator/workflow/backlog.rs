@@ -15,11 +15,9 @@ pub(super) mod cache;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::Context as _;
 use futures::StreamExt as _;
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::Secret;
-use kube::{Api, ResourceExt};
+use kube::ResourceExt;
 
 pub use self::cache::BacklogCache;
 use super::clusters;
@@ -27,12 +25,12 @@ use super::controller_state::WorkflowControllerState;
 use super::key_pins::update_key_pins;
 use super::ledger_summary::{LedgerReadError, LedgerSummary};
 use super::store_database::{on_recorded_primary, store_database};
-use crate::common::certificates::{self, CertificateUsage};
-use crate::common::context::{Context, call_api, format_error};
+use crate::common::context::{Context, format_error};
 use crate::common::work_queue::{Priority, WorkQueue, object_key};
+use crate::common::{certificates, client_identity};
 use crate::topology::ReferenceCaches;
 use domicile_api::names::rights::{Role, role};
-use domicile_api::{PrivacyDataStore, RightsWorkflow, names};
+use domicile_api::{PrivacyDataStore, RightsWorkflow};
 use domicile_ledger::LedgerCounts;
 use domicile_shared::postgres::{
     ClientIdentity, ConnectError, PgConnector, Session, StoreDatabase, sqlstate,
@@ -306,23 +304,8 @@ async fn issue_client_identity(
     store: &PrivacyDataStore,
     role: &str,
 ) -> anyhow::Result<ClientIdentity> {
-    let namespace = store.namespace().unwrap_or_default();
-    let secrets: Api<Secret> = Api::namespaced(ctx.client.clone(), &namespace);
-    let name = names::ca_secret(&store.name_any());
-    let secret = call_api("get the store's CA Secret", secrets.get_opt(&name))
-        .await?
-        .context("the store's CA has not been created yet")?;
+    let secret = client_identity::get_ca_secret(ctx, store).await?;
     let signer = certificates::read_cert_key_pair(&secret, certificates::keys::ACTIVE)?;
-    let pair = certificates::issue_certificate(
-        CertificateUsage::Client,
-        &signer,
-        role,
-        &[],
-        Timestamp::now(),
-    )?;
-    Ok(ClientIdentity {
-        ca: certificates::ca_bundle(&secret).into_bytes(),
-        certificate: pair.certificate.into_bytes(),
-        key: pair.key.into_bytes(),
-    })
+    let bundle = certificates::ca_bundle(&secret);
+    client_identity::issue(&signer, bundle, role, Timestamp::now())
 }
