@@ -292,7 +292,8 @@ fn resolve_target(
                     reason: store.map_or(reasons::STORE_NOT_FOUND, |_| reasons::INVALID),
                     message: format!(
                         "the ledger spans several Kubernetes clusters, but this cluster has no multi-cluster store {} for {field}: \
-                         create it, or set cluster on the target to the cluster that has the store",
+                         create the store here or, if it spans only some of the ledger's clusters, set cluster on the target to one of \
+                         those and apply the workflow in every cluster",
                         reference.name
                     ),
                 });

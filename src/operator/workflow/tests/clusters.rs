@@ -158,6 +158,30 @@ fn targets_are_required_before_their_cluster_runs_the_workflow() {
 }
 
 #[test]
+fn target_store_in_only_some_clusters_works_once_the_target_names_one() {
+    let mut world = World::settled();
+    for n in [WEST, EAST] {
+        let mut billing = spanning_store("billing", n);
+        billing.spec.clusters.retain(|c| c.name != NAMES[CENTRAL]);
+        add_store(&mut world.clusters[n], billing);
+    }
+    world.edit(&[WEST, EAST, CENTRAL], |spec| {
+        add_billing_target(spec, None)
+    });
+    assert_condition(
+        &world.clusters[CENTRAL],
+        READY,
+        reasons::STORE_NOT_FOUND,
+        "set cluster on the target to one of those",
+    );
+    world.edit(&[WEST, EAST, CENTRAL], |spec| {
+        spec.targets[2].cluster = Some("east".into());
+    });
+    assert_eq!(world.processors("billing"), ["east"]);
+    assert_condition(&world.clusters[CENTRAL], READY, reasons::AS_SPECIFIED, "");
+}
+
+#[test]
 fn ambiguous_locations_are_reported_and_stop_no_pod() {
     let mut world = World::settled();
     let pods = world.clusters[EAST].pod_placements();
