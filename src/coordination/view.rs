@@ -24,6 +24,23 @@ pub struct Document {
     shared: BTreeMap<String, Value>,
 }
 
+impl Document {
+    /// Copies from `previous` the clusters that have yet to declare `record` again after a reset.
+    /// Does nothing once every listed cluster has declared it. The result is only for reading.
+    pub fn fill_undeclared(&mut self, previous: &Self, record: &str) {
+        let has_declared = |name: &String| {
+            let section = self.clusters.get(name);
+            section.is_some_and(|section| section.declarations.contains_key(record))
+        };
+        let mut listed = self.clusters.values().flat_map(|section| &section.listed);
+        if self.clusters.is_empty() || !listed.all(has_declared) {
+            let mut undeclared = previous.clusters.clone();
+            undeclared.retain(|name, _| !has_declared(name));
+            self.clusters.extend(undeclared);
+        }
+    }
+}
+
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 struct ClusterSection {

@@ -89,3 +89,28 @@ fn half_is_not_a_majority() {
     assert_eq!(majority([1, 2]), None);
     assert_eq!(majority([1, 2, 2]), Some(2));
 }
+
+#[test]
+fn previous_declarations_count_after_a_reset_until_they_are_replaced() {
+    let declare = |document: &mut Arc<Document>, clusters: &[&str], value: u8| {
+        let mut view = join(document, clusters);
+        view.declare("r", &value).unwrap();
+        document.clone_from(view.document());
+    };
+    let (mut previous, mut current) = (Arc::<Document>::default(), Arc::<Document>::default());
+    for clusters in [["a", "b", "c"], ["b", "a", "c"], ["c", "a", "b"]] {
+        declare(&mut previous, &clusters, 1);
+    }
+    let values = |document: &Document| {
+        let mut filled = document.clone();
+        filled.fill_undeclared(&previous, "r");
+        let view = view_of(&Arc::new(filled), &["a", "b", "c"], &[]);
+        json!(view.declarations::<u8>("r").unwrap())
+    };
+    assert_eq!(values(&current), json!({ "a": 1, "b": 1, "c": 1 }));
+    declare(&mut current, &["a", "b"], 2);
+    join(&mut current, &["b", "a"]);
+    assert_eq!(values(&current), json!({ "a": 2, "b": 1, "c": 1 }));
+    declare(&mut current, &["b", "a"], 2);
+    assert_eq!(values(&current), json!({ "a": 2, "b": 2 }));
+}

@@ -17,7 +17,7 @@ use crate::postgres::session::Session;
 use crate::workflows::PostgresSocket;
 use domicile_api::PrivacyDataStore;
 use domicile_api::privacy_data_store::{InstanceStatus, feature_level};
-use domicile_coordination::{Document, schema};
+use domicile_coordination::{Document, schema, store_declaration};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// `CREATE DATABASE` and `DROP DATABASE` can wait for a checkpoint.
@@ -129,7 +129,12 @@ async fn run(
     documents: watch::Sender<SharedDocument>,
     read: watch::Sender<Option<SharedDocument>>,
 ) {
-    let publish = |document: SharedDocument| {
+    let publish = |mut document: SharedDocument| {
+        // A reset of the database must not revoke the privileges that other clusters need.
+        let previous = documents.borrow().clone();
+        if let (Some(current), Some(previous)) = (&mut document, previous) {
+            Arc::make_mut(current).fill_undeclared(&previous, store_declaration::RECORD);
+        }
         read.send_replace(Some(document.clone()));
         super::send_if_changed(&documents, document);
     };
@@ -153,6 +158,8 @@ async fn sync(
     let connect = |name| Session::connect(&socket.run_dir, socket.port, name, STATEMENT_TIMEOUT);
     let mut session = connect("postgres").await?;
     if mode == SyncMode::Drop {
+        // The old declarations must not count if the store gains clusters again.
+        publish(None);
         return session.execute(schema::DROP_DATABASE_SQL).await;
     }
     while !session
