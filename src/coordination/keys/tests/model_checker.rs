@@ -5,7 +5,7 @@
 //! other clusters disconnected.
 
 use std::collections::{BTreeSet, HashSet, VecDeque};
-use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
 use std::rc::Rc;
 
 use super::super::registry::KeyRegistry;
@@ -98,9 +98,52 @@ struct World {
     was_destroyed: bool,
 }
 
+fn hash(value: impl Hash) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::default().hash_one(value)
+}
+
 impl World {
     fn digest(&self) -> u64 {
-        BuildHasherDefault::<DefaultHasher>::default().hash_one(self)
+        hash(self)
+    }
+
+    /// Returns the same digest for states that differ only by a permutation of the clusters. Neither
+    /// the protocol nor the invariants depend on a cluster's name.
+    fn symmetric_digest(&self) -> u64 {
+        let Self {
+            registry,
+            stale_registry,
+            clusters,
+            faults,
+            created_keys,
+            used,
+            was_destroyed,
+        } = self;
+        let versions = [Some(&**registry), stale_registry.as_deref()];
+        let shared = versions.map(|version| {
+            let KeyRegistry {
+                active,
+                proposals,
+                tombstones,
+                public_keys,
+                accepted_loss,
+                clusters: _,
+            } = version?;
+            Some((active, proposals, tombstones, public_keys, accepted_loss))
+        });
+        let mut per_cluster = [0_usize, 1, 2].map(|n| {
+            let holdings = versions.map(|version| version?.clusters.get(CLUSTERS[n]));
+            hash((&clusters[n], holdings))
+        });
+        per_cluster.sort_unstable();
+        hash((
+            shared,
+            per_cluster,
+            faults,
+            created_keys,
+            used,
+            was_destroyed,
+        ))
     }
 
     fn had(&self, fault: Fault) -> bool {
@@ -191,6 +234,11 @@ impl Model {
         match world.stale_registry {
             Some(_) => actions.push(Action::RollBack),
             None => faults.push((Fault::ReplicationStops, 0)),
+        }
+        // A key's day matters only after a timeout, so `Create("hash")` covers the other executions.
+        let is_last_fault = world.faults.len() + 1 == self.max_faults;
+        if self.key_name() == TOMORROW && is_last_fault && !world.had(Fault::Timeout) {
+            faults.retain(|(fault, _)| *fault == Fault::Timeout);
         }
         if world.faults.len() < self.max_faults {
             actions.extend(
@@ -459,7 +507,7 @@ impl Model {
                 let mut next = world.clone();
                 self.apply(&mut next, action)
                     .map_err(|violation| (violation, trace()))?;
-                if seen.insert(next.digest()) {
+                if seen.insert(next.symmetric_digest()) {
                     Self::check_destruction(&next)
                         .and_then(|()| self.check_convergence(next.clone(), &mut converging))
                         .map_err(|violation| (violation, trace()))?;
