@@ -13,6 +13,8 @@
 //! Connections always use TLS with host name verification. Certificates are reloaded for every
 //! connection, so that renewals need no restart. Every wait has a timeout.
 
+mod spares;
+
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -21,12 +23,14 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use futures::stream::{FuturesUnordered, StreamExt as _};
+use scopeguard::ScopeGuard;
 use tokio::sync::{OwnedSemaphorePermit, watch};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout_at};
 use tokio_postgres::config::SslMode;
 use tokio_postgres::{AsyncMessage, Client};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
+use self::spares::SpareConnections;
 use super::error::{CONNECTION_FAILED, LedgerError};
 use domicile_shared::backoff::Backoff;
 use domicile_shared::postgres::addresses::{TlsConnection, connect_to_any, resolve};
@@ -90,6 +94,7 @@ pub(super) struct PrimaryConnector {
     primary: watch::Sender<Option<Primary>>,
     search_lock: tokio::sync::Mutex<()>,
     successor_search_lock: tokio::sync::Mutex<()>,
+    spares: SpareConnections<ClientAndConnection>,
 }
 
 /// A connection to the primary.
@@ -177,6 +182,7 @@ impl PrimaryConnector {
             primary: watch::Sender::new(None),
             search_lock: tokio::sync::Mutex::default(),
             successor_search_lock: tokio::sync::Mutex::default(),
+            spares: SpareConnections::new(),
         })
     }
 
@@ -235,10 +241,10 @@ impl PrimaryConnector {
             loop {
                 if self.hosts.len() > 1
                     && let Ok(tls) = self.load_tls_config()
-                    && Box::pin(self.search_primary(&tls, Some(primary)))
-                        .await
-                        .is_ok()
+                    && let Ok((successor, connected)) =
+                        Box::pin(self.search_primary(&tls, Some(primary))).await
                 {
+                    self.spares.put(successor.host, connected);
                     return;
                 }
                 sleep(backoff.next_delay()).await;
@@ -284,7 +290,7 @@ impl PrimaryConnector {
         let attempt = tokio::select! {
             biased;
             () = self.wait_for_successor(cached) => return None,
-            attempt = Box::pin(self.probe_host(cached.host, tls, None)) => attempt,
+            attempt = Box::pin(self.probe_host(cached.host, tls)) => attempt,
         };
         let found = attempt
             .ok()
@@ -307,9 +313,9 @@ impl PrimaryConnector {
         predecessor: Option<Primary>,
     ) -> Result<(Primary, ClientAndConnection), LedgerError> {
         let deadline = Instant::now() + SEARCH_TIMEOUT;
-        let try_host = |host, delay, backoff: Backoff, open| async move {
+        let try_host = |host, delay, backoff: Backoff| async move {
             sleep(delay).await;
-            (host, backoff, self.probe_host(host, tls, open).await)
+            (host, backoff, self.probe_host(host, tls).await)
         };
         let mut pending: BTreeSet<usize> = (0..self.hosts.len()).collect();
         if let Some(predecessor) = predecessor {
@@ -317,7 +323,7 @@ impl PrimaryConnector {
         }
         let mut attempts: FuturesUnordered<_> = pending
             .iter()
-            .map(|host| try_host(*host, Duration::ZERO, HOST_BACKOFF, None))
+            .map(|host| try_host(*host, Duration::ZERO, HOST_BACKOFF))
             .collect();
         let mut error = LedgerError::Unavailable("no primary was found");
         while let Some((host, mut backoff, attempt)) = attempts.next().await {
@@ -333,7 +339,8 @@ impl PrimaryConnector {
                     return Ok((primary, connected));
                 }
                 Ok((_, open)) => {
-                    attempts.push(try_host(host, PROMOTION_POLL_INTERVAL, backoff, Some(open)));
+                    self.spares.put(host, open);
+                    attempts.push(try_host(host, PROMOTION_POLL_INTERVAL, backoff));
                 }
                 // An error from the primary is more informative than the absence of a primary.
                 Err(e @ (LedgerError::ResourceExhausted(_) | LedgerError::Rejected(_))) => {
@@ -344,7 +351,7 @@ impl PrimaryConnector {
                         error = LedgerError::Unavailable(cause);
                     }
                     let delay = backoff.next_delay();
-                    attempts.push(try_host(host, delay, backoff, None));
+                    attempts.push(try_host(host, delay, backoff));
                 }
             }
             let is_conclusive = !matches!(error, LedgerError::Unavailable(_)) && pending.is_empty();
@@ -355,37 +362,36 @@ impl PrimaryConnector {
         Err(error)
     }
 
-    /// Checks whether a host is the primary, on the connection `open` or else on a new one.
+    /// Checks whether a host is the primary, on a spare connection or else on a new one.
     async fn probe_host(
         &self,
         host: usize,
         tls: &MakeRustlsConnect,
-        open: Option<ClientAndConnection>,
     ) -> Result<(Option<Primary>, ClientAndConnection), LedgerError> {
-        let probe = async {
-            let (client, mut connection) = match open {
-                Some(open) => open,
-                None => {
-                    let mut config = self.config.clone();
-                    let name = self.hosts.get(host).map_or("", String::as_str);
-                    config.host(name);
-                    connect_to_any(&config, &resolve(name).await, tls).await?
-                }
-            };
-            let timeline = if self.allows_standby {
-                Some(0)
-            } else {
-                let rows = tokio::select! {
-                    rows = client.query_typed(TIMELINE_SQL, &[]) => rows?,
-                    _ = &mut connection => return Err(LedgerError::Unavailable(CONNECTION_FAILED)),
-                };
-                rows.first().map_or(Ok(None), |row| row.try_get(0))?
-            };
-            let primary = timeline.map(|timeline| Primary { host, timeline });
-            Ok((primary, (client, connection)))
+        let deadline = Instant::now() + CONNECT_TIMEOUT;
+        let timed_out = |_| LedgerError::Unavailable(CONNECTION_FAILED);
+        let connect = async {
+            if let Some(spare) = self.spares.take(host) {
+                return Ok(spare);
+            }
+            let mut config = self.config.clone();
+            let name = self.hosts.get(host).map_or("", String::as_str);
+            config.host(name);
+            connect_to_any(&config, &resolve(name).await, tls).await
         };
-        let result = tokio::time::timeout(CONNECT_TIMEOUT, probe).await;
-        result.unwrap_or(Err(LedgerError::Unavailable(CONNECTION_FAILED)))
+        let connected = timeout_at(deadline, connect).await.map_err(timed_out)??;
+        if self.allows_standby {
+            return Ok((Some(Primary { host, timeline: 0 }), connected));
+        }
+        // The connection is kept if this future is dropped, but not if the query fails.
+        let mut guard = scopeguard::guard(connected, |spare| self.spares.put(host, spare));
+        let result = timeout_at(deadline, query_timeline(&mut guard)).await;
+        let connected = ScopeGuard::into_inner(guard);
+        let timeline = result.map_err(timed_out)??;
+        Ok((
+            timeline.map(|timeline| Primary { host, timeline }),
+            connected,
+        ))
     }
 
     fn load_tls_config(&self) -> anyhow::Result<MakeRustlsConnect> {
@@ -407,6 +413,17 @@ impl PrimaryConnector {
 }
 
 type ClientAndConnection = (Client, TlsConnection);
+
+/// Returns the timeline of a primary, or `None` for a standby.
+async fn query_timeline(
+    (client, connection): &mut ClientAndConnection,
+) -> Result<Option<i64>, LedgerError> {
+    let rows = tokio::select! {
+        rows = client.query_typed(TIMELINE_SQL, &[]) => rows?,
+        _ = connection => return Err(LedgerError::Unavailable(CONNECTION_FAILED)),
+    };
+    Ok(rows.first().map_or(Ok(None), |row| row.try_get(0))?)
+}
 
 /// The host of a connection, with a handle to the cached primary.
 #[derive(Clone)]
