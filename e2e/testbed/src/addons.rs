@@ -147,7 +147,7 @@ fn manifests(cluster: Cluster) -> Vec<Value> {
                             "ports": [{"name": "dns", "containerPort": 1053, "protocol": "UDP"}, {"name": "dns-tcp", "containerPort": 1053}],
                             "readinessProbe": {"httpGet": {"path": "/ready", "port": 8181}, "periodSeconds": 1},
                             "livenessProbe": {"httpGet": {"path": "/health", "port": 8080}, "periodSeconds": 10, "timeoutSeconds": 5},
-                            "resources": {"requests": {"cpu": "10m", "memory": "30Mi"}},
+                            "resources": {"requests": {"cpu": "100m", "memory": "30Mi"}},
                             "securityContext": {"allowPrivilegeEscalation": false, "readOnlyRootFilesystem": true, "capabilities": {"drop": ["ALL"]}},
                             "volumeMounts": [{"name": "config", "mountPath": "/etc/coredns", "readOnly": true}],
                         }],
