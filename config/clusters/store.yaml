@@ -70,6 +70,8 @@ spec:
   pooler:
     image: ghcr.io/cloudnative-pg/pgbouncer:1.25.2
     instances: 1
+    resources:
+      requests: {cpu: 100m}
   postgres:
     image: docker.io/library/postgres:17
   storage:

@@ -157,8 +157,10 @@ impl Fixture {
         phase("creating the store");
         let mut store = manifest(&self.scopes[0], STORE, &REGIONS);
         if self.features.pooler {
-            store["spec"]["pooler"] =
-                json!({ "image": "pgbouncer:1", "instances": 1, "connections": 4 });
+            store["spec"]["pooler"] = json!({
+                "image": "pgbouncer:1", "instances": 1, "connections": 4,
+                "resources": { "requests": { "cpu": "100m" } },
+            });
         }
         if self.features.backups {
             self.bucket = Some(Bucket::create(&Layout::system(), namespace).await?);
