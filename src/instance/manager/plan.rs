@@ -249,8 +249,8 @@ fn desired_mode(observed: &ObservedInstance) -> Result<RunMode, NextStep> {
             if !store.missing_clusters.unreported.is_empty() {
                 return wait(&format!(
                     "waiting for contact with {}: the store is initialized only after all of its clusters have responded, because one \
-                     of them may already hold its data. Check that the PrivacyDataStore exists in every cluster, and that each \
-                     cluster's instances are reachable at its address in spec.clusters",
+                     of them may already hold its data. Check that the PrivacyDataStore exists in every cluster with the same shared \
+                     Secret, and that each cluster's instances are reachable at its address in spec.clusters",
                     store.missing_clusters.unreported.join(", ")
                 ));
             }

@@ -224,7 +224,8 @@ fn check_multi_cluster(
         Ok(shared) if cas.is_some_and(|cas| !shared.matches(cas)) => problem(format!(
             "the Secret named in spec.sharedSecretRef contains a different CA than store {name} already uses: generate the Secret \
              with `kubectl domicile shared-secret {name}` in the cluster in which the store first ran. During or after a CA \
-             rotation, apply the same Secret as in the other clusters"
+             rotation, apply the same Secret as in the other clusters. If this cluster started with the wrong Secret and its instances \
+             have never been ready, delete the store in this cluster and create it again"
         )),
         Ok(_) => None,
     }
