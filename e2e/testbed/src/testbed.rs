@@ -156,10 +156,7 @@ impl TestBed {
             Ok(())
         })
         .await?;
-        for uid in cgroups::frozen_pods()? {
-            cgroups::freeze_pod(&uid, false).await?;
-        }
-        Ok(())
+        Self::resume_processes().await
     }
 
     /// Removes all partitions and latencies, and thaws all frozen pods.
@@ -169,8 +166,24 @@ impl TestBed {
             Ok(())
         })
         .await?;
+        Self::resume_processes().await
+    }
+
+    async fn resume_processes() -> Result<()> {
+        for node in &NODES {
+            cgroups::set_node_cpu_weight(node, 100)?;
+        }
         for uid in cgroups::frozen_pods()? {
             cgroups::freeze_pod(&uid, false).await?;
+        }
+        Ok(())
+    }
+
+    /// Lowers the CPU weight of a region's nodes until all faults are healed. On real hardware, a
+    /// partitioned region takes no CPU time from the others.
+    pub fn deprioritize_region(&self, region: &str) -> Result<()> {
+        for node in find_region(region)?.nodes() {
+            cgroups::set_node_cpu_weight(node, 5)?;
         }
         Ok(())
     }
