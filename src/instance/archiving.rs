@@ -90,17 +90,17 @@ pub async fn run(args: ArchiveArgs) -> anyhow::Result<()> {
         backoff: RETRY_BACKOFF,
     };
     loop {
+        let directive = control::read_directive(&archiver.args.run_dir);
         let secret = match BackupSecret::read(&archiver.args.backup) {
             Ok(Some(secret)) => secret,
             Ok(None) => return Ok(()),
             Err(error) => {
                 archiver
-                    .record_failure_and_back_off(&error.to_string())
+                    .record_failure_and_back_off(&error.to_string(), directive.as_ref())
                     .await;
                 continue;
             }
         };
-        let directive = control::read_directive(&archiver.args.run_dir);
         let shared = directive.as_ref().and_then(|d| d.shared.as_ref());
         let secret = configuration::with_shared_settings(secret, shared);
         match directive {
@@ -109,7 +109,7 @@ pub async fn run(args: ArchiveArgs) -> anyhow::Result<()> {
                 Ok(()) => archiver.record_success(),
                 Err(error) => {
                     archiver
-                        .record_failure_and_back_off(&format!("{error:#}"))
+                        .record_failure_and_back_off(&format!("{error:#}"), Some(&directive))
                         .await;
                     continue;
                 }
@@ -274,7 +274,11 @@ impl Archiver {
         self.state.error = None;
     }
 
-    async fn record_failure_and_back_off(&mut self, error: &str) {
+    async fn record_failure_and_back_off(
+        &mut self,
+        error: &str,
+        directive: Option<&ArchiverDirective>,
+    ) {
         if self.state.error.as_deref() != Some(error) {
             warn!(error = %error, "WAL archiving failed");
         }
@@ -283,13 +287,35 @@ impl Archiver {
         self.assignment = None;
         self.session = None;
         self.write_status();
-        self.backoff.wait().await;
+        back_off_until_role_change(&mut self.backoff, &self.args.run_dir, directive).await;
     }
 
     fn write_status(&self) {
         if let Err(e) = control::write_status(&self.args.run_dir, &self.state) {
             warn!(error = %e, "failed to report the archiver status to the instance manager");
         }
+    }
+}
+
+/// Waits for the next retry, or resets `backoff` as soon as the role or term differs from that of
+/// the `failed` attempt. The archiver fails for as long as PostgreSQL is down, such as during a
+/// rewind, and the delay that builds up must not postpone archiving after a promotion.
+async fn back_off_until_role_change(
+    backoff: &mut Backoff,
+    run_dir: &Path,
+    failed: Option<&ArchiverDirective>,
+) {
+    let role = |directive: &ArchiverDirective| (directive.is_primary, directive.term);
+    let changed = async {
+        while control::read_directive(run_dir).as_ref().map(role) == failed.map(role) {
+            tokio::time::sleep(TICK_INTERVAL).await;
+        }
+    };
+    if tokio::time::timeout(backoff.next_delay(), changed)
+        .await
+        .is_ok()
+    {
+        backoff.reset();
     }
 }
 
@@ -300,4 +326,34 @@ fn parse_reported_lsn(text: &str) -> anyhow::Result<Lsn> {
 
 fn wal_dir(data: &Path) -> PathBuf {
     data.join("pg_wal")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn promotion_ends_and_resets_the_retry_delay() {
+        let dir = tempfile::tempdir().unwrap();
+        let set_role = |is_primary: bool| {
+            let json = serde_json::json!({ "leads": is_primary, "term": 2, "database": "app" });
+            let directive: ArchiverDirective = serde_json::from_value(json).unwrap();
+            control::write_directive(dir.path(), &directive).unwrap();
+            directive
+        };
+        let (standby, mut backoff) = (set_role(false), RETRY_BACKOFF);
+        let start = tokio::time::Instant::now();
+        for _ in 0..4 {
+            back_off_until_role_change(&mut backoff, dir.path(), Some(&standby)).await;
+        }
+        assert_eq!(start.elapsed().as_secs(), 1 + 2 + 4 + 8);
+        let promote = async {
+            tokio::time::sleep(Duration::from_secs(3)).await;
+            set_role(true);
+        };
+        let wait = back_off_until_role_change(&mut backoff, dir.path(), Some(&standby));
+        tokio::join!(wait, promote);
+        assert_eq!(start.elapsed().as_secs(), 15 + 3);
+        assert_eq!(backoff.next_delay(), Duration::from_secs(1));
+    }
 }
