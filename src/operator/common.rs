@@ -22,6 +22,7 @@
 //! - `selectors`: converts node selectors for the data residency checks
 //! - `service_accounts`: gives pods a cloud identity
 //! - `settings`: the installation-wide settings
+//! - `status_patch`: writes a status unless its object was replaced
 //! - `unparsable`: reports custom resources that fail to deserialize
 //! - `work_queue`: schedules reconciliations by priority
 
@@ -47,5 +48,6 @@ pub mod reader;
 pub mod selectors;
 pub mod service_accounts;
 pub mod settings;
+pub mod status_patch;
 pub mod unparsable;
 pub mod work_queue;

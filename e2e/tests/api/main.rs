@@ -22,6 +22,7 @@ mod samples;
 mod scaling;
 mod server;
 mod spec;
+mod status_patch;
 mod store_report;
 mod sweep;
 mod without_node_labels;

@@ -23,6 +23,8 @@ const VERIFIED_REGION_LABEL: &str = "node-restriction.kubernetes.io/domicile-reg
 async fn reconciles_and_attests_stores() -> Result<()> {
     let fixture = ApiFixture::new().await?;
     step("fake nodes", server::runs_pods_on_fake_nodes(&fixture)).await?;
+    let recreated = Box::pin(super::status_patch::skips_a_recreated_object(&fixture));
+    step("status of a recreated object", recreated).await?;
     fixture.start_operator("one")?;
     let namespace = fixture.create_namespace("node-labels").await?;
     step(

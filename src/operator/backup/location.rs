@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 
 use futures::StreamExt;
 use jiff::Timestamp;
-use kube::api::{Patch, PatchParams};
+use kube::api::PatchParams;
 use kube::core::DeserializeGuard;
 use kube::runtime::controller::{Action, Config};
 use kube::runtime::{Controller, watcher};
@@ -29,6 +29,7 @@ use crate::common::context::{
     Context, ReconcileTrigger, backoff, call_api, format_error, reconcile_span,
 };
 use crate::common::events::readiness_event;
+use crate::common::status_patch::apply_status;
 use crate::common::unparsable;
 use crate::common::work_queue::object_key;
 use domicile_api::backup_location::BackupLocationStatus;
@@ -195,18 +196,12 @@ async fn update_status(
         ctx.client.clone(),
         &location.namespace().unwrap_or_default(),
     );
-    let patch = json!({
-        "apiVersion": "domicile.dev/v1alpha1", "kind": "BackupLocation",
-        // The UID keeps the status of a deleted location from being applied to a new one with the
-        // same name.
-        "metadata": { "uid": location.uid() }, "status": new,
-    });
+    let patch = json!({ "status": new });
     let params = PatchParams::apply(names::OPERATOR_FIELD_MANAGER).force();
     let name = location.name_any();
-    let patch = Patch::Apply(patch);
-    let request = api.patch_status(&name, &params, &patch);
+    let request = Box::pin(apply_status(&api, &location.metadata, &params, patch));
     match call_api("update the BackupLocation status", request).await {
-        Ok(_) => {}
+        Ok(()) => {}
         Err(error) if matches!(error.downcast_ref::<kube::Error>(), Some(kube::Error::Api(s)) if s.is_not_found() || s.is_conflict()) =>
         {
             return Ok(());

@@ -52,7 +52,7 @@ where
     if new == old {
         return Ok(());
     }
-    let patch = json!({ "metadata": { "uid": object.uid() }, "status": { "conditions": new } });
+    let patch = json!({ "metadata": { "resourceVersion": object.resource_version() }, "status": { "conditions": new } });
     call_api(
         "update the status",
         api.patch_status(name, &PatchParams::default(), &Patch::Merge(patch)),

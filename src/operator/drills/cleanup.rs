@@ -22,6 +22,7 @@ use tokio::time::Instant;
 use super::clusters::{receives_primary_reports, with_all_clusters};
 use crate::common::context::{Context, call_api};
 use crate::common::owned_objects::{OwnedObjects, is_not_found};
+use crate::common::status_patch::apply_status;
 use crate::store::primary;
 
 /// How long a pod may take to terminate before it is force-deleted. A pod on a lost node never
@@ -238,26 +239,25 @@ pub async fn apply_to_store(
     target: PatchTarget,
     mut content: Value,
 ) -> anyhow::Result<()> {
-    content["apiVersion"] = json!(format!("{GROUP}/{VERSION}"));
-    content["kind"] = json!("PrivacyDataStore");
-    // The UID keeps the patch from applying to a recreated store of the same name.
-    content["metadata"]["uid"] = json!(store.uid());
     let (name, params) = (store.name_any(), PatchParams::apply(&field_manager(run)));
-    let patch = Patch::Apply(content);
     let result = match target {
         PatchTarget::Status => {
-            let request = stores.patch_status(&name, &params, &patch);
+            let request = Box::pin(apply_status(stores, &store.metadata, &params, content));
             call_api("update the store status", request).await
         }
         PatchTarget::Annotations => {
+            content["apiVersion"] = json!(format!("{GROUP}/{VERSION}"));
+            content["kind"] = json!("PrivacyDataStore");
+            // The UID keeps the patch from applying to a recreated store of the same name.
+            content["metadata"]["uid"] = json!(store.uid());
+            let patch = Patch::Apply(content);
             let request = stores.patch(&name, &params, &patch);
-            call_api("annotate the store", request).await
+            call_api("annotate the store", request).await.map(drop)
         }
     };
     match result {
         Err(error) if is_not_found(&error) => Ok(()),
-        Err(error) => Err(error),
-        Ok(_) => Ok(()),
+        other => other,
     }
 }
 

@@ -8,13 +8,14 @@ use std::sync::Arc;
 
 use domicile_api::conditions::{self, ConditionDraft, reasons};
 use domicile_api::failover_drill::{DrillPhase, DrillVerdict, FailoverDrillStatus};
-use domicile_api::{FailoverDrill, GROUP, VERSION, names, text};
+use domicile_api::{FailoverDrill, names, text};
 use jiff::Timestamp;
-use kube::api::{Patch, PatchParams};
+use kube::api::PatchParams;
 use kube::{Api, ResourceExt};
 use serde_json::json;
 
 use crate::common::context::{Context, call_api};
+use crate::common::status_patch::apply_status;
 
 /// The maximum message length that the CRD schema accepts.
 const MAX_MESSAGE_LEN: usize = 2048;
@@ -67,16 +68,11 @@ impl DrillStatusWriter {
         let drill = &self.drill;
         let namespace = drill.namespace().unwrap_or_default();
         let api: Api<FailoverDrill> = Api::namespaced(self.ctx.client.clone(), &namespace);
-        let patch = json!({
-            "apiVersion": format!("{GROUP}/{VERSION}"), "kind": "FailoverDrill",
-            // The UID keeps the patch from applying to a recreated drill of the same name.
-            "metadata": { "uid": drill.uid() }, "status": status,
-        });
+        let patch = json!({ "status": status });
         let params = PatchParams::apply(names::OPERATOR_FIELD_MANAGER).force();
-        let (name, patch) = (drill.name_any(), Patch::Apply(patch));
         call_api(
             "update the FailoverDrill status",
-            api.patch_status(&name, &params, &patch),
+            Box::pin(apply_status(&api, &drill.metadata, &params, patch)),
         )
         .await?;
         self.last_written = status;

@@ -6,7 +6,7 @@
 //! here.
 
 use jiff::Timestamp;
-use kube::api::{Patch, PatchParams};
+use kube::api::PatchParams;
 use kube::{Api, Resource, ResourceExt};
 use serde_json::json;
 
@@ -16,6 +16,7 @@ use super::pool_capacity;
 use crate::backup::condition::backed_up_condition;
 use crate::common::context::{Context, call_api, format_error};
 use crate::common::events::readiness_event;
+use crate::common::status_patch::apply_status;
 use domicile_api::privacy_data_store::{InstanceStatus, PrivacyDataStoreStatus};
 use domicile_api::{PrivacyDataStore, conditions, names};
 
@@ -128,20 +129,15 @@ pub async fn update_status(
     }
     let namespace = store.namespace().unwrap_or_default();
     let api: Api<PrivacyDataStore> = Api::namespaced(ctx.client.clone(), &namespace);
-    let patch = json!({
-        "apiVersion": "domicile.dev/v1alpha1", "kind": "PrivacyDataStore",
-        // Without the UID, a deleted store's status could be applied to a new store of the same
-        // name.
-        "metadata": { "uid": store.uid() }, "status": new,
-    });
+    let patch = json!({ "status": new });
     let params = PatchParams::apply(names::OPERATOR_FIELD_MANAGER).force();
     let result = call_api(
         "update the store status",
-        api.patch_status(&store.name_any(), &params, &Patch::Apply(patch)),
+        Box::pin(apply_status(&api, &store.metadata, &params, patch)),
     )
     .await;
     match result {
-        Ok(_) => {}
+        Ok(()) => {}
         Err(error) if matches!(error.downcast_ref::<kube::Error>(), Some(kube::Error::Api(s)) if s.is_not_found() || s.is_conflict()) =>
         {
             return Ok(());

@@ -11,7 +11,7 @@ use jiff::Timestamp;
 use jiff::civil::Date;
 use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::api::rbac::v1::ClusterRoleBinding;
-use kube::api::{ApiResource, DynamicObject, Patch, PatchParams, PostParams};
+use kube::api::{ApiResource, DynamicObject, ObjectMeta, PatchParams, PostParams};
 use kube::{Api, ResourceExt};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -27,11 +27,12 @@ use crate::common::context::{Context, call_api};
 use crate::common::owned_objects::{
     self, ApplyError, OwnedObjects, is_already_exists, is_not_found,
 };
+use crate::common::status_patch::apply_status;
 use crate::coordination;
 use crate::coordination::keys::{KeySet, is_replicated, replicate};
 use domicile_api::names::rights as names;
 use domicile_api::privacy_data_store::RightsAccess;
-use domicile_api::{GROUP, PrivacyDataStore, RightsWorkflow, VERSION, labels};
+use domicile_api::{PrivacyDataStore, RightsWorkflow, labels};
 
 /// The finalizer has its own field manager, so that applying the status does not remove it.
 const FINALIZER_MANAGER: &str = "domicile-operator-finalizer";
@@ -156,11 +157,12 @@ impl StepApplier<'_> {
         let owned = &self.owned;
         let stores: Api<PrivacyDataStore> =
             Api::namespaced(owned.ctx.client.clone(), owned.namespace());
-        let mut patch = json!({
-            "apiVersion": format!("{GROUP}/{VERSION}"), "kind": "PrivacyDataStore",
-            // The UID keeps the patch from applying to a recreated store of the same name.
-            "metadata": { "uid": uid },
-        });
+        let store = ObjectMeta {
+            name: Some(store.to_owned()),
+            uid: Some(uid.to_owned()),
+            ..ObjectMeta::default()
+        };
+        let mut patch = json!({});
         // Omit the status when withdrawing: an empty one would leave a `managedFields` entry behind
         // for every workflow that ever existed.
         if let Some(access) = access {
@@ -169,14 +171,13 @@ impl StepApplier<'_> {
         let params = PatchParams::apply(&names::field_manager(owned.name())).force();
         let result = call_api(
             "update the status of the store",
-            stores.patch_status(store, &params, &Patch::Apply(patch)),
+            Box::pin(apply_status(&stores, &store, &params, patch)),
         )
         .await;
         match result {
             // The store was deleted, so there is nothing to withdraw.
             Err(error) if access.is_none() && is_not_found(&error) => Ok(()),
-            Err(error) => Err(error),
-            Ok(_) => Ok(()),
+            other => other,
         }
     }
 

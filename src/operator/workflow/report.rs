@@ -7,7 +7,7 @@
 
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
-use kube::api::{Patch, PatchParams};
+use kube::api::PatchParams;
 use kube::runtime::events::{Event, EventType};
 use kube::{Api, Resource, ResourceExt};
 use serde_json::json;
@@ -18,8 +18,9 @@ use super::controller_state::WorkflowControllerState;
 use crate::common::context::{call_api, format_error};
 use crate::common::events::readiness_event;
 use crate::common::owned_objects::{EVENT_ACTION, is_conflict, is_not_found, truncate_note};
+use crate::common::status_patch::apply_status;
 use domicile_api::rights_workflow::RightsWorkflowStatus;
-use domicile_api::{GROUP, RightsWorkflow, VERSION, conditions, names};
+use domicile_api::{RightsWorkflow, conditions, names};
 
 /// Builds the status from `draft`, keeping the transition times of unchanged conditions.
 #[must_use]
@@ -132,20 +133,16 @@ pub async fn report(
     let uid = workflow.uid().unwrap_or_default();
     let namespace = workflow.namespace().unwrap_or_default();
     let api: Api<RightsWorkflow> = Api::namespaced(ctx.client.clone(), &namespace);
-    let patch = json!({
-        "apiVersion": format!("{GROUP}/{VERSION}"), "kind": "RightsWorkflow",
-        // The UID keeps the status from being applied to a recreated workflow of the same name.
-        "metadata": { "uid": workflow.uid() }, "status": new,
-    });
+    let patch = json!({ "status": new });
     let params = PatchParams::apply(names::OPERATOR_FIELD_MANAGER).force();
     let name = workflow.name_any();
     let result = call_api(
         "update the status of the workflow",
-        api.patch_status(&name, &params, &Patch::Apply(patch)),
+        Box::pin(apply_status(&api, &workflow.metadata, &params, patch)),
     )
     .await;
     match result {
-        Ok(_) => backlogs.mark_reported(&uid, new.backlog.as_ref()),
+        Ok(()) => backlogs.mark_reported(&uid, new.backlog.as_ref()),
         Err(error) if is_not_found(&error) || is_conflict(&error) => return Ok(()),
         Err(error) => return Err(error),
     }

@@ -11,7 +11,7 @@ use domicile_api::store_backup::{BackupSeen, BackupSpan, BackupStatus, RestoreRe
 use domicile_coordination::backup::BackupAgreement;
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
-use kube::api::{Patch, PatchParams};
+use kube::api::PatchParams;
 use kube::{Api, ResourceExt};
 use serde_json::{Value, json};
 
@@ -20,6 +20,7 @@ use super::spans::RestorableSpan;
 use crate::common::context::{Context, call_api};
 use crate::common::effective_policy::Problem;
 use crate::common::owned_objects::{is_conflict, is_not_found};
+use crate::common::status_patch::apply_status;
 
 const FIELD_MANAGER: &str = "domicile-backup";
 /// Maximum number of base backups, and of restorable ranges, in the status.
@@ -152,20 +153,11 @@ pub async fn write(
     if let Some(restored) = &new.restored {
         status.insert("restored".to_owned(), serde_json::to_value(restored)?);
     }
-    let patch = json!({
-        "apiVersion": "domicile.dev/v1alpha1", "kind": "PrivacyDataStore",
-        // The UID keeps the status of a deleted store from being applied to a new one with the same
-        // name.
-        "metadata": { "uid": store.uid() }, "status": Value::Object(status),
-    });
+    let patch = json!({ "status": Value::Object(status) });
     let namespace = store.namespace().unwrap_or_default();
     let api: Api<PrivacyDataStore> = Api::namespaced(ctx.client.clone(), &namespace);
-    let (params, patch) = (
-        PatchParams::apply(FIELD_MANAGER).force(),
-        Patch::Apply(patch),
-    );
-    let name = store.name_any();
-    let request = api.patch_status(&name, &params, &patch);
+    let params = PatchParams::apply(FIELD_MANAGER).force();
+    let request = Box::pin(apply_status(&api, &store.metadata, &params, patch));
     match call_api("update the store's backup status", request).await {
         Err(error) if !is_not_found(&error) && !is_conflict(&error) => Err(error),
         _ => Ok(()),

@@ -1,0 +1,49 @@
+//! Writes the status of a custom resource, but never that of a later object with the same name.
+//!
+//! The API server ignores `metadata.uid` in a patch of a custom resource's status, and checks only
+//! `metadata.resourceVersion`. A recreated store could otherwise inherit the primary and the system
+//! identifier of the deleted one, and wait for its volume forever.
+
+use kube::api::{ObjectMeta, Patch, PatchParams};
+use kube::core::Status;
+use kube::{Api, Resource};
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+
+/// Server-side applies `patch` to the status of `object`. Fails with `NotFound` if the object was
+/// deleted or replaced. Retries while other writers change the object, so the caller must set a
+/// timeout.
+pub async fn apply_status<K>(
+    api: &Api<K>,
+    object: &ObjectMeta,
+    params: &PatchParams,
+    mut patch: Value,
+) -> kube::Result<()>
+where
+    K: Resource<DynamicType = ()> + Clone + DeserializeOwned + std::fmt::Debug,
+{
+    let name = object.name.as_deref().unwrap_or_default();
+    let (mut version, mut conflict) = (object.resource_version.clone(), None);
+    patch["apiVersion"] = json!(K::api_version(&()));
+    patch["kind"] = json!(K::kind(&()));
+    loop {
+        if let Some(version) = &version {
+            patch["metadata"] = json!({ "resourceVersion": version });
+            match api.patch_status(name, params, &Patch::Apply(&patch)).await {
+                Err(kube::Error::Api(status)) if status.is_conflict() => conflict = Some(status),
+                result => return result.map(drop),
+            }
+        }
+        let current = api.get_metadata(name).await?.metadata;
+        if current.uid != object.uid {
+            let message = format!("{} {name} was deleted and created again", K::kind(&()));
+            let status = Status::failure(&message, "NotFound").with_code(404);
+            return Err(kube::Error::Api(status.boxed()));
+        }
+        // If the object is unchanged, the conflict is with another field manager.
+        if let Some(status) = conflict.take_if(|_| current.resource_version == version) {
+            return Err(kube::Error::Api(status));
+        }
+        version = current.resource_version;
+    }
+}
