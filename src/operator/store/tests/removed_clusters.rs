@@ -24,7 +24,7 @@ fn keys_destroyed_remains_until_all_removed_clusters_are_confirmed() {
                 .as_mut()
                 .unwrap()
                 .conditions
-                .clone_from(&conditions)
+                .clone_from(&conditions);
         });
         let condition = conditions.into_iter().find(|c| c.type_ == KEYS_DESTROYED);
         condition.map(|c| (c.status, c.last_transition_time))

@@ -166,7 +166,7 @@ fn target_store_in_only_some_clusters_works_once_the_target_names_one() {
         add_store(&mut world.clusters[n], billing);
     }
     world.edit(&[WEST, EAST, CENTRAL], |spec| {
-        add_billing_target(spec, None)
+        add_billing_target(spec, None);
     });
     assert_condition(
         &world.clusters[CENTRAL],
