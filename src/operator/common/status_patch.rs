@@ -23,27 +23,32 @@ where
     K: Resource<DynamicType = ()> + Clone + DeserializeOwned + std::fmt::Debug,
 {
     let name = object.name.as_deref().unwrap_or_default();
-    let (mut version, mut conflict) = (object.resource_version.clone(), None);
+    let fetch_version = || async {
+        let current = api.get_metadata(name).await?.metadata;
+        if current.uid == object.uid {
+            return Ok(current.resource_version);
+        }
+        let message = format!("{} {name} was deleted and created again", K::kind(&()));
+        let status = Status::failure(&message, "NotFound").with_code(404);
+        Err(kube::Error::Api(status.boxed()))
+    };
+    let mut version = object.resource_version.clone();
+    if version.is_none() {
+        version = fetch_version().await?;
+    }
     patch["apiVersion"] = json!(K::api_version(&()));
     patch["kind"] = json!(K::kind(&()));
     loop {
-        if let Some(version) = &version {
-            patch["metadata"] = json!({ "resourceVersion": version });
-            match api.patch_status(name, params, &Patch::Apply(&patch)).await {
-                Err(kube::Error::Api(status)) if status.is_conflict() => conflict = Some(status),
-                result => return result.map(drop),
-            }
-        }
-        let current = api.get_metadata(name).await?.metadata;
-        if current.uid != object.uid {
-            let message = format!("{} {name} was deleted and created again", K::kind(&()));
-            let status = Status::failure(&message, "NotFound").with_code(404);
-            return Err(kube::Error::Api(status.boxed()));
-        }
+        patch["metadata"] = json!({ "resourceVersion": version });
+        let conflict = match api.patch_status(name, params, &Patch::Apply(&patch)).await {
+            Err(kube::Error::Api(status)) if status.is_conflict() => status,
+            result => return result.map(drop),
+        };
+        let current = fetch_version().await?;
         // If the object is unchanged, the conflict is with another field manager.
-        if let Some(status) = conflict.take_if(|_| current.resource_version == version) {
-            return Err(kube::Error::Api(status));
+        if current == version {
+            return Err(kube::Error::Api(conflict));
         }
-        version = current.resource_version;
+        version = current;
     }
 }
