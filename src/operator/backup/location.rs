@@ -29,6 +29,7 @@ use crate::common::context::{
     Context, ReconcileTrigger, backoff, call_api, format_error, reconcile_span,
 };
 use crate::common::events::readiness_event;
+use crate::common::owned_objects::{is_conflict, is_not_found};
 use crate::common::status_patch::apply_status;
 use crate::common::unparsable;
 use crate::common::work_queue::object_key;
@@ -201,11 +202,8 @@ async fn update_status(
     let name = location.name_any();
     let request = Box::pin(apply_status(&api, &location.metadata, &params, patch));
     match call_api("update the BackupLocation status", request).await {
-        Ok(()) => {}
-        Err(error) if matches!(error.downcast_ref::<kube::Error>(), Some(kube::Error::Api(s)) if s.is_not_found() || s.is_conflict()) =>
-        {
-            return Ok(());
-        }
+        Ok(_) => {}
+        Err(error) if is_not_found(&error) || is_conflict(&error) => return Ok(()),
         Err(error) => return Err(error),
     }
     if let Some(event) = readiness_event(&old.conditions, &new.conditions) {

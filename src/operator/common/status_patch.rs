@@ -10,15 +10,15 @@ use kube::{Api, Resource};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-/// Server-side applies `patch` to the status of `object`. Fails with `NotFound` if the object was
-/// deleted or replaced. Retries while other writers change the object, so the caller must set a
-/// timeout.
+/// Server-side applies `patch` to the status of `object` and returns the updated object. Fails
+/// with `NotFound` if the object was deleted or replaced. Retries while other writers change the
+/// object, so the caller must set a timeout.
 pub async fn apply_status<K>(
     api: &Api<K>,
     object: &ObjectMeta,
     params: &PatchParams,
     mut patch: Value,
-) -> kube::Result<()>
+) -> kube::Result<K>
 where
     K: Resource<DynamicType = ()> + Clone + DeserializeOwned + std::fmt::Debug,
 {
@@ -42,7 +42,7 @@ where
         patch["metadata"] = json!({ "resourceVersion": version });
         let conflict = match api.patch_status(name, params, &Patch::Apply(&patch)).await {
             Err(kube::Error::Api(status)) if status.is_conflict() => status,
-            result => return result.map(drop),
+            result => return result,
         };
         let current = fetch_version().await?;
         // If the object is unchanged, the conflict is with another field manager.

@@ -243,7 +243,7 @@ pub async fn apply_to_store(
     let result = match target {
         PatchTarget::Status => {
             let request = Box::pin(apply_status(stores, &store.metadata, &params, content));
-            call_api("update the store status", request).await
+            call_api("update the store status", request).await.map(drop)
         }
         PatchTarget::Annotations => {
             content["apiVersion"] = json!(format!("{GROUP}/{VERSION}"));

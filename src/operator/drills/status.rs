@@ -10,7 +10,7 @@ use domicile_api::conditions::{self, ConditionDraft, reasons};
 use domicile_api::failover_drill::{DrillPhase, DrillVerdict, FailoverDrillStatus};
 use domicile_api::{FailoverDrill, names, text};
 use jiff::Timestamp;
-use kube::api::PatchParams;
+use kube::api::{ObjectMeta, PatchParams};
 use kube::{Api, ResourceExt};
 use serde_json::json;
 
@@ -26,6 +26,8 @@ pub struct DrillStatusWriter {
     ctx: Arc<Context>,
     pub drill: Arc<FailoverDrill>,
     last_written: FailoverDrillStatus,
+    /// The metadata after the last write. An outdated resource version costs two more API calls.
+    metadata: ObjectMeta,
 }
 
 impl DrillStatusWriter {
@@ -36,6 +38,7 @@ impl DrillStatusWriter {
         Self {
             ctx,
             last_written: drill.status.clone().unwrap_or_default(),
+            metadata: drill.metadata.clone(),
             drill,
         }
     }
@@ -70,11 +73,12 @@ impl DrillStatusWriter {
         let api: Api<FailoverDrill> = Api::namespaced(self.ctx.client.clone(), &namespace);
         let patch = json!({ "status": status });
         let params = PatchParams::apply(names::OPERATOR_FIELD_MANAGER).force();
-        call_api(
+        let updated = call_api(
             "update the FailoverDrill status",
-            Box::pin(apply_status(&api, &drill.metadata, &params, patch)),
+            Box::pin(apply_status(&api, &self.metadata, &params, patch)),
         )
         .await?;
+        self.metadata = updated.metadata;
         self.last_written = status;
         Ok(())
     }

@@ -16,6 +16,7 @@ use super::pool_capacity;
 use crate::backup::condition::backed_up_condition;
 use crate::common::context::{Context, call_api, format_error};
 use crate::common::events::readiness_event;
+use crate::common::owned_objects::{is_conflict, is_not_found};
 use crate::common::status_patch::apply_status;
 use domicile_api::privacy_data_store::{InstanceStatus, PrivacyDataStoreStatus};
 use domicile_api::{PrivacyDataStore, conditions, names};
@@ -137,11 +138,8 @@ pub async fn update_status(
     )
     .await;
     match result {
-        Ok(()) => {}
-        Err(error) if matches!(error.downcast_ref::<kube::Error>(), Some(kube::Error::Api(s)) if s.is_not_found() || s.is_conflict()) =>
-        {
-            return Ok(());
-        }
+        Ok(_) => {}
+        Err(error) if is_not_found(&error) || is_conflict(&error) => return Ok(()),
         Err(error) => return Err(error),
     }
     let events = [

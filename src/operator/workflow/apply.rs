@@ -177,7 +177,7 @@ impl StepApplier<'_> {
         match result {
             // The store was deleted, so there is nothing to withdraw.
             Err(error) if access.is_none() && is_not_found(&error) => Ok(()),
-            other => other,
+            other => other.map(drop),
         }
     }
 

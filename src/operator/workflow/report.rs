@@ -142,7 +142,7 @@ pub async fn report(
     )
     .await;
     match result {
-        Ok(()) => backlogs.mark_reported(&uid, new.backlog.as_ref()),
+        Ok(_) => backlogs.mark_reported(&uid, new.backlog.as_ref()),
         Err(error) if is_not_found(&error) || is_conflict(&error) => return Ok(()),
         Err(error) => return Err(error),
     }

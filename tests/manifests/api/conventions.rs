@@ -85,7 +85,7 @@ type ConventionCheck = fn(&SchemaNode<'_>) -> Option<String>;
 const ALLOWED_BOOLEANS: [(&str, &str); 25] = [
     (
         ".recordsErasures",
-        "an observation: the instance has the erasure journal's settings or lacks them",
+        "an observation: PostgreSQL has loaded the erasure journal's settings or has not",
     ),
     (
         ".workloadIdentity",
