@@ -298,7 +298,7 @@ fn ambiguous_reference(
 }
 
 /// Describes why a table appears to hold personal data. Returns `None` if it does not.
-fn personal_data_indicator(table: &str, columns: &[String]) -> Option<String> {
+pub(crate) fn personal_data_indicator(table: &str, columns: &[String]) -> Option<String> {
     let is_personal = |column: &&String| {
         let name = normalize_name(column);
         PERSONAL_COLUMN_NAMES.contains(&name.as_str())

@@ -14,6 +14,9 @@
 //! - [`rule_graph`]: table rules combined with the database's primary and foreign keys
 //! - [`joins`]: derives and checks the joins between rules
 //! - [`coverage`]: finds personal data that the rules miss
+//! - [`discovery`]: drafts rules from a database's catalog, and checks rules for drift
+//! - [`secret_names`]: recognizes names that suggest a secret
+//! - [`dry_run`]: counts the rows that an erasure would change
 //! - [`cascade_export`]: plans the export of rows that only `ON DELETE CASCADE` reaches
 //! - [`cascading_deletes`]: warns when an erasure also deletes other people's rows
 //! - [`polymorphic_columns`]: detects ID columns that refer to several types of entity
@@ -30,6 +33,8 @@ pub mod cascading_deletes;
 pub mod connector;
 pub mod coverage;
 pub mod credentials;
+pub mod discovery;
+pub mod dry_run;
 pub mod enums;
 pub mod export;
 pub mod export_values;
@@ -39,6 +44,7 @@ pub mod joins;
 pub mod polymorphic_columns;
 pub mod rds_iam;
 pub mod rule_graph;
+pub mod secret_names;
 pub mod tenants;
 
 mod legacy_text;

@@ -12,7 +12,7 @@ const ID_SUFFIXES: [&str; 4] = ["uuid", "id", "pk", "key"];
 /// Name suffixes of discriminator columns, which hold the entity type.
 const DISCRIMINATOR_SUFFIXES: [&str; 6] = ["type", "typeid", "kind", "class", "table", "model"];
 /// Prefixes of ID columns that name no particular entity type.
-const GENERIC_ENTITIES: [&str; 8] = [
+pub(crate) const GENERIC_ENTITIES: [&str; 8] = [
     "entity",
     "item",
     "object",

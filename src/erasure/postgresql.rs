@@ -7,9 +7,11 @@
 //! transactions. The child modules do the rest:
 //!
 //! - [`erase`], [`probe`], [`export`]: the three operations
+//! - `dry_run`: finds the rows that an erasure would change
 //! - `erasure_journal`: records each erasure, so that a restore can repeat it
 //! - `replayable_rules`: selects the rules that a restore can safely run again
 //! - `coverage_scan`: checks periodically for personal data that the rules miss
+//! - `discovery`: reads all table definitions, to draft rules and to check them for drift
 //! - `finding_kinds`: the kinds of scan findings that can explain a failed erasure
 //! - `missing_indexes`: reports large tables that an erasure would scan in full
 //! - [`catalog`], `keys`: read table definitions, and primary and foreign keys
@@ -33,6 +35,8 @@ mod column_types;
 mod comparison;
 mod connection;
 mod coverage_scan;
+mod discovery;
+mod dry_run;
 mod erase;
 mod erasure_journal;
 mod error;
@@ -127,6 +131,8 @@ enum ConnectionSource {
     },
     /// A local server that is being restored and does not accept other clients yet.
     Socket(SocketAddress),
+    /// A database that a user only reads, with a role other than the worker's.
+    Inspection(Arc<PgConnector>),
 }
 
 /// The address of a database that is reached through a Unix socket.
@@ -188,8 +194,24 @@ impl PostgreSqlConnector {
         rules: &[TableErasure],
         limits: ConnectorLimits,
     ) -> Self {
+        Self::from_rules(ConnectionSource::Socket(socket), rules, limits)
+    }
+
+    /// Creates a connector for discovery and dry runs. Its role does not need the privileges to
+    /// erase.
+    #[must_use]
+    pub fn for_inspection(address: PgConnector, rules: &[TableErasure]) -> Self {
+        let source = ConnectionSource::Inspection(Arc::new(address));
+        Self::from_rules(source, rules, ConnectorLimits::default())
+    }
+
+    fn is_inspection(&self) -> bool {
+        matches!(self.source, ConnectionSource::Inspection(_))
+    }
+
+    fn from_rules(source: ConnectionSource, rules: &[TableErasure], limits: ConnectorLimits) -> Self {
         let target = Target {
-            name: "restored".into(),
+            name: String::new(),
             regions: Vec::new(),
             settle_seconds: 0,
             residue_days: None,
@@ -200,7 +222,7 @@ impl PostgreSqlConnector {
                 erase: rules.to_vec(),
             },
         };
-        Self::from_source(ConnectionSource::Socket(socket), &target, rules, limits)
+        Self::from_source(source, &target, rules, limits)
     }
 
     fn from_source(
@@ -213,7 +235,7 @@ impl PostgreSqlConnector {
             // A restore drops rules that do not fit the backup. The remaining ones must still be
             // replayed for a data subject who was erased by a dropped alternative.
             ConnectionSource::Socket(_) => IdentifierRequirements::default(),
-            ConnectionSource::Store { .. } | ConnectionSource::Url { .. } => {
+            ConnectionSource::Store { .. } | ConnectionSource::Url { .. } | ConnectionSource::Inspection(_) => {
                 target.system.requirements()
             }
         };
@@ -236,7 +258,7 @@ impl PostgreSqlConnector {
     fn read_credentials_version(&self) -> Option<CredentialsVersion> {
         match &self.source {
             ConnectionSource::Url { dir, .. } => Some(CredentialsVersion::read(dir)),
-            ConnectionSource::Store { .. } | ConnectionSource::Socket(_) => None,
+            ConnectionSource::Store { .. } | ConnectionSource::Socket(_) | ConnectionSource::Inspection(_) => None,
         }
     }
 
@@ -279,6 +301,11 @@ impl PostgreSqlConnector {
                 &socket.role,
                 application_name,
             )),
+            ConnectionSource::Inspection(address) => {
+                let result = address.connect_primary(self.limits.connect).await;
+                let session = result.map_err(|e| error::from_connect_error(&e))?;
+                return Ok(TargetConnection::new(session, credentials, false));
+            }
         };
         let address = address.map_err(|e| error::from_connect_error(&e))?;
         let session = if let ConnectionSource::Url { dir, login } = &self.source
@@ -457,6 +484,9 @@ impl PostgreSqlConnector {
             let oids: u64 = catalog.tables.values().map(|t| u64::from(t.oid)).sum();
             let version = format!("{version} {oids}");
             catalog.keys = self.join_keys(connection, listed, version).await?;
+        }
+        if self.is_inspection() {
+            catalog.assume_privileges();
         }
         let rules = resolve_rules(listed, &catalog).map_err(ConnectorError::for_batch)?;
         Ok(TransactionContext {

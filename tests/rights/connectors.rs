@@ -30,6 +30,8 @@ mod opensearch_responses;
 pub mod postgres;
 mod postgres_clear_columns;
 mod postgres_coverage_scan;
+mod postgres_draft;
+mod postgres_discover_command;
 mod postgres_erasure_journal;
 mod postgres_export;
 mod postgres_matching;

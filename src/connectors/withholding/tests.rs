@@ -1,6 +1,6 @@
 //! Tests for withholding values from exports and for detecting possible secrets.
 
-use super::secrets::is_secret_name;
+use domicile_erasure::secret_names::is_secret_name;
 use super::*;
 use domicile_ledger::model::Identifiers;
 

@@ -39,6 +39,7 @@ use tokio_postgres::types::Type;
 pub use self::cache::ScanCache;
 use self::cache::{CachedScan, SimilarTableSearch};
 use self::function_source::{FunctionDefinition, ReferencedTable, scan_source};
+pub(super) use self::queries::ALL_TABLES_SQL;
 use self::snapshot::{CatalogSnapshot, CountRow, ListedTable, SimilarTables, UnmatchedFilter};
 use super::catalog::{split_table_name, split_tables};
 use super::connection::{Parameter, TargetConnection};
@@ -65,7 +66,7 @@ const GENERIC_COLUMN_NAMES: [&str; 10] = [
 impl PostgreSqlConnector {
     /// Runs one scan on `connection`, updates the scan cache, and returns the findings, most severe
     /// first.
-    async fn check_rules(
+    pub(super) async fn check_rules(
         &self,
         connection: &TargetConnection,
     ) -> Result<Vec<Finding>, ConnectorError> {
@@ -79,6 +80,8 @@ impl PostgreSqlConnector {
             .begin(connection, &begin_sql, statements::NO_OP_SQL)
             .await
         {
+            // The advice on indexes and exports requires the worker's privileges.
+            Ok(_) if self.is_inspection() => {}
             Ok(transaction) => {
                 all_findings.extend(
                     self.find_missing_indexes(connection, &transaction.rules)
@@ -124,7 +127,7 @@ impl PostgreSqlConnector {
     }
 
     /// Runs `query` and deserializes each result row, by way of JSON, into a `T`.
-    async fn query_catalog<T: DeserializeOwned>(
+    pub(super) async fn query_catalog<T: DeserializeOwned>(
         &self,
         connection: &TargetConnection,
         query: &str,

@@ -195,7 +195,7 @@ impl PostgreSqlConnector {
         self.read_keys(connection, rules, true).await
     }
 
-    async fn read_keys(
+    pub(super) async fn read_keys(
         &self,
         connection: &TargetConnection,
         rules: &[TableErasure],

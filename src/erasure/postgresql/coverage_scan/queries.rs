@@ -275,3 +275,56 @@ pub const INACTIVE_SLOTS_SQL: &str = "SELECT slot_name AS name FROM pg_replicati
 /// because they can contain arbitrary text.
 pub const OLD_PREPARED_TRANSACTIONS_SQL: &str = "SELECT count(*) AS count FROM pg_prepared_xacts \
      WHERE database = current_database() AND prepared < now() - interval '1 hour'";
+
+/// Selects every user table except partitions, as a [`crate::discovery::schema::Table`]. The
+/// constraints and triggers of a table's descendants count as its own.
+///
+/// A check constraint is assumed to accept NULL if it has one column and does not test for NULL.
+/// Bit 8 of `tgtype` and event 4 of a rewrite rule stand for `DELETE`. A column of a partition key
+/// has an internal dependency on its table.
+pub const ALL_TABLES_SQL: &str = concat!(
+    "SELECT c.oid::int8 AS oid, s.nspname AS schema, c.relname AS bare_name, array_remove(f.oids, c.oid)::int8[] AS descendants, \
+       ARRAY(SELECT a.attname FROM pg_constraint AS k JOIN pg_attribute AS a ON a.attrelid = c.oid AND a.attnum = ANY (k.conkey) \
+         WHERE k.conrelid = c.oid AND k.contype = 'p' ORDER BY a.attnum) AS primary_key, \
+       ARRAY(SELECT DISTINCT a.attname FROM pg_constraint AS k, \
+         LATERAL (SELECT attname FROM pg_attribute WHERE attrelid = k.conrelid AND attnum = ANY (k.conkey) OFFSET 0) AS a \
+         WHERE k.conrelid = ANY (array_remove(f.oids, c.oid)) AND k.contype = 'f' AND k.conparentid = 0) AS descendant_key_columns, \
+       EXISTS (SELECT FROM pg_trigger WHERE tgrelid = ANY (f.oids) AND NOT tgisinternal AND tgenabled IN ('O', 'A') AND tgtype & 8 <> 0) \
+         OR EXISTS (SELECT FROM pg_rewrite WHERE ev_class = c.oid AND ev_type = '4') AS has_delete_trigger, \
+       ARRAY(SELECT json_build_object('name', a.attname, 'type_name', t.typname, 'generated', a.attgenerated <> '', \
+           'max_length', CASE WHEN t.typname IN ('varchar', 'bpchar') AND t.modifier > 4 THEN t.modifier - 4 END, \
+           'not_null', a.attnotnull OR t.required, \
+           'restricts_values', t.checks <> '' OR a.attname = ANY (r.checked), \
+           'restricts_null', t.checks ~ 'NULL|COALESCE' OR a.attname = ANY (r.required), \
+           'in_unique_index', a.attname = ANY (r.indexed), 'unique', a.attname = ANY (r.sole)) \
+         FROM pg_attribute AS a, LATERAL ( \
+           WITH RECURSIVE base AS ( \
+             SELECT NULL::name AS typname, a.atttypid AS next, a.atttypmod AS modifier, false AS required, '' AS checks \
+             UNION ALL SELECT u.typname, u.typbasetype, greatest(b.modifier, u.typtypmod), b.required OR u.typnotnull, \
+               concat(b.checks, (SELECT string_agg(pg_get_constraintdef(k.oid), '') FROM pg_constraint AS k \
+                 WHERE u.typtype = 'd' AND k.contypid = u.oid AND k.contype = 'c')) \
+             FROM base AS b, LATERAL (SELECT * FROM pg_type WHERE oid = b.next OFFSET 0) AS u) \
+           SELECT * FROM base WHERE next = 0) AS t \
+         WHERE a.attrelid = c.oid AND a.attnum > 0 AND NOT a.attisdropped ORDER BY a.attnum) AS columns \
+     FROM pg_class AS c JOIN pg_namespace AS s ON s.oid = c.relnamespace, \
+     LATERAL (WITH RECURSIVE family(oid) AS ( \
+         SELECT c.oid UNION SELECT i.inhrelid FROM family JOIN pg_inherits AS i ON i.inhparent = family.oid) \
+       SELECT array_agg(oid) AS oids FROM family) AS f, \
+     LATERAL (SELECT coalesce(array_agg(a.attname) FILTER (WHERE k.checked), '{}') AS checked, \
+         coalesce(array_agg(a.attname) FILTER (WHERE k.required), '{}') AS required, \
+         coalesce(array_agg(a.attname) FILTER (WHERE NOT k.checked), '{}') AS indexed, \
+         coalesce(array_agg(a.attname) FILTER (WHERE k.sole), '{}') AS sole \
+       FROM (SELECT conrelid, conkey, true, cardinality(conkey) > 1 OR conbin::text ~ 'NULLTEST|COALESCE', false \
+           FROM pg_constraint WHERE conrelid = ANY (f.oids) AND contype IN ('c', 'x') \
+         UNION ALL SELECT objid, ARRAY[objsubid::int2], true, true, false FROM pg_depend \
+           WHERE classid = 'pg_class'::regclass AND objid = ANY (f.oids) AND objsubid > 0 AND deptype = 'i' \
+         UNION ALL SELECT indrelid, (indkey::int2[])[0:indnkeyatts - 1] || ARRAY(SELECT refobjsubid::int2 FROM pg_depend \
+             WHERE indexprs IS NOT NULL AND classid = 'pg_class'::regclass AND objid = indexrelid), \
+           false, (to_jsonb(i) ->> 'indnullsnotdistinct')::bool, \
+           indrelid = c.oid AND indisvalid AND indnkeyatts = 1 AND indpred IS NULL AND indexprs IS NULL \
+           FROM pg_index AS i WHERE indrelid = ANY (f.oids) AND indisunique) AS k(owner, numbers, checked, required, sole), \
+       LATERAL (SELECT attname FROM pg_attribute WHERE attrelid = k.owner AND attnum = ANY (k.numbers) OFFSET 0) AS a) AS r \
+     WHERE NOT c.relispartition AND ",
+    is_user_table!(),
+    " ORDER BY 2, 3"
+);

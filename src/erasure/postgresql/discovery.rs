@@ -1,0 +1,72 @@
+//! Reads the definitions of all application tables for [`crate::discovery`], and runs its drift
+//! check. Reading them requires no privileges on the tables.
+
+use super::catalog::DEFAULT_SCHEMA;
+use super::connection::TargetConnection;
+use super::coverage_scan::ALL_TABLES_SQL;
+use super::error::ConnectorError;
+use super::{PostgreSqlConnector, server_timeout_ms};
+use crate::discovery::drift;
+use crate::discovery::schema::{Schema, Table};
+use domicile_api::rights_targets::TableErasure;
+use domicile_api::rights_workflow::AcceptedOmission;
+use domicile_api::{schema_pattern, table_name};
+use domicile_ledger::model::{Finding, Severity};
+use domicile_shared::target_error::{FailureReason, TargetError};
+
+const ACTION: &str = "read the table definitions";
+const APPLICATION_NAME: &str = "domicile-discovery";
+
+impl PostgreSqlConnector {
+    /// Reads all tables and keys from one snapshot of the catalog.
+    pub async fn read_schema(&self) -> Result<Schema, TargetError> {
+        let connection = Box::pin(self.connect(APPLICATION_NAME)).await?;
+        Box::pin(self.query_schema(&connection)).await.map_err(|error| error.failure)
+    }
+
+    /// Returns the findings of the coverage scan and of the drift check, most severe first, without
+    /// the omissions that are accepted for `target`.
+    pub async fn check_drift(&self, target: &str, accepted: &[AcceptedOmission]) -> Result<Vec<Finding>, TargetError> {
+        let connection = Box::pin(self.connect(APPLICATION_NAME)).await?;
+        let expanded = match Box::pin(self.with_expanded_rules(&connection)).await {
+            Ok(expanded) => expanded,
+            Err(error) if !error.connection_broken && matches!(error.failure.reason, FailureReason::Missing | FailureReason::Refused) => {
+                return Ok(vec![Finding::new(Severity::Blocking, error.failure.detail)]);
+            }
+            Err(error) => return Err(error.failure),
+        };
+        let connector = expanded.as_ref().unwrap_or(self);
+        let mut findings = Box::pin(connector.check_rules(&connection)).await.map_err(|error| error.failure)?;
+        let schema = Box::pin(self.query_schema(&connection)).await.map_err(|error| error.failure)?;
+        drift::add_omissions(&schema, &connector.rules, &connector.tenants, &mut findings);
+        findings.retain(|finding| {
+            let accepts = |a: &AcceptedOmission| a.target == target && finding.matches_acceptance(&a.omission);
+            finding.severity != Severity::Omission || !accepted.iter().any(accepts)
+        });
+        findings.sort_by_key(|finding| finding.severity);
+        Ok(findings)
+    }
+
+    async fn query_schema(&self, connection: &TargetConnection) -> Result<Schema, ConnectorError> {
+        let client = &connection.session.client;
+        // Right after a migration, stale statistics would make the planner rescan whole catalogs.
+        let begin_sql = format!(
+            "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; SET LOCAL search_path = pg_catalog, pg_temp; SET LOCAL jit = off; \
+             SET LOCAL enable_seqscan = off; SET LOCAL statement_timeout = {}",
+            server_timeout_ms(self.limits.response)
+        );
+        self.await_query(client.batch_execute(&begin_sql), ACTION).await?;
+        let mut tables: Vec<Table> = self.query_catalog(connection, ALL_TABLES_SQL, &[]).await?;
+        let mut listed = Vec::new();
+        for table in &mut tables {
+            table.name = table_name::join("", "", &table.bare_name);
+            if table.schema != DEFAULT_SCHEMA {
+                table.name = schema_pattern::qualify(&table.schema, &table.name);
+            }
+            listed.push(TableErasure { table: table.name.clone(), ..TableErasure::default() });
+        }
+        let keys = self.read_keys(connection, &listed, false).await?;
+        self.await_query(client.batch_execute("COMMIT"), ACTION).await?;
+        Ok(Schema { tables, keys })
+    }
+}
