@@ -52,6 +52,14 @@ fetch_cloud_storage() {
   fetch_cached DOMICILE_TEST_AZURITE "azurite-$azurite" npm install --ignore-scripts --no-audit --no-fund "azurite@$azurite" --prefix
   fetch_cached DOMICILE_TEST_FAKE_GCS "fake-gcs-server-$gcs" go_install "github.com/fsouza/fake-gcs-server@$gcs"
 }
+# Fetches the schemas on which discovery is evaluated.
+fetch_real_schemas() {
+  local app version
+  version=$(cksum <scripts/dump-schema | cut -d ' ' -f 1)
+  for app in roundcube mediawiki oscar redmine synapse; do
+    fetch_cached "DOMICILE_TEST_SCHEMA_${app^^}" "schema-$app-$version" scripts/dump-schema "$app"
+  done
+}
 # Fetches the official Apache Kafka artifacts with Maven.
 fetch_kafka() {
   [[ -z ${DOMICILE_TEST_KAFKA:-} ]] || return 0

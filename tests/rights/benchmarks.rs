@@ -1,12 +1,14 @@
 //! Benchmarks of the connectors' throughput, latency and false completions
-//! (`make bench-connectors`) and of the desk's page loads (`make bench-desk`).
+//! (`make bench-connectors`), of the desk's page loads (`make bench-desk`) and of discovery
+//! (`make bench-rights`).
 //!
-//! Both are described in docs/dev/benchmark-methods.md. They reuse the servers and seed data of the
+//! All are described in docs/dev/benchmark-methods.md. They reuse the servers and seed data of the
 //! integration tests. To add a system, see `systems`.
 
 mod access;
 mod bulk;
 mod desk;
+mod discovery;
 mod erasure_latency;
 mod stack;
 mod systems;

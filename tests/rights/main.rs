@@ -14,6 +14,7 @@ mod benchmarks;
 mod cloud;
 mod connectors;
 mod desk;
+mod discovery_corpus;
 mod gateway;
 mod ledger;
 
