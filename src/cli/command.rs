@@ -8,8 +8,8 @@
 use std::process::ExitCode;
 
 use super::{
-    attest, backups, blocked, bulk_import, crds, desk, drill, drill_report, explain, lost_keys,
-    promote_and_fence, psql, report, requests, rotate_ca, shared_secret, slow, status,
+    attest, backups, blocked, bulk_import, crds, desk, discover, drill, drill_report, explain,
+    lost_keys, promote_and_fence, psql, report, requests, rotate_ca, shared_secret, slow, status,
 };
 
 /// A subcommand for users. The `domicile` binary also runs the desk server under the name `desk`,
@@ -28,6 +28,11 @@ pub enum Command<DeskServerArgs: clap::Args = desk::NoDeskServer> {
     ///
     /// `explain workflow NAME` shows how many workers a RightsWorkflow has and needs, and whether it will meet its deadlines.
     Explain(explain::ExplainCommand),
+    /// Draft erasure rules from a PostgreSQL schema, check rules for drift, or count the rows that they would change.
+    ///
+    /// With --subject, prints a RightsWorkflow with a reason for each rule. Exits with status 3 if --check finds drift, or if --dry-run finds
+    /// a foreign key that blocks the erasure. The command changes nothing.
+    Discover(Box<discover::DiscoverCommand>),
     /// Summarize privacy requests by state, target and deadline, or show the evidence for one request. Prints no data subject identifiers.
     Requests(requests::RequestsCommand),
     /// Submit a privacy request for each row of a spreadsheet (CSV, TSV or workbook).
@@ -88,6 +93,7 @@ impl<DeskServerArgs: clap::Args> Command<DeskServerArgs> {
         match self {
             Self::Status(command) => Box::pin(command.execute()).await?,
             Self::Explain(command) => Box::pin(command.execute()).await?,
+            Self::Discover(command) => return Box::pin(command.execute()).await,
             Self::Requests(command) => Box::pin(command.execute()).await?,
             Self::File(command) => return Box::pin(command.execute()).await,
             Self::Desk { command, .. } => Box::pin(command.execute()).await?,

@@ -81,7 +81,7 @@ impl ExplainCommand {
 }
 
 /// Reads a file, or standard input if `path` is `-`.
-fn read_manifests(path: &Path) -> anyhow::Result<String> {
+pub(super) fn read_manifests(path: &Path) -> anyhow::Result<String> {
     let text = if path.as_os_str() == "-" {
         std::io::read_to_string(std::io::stdin())
     } else {

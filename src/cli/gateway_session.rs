@@ -6,19 +6,17 @@
 //! port-forward`. The ServiceAccount token has the audience `domicile` and expires after ten
 //! minutes. The token is never printed or written to disk.
 
-use std::process::Stdio;
 use std::time::Duration;
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, bail};
 use k8s_openapi::api::authentication::v1::{TokenRequest, TokenRequestSpec};
 use k8s_openapi::api::core::v1::{ConfigMap, ServiceAccount};
 use kube::api::PostParams;
 use kube::{Api, Client};
 use reqwest::{Method, RequestBuilder, Response};
 use serde_json::Value;
-use tokio::io::{AsyncBufReadExt as _, BufReader, Lines};
-use tokio::process::{Child, ChildStdout, Command};
 
+use super::port_forward::{PortForward, start_port_forward};
 use super::{ClusterArgs, errors};
 use domicile_api::names::rights;
 use domicile_shared::postgres::tls_client_config;
@@ -27,7 +25,7 @@ use domicile_shared::postgres::tls_client_config;
 const TOKEN_AUDIENCE: &str = "domicile";
 /// Token lifetime. This is the minimum that Kubernetes allows.
 pub(super) const TOKEN_TTL_SECONDS: i64 = 600;
-/// Timeout for starting the port-forward, for connecting through it, and for each read.
+/// Timeout for connecting through the port-forward, and for each read.
 const IO_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// An authenticated connection to a gateway. Dropping it closes the port-forward.
@@ -54,7 +52,10 @@ impl ServiceConnection {
         ca_pem: &str,
         cluster: &ClusterArgs,
     ) -> anyhow::Result<Self> {
-        let (forward, port) = start_port_forward(namespace, service, cluster).await?;
+        let resource = format!("service/{service}");
+        // The desk listens on the same port.
+        let (forward, port) =
+            start_port_forward(namespace, &resource, rights::GATEWAY_PORT, cluster).await?;
         let host = format!("{service}.{namespace}.svc");
         let tls = tls_client_config(Some(ca_pem.as_bytes()), None)?;
         let client = reqwest::Client::builder()
@@ -170,81 +171,4 @@ pub(super) async fn create_token(
         .status
         .and_then(|s| s.token)
         .context("the API server returned no ServiceAccount token")
-}
-
-/// A running `kubectl port-forward`. Its standard output stays open, because kubectl keeps logging
-/// to it and would exit on a closed pipe.
-#[derive(Debug)]
-struct PortForward {
-    _process: Child,
-    _stdout: Lines<BufReader<ChildStdout>>,
-}
-
-/// Starts `kubectl port-forward`, and returns it with the local port.
-async fn start_port_forward(
-    namespace: &str,
-    service: &str,
-    cluster: &ClusterArgs,
-) -> anyhow::Result<(PortForward, u16)> {
-    let mut kubectl = Command::new("kubectl");
-    let mut child = kubectl
-        .args(cluster.kubectl_flags())
-        .args(["--namespace", namespace, "port-forward"])
-        .arg(format!("service/{service}"))
-        // The desk listens on the same port.
-        .arg(format!(":{}", rights::GATEWAY_PORT))
-        .stdin(Stdio::null())
-        .stdout(Stdio::piped())
-        .kill_on_drop(true)
-        .spawn()
-        .context("failed to run `kubectl port-forward`; check that kubectl is on your PATH")?;
-    let stdout = child
-        .stdout
-        .take()
-        .context("failed to capture the output of `kubectl port-forward`")?;
-    let mut lines = BufReader::new(stdout).lines();
-    let line = tokio::time::timeout(IO_TIMEOUT, lines.next_line()).await;
-    let line = line.with_context(|| {
-        format!(
-            "timed out after {}s starting a port-forward to Service {service}",
-            IO_TIMEOUT.as_secs()
-        )
-    })??;
-    // kubectl has already printed the cause to standard error.
-    ensure!(
-        line.is_some(),
-        "failed to start a port-forward to Service {service}; check that it has a running pod"
-    );
-    let port = line.as_deref().and_then(parse_local_port);
-    let port =
-        port.context("failed to parse the local port from the output of `kubectl port-forward`")?;
-    let forward = PortForward {
-        _process: child,
-        _stdout: lines,
-    };
-    Ok((forward, port))
-}
-
-/// Parses the local port from a line such as `Forwarding from 127.0.0.1:40123 -> 8443`.
-fn parse_local_port(line: &str) -> Option<u16> {
-    let (from, _) = line.split_once(" -> ")?;
-    from.rsplit_once(':')?.1.parse().ok()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::parse_local_port;
-
-    #[test]
-    fn parses_local_port_from_kubectl_output() {
-        assert_eq!(
-            parse_local_port("Forwarding from 127.0.0.1:40123 -> 8443"),
-            Some(40123)
-        );
-        assert_eq!(
-            parse_local_port("Forwarding from [::1]:40123 -> 8443"),
-            Some(40123)
-        );
-        assert_eq!(parse_local_port("error: no pods"), None);
-    }
 }

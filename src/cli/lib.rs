@@ -9,6 +9,7 @@
 //! - `watch`: waits until a resource meets a condition
 //! - `availability`: checks for a serving primary
 //! - `pod_proxy`: queries a pod's HTTP port through the API server
+//! - `port_forward`: forwards a local port to a pod or Service
 //! - `gateway_session`: connects to the HTTPS API for privacy requests
 //! - `postgres_query`: runs one SQL query in a PostgreSQL pod
 //! - `topology`: loads the inputs of `explain policy` and `explain region`
@@ -30,6 +31,7 @@ pub mod blocked;
 pub mod bulk_import;
 pub mod crds;
 pub mod desk;
+pub mod discover;
 pub mod drill;
 pub mod drill_report;
 pub mod errors;
@@ -61,6 +63,7 @@ mod command;
 mod durations;
 mod lookup;
 mod pod_proxy;
+mod port_forward;
 mod terminal_text;
 mod text_table;
 mod watch;

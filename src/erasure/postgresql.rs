@@ -209,7 +209,11 @@ impl PostgreSqlConnector {
         matches!(self.source, ConnectionSource::Inspection(_))
     }
 
-    fn from_rules(source: ConnectionSource, rules: &[TableErasure], limits: ConnectorLimits) -> Self {
+    fn from_rules(
+        source: ConnectionSource,
+        rules: &[TableErasure],
+        limits: ConnectorLimits,
+    ) -> Self {
         let target = Target {
             name: String::new(),
             regions: Vec::new(),
@@ -235,9 +239,9 @@ impl PostgreSqlConnector {
             // A restore drops rules that do not fit the backup. The remaining ones must still be
             // replayed for a data subject who was erased by a dropped alternative.
             ConnectionSource::Socket(_) => IdentifierRequirements::default(),
-            ConnectionSource::Store { .. } | ConnectionSource::Url { .. } | ConnectionSource::Inspection(_) => {
-                target.system.requirements()
-            }
+            ConnectionSource::Store { .. }
+            | ConnectionSource::Url { .. }
+            | ConnectionSource::Inspection(_) => target.system.requirements(),
         };
         Self {
             source,
@@ -258,7 +262,9 @@ impl PostgreSqlConnector {
     fn read_credentials_version(&self) -> Option<CredentialsVersion> {
         match &self.source {
             ConnectionSource::Url { dir, .. } => Some(CredentialsVersion::read(dir)),
-            ConnectionSource::Store { .. } | ConnectionSource::Socket(_) | ConnectionSource::Inspection(_) => None,
+            ConnectionSource::Store { .. }
+            | ConnectionSource::Socket(_)
+            | ConnectionSource::Inspection(_) => None,
         }
     }
 

@@ -1,7 +1,7 @@
 //! Tests for withholding values from exports and for detecting possible secrets.
 
-use domicile_erasure::secret_names::is_secret_name;
 use super::*;
+use domicile_erasure::secret_names::is_secret_name;
 use domicile_ledger::model::Identifiers;
 
 fn strings(names: &[&str]) -> Vec<String> {

@@ -27,11 +27,17 @@ pub fn anonymize(schema: &Schema, table: &Table, mut rule: TableErasure) -> Opti
         let name = &column.name;
         // Rules that the user enables later need the ID to find their rows.
         let is_id = keys.contains(&name) || (rule.columns.contains_key(name) && !column.is_email());
-        if is_id || column.generated || !is_valid_name(name) || rule.clear_columns.len() == MAX_CLEARED_COLUMNS {
+        if is_id
+            || column.generated
+            || !is_valid_name(name)
+            || rule.clear_columns.len() == MAX_CLEARED_COLUMNS
+        {
             continue;
         }
         if column.not_null || column.restricts_null {
-            let Some(value) = choose_replacement(column).filter(|_| rule.clear_with.len() < MAX_REPLACEMENTS) else {
+            let Some(value) =
+                choose_replacement(column).filter(|_| rule.clear_with.len() < MAX_REPLACEMENTS)
+            else {
                 continue;
             };
             rule.clear_with.insert(name.clone(), value.into());
@@ -47,7 +53,9 @@ fn choose_replacement(column: &Column) -> Option<&'static str> {
     // Each value comes with its length after expansion.
     let candidates: &[(&str, usize)] = match (column.class(), column.type_name.as_str()) {
         _ if column.restricts_values => &[],
-        (TypeClass::Text, _) if column.is_email() => &[("{random}@erased.invalid", 31), ("{random}", 16)],
+        (TypeClass::Text, _) if column.is_email() => {
+            &[("{random}@erased.invalid", 31), ("{random}", 16)]
+        }
         (TypeClass::Text, _) if must_differ => &[("{random}", 16)],
         _ if must_differ => &[],
         (TypeClass::Text, _) => &[("erased", 6), ("x", 1)],
@@ -57,6 +65,8 @@ fn choose_replacement(column: &Column) -> Option<&'static str> {
         (_, "inet") => &[("0.0.0.0", 0)],
         _ => &[],
     };
-    let fitting = candidates.iter().find(|(_, length)| column.max_length.is_none_or(|max| *length <= max));
+    let fitting = candidates
+        .iter()
+        .find(|(_, length)| column.max_length.is_none_or(|max| *length <= max));
     fitting.map(|(value, _)| *value)
 }

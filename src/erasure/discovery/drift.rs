@@ -14,8 +14,16 @@ use domicile_ledger::model::{Finding, Severity};
 
 /// Adds omissions to the `findings` of a coverage scan, except for objects that the scan reported.
 /// Schema patterns in `rules` must have been expanded to `tenants`.
-pub fn add_omissions(schema: &Schema, rules: &[TableErasure], tenants: &TenantSchemas, findings: &mut Vec<Finding>) {
-    let listed: Vec<(&TableErasure, &Table)> = rules.iter().filter_map(|rule| Some((rule, schema.find_table(&rule.table)?))).collect();
+pub fn add_omissions(
+    schema: &Schema,
+    rules: &[TableErasure],
+    tenants: &TenantSchemas,
+    findings: &mut Vec<Finding>,
+) {
+    let listed: Vec<(&TableErasure, &Table)> = rules
+        .iter()
+        .filter_map(|rule| Some((rule, schema.find_table(&rule.table)?)))
+        .collect();
     // The rules of a table also reach the tables that inherit from it.
     let reached = listed.iter().flat_map(|&(rule, table)| {
         let oids = std::iter::once(&table.oid).chain(&table.descendants);
@@ -23,9 +31,14 @@ pub fn add_omissions(schema: &Schema, rules: &[TableErasure], tenants: &TenantSc
     });
     let graph = RuleGraph::new(reached.collect(), &schema.keys, "public");
     let cascading: BTreeSet<u32> = graph.cascades().iter().map(|key| key.child).collect();
-    let searched = listed.iter().map(|(_, table)| *table).filter(|table| graph.identifies_subjects(table.oid));
+    let searched = listed
+        .iter()
+        .map(|(_, table)| *table)
+        .filter(|table| graph.identifies_subjects(table.oid));
     let subject = searched.min_by_key(|table| !table.holds_people());
-    let links = subject.map(|table| Links::new(schema, table)).unwrap_or_default();
+    let links = subject
+        .map(|table| Links::new(schema, table))
+        .unwrap_or_default();
     let references = subject.map_or(&[][..], |table| links.incoming(table.oid));
 
     let mut reported: BTreeSet<String> = findings.iter().filter_map(|f| f.about.clone()).collect();
@@ -51,10 +64,16 @@ pub fn add_omissions(schema: &Schema, rules: &[TableErasure], tenants: &TenantSc
             }
             continue;
         }
-        let guessed = references.iter().filter(|link| link.child.oid == table.oid && link.source == LinkSource::Name);
+        let guessed = references
+            .iter()
+            .filter(|link| link.child.oid == table.oid && link.source == LinkSource::Name);
         let guessed: Vec<&Column> = guessed.map(|link| link.column).collect();
-        if let Some(columns) = table.list_columns(|column| column.is_personal() || guessed.contains(&column)) {
-            let detail = format!("{name} is not covered by the rules, and appears to hold personal data in {columns}: add a rule for the table");
+        if let Some(columns) =
+            table.list_columns(|column| column.is_personal() || guessed.contains(&column))
+        {
+            let detail = format!(
+                "{name} is not covered by the rules, and appears to hold personal data in {columns}: add a rule for the table"
+            );
             report(name.clone(), detail);
         }
     }
@@ -63,10 +82,14 @@ pub fn add_omissions(schema: &Schema, rules: &[TableErasure], tenants: &TenantSc
 /// Returns the personal columns that remain in the rows that the table's rules select.
 fn find_kept_columns<'t>(graph: &RuleGraph<'_>, table: &'t Table) -> Vec<&'t Column> {
     let has_own_rows = graph.has_own_rows(table.oid);
-    let rules = graph.rules_of(table.oid).filter(|(index, _)| !has_own_rows || !graph.clears_reference(*index));
+    let rules = graph
+        .rules_of(table.oid)
+        .filter(|(index, _)| !has_own_rows || !graph.clears_reference(*index));
     let cleared: Vec<&String> = rules.flat_map(|(_, rule)| &rule.clear_columns).collect();
-    let describes_person = has_own_rows && (table.holds_people() || graph.identifies_subjects(table.oid));
+    let describes_person =
+        has_own_rows && (table.holds_people() || graph.identifies_subjects(table.oid));
     let is_kept = |c: &&Column| !cleared.is_empty() && !cleared.contains(&&c.name) && !c.generated;
     let kept = table.columns.iter().filter(is_kept);
-    kept.filter(|c| c.is_personal() || (describes_person && c.is_profile())).collect()
+    kept.filter(|c| c.is_personal() || (describes_person && c.is_profile()))
+        .collect()
 }

@@ -34,11 +34,15 @@ pub struct Link<'a> {
 
 impl Link<'_> {
     pub fn is_declared(&self) -> bool {
-        matches!(self.source, LinkSource::ForeignKey(_) | LinkSource::DescendantKey)
+        matches!(
+            self.source,
+            LinkSource::ForeignKey(_) | LinkSource::DescendantKey
+        )
     }
 
     pub fn is_same(&self, other: &Self) -> bool {
-        (self.child.oid, self.parent.oid) == (other.child.oid, other.parent.oid) && self.columns == other.columns
+        (self.child.oid, self.parent.oid) == (other.child.oid, other.parent.oid)
+            && self.columns == other.columns
     }
 
     /// Returns whether a child row cannot outlive its parent.
@@ -53,7 +57,11 @@ impl Link<'_> {
     /// Returns the role that the column names, such as `author` for `post_author_id` in `posts`.
     pub fn role(&self) -> String {
         match self.column.referent().0.as_slice() {
-            [prefix, role] if self.child.column_prefix() == Some(prefix) || *prefix == self.child.noun() => role.clone(),
+            [prefix, role]
+                if self.child.column_prefix() == Some(prefix) || *prefix == self.child.noun() =>
+            {
+                role.clone()
+            }
             words => words.concat(),
         }
     }
@@ -63,16 +71,30 @@ impl Link<'_> {
         let has_key = match self.source {
             LinkSource::ForeignKey(_) => self.columns.len() <= MAX_KEY_COLUMNS,
             LinkSource::DescendantKey => false,
-            _ => self.column.is_matchable() && self.parent.id_column().is_some_and(|id| id.class() == self.column.class()),
+            _ => {
+                self.column.is_matchable()
+                    && self
+                        .parent
+                        .id_column()
+                        .is_some_and(|id| id.class() == self.column.class())
+            }
         };
-        let leaves_tenant = SchemaPattern::split(&self.parent.name).is_some() && self.child.schema != self.parent.schema;
+        let leaves_tenant = SchemaPattern::split(&self.parent.name).is_some()
+            && self.child.schema != self.parent.schema;
         let names = self.columns.iter().map(|column| &column.name);
-        has_key && !leaves_tenant && names.chain([&self.child.name, &self.parent.name]).all(|name| is_valid_name(name))
+        has_key
+            && !leaves_tenant
+            && names
+                .chain([&self.child.name, &self.parent.name])
+                .all(|name| is_valid_name(name))
     }
 
     /// Returns the value of `follow` or `referencedBy` that joins `table`.
     pub fn join_to(&self, table: &Table) -> BTreeMap<String, String> {
-        self.columns.iter().map(|c| (c.name.clone(), table.name.clone())).collect()
+        self.columns
+            .iter()
+            .map(|c| (c.name.clone(), table.name.clone()))
+            .collect()
     }
 }
 
@@ -90,9 +112,18 @@ impl<'a> Links<'a> {
         let names = TableNames::new(schema, subject);
         for child in &schema.tables {
             for column in &child.columns {
-                let is_declared = links.outgoing(child.oid).iter().any(|link| link.columns.contains(&column));
+                let is_declared = links
+                    .outgoing(child.oid)
+                    .iter()
+                    .any(|link| link.columns.contains(&column));
                 if !is_declared && let Some((parent, source)) = names.guess_parent(child, column) {
-                    links.add(Link { child, parent, columns: vec![column], column, source });
+                    links.add(Link {
+                        child,
+                        parent,
+                        columns: vec![column],
+                        column,
+                        source,
+                    });
                 }
             }
         }
@@ -105,18 +136,39 @@ impl<'a> Links<'a> {
     fn add_foreign_keys(&mut self, schema: &'a Schema) {
         let tables = schema.tables_by_oid();
         for key in &schema.keys {
-            let (Some((oid, referenced)), Some(&child)) = (&key.refers_to, tables.get(&key.table)) else {
+            let (Some((oid, referenced)), Some(&child)) = (&key.refers_to, tables.get(&key.table))
+            else {
                 continue;
             };
-            let columns: Vec<&Column> = key.columns.iter().filter_map(|name| child.column(name)).collect();
-            let renamed = columns.iter().rfind(|column| !referenced.contains(&column.name));
+            let columns: Vec<&Column> = key
+                .columns
+                .iter()
+                .filter_map(|name| child.column(name))
+                .collect();
+            let renamed = columns
+                .iter()
+                .rfind(|column| !referenced.contains(&column.name));
             let Some(&column) = renamed.or(columns.last()) else {
                 continue;
             };
-            let direct = tables.get(oid).map(|table| (*table, LinkSource::ForeignKey(key.on_delete)));
-            let ancestors = schema.tables.iter().filter(|table| table.descendants.contains(oid));
-            for (parent, source) in ancestors.map(|table| (table, LinkSource::DescendantKey)).chain(direct) {
-                self.add(Link { child, parent, columns: columns.clone(), column, source });
+            let direct = tables
+                .get(oid)
+                .map(|table| (*table, LinkSource::ForeignKey(key.on_delete)));
+            let ancestors = schema
+                .tables
+                .iter()
+                .filter(|table| table.descendants.contains(oid));
+            for (parent, source) in ancestors
+                .map(|table| (table, LinkSource::DescendantKey))
+                .chain(direct)
+            {
+                self.add(Link {
+                    child,
+                    parent,
+                    columns: columns.clone(),
+                    column,
+                    source,
+                });
             }
         }
     }
@@ -151,17 +203,38 @@ impl<'a> TableNames<'a> {
         let subject_noun = subject.noun();
         let all = || schema.tables.iter();
         // An application may put one prefix, such as `wp_`, before all of its tables.
-        let prefix = subject.words().into_iter().next().filter(|word| *word != subject_noun);
-        let unprefixed = all().filter_map(|t| Some((t, t.words().strip_prefix(prefix.as_slice())?.concat())));
-        let abbreviated = all().filter_map(|t| Some((t, t.id_column().and(t.column_prefix())?.to_owned())));
-        let subjects = all().filter(|t| t.bare_name == subject.bare_name).map(|t| (t, subject_noun.clone()));
+        let prefix = subject
+            .words()
+            .into_iter()
+            .next()
+            .filter(|word| *word != subject_noun);
+        let unprefixed =
+            all().filter_map(|t| Some((t, t.words().strip_prefix(prefix.as_slice())?.concat())));
+        let abbreviated =
+            all().filter_map(|t| Some((t, t.id_column().and(t.column_prefix())?.to_owned())));
+        let subjects = all()
+            .filter(|t| t.bare_name == subject.bare_name)
+            .map(|t| (t, subject_noun.clone()));
         // Later names replace earlier ones.
-        let names = abbreviated.chain(unprefixed).chain(subjects).chain(all().map(|t| (t, t.words().concat())));
-        let tables = names.map(|(t, name)| ((t.schema.as_str(), name), t)).collect();
-        Self { tables, subject, subject_noun }
+        let names = abbreviated
+            .chain(unprefixed)
+            .chain(subjects)
+            .chain(all().map(|t| (t, t.words().concat())));
+        let tables = names
+            .map(|(t, name)| ((t.schema.as_str(), name), t))
+            .collect();
+        Self {
+            tables,
+            subject,
+            subject_noun,
+        }
     }
 
-    fn guess_parent(&self, child: &'a Table, column: &Column) -> Option<(&'a Table, LinkSource<'a>)> {
+    fn guess_parent(
+        &self,
+        child: &'a Table,
+        column: &Column,
+    ) -> Option<(&'a Table, LinkSource<'a>)> {
         let (words, is_key) = column.referent();
         let is_id_array = is_key && column.type_name.starts_with('_');
         if !column.is_matchable() && !is_id_array {
@@ -169,26 +242,38 @@ impl<'a> TableNames<'a> {
         }
         let find = |name: String| self.tables.get(&(child.schema.as_str(), name)).copied();
         let named = (0..words.len()).find_map(|start| find(words.get(start..)?.concat()));
-        let namesake = find(self.subject_noun.clone()).filter(|t| t.bare_name == self.subject.bare_name);
+        let namesake =
+            find(self.subject_noun.clone()).filter(|t| t.bare_name == self.subject.bare_name);
         let subject = namesake.unwrap_or(self.subject);
         let is_own_key = column.unique || child.primary_key.contains(&column.name);
         if is_own_key && (child.oid == subject.oid || named.is_some_and(|t| t.oid == child.oid)) {
             return None;
         }
         let is_person = is_role(&words) || words.last() == Some(&self.subject_noun);
-        if is_key && !column.unique && (named.is_none() || is_person || GENERIC_ENTITIES.contains(&words.concat().as_str())) {
+        if is_key
+            && !column.unique
+            && (named.is_none() || is_person || GENERIC_ENTITIES.contains(&words.concat().as_str()))
+        {
             let names = child.columns.iter().map(|c| c.name.as_str());
             if let Some(name) = discriminator_column(&column.name, names) {
                 return Some((subject, LinkSource::Polymorphic(child.column(name)?)));
             }
         }
         // `max_per_user` and `sort_by` end like references.
-        if !is_key && words.iter().any(|word| ["is", "per", "sort", "order", "group"].contains(&word.as_str())) {
+        if !is_key
+            && words
+                .iter()
+                .any(|word| ["is", "per", "sort", "order", "group"].contains(&word.as_str()))
+        {
             return None;
         }
-        let is_abbreviated = || column.class() == TypeClass::Number && child.column_prefix().is_some();
+        let is_abbreviated =
+            || column.class() == TypeClass::Number && child.column_prefix().is_some();
         let named = named.filter(|_| is_key || is_person || is_abbreviated());
-        let repeats_key = !words.is_empty() && subject.id_column().is_some_and(|id| is_key && id.name == column.name);
+        let repeats_key = !words.is_empty()
+            && subject
+                .id_column()
+                .is_some_and(|id| is_key && id.name == column.name);
         let parent = named.or((is_person || repeats_key).then_some(subject))?;
         Some((parent, LinkSource::Name))
     }

@@ -105,7 +105,10 @@ impl Column {
 
     /// Returns whether `where` can compare the column with an identifier.
     pub fn is_matchable(&self) -> bool {
-        matches!(self.class(), TypeClass::Number | TypeClass::Uuid | TypeClass::Text)
+        matches!(
+            self.class(),
+            TypeClass::Number | TypeClass::Uuid | TypeClass::Text
+        )
     }
 }
 

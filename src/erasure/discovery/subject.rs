@@ -28,7 +28,10 @@ impl<'a> SubjectTable<'a> {
         for (index, column) in columns.iter().enumerate() {
             let name = name_identifier(table, column, columns.len() == 1);
             let name = name.filter(|name| key.values().all(|other| other != name));
-            key.insert(column.name.clone(), name.unwrap_or_else(|| format!("subjectId{}", index + 1)));
+            key.insert(
+                column.name.clone(),
+                name.unwrap_or_else(|| format!("subjectId{}", index + 1)),
+            );
         }
         Ok(Self { table, key })
     }
@@ -39,18 +42,28 @@ fn unknown_table_error(schema: &Schema, name: Option<&str>) -> DraftError {
         return DraftError("the database has no tables. Check the database name, and run the application's migrations first".into());
     }
     let tables = schema.tables.iter();
-    let mut likely: Vec<&Table> = tables.filter(|t| t.holds_people() || t.columns.iter().any(Column::is_email)).collect();
+    let mut likely: Vec<&Table> = tables
+        .filter(|t| t.holds_people() || t.columns.iter().any(Column::is_email))
+        .collect();
     likely.sort_by_cached_key(|table| (!table.holds_people(), table.name.len()));
-    let likely: Vec<&str> = likely.iter().take(MAX_SUGGESTIONS).map(|t| t.name.as_str()).collect();
+    let likely: Vec<&str> = likely
+        .iter()
+        .take(MAX_SUGGESTIONS)
+        .map(|t| t.name.as_str())
+        .collect();
     let cause = match name {
-        Some(name) => format!("there is no table {name} (names are case-sensitive, and views and partitions do not count)"),
+        Some(name) => format!(
+            "there is no table {name} (names are case-sensitive, and views and partitions do not count)"
+        ),
         None => "the table of data subjects is not specified".into(),
     };
     let hint = match likely.is_empty() {
         true => String::new(),
         false => format!(". Likely tables: {}", likely.join(", ")),
     };
-    DraftError(format!("{cause}. Set --subject to the table that has one row for each data subject{hint}"))
+    DraftError(format!(
+        "{cause}. Set --subject to the table that has one row for each data subject{hint}"
+    ))
 }
 
 fn find_key<'a>(schema: &Schema, table: &'a Table) -> Result<Vec<&'a Column>, DraftError> {
@@ -60,7 +73,11 @@ fn find_key<'a>(schema: &Schema, table: &'a Table) -> Result<Vec<&'a Column>, Dr
         (column.class() == TypeClass::Uuid && is_generic(&column.name))
             || keys.any(|key| key.table == table.oid && key.auto_increment.contains(&column.name))
     };
-    let mut primary: Vec<&Column> = table.primary_key.iter().filter_map(|name| table.column(name)).collect();
+    let mut primary: Vec<&Column> = table
+        .primary_key
+        .iter()
+        .filter_map(|name| table.column(name))
+        .collect();
     // Partitioning by time forces the time into the primary key, although the ID is unique.
     if primary.iter().any(is_generated_id) {
         primary.retain(|column| column.class() != TypeClass::Time);
@@ -71,13 +88,17 @@ fn find_key<'a>(schema: &Schema, table: &'a Table) -> Result<Vec<&'a Column>, Dr
     };
     let unique = table.columns.iter().filter(|c| c.unique && !c.is_secret());
     let mut keys = std::iter::once(primary).chain(unique.map(|column| vec![column]));
-    let key = keys.find(|key| (1..=MAX_KEY_COLUMNS).contains(&key.len()) && key.iter().all(is_usable));
+    let key =
+        keys.find(|key| (1..=MAX_KEY_COLUMNS).contains(&key.len()) && key.iter().all(is_usable));
     key.ok_or_else(|| {
         let required = match has_tenants {
             true => "unique UUID or email column, and other IDs can repeat across tenants",
             false => "primary key or unique column of an integer, UUID or text type",
         };
-        DraftError(format!("{} has no {required}. Add one, or set --subject to another table", table.name))
+        DraftError(format!(
+            "{} has no {required}. Add one, or set --subject to another table",
+            table.name
+        ))
     })
 }
 
@@ -88,9 +109,13 @@ fn name_identifier(table: &Table, column: &Column, is_whole_key: bool) -> Option
     } else if is_whole_key || is_generic(&column.name) {
         format!("{}Id", table.noun())
     } else {
-        split_words(&column.name).into_iter().reduce(|name, word| name + &capitalize(&word))?
+        split_words(&column.name)
+            .into_iter()
+            .reduce(|name, word| name + &capitalize(&word))?
     };
-    let is_valid = name.len() <= MAX_IDENTIFIER_LENGTH && name.is_ascii() && name.starts_with(|c: char| c.is_ascii_lowercase());
+    let is_valid = name.len() <= MAX_IDENTIFIER_LENGTH
+        && name.is_ascii()
+        && name.starts_with(|c: char| c.is_ascii_lowercase());
     is_valid.then_some(name)
 }
 
@@ -104,27 +129,46 @@ pub fn capitalize(word: &str) -> String {
 pub fn collapse_tenants(schema: &Schema, pattern: SchemaPattern<'_>) -> Result<Schema, DraftError> {
     let mut collapsed = schema.clone();
     let mut tenant_of = BTreeMap::new();
-    for table in collapsed.tables.iter_mut().filter(|t| pattern.matches(&t.schema)) {
-        tenant_of.insert(table.oid, std::mem::replace(&mut table.schema, pattern.as_str().into()));
+    for table in collapsed
+        .tables
+        .iter_mut()
+        .filter(|t| pattern.matches(&t.schema))
+    {
+        tenant_of.insert(
+            table.oid,
+            std::mem::replace(&mut table.schema, pattern.as_str().into()),
+        );
         table.name = table_name::join("", pattern.as_str(), &table.bare_name);
     }
     let tables = collapsed.tables_by_oid();
     let mut definitions: BTreeMap<&String, BTreeSet<(&String, String)>> = BTreeMap::new();
     let mut record = |oid: u32, definition: String| {
         if let Some((tenant, table)) = tenant_of.get(&oid).zip(tables.get(&oid)) {
-            definitions.entry(tenant).or_default().insert((&table.bare_name, definition));
+            definitions
+                .entry(tenant)
+                .or_default()
+                .insert((&table.bare_name, definition));
         }
     };
     for table in &collapsed.tables {
         let columns = BTreeSet::from_iter(&table.columns);
-        record(table.oid, format!("{:?}", (columns, &table.primary_key, table.has_delete_trigger)));
+        record(
+            table.oid,
+            format!(
+                "{:?}",
+                (columns, &table.primary_key, table.has_delete_trigger)
+            ),
+        );
     }
     for key in &schema.keys {
         if let Some((parent, referenced)) = &key.refers_to {
             let ends = [key.table, *parent];
             let names = ends.map(|oid| tables.get(&oid).map(|table| &table.name));
             for oid in ends {
-                record(oid, format!("{:?}", (names, &key.columns, referenced, key.on_delete)));
+                record(
+                    oid,
+                    format!("{:?}", (names, &key.columns, referenced, key.on_delete)),
+                );
             }
         }
     }
@@ -139,6 +183,10 @@ pub fn collapse_tenants(schema: &Schema, pattern: SchemaPattern<'_>) -> Result<S
             )));
         }
     }
-    collapsed.tables.retain(|table| tenant_of.get(&table.oid).is_none_or(|tenant| tenant == first));
+    collapsed.tables.retain(|table| {
+        tenant_of
+            .get(&table.oid)
+            .is_none_or(|tenant| tenant == first)
+    });
     Ok(collapsed)
 }

@@ -39,15 +39,18 @@ static METADATA: Terms = terms!(
      notification notifications frequency host server port provider method mode policy at ts version"
 );
 /// Text that users write, and serialized records.
-static FREE_TEXT: Terms =
-    terms!("body comment comments message note notes text content bio biography signature payload json params");
+static FREE_TEXT: Terms = terms!(
+    "body comment comments message note notes text content bio biography signature payload json params"
+);
 /// Text that is worth a review only in rows that are related to a data subject.
-static RELATED_TEXT: Terms =
-    terms!("data value description about reason summary preferences settings metadata details args arguments changes");
+static RELATED_TEXT: Terms = terms!(
+    "data value description about reason summary preferences settings metadata details args arguments changes"
+);
 /// Roles of the person whom a row belongs to.
 pub static OWNER_ROLES: Terms = terms!("user owner author");
 /// Roles of a person who originates a row, which can concern others too.
-pub static ORIGIN_ROLES: Terms = terms!("sender actor poster uploader buyer requester submitter commenter voter");
+pub static ORIGIN_ROLES: Terms =
+    terms!("sender actor poster uploader buyer requester submitter commenter voter");
 static OTHER_ROLES: Terms = terms!(
     "by creator updater modifier editor assignee assignedto recipient receiver reviewer approver moderator manager reporter \
      inviter invitee follower followee friend seller principal whodunnit"
@@ -59,7 +62,8 @@ pub static SHARED_TABLES: Terms = terms!(
     "organization organisation org company tenant team workspace project group room channel forum community store shop site \
      department household conversation"
 );
-pub static FINANCIAL_TABLES: Terms = terms!("invoice payment refund receipt payout transaction ledger");
+pub static FINANCIAL_TABLES: Terms =
+    terms!("invoice payment refund receipt payout transaction ledger");
 /// Tables that tend to hold serialized data about users.
 static ACTIVITY_TABLES: Terms = terms!("session audit log history job queue outbox inbox token ip");
 
@@ -67,32 +71,51 @@ fn singularize(word: &str) -> String {
     if word == "people" {
         return "person".into();
     }
-    let endings = [("ies", "y"), ("sses", "ss"), ("xes", "x"), ("tches", "tch"), ("ss", "ss"), ("us", "us"), ("s", "")];
-    let singular = endings.iter().find_map(|(plural, singular)| Some(format!("{}{singular}", word.strip_suffix(plural)?)));
+    let endings = [
+        ("ies", "y"),
+        ("sses", "ss"),
+        ("xes", "x"),
+        ("tches", "tch"),
+        ("ss", "ss"),
+        ("us", "us"),
+        ("s", ""),
+    ];
+    let singular = endings
+        .iter()
+        .find_map(|(plural, singular)| Some(format!("{}{singular}", word.strip_suffix(plural)?)));
     singular.unwrap_or_else(|| word.to_owned())
 }
 
 /// Returns whether a word, or two adjacent words, are among `terms`.
 fn contains_term(words: &[String], terms: &Terms) -> bool {
     words.iter().any(|word| terms.contains(word.as_str()))
-        || words.windows(2).any(|pair| terms.contains(pair.concat().as_str()))
+        || words
+            .windows(2)
+            .any(|pair| terms.contains(pair.concat().as_str()))
 }
 
 fn ends_with_term(words: &[String], terms: &Terms) -> bool {
     let pair = words.windows(2).next_back();
-    words.last().is_some_and(|word| terms.contains(word.as_str()))
+    words
+        .last()
+        .is_some_and(|word| terms.contains(word.as_str()))
         || pair.is_some_and(|pair| terms.contains(pair.concat().as_str()))
 }
 
 /// Returns whether the words name a person's role, as `created_by` does.
 pub fn is_role(words: &[String]) -> bool {
-    [&OWNER_ROLES, &ORIGIN_ROLES, &OTHER_ROLES].iter().any(|roles| ends_with_term(words, roles))
+    [&OWNER_ROLES, &ORIGIN_ROLES, &OTHER_ROLES]
+        .iter()
+        .any(|roles| ends_with_term(words, roles))
 }
 
 impl Table {
     /// Returns the words of the name, in the singular.
     pub(super) fn words(&self) -> Vec<String> {
-        split_words(&self.bare_name).iter().map(|word| singularize(word)).collect()
+        split_words(&self.bare_name)
+            .iter()
+            .map(|word| singularize(word))
+            .collect()
     }
 
     /// Returns what one row is: `user` for `auth_users`.
@@ -105,18 +128,21 @@ impl Table {
         let mut prefixes = self.columns.iter().map(|c| Some(c.name.split_once('_')?.0));
         let first = prefixes.next()??;
         let is_abbreviation = first.len() <= 3 || self.bare_name.starts_with(first);
-        (is_abbreviation && self.columns.len() > 1 && prefixes.all(|p| p == Some(first))).then_some(first)
+        (is_abbreviation && self.columns.len() > 1 && prefixes.all(|p| p == Some(first)))
+            .then_some(first)
     }
 
     /// Returns whether each row appears to be a person, unlike the rows of `team_users`.
     pub(super) fn holds_people(&self) -> bool {
         let noun = self.noun();
         (PEOPLE_TABLES.contains(noun.as_str()) && self.words().len() == 1)
-            || ((PEOPLE_TABLES.contains(noun.as_str()) || noun == "member") && self.columns.iter().any(Column::is_profile))
+            || ((PEOPLE_TABLES.contains(noun.as_str()) || noun == "member")
+                && self.columns.iter().any(Column::is_profile))
     }
 
     pub(super) fn records_activity(&self) -> bool {
-        contains_term(&self.words(), &ACTIVITY_TABLES) && self.columns.iter().any(|c| c.class() == TypeClass::Text)
+        contains_term(&self.words(), &ACTIVITY_TABLES)
+            && self.columns.iter().any(|c| c.class() == TypeClass::Text)
     }
 
     /// Returns the names of the columns that satisfy `predicate`, separated by commas.
@@ -157,7 +183,8 @@ impl Column {
     pub(super) fn is_personal(&self) -> bool {
         let words = self.words();
         let has = |terms: &Terms| {
-            ends_with_term(&words, terms) || (contains_term(&words, terms) && !ends_with_term(&words, &METADATA))
+            ends_with_term(&words, terms)
+                || (contains_term(&words, terms) && !ends_with_term(&words, &METADATA))
         };
         match self.class() {
             TypeClass::Network => true,
@@ -170,7 +197,8 @@ impl Column {
 
     /// Returns whether the column appears to hold personal data, given that its row is about a person.
     pub(super) fn is_profile(&self) -> bool {
-        self.is_personal() || (self.class() != TypeClass::Boolean && ends_with_term(&self.words(), &PROFILE))
+        self.is_personal()
+            || (self.class() != TypeClass::Boolean && ends_with_term(&self.words(), &PROFILE))
     }
 
     pub(super) fn is_email(&self) -> bool {
@@ -188,10 +216,14 @@ impl Column {
 
     /// Returns whether the column can hold personal data, given that its row is a data subject's.
     pub(super) fn is_content(&self) -> bool {
-        self.is_profile() || self.is_secret() || self.is_free_text() || self.is_text_named(&RELATED_TEXT)
+        self.is_profile()
+            || self.is_secret()
+            || self.is_free_text()
+            || self.is_text_named(&RELATED_TEXT)
     }
 
     fn is_text_named(&self, terms: &Terms) -> bool {
-        (self.class() == TypeClass::Text || self.type_name == "bytea") && ends_with_term(&self.words(), terms)
+        (self.class() == TypeClass::Text || self.type_name == "bytea")
+            && ends_with_term(&self.words(), terms)
     }
 }

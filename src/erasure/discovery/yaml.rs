@@ -11,7 +11,9 @@ const RULE_INDENT: &str = "      ";
 /// Stands for a setting that the catalog does not reveal.
 const PLACEHOLDER: &str = "change-me";
 /// Words that a YAML parser may not read as strings.
-const KEYWORDS: [&str; 12] = ["y", "n", "yes", "no", "on", "off", "true", "false", "null", "nan", "inf", "infinity"];
+const KEYWORDS: [&str; 12] = [
+    "y", "n", "yes", "no", "on", "off", "true", "false", "null", "nan", "inf", "infinity",
+];
 
 /// The parts of a workflow that do not come from the catalog.
 #[derive(Clone, Debug, Default)]
@@ -30,7 +32,8 @@ impl Draft {
     pub fn to_yaml(&self, settings: &WorkflowSettings) -> String {
         let name = Some(settings.name.clone()).filter(|name| !name.is_empty());
         let values = [&name, &settings.store, &settings.policy, &settings.region];
-        let [name, store, policy, region] = values.map(|value| quote(value.as_deref().unwrap_or(PLACEHOLDER)));
+        let [name, store, policy, region] =
+            values.map(|value| quote(value.as_deref().unwrap_or(PLACEHOLDER)));
         let mut lines = vec![format!(
             "# Drafted from names, types and keys. No rows were read, so review every rule before you apply it.\n\
              # Active rules: {} (limit: {MAX_RULES}). Open decisions: {}.\n\
@@ -44,8 +47,15 @@ impl Draft {
         if values.iter().any(|value| value.is_none()) {
             lines.push(format!("# - Replace every {PLACEHOLDER}."));
         }
-        lines.push(format!("apiVersion: domicile.dev/v1alpha1\nkind: RightsWorkflow\nmetadata:\n  name: {name}"));
-        lines.extend(settings.namespace.iter().map(|namespace| format!("  namespace: {}", quote(namespace))));
+        lines.push(format!(
+            "apiVersion: domicile.dev/v1alpha1\nkind: RightsWorkflow\nmetadata:\n  name: {name}"
+        ));
+        lines.extend(
+            settings
+                .namespace
+                .iter()
+                .map(|namespace| format!("  namespace: {}", quote(namespace))),
+        );
         lines.push(format!(
             "spec:
   ledgerRef: {{name: {store}}}
@@ -63,7 +73,11 @@ impl Draft {
         ));
         if !self.withhold.is_empty() {
             lines.push("    # These columns are named like secrets, so exports omit their values.\n    withhold:".into());
-            lines.extend(self.withhold.iter().map(|column| format!("    - {}", quote(column))));
+            lines.extend(
+                self.withhold
+                    .iter()
+                    .map(|column| format!("    - {}", quote(column))),
+            );
         }
         lines.push(match settings.store {
             Some(_) => format!("    postgresql:\n      storeRef: {{name: {store}}}"),
@@ -94,7 +108,10 @@ impl Draft {
             let marker = if entry.active { "-" } else { "# -" };
             let line = format!("{RULE_INDENT}{marker} {{{}}}", fields.join(", "));
             lines.push(match entry.active && line.len() > LINE_WIDTH {
-                true => format!("{RULE_INDENT}- {}", fields.join(&format!("\n{RULE_INDENT}  "))),
+                true => format!(
+                    "{RULE_INDENT}- {}",
+                    fields.join(&format!("\n{RULE_INDENT}  "))
+                ),
                 false => line,
             });
         }
@@ -113,38 +130,57 @@ fn push_comment(lines: &mut Vec<String>, text: &str) {
 }
 
 fn format_fields(rule: &TableErasure) -> Vec<String> {
-    let comparisons = rule.compare.iter().map(|c| format!("{{column: {}, like: {:?}}}", quote(&c.column), c.like));
+    let comparisons = rule
+        .compare
+        .iter()
+        .map(|c| format!("{{column: {}, like: {:?}}}", quote(&c.column), c.like));
     let fields = [
         ("table", quote(&rule.table)),
         ("where", format_map(&rule.columns)),
-        ("compare", format!("[{}]", Vec::from_iter(comparisons).join(", "))),
+        (
+            "compare",
+            format!("[{}]", Vec::from_iter(comparisons).join(", ")),
+        ),
         ("follow", format_map(&rule.follow)),
         ("referencedBy", format_map(&rule.referenced_by)),
         ("only", format_map(&rule.only)),
         ("clearColumns", format_list(&rule.clear_columns)),
         ("clearWith", format_map(&rule.clear_with)),
     ];
-    let set = fields.iter().filter(|(_, value)| value != "{}" && value != "[]");
-    set.map(|(name, value)| format!("{name}: {value}")).collect()
+    let set = fields
+        .iter()
+        .filter(|(_, value)| value != "{}" && value != "[]");
+    set.map(|(name, value)| format!("{name}: {value}"))
+        .collect()
 }
 
 fn format_map(map: &BTreeMap<String, String>) -> String {
-    let pairs = map.iter().map(|(key, value)| format!("{}: {}", quote(key), quote(value)));
+    let pairs = map
+        .iter()
+        .map(|(key, value)| format!("{}: {}", quote(key), quote(value)));
     format!("{{{}}}", Vec::from_iter(pairs).join(", "))
 }
 
 fn format_list(items: &[String]) -> String {
-    format!("[{}]", Vec::from_iter(items.iter().map(|item| quote(item))).join(", "))
+    format!(
+        "[{}]",
+        Vec::from_iter(items.iter().map(|item| quote(item))).join(", ")
+    )
 }
 
 /// Formats a string as a YAML scalar, with quotes unless it is a simple name.
 fn quote(text: &str) -> String {
     let is_plain = text.starts_with(|c: char| c.is_ascii_alphabetic())
-        && text.chars().all(|c| c.is_ascii_alphanumeric() || "_.-".contains(c))
+        && text
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || "_.-".contains(c))
         && !KEYWORDS.contains(&text.to_ascii_lowercase().as_str());
     match is_plain {
         true => text.to_owned(),
-        false => format!("\"{}\"", escape(&text.replace('\\', "\\\\").replace('"', "\\\""))),
+        false => format!(
+            "\"{}\"",
+            escape(&text.replace('\\', "\\\\").replace('"', "\\\""))
+        ),
     }
 }
 

@@ -12,6 +12,7 @@ use tokio_postgres::Row;
 
 use super::statements::quote_ident;
 pub use crate::rule_graph::KeyConstraint;
+use crate::rule_graph::ReadAccess;
 use domicile_api::rights_targets::TableErasure;
 use domicile_api::table_name::{self, split_or};
 
@@ -147,6 +148,21 @@ pub const ALL_COLUMNS_SQL: &str = "SELECT a.attname::pg_catalog.text, a.attlen O
        AND a.attnum OPERATOR(pg_catalog.>) 0 AND NOT a.attisdropped ORDER BY a.attnum";
 
 impl Catalog {
+    /// Treats every privilege as granted, for a catalog that was not read as the worker's role.
+    /// PostgreSQL still rejects a query on rows that the connected role cannot see.
+    pub fn assume_privileges(&mut self) {
+        for table in self.tables.values_mut() {
+            table.row_security_active = false;
+            (table.has_schema_usage, table.may_delete) = (true, true);
+            for column in table.columns.values_mut() {
+                (column.may_select, column.may_update) = (true, true);
+            }
+        }
+        for key in &mut self.keys {
+            key.access = ReadAccess::Table;
+        }
+    }
+
     /// Parses the results of [`TABLES_SQL`] and [`COLUMNS_SQL`]. Leaves `keys` empty.
     pub fn from_rows(tables: &[Row], columns: &[Row]) -> Result<Self, tokio_postgres::Error> {
         let mut by_oid: HashMap<u32, HashMap<String, CatalogColumn>> = HashMap::new();

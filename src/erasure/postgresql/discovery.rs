@@ -21,26 +21,44 @@ impl PostgreSqlConnector {
     /// Reads all tables and keys from one snapshot of the catalog.
     pub async fn read_schema(&self) -> Result<Schema, TargetError> {
         let connection = Box::pin(self.connect(APPLICATION_NAME)).await?;
-        Box::pin(self.query_schema(&connection)).await.map_err(|error| error.failure)
+        Box::pin(self.query_schema(&connection))
+            .await
+            .map_err(|error| error.failure)
     }
 
     /// Returns the findings of the coverage scan and of the drift check, most severe first, without
     /// the omissions that are accepted for `target`.
-    pub async fn check_drift(&self, target: &str, accepted: &[AcceptedOmission]) -> Result<Vec<Finding>, TargetError> {
+    pub async fn check_drift(
+        &self,
+        target: &str,
+        accepted: &[AcceptedOmission],
+    ) -> Result<Vec<Finding>, TargetError> {
         let connection = Box::pin(self.connect(APPLICATION_NAME)).await?;
         let expanded = match Box::pin(self.with_expanded_rules(&connection)).await {
             Ok(expanded) => expanded,
-            Err(error) if !error.connection_broken && matches!(error.failure.reason, FailureReason::Missing | FailureReason::Refused) => {
+            Err(error)
+                if !error.connection_broken
+                    && matches!(
+                        error.failure.reason,
+                        FailureReason::Missing | FailureReason::Refused
+                    ) =>
+            {
                 return Ok(vec![Finding::new(Severity::Blocking, error.failure.detail)]);
             }
             Err(error) => return Err(error.failure),
         };
         let connector = expanded.as_ref().unwrap_or(self);
-        let mut findings = Box::pin(connector.check_rules(&connection)).await.map_err(|error| error.failure)?;
-        let schema = Box::pin(self.query_schema(&connection)).await.map_err(|error| error.failure)?;
+        let mut findings = Box::pin(connector.check_rules(&connection))
+            .await
+            .map_err(|error| error.failure)?;
+        let schema = Box::pin(self.query_schema(&connection))
+            .await
+            .map_err(|error| error.failure)?;
         drift::add_omissions(&schema, &connector.rules, &connector.tenants, &mut findings);
         findings.retain(|finding| {
-            let accepts = |a: &AcceptedOmission| a.target == target && finding.matches_acceptance(&a.omission);
+            let accepts = |a: &AcceptedOmission| {
+                a.target == target && finding.matches_acceptance(&a.omission)
+            };
             finding.severity != Severity::Omission || !accepted.iter().any(accepts)
         });
         findings.sort_by_key(|finding| finding.severity);
@@ -55,7 +73,8 @@ impl PostgreSqlConnector {
              SET LOCAL enable_seqscan = off; SET LOCAL statement_timeout = {}",
             server_timeout_ms(self.limits.response)
         );
-        self.await_query(client.batch_execute(&begin_sql), ACTION).await?;
+        self.await_query(client.batch_execute(&begin_sql), ACTION)
+            .await?;
         let mut tables: Vec<Table> = self.query_catalog(connection, ALL_TABLES_SQL, &[]).await?;
         let mut listed = Vec::new();
         for table in &mut tables {
@@ -63,10 +82,14 @@ impl PostgreSqlConnector {
             if table.schema != DEFAULT_SCHEMA {
                 table.name = schema_pattern::qualify(&table.schema, &table.name);
             }
-            listed.push(TableErasure { table: table.name.clone(), ..TableErasure::default() });
+            listed.push(TableErasure {
+                table: table.name.clone(),
+                ..TableErasure::default()
+            });
         }
         let keys = self.read_keys(connection, &listed, false).await?;
-        self.await_query(client.batch_execute("COMMIT"), ACTION).await?;
+        self.await_query(client.batch_execute("COMMIT"), ACTION)
+            .await?;
         Ok(Schema { tables, keys })
     }
 }

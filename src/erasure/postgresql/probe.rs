@@ -84,7 +84,9 @@ impl PostgreSqlConnector {
             ConnectionSource::Store { database, .. } => {
                 Some(database.hosts.len().saturating_sub(1))
             }
-            ConnectionSource::Url { .. } | ConnectionSource::Socket(_) => None,
+            ConnectionSource::Url { .. }
+            | ConnectionSource::Socket(_)
+            | ConnectionSource::Inspection(_) => None,
         }
     }
 
@@ -92,7 +94,9 @@ impl PostgreSqlConnector {
     fn retained_volumes(&self) -> &[String] {
         match &self.source {
             ConnectionSource::Store { database, .. } => &database.kept_volumes,
-            ConnectionSource::Url { .. } | ConnectionSource::Socket(_) => &[],
+            ConnectionSource::Url { .. }
+            | ConnectionSource::Socket(_)
+            | ConnectionSource::Inspection(_) => &[],
         }
     }
 

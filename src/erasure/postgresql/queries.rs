@@ -556,6 +556,30 @@ fn merge_table_rules<'r>(
     )
 }
 
+/// Returns the query for the rows that [`erase_sql`] would change, possibly with duplicates. It
+/// selects the table OID, the tuple ID and the rule index. For a row that is skipped as shared, the
+/// number of rules is added to the index.
+#[must_use]
+pub fn dry_run_sql(rules: &[ResolvedRule], layout: &ParameterLayout<'_>) -> String {
+    let mut builder = StatementBuilder::new(rules, layout);
+    let mut selects = Vec::with_capacity(rules.len());
+    for (index, rule) in rules.iter().enumerate().filter(|(i, _)| layout.applies(*i)) {
+        let selection = builder.select_rows_with_shared(index, rule);
+        let mut unshared = builder.unshared_conditions(rule);
+        unshared.push("true".to_owned());
+        selects.push(format!(
+            "SELECT t.tableoid, t.ctid::pg_catalog.text, CASE WHEN {} THEN {index} ELSE {} END FROM {} AS t, {} WHERE {}{}",
+            unshared.join(" AND "),
+            rules.len() + index,
+            qualified_table(rule),
+            selection.from,
+            selection.where_clause(),
+            not_cleared_clause(rule)
+        ));
+    }
+    builder.finish(&selects.join(" UNION ALL "))
+}
+
 /// Returns the statement that probes by all rules of the layout. It selects the batch positions of
 /// the subjects whose data remains, possibly with duplicates.
 #[must_use]

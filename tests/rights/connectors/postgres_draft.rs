@@ -19,7 +19,15 @@ fn build_connector(fixture: &PostgresFixture, rules: &[TableErasure]) -> Postgre
     let store = fixture.database(&[&fixture.server.address]);
     let target = target("app", Some(store.clone()), rules.to_vec());
     let (tls, credentials) = (fixture.tls_dir.path(), Path::new("/nonexistent"));
-    PostgreSqlConnector::new(&target, Some(&store), rules, tls, credentials, WORKER_ROLE, ConnectorLimits::default())
+    PostgreSqlConnector::new(
+        &target,
+        Some(&store),
+        rules,
+        tls,
+        credentials,
+        WORKER_ROLE,
+        ConnectorLimits::default(),
+    )
 }
 
 async fn draft(fixture: &PostgresFixture, subject: &str) -> Result<Draft, discovery::DraftError> {
@@ -46,21 +54,35 @@ fn uncomment_all(draft: &Draft) -> Vec<TableErasure> {
     let yaml = draft.to_yaml(&WorkflowSettings::default());
     assert_eq!(parse_rules(&yaml), draft.rules(), "{yaml}");
     let rules = Vec::from_iter(draft.entries.iter().filter_map(|entry| entry.rule.clone()));
-    assert_eq!(parse_rules(&yaml.replace("  # - {table:", "  - {table:")), rules, "{yaml}");
+    assert_eq!(
+        parse_rules(&yaml.replace("  # - {table:", "  - {table:")),
+        rules,
+        "{yaml}"
+    );
     rules
 }
 
 /// Runs the active rules, and asserts that they remove `Eva` and change no row without that name.
-async fn assert_erases_only_eva(fixture: &PostgresFixture, draft: &Draft, subject: &[(&str, &str)]) {
+async fn assert_erases_only_eva(
+    fixture: &PostgresFixture,
+    draft: &Draft,
+    subject: &[(&str, &str)],
+) {
     let connector = build_connector(fixture, &draft.rules());
     let findings = connector.check_drift("app", &[]).await.unwrap();
-    assert!(findings.iter().all(|f| f.severity != Severity::Blocking), "{findings:#?}");
+    assert!(
+        findings.iter().all(|f| f.severity != Severity::Blocking),
+        "{findings:#?}"
+    );
     let before = fixture.dump_contents().await;
     let subjects = [identifiers(subject)];
     let evidence = erase_ok(&connector, &subjects).await;
     assert_absent(&connector, &subjects, &evidence).await;
     let after = fixture.dump_contents().await;
-    assert!(before.difference(&after).all(|row| row.contains("Eva")), "{after:#?}");
+    assert!(
+        before.difference(&after).all(|row| row.contains("Eva")),
+        "{after:#?}"
+    );
     assert!(after.iter().all(|row| !row.contains("Eva")), "{after:#?}");
 }
 
@@ -105,23 +127,36 @@ async fn active_rules_change_no_row_of_another_subject() {
     )
     .await;
     let draft = draft(&fixture, "users").await.unwrap();
-    assert_eq!(list_tables(&draft, true), "cart_items carts comments polls seats users");
+    assert_eq!(
+        list_tables(&draft, true),
+        "cart_items carts comments polls seats users"
+    );
     assert_eq!(
         list_tables(&draft, false),
         "addresses answers comments customers files friendships invoices likes mentions posts sales seats teams tickets trips users"
     );
     assert_eq!(draft.withhold, ["users.password"]);
     assert_eq!(draft.rules()[0].clear_with["password"], "{random}");
-    assert!(draft.entries.iter().any(|entry| entry.reason.contains("keep phone, username")));
+    assert!(
+        draft
+            .entries
+            .iter()
+            .any(|entry| entry.reason.contains("keep phone, username"))
+    );
     uncomment_all(&draft);
     assert_erases_only_eva(&fixture, &draft, &[("userId", "1")]).await;
 
     let crd = serde_json::to_value(RightsWorkflow::crd()).unwrap();
     let schema = compile_schema(&crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"]);
     for store in [None, Some("shop".to_owned())] {
-        let yaml = draft.to_yaml(&WorkflowSettings { store, ..WorkflowSettings::default() });
+        let yaml = draft.to_yaml(&WorkflowSettings {
+            store,
+            ..WorkflowSettings::default()
+        });
         let workflow: RightsWorkflow = serde_yaml::from_str(&yaml).unwrap();
-        Validator::new().validate_compiled(&schema, &serde_json::to_value(workflow).unwrap(), None).unwrap();
+        Validator::new()
+            .validate_compiled(&schema, &serde_json::to_value(workflow).unwrap(), None)
+            .unwrap();
     }
 }
 
@@ -142,14 +177,24 @@ async fn guesses_from_names_run_when_uncommented() {
     )
     .await;
     let error = draft(&fixture, "user").await.unwrap_err().to_string();
-    assert!(error.ends_with("Likely tables: app_users, newsletter"), "{error}");
+    assert!(
+        error.ends_with("Likely tables: app_users, newsletter"),
+        "{error}"
+    );
     let error = draft(&fixture, "newsletter").await.unwrap_err().to_string();
     assert!(error.contains("has no primary key"), "{error}");
     let mut draft = draft(&fixture, "app_users").await.unwrap();
     assert_eq!(list_tables(&draft, true), "app_users");
-    assert_eq!(list_tables(&draft, false), "app_orders app_parcels devices newsletter tasks versions");
+    assert_eq!(
+        list_tables(&draft, false),
+        "app_orders app_parcels devices newsletter tasks versions"
+    );
     assert_eq!(draft.identifiers, ["userId", "email"]);
-    assert!(uncomment_all(&draft).iter().any(|rule| rule.clear_columns == ["assigned_to_id"]));
+    assert!(
+        uncomment_all(&draft)
+            .iter()
+            .any(|rule| rule.clear_columns == ["assigned_to_id"])
+    );
     for entry in &mut draft.entries {
         entry.active = true;
     }
@@ -169,7 +214,11 @@ async fn draft_keeps_names_as_text_and_stays_within_rule_limit() {
     let draft = draft(&fixture, "no").await.unwrap();
     assert_eq!((draft.rules().len(), draft.decisions()), (64, 3));
     assert_eq!(uncomment_all(&draft).len(), 66);
-    assert!(!draft.to_yaml(&WorkflowSettings::default()).contains(['\u{1b}', '\u{2028}']));
+    assert!(
+        !draft
+            .to_yaml(&WorkflowSettings::default())
+            .contains(['\u{1b}', '\u{2028}'])
+    );
     assert_erases_only_eva(&fixture, &draft, &[("noId", "1")]).await;
 }
 
@@ -182,8 +231,18 @@ async fn draft_does_not_confuse_ids_of_different_tenants() {
     )
     .await;
     let by_column = draft(&fixture, "members").await.unwrap();
-    assert!(by_column.rules().iter().all(|rule| rule.clear_columns.is_empty()));
-    assert_erases_only_eva(&fixture, &by_column, &[("tenantId", "1"), ("memberId", "1")]).await;
+    assert!(
+        by_column
+            .rules()
+            .iter()
+            .all(|rule| rule.clear_columns.is_empty())
+    );
+    assert_erases_only_eva(
+        &fixture,
+        &by_column,
+        &[("tenantId", "1"), ("memberId", "1")],
+    )
+    .await;
 
     for (schema, name) in [("t_a", "Bob"), ("t_b", "Eva")] {
         let sql = format!(
@@ -197,18 +256,35 @@ async fn draft_does_not_confuse_ids_of_different_tenants() {
         fixture.server.execute(&sql).await;
     }
     let single = draft(&fixture, "t_a.users").await.unwrap();
-    assert!(uncomment_all(&single).iter().all(|rule| rule.table != "t_b.visits"));
+    assert!(
+        uncomment_all(&single)
+            .iter()
+            .all(|rule| rule.table != "t_b.visits")
+    );
     let by_schema = draft(&fixture, "t_*.users").await.unwrap();
     assert_eq!(list_tables(&by_schema, true), "t_*.notes t_*.users");
-    assert_eq!(list_drift(&fixture, &by_schema.rules(), &[]).await, ["t_*.visits"]);
+    assert_eq!(
+        list_drift(&fixture, &by_schema.rules(), &[]).await,
+        ["t_*.visits"]
+    );
     assert_erases_only_eva(&fixture, &by_schema, &[("email", "Eva@x")]).await;
-    fixture.server.execute("ALTER TABLE t_b.visits ADD FOREIGN KEY (user_id) REFERENCES t_b.users").await;
+    fixture
+        .server
+        .execute("ALTER TABLE t_b.visits ADD FOREIGN KEY (user_id) REFERENCES t_b.users")
+        .await;
     let error = draft(&fixture, "t_*.users").await.unwrap_err().to_string();
     assert!(error.contains("schemas t_a and t_b differ"), "{error}");
 }
 
-async fn list_drift(fixture: &PostgresFixture, rules: &[TableErasure], accepted: &[AcceptedOmission]) -> Vec<String> {
-    let findings = build_connector(fixture, rules).check_drift("app", accepted).await.unwrap();
+async fn list_drift(
+    fixture: &PostgresFixture,
+    rules: &[TableErasure],
+    accepted: &[AcceptedOmission],
+) -> Vec<String> {
+    let findings = build_connector(fixture, rules)
+        .check_drift("app", accepted)
+        .await
+        .unwrap();
     let drift = findings.iter().filter(|f| f.severity != Severity::Advice);
     drift.map(|finding| finding.name().to_owned()).collect()
 }
@@ -220,7 +296,10 @@ async fn drift_check_extends_coverage_scan_and_honors_accepted_omissions() {
          CREATE TABLE invoices (user_id int REFERENCES users, street text)",
     )
     .await;
-    let rules = [rule("users", "id", "userId", &[]), rule("invoices", "user_id", "userId", &["user_id", "street"])];
+    let rules = [
+        rule("users", "id", "userId", &[]),
+        rule("invoices", "user_id", "userId", &["user_id", "street"]),
+    ];
     let harmless = "ALTER TABLE users ADD phone text; ALTER TABLE invoices ADD email_sent bool;
         CREATE TABLE devices (owner int REFERENCES users ON DELETE CASCADE, ip inet);
         CREATE TABLE admins (email text) INHERITS (users); CREATE TABLE products (name text)";
@@ -230,11 +309,25 @@ async fn drift_check_extends_coverage_scan_and_honors_accepted_omissions() {
     let personal = "ALTER TABLE invoices ADD phone text; CREATE TABLE leads (last_name text);
         CREATE TABLE posts (author_id int); CREATE TABLE visits (user_id int, ip inet)";
     fixture.server.execute(personal).await;
-    assert_eq!(list_drift(&fixture, &rules, &[]).await, ["visits", "invoices.phone", "leads", "posts"]);
-    let scan = build_connector(&fixture, &rules).run_coverage_scan().await.unwrap();
-    assert_eq!(Vec::from_iter(scan.into_iter().filter_map(|f| f.about)), ["visits"]);
+    assert_eq!(
+        list_drift(&fixture, &rules, &[]).await,
+        ["visits", "invoices.phone", "leads", "posts"]
+    );
+    let scan = build_connector(&fixture, &rules)
+        .run_coverage_scan()
+        .await
+        .unwrap();
+    assert_eq!(
+        Vec::from_iter(scan.into_iter().filter_map(|f| f.about)),
+        ["visits"]
+    );
 
-    let accepted = [("app", "visits"), ("app", "invoices.phone"), ("app", "posts"), ("other", "leads")];
+    let accepted = [
+        ("app", "visits"),
+        ("app", "invoices.phone"),
+        ("app", "posts"),
+        ("other", "leads"),
+    ];
     let accepted = accepted.map(|(target, omission)| AcceptedOmission {
         target: target.into(),
         omission: omission.into(),

@@ -7,7 +7,11 @@ mod model;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use domicile::api::rights_targets::TableErasure;
+use domicile::erasure::dry_run::DryRun;
+use domicile::erasure::{PostgreSqlConnector, Subject};
 use domicile::ledger::model::{Evidence, Finding, Severity};
+use domicile::shared::postgres::PgConnector;
 use serde_json::{Value, json};
 use tokio_postgres::Client;
 
@@ -106,8 +110,11 @@ async fn check_model(
     admin: &Client,
     model: &SchemaModel,
 ) -> Result<SeedOutcome, String> {
-    let connector =
-        postgres.connector_for_rules(serde_json::from_value(json!(model.rules)).unwrap());
+    let rules: Vec<TableErasure> = serde_json::from_value(json!(model.rules)).unwrap();
+    let database = postgres.database(&[&postgres.server.address]);
+    let address = PgConnector::for_store(&database, WORKER_ROLE, postgres.tls_dir.path(), "test");
+    let inspector = PostgreSqlConnector::for_inspection(address.unwrap(), &rules);
+    let connector = postgres.connector_for_rules(rules);
     let subject = [identifiers(&[("personId", "1"), ("code", "1")])];
     let findings = connector.check().await.unwrap();
     let is_complete = findings
@@ -118,6 +125,11 @@ async fn check_model(
         check_export(model, &evidence, &items)?;
     }
     let before = snapshot(admin, model).await;
+    let dry_run = inspector
+        .dry_run(Subject {
+            identifiers: &subject[0],
+        })
+        .await;
     let result = erase(&*connector, &subject).await;
     let after = snapshot(admin, model).await;
     if !result.is_ok_and(|results| results[0].is_ok()) {
@@ -127,6 +139,7 @@ async fn check_model(
             Err("a failed erasure changed rows".into())
         };
     }
+    check_dry_run(&dry_run.map_err(|error| error.detail)?, &before, &after)?;
     for (row, _) in &model.rows {
         if model.owners(*row) != BTreeSet::from([SUBJECT]) {
             check_other_subjects_row(model, *row, &findings, &before, &after)?;
@@ -140,6 +153,15 @@ async fn check_model(
     } else {
         SeedOutcome::Incomplete
     })
+}
+
+/// The dry run predicted how many rows the erasure deleted and updated.
+fn check_dry_run(dry_run: &DryRun, before: &Snapshot, after: &Snapshot) -> Result<(), String> {
+    let updated = after.iter().filter(|(uid, row)| before[*uid] != **row);
+    let actual = (before.len() - after.len(), updated.count());
+    (!dry_run.is_blocked() && (dry_run.deleted, dry_run.cleared) == actual)
+        .then_some(())
+        .ok_or_else(|| format!("deleted and updated {actual:?} rows after {dry_run:?}"))
 }
 
 /// Another subject's row changes only by losing a reference to an erased row, or by a reported cascade.

@@ -31,6 +31,26 @@ async fn create_workflow(scope: &TestNamespace) -> Result<GatewayEndpoint> {
     GatewayEndpoint::for_workflow(scope, "consumers").await
 }
 
+/// Drafts a workflow from the `consumers` store. The API server, the drift check and a dry run must
+/// accept the draft.
+async fn check_discovery(scope: &TestNamespace) -> Result<()> {
+    let testbed = &scope.harness().testbed;
+    let discover = async |arguments: &[&str]| {
+        let command = ["discover", "consumers", "-n", &scope.namespace];
+        testbed.domicile(&[&command[..], arguments].concat()).await
+    };
+    let file = tempfile::NamedTempFile::new()?;
+    let path = file.path().display().to_string();
+    std::fs::write(&path, discover(&["--subject", "customer"]).await?)?;
+    testbed
+        .kubectl(&["apply", "--dry-run=server", "-f", &path])
+        .await?;
+    discover(&["--check", &path]).await?;
+    let counts = discover(&["--dry-run", &path, "--identifier", "customerId=1"]).await?;
+    ensure!(counts.contains("Rows to delete: 5."), "{counts}");
+    Ok(())
+}
+
 /// Waits until the gateway reports every request as closed in `state`, and returns the responses by
 /// ID. Callers verify the data separately.
 pub async fn wait_for_closed(
@@ -88,6 +108,7 @@ async fn deletions_close_with_evidence_during_surge_and_failover() -> Result<()>
     scope.wait_for_ready("consumers").await?;
     scope.start_client("app", "us-east-1", "consumers").await?;
     subjects::populate(&scope, "app", SUBJECT_COUNT).await?;
+    check_discovery(&scope).await?;
     exhaust_connection_slots(&scope).await?;
     let gateway = create_workflow(&scope).await?;
 

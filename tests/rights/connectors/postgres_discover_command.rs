@@ -1,0 +1,280 @@
+//! Tests `domicile discover --url-env` as a CI job runs it: without a kubeconfig, and as a role
+//! that can only read.
+
+use std::fs::File;
+use std::process::Command;
+
+use serde_json::{Value, json};
+
+use super::postgres::{PostgresFixture, postgres_with_schema};
+use super::suite::{erase, erase_ok, identifiers};
+use crate::postgres_server::PORT;
+use crate::servers::domicile_binary;
+
+const PASSWORD: &str = "hunter2";
+const EMAIL: &str = "eva@example.com";
+const CHECK: &str = "--url-env DB --ca-file ca.crt --check -";
+const DRY_RUN: &str = "--url-env DB --ca-file ca.crt --dry-run workflow.json --identifier email";
+
+struct CiJob(PostgresFixture);
+
+impl CiJob {
+    async fn start(schema: &str) -> Self {
+        let role = format!("CREATE ROLE ci LOGIN PASSWORD '{PASSWORD}' IN ROLE pg_read_all_data");
+        Self(postgres_with_schema(&format!("{role}; {schema}")).await)
+    }
+
+    /// Saves a workflow as `workflow.json`, and returns it.
+    fn save_workflow(&self, rules: &Value) -> Value {
+        let workflow = json!({ "kind": "RightsWorkflow", "metadata": { "name": "w" },
+            "spec": { "targets": [{ "name": "app", "type": "PostgreSQL", "postgresql": { "erase": rules } }] } });
+        std::fs::write(
+            self.0.tls_dir.path().join("workflow.json"),
+            workflow.to_string(),
+        )
+        .unwrap();
+        workflow
+    }
+
+    /// Runs the command, checks its exit status and a part of its output, and returns its standard
+    /// output.
+    #[track_caller]
+    fn run(&self, arguments: &str, input: &str, status: i32, expected: &str) -> String {
+        let dir = self.0.tls_dir.path();
+        std::fs::write(dir.join("input"), input).unwrap();
+        let url = format!(
+            "postgresql://ci:{PASSWORD}@{}:{PORT}/app",
+            self.0.server.address
+        );
+        let output = Command::new(domicile_binary())
+            .arg("discover")
+            .args(arguments.split_whitespace())
+            .current_dir(dir)
+            .env_clear()
+            .env("KUBECONFIG", dir.join("missing"))
+            .env("WRONG", url.replace('@', "x@"))
+            .env("DB", url)
+            .stdin(File::open(dir.join("input")).unwrap())
+            .output()
+            .unwrap();
+        let stdout = String::from_utf8(output.stdout).unwrap();
+        let text = format!("{stdout}{}", String::from_utf8_lossy(&output.stderr));
+        assert_eq!(output.status.code(), Some(status), "{arguments}: {text}");
+        assert!(text.contains(expected), "{arguments}: {text}");
+        for forbidden in [PASSWORD, EMAIL, "\u{1b}"] {
+            assert!(!text.contains(forbidden), "{arguments}: {text:?}");
+        }
+        stdout
+    }
+}
+
+/// Returns the rows of a dry run's table, without alignment.
+fn table_rows(output: &str) -> Vec<String> {
+    let rows = output.lines().filter(|line| line.starts_with(' ')).skip(1);
+    rows.map(|row| Vec::from_iter(row.split_whitespace()).join(" "))
+        .collect()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn draft_passes_check_until_schema_drifts() {
+    let job = CiJob::start(
+        "REVOKE pg_read_all_data FROM ci;
+         CREATE TABLE users (id int PRIMARY KEY, email text);
+         CREATE TABLE sessions (id int PRIMARY KEY, user_id int NOT NULL REFERENCES users)",
+    )
+    .await;
+    let server = &job.0.server;
+    let draft = job.run(
+        "--url-env DB --ca-file ca.crt --subject users",
+        "",
+        0,
+        "Active rules: 2.",
+    );
+    job.run(CHECK, &draft, 0, "no drift");
+
+    server.execute("CREATE TABLE leads (email text)").await;
+    job.run(CHECK, &draft, 3, "omission `leads`");
+    let mut accepted: Value = serde_yaml::from_str(&draft).unwrap();
+    accepted["spec"]["acceptedOmissions"] =
+        json!([{ "target": "app", "omission": "leads", "reason": "NobodyInIt" }]);
+    let accepted = accepted.to_string();
+    job.run(CHECK, &accepted, 0, "no drift");
+
+    for (migration, expected) in [
+        (
+            "ALTER TABLE users RENAME id TO pk",
+            "error: table users has no column id",
+        ),
+        (
+            "ALTER TABLE sessions RENAME TO \"a\u{1b}[2J\"",
+            "error: there is no table sessions",
+        ),
+    ] {
+        server.execute(migration).await;
+        job.run(CHECK, &accepted, 3, expected);
+    }
+    let tenants =
+        job.save_workflow(&json!([{ "table": "t_*.users", "where": { "email": "email" } }]));
+    job.run(
+        CHECK,
+        &tenants.to_string(),
+        3,
+        "error: no schema has a table",
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn bad_input_fails_with_remedy_and_without_result() {
+    let job = CiJob::start("CREATE TABLE users (id int PRIMARY KEY, email text); ALTER TABLE users ENABLE ROW LEVEL SECURITY").await;
+    job.save_workflow(&json!([{ "table": "users", "where": { "email": "email" } }]));
+    let url = format!("postgresql://ci:{PASSWORD}@{}/app", job.0.server.address);
+    for (arguments, input, status, expected) in [
+        ("--url-env UNSET", "", 1, "UNSET is not set"),
+        (&format!("--url-env {url}"), "", 1, "the variable's name"),
+        (&url, "", 1, "the variable's name"),
+        ("--url-env DB", "", 1, "--ca-file"),
+        (
+            "--url-env WRONG --ca-file ca.crt",
+            "",
+            1,
+            "rejected the login",
+        ),
+        ("--url-env DB --ca-file ca.crt", "", 1, "users"),
+        (CHECK, "", 1, "found no RightsWorkflow"),
+        (DRY_RUN, "", 1, "no value for email"),
+        (DRY_RUN, " \n", 1, "is empty"),
+        (DRY_RUN, EMAIL, 1, "BYPASSRLS"),
+        (
+            &DRY_RUN.replace("email", EMAIL),
+            "",
+            1,
+            "the rules use: email",
+        ),
+        (&DRY_RUN.replace("workflow.json", "-"), "", 1, "pass a file"),
+        (&format!("{CHECK} --subject users"), "", 2, "cannot be used"),
+        ("--url-env DB --dry-run -", "", 2, "--identifier"),
+    ] {
+        assert_eq!(job.run(arguments, input, status, expected), "");
+    }
+}
+
+/// Eva is user 1. Posts 1 and 100 have the same position in different partitions, and comments 1
+/// and 2 form a cycle. Triggers record what an erasure really changes.
+const FORUM: &str = "
+    CREATE TABLE address (id int PRIMARY KEY);
+    CREATE TABLE users (id int PRIMARY KEY, email text, address_id int REFERENCES address);
+    CREATE TABLE post (id int PRIMARY KEY, user_id int REFERENCES users, editor int REFERENCES users ON DELETE CASCADE) PARTITION BY RANGE (id);
+    CREATE TABLE post_a PARTITION OF post FOR VALUES FROM (0) TO (100);
+    CREATE TABLE post_b PARTITION OF post DEFAULT;
+    CREATE TABLE comment (id int PRIMARY KEY, post_id int REFERENCES post ON DELETE CASCADE, reply_to int REFERENCES comment ON DELETE CASCADE);
+    CREATE TABLE old_comment () INHERITS (comment);
+    CREATE TABLE \"Link's\" (\"to %I\" int REFERENCES comment ON DELETE SET NULL) PARTITION BY LIST (\"to %I\");
+    CREATE TABLE link_a PARTITION OF \"Link's\" DEFAULT;
+    CREATE TABLE card (email text, number text UNIQUE);
+    CREATE TABLE payment (card text REFERENCES card (number) ON UPDATE CASCADE);
+    CREATE TABLE dispute (user_id int REFERENCES users);
+    INSERT INTO address VALUES (1);
+    INSERT INTO users VALUES (1, 'Eva@Example.com', 1), (2, 'bob@example.com', 1);
+    INSERT INTO post VALUES (1, 1, 1), (100, 2, 1), (101, 1, 2);
+    INSERT INTO comment VALUES (1, 1, 2), (2, 100, 1), (3, 100, 2), (4, 100, NULL);
+    INSERT INTO old_comment VALUES (5, 1, 1);
+    INSERT INTO \"Link's\" VALUES (3), (4);
+    INSERT INTO card VALUES ('eva@example.com', '1'), ('eva@example.com', NULL), ('bob@example.com', '2');
+    INSERT INTO payment VALUES ('1'), ('1'), ('2');
+    INSERT INTO dispute VALUES (1);
+    CREATE TABLE changes (operation text);
+    CREATE FUNCTION record() RETURNS trigger SECURITY DEFINER LANGUAGE plpgsql AS 'BEGIN INSERT INTO changes VALUES (TG_OP); RETURN NULL; END';
+    DO $$ DECLARE t regclass; BEGIN FOR t IN SELECT oid FROM pg_class WHERE relkind = 'r' AND relnamespace = 'public'::regnamespace LOOP
+      EXECUTE format('CREATE TRIGGER record AFTER UPDATE OR DELETE ON %s FOR EACH ROW EXECUTE FUNCTION record()', t);
+    END LOOP; END $$";
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn dry_run_predicts_erasure_without_locking_rows() {
+    let job = CiJob::start(FORUM).await;
+    let rules = json!([
+        { "table": "users", "where": { "email": "email" }, "compare": [{ "column": "email", "like": "AnyCase" }] },
+        { "table": "post", "follow": { "editor": "users" }, "clearColumns": ["editor"] },
+        { "table": "post", "follow": { "user_id": "users" } },
+        { "table": "address", "referencedBy": { "address_id": "users" } },
+        { "table": "card", "where": { "email": "email" }, "clearColumns": ["number"] },
+    ]);
+    job.save_workflow(&rules);
+    let connector = job
+        .0
+        .connector_for_rules(serde_json::from_value(rules).unwrap());
+    let (server, eva) = (&job.0.server, [identifiers(&[("email", EMAIL)])]);
+    let blocked = job.run(
+        &format!("{DRY_RUN}={EMAIL}"),
+        "",
+        3,
+        "The erasure would fail",
+    );
+    assert!(
+        table_rows(&blocked).contains(&"dispute foreign key (user_id) block 1".to_owned()),
+        "{blocked}"
+    );
+    assert!(
+        !erase(&*connector, &eva)
+            .await
+            .is_ok_and(|results| results[0].is_ok())
+    );
+    server.execute("TRUNCATE dispute").await;
+
+    // This lock conflicts with every write and row lock.
+    let admin = server.connect_as_superuser().await;
+    admin
+        .batch_execute("BEGIN; LOCK users, post, comment, card IN EXCLUSIVE MODE")
+        .await
+        .unwrap();
+    let output = job.run(DRY_RUN, &format!("{EMAIL}\r\n"), 0, "Target w/app");
+    admin.batch_execute("COMMIT").await.unwrap();
+    assert_eq!(
+        table_rows(&output),
+        [
+            "users rule 1 delete 1",
+            "post rule 2 clear 1",
+            "post rule 3 delete 2",
+            "address rule 4 delete 0",
+            "address rule 4 keep (shared) 1",
+            "card rule 5 clear 1",
+            "payment foreign key (card) clear 2",
+            "comment foreign key (post_id) delete 1",
+            "comment foreign key (reply_to) delete 2",
+            "Link's foreign key (to %I) clear 1",
+        ]
+    );
+    erase_ok(&*connector, &eva).await;
+    let totals_sql = "SELECT format('Rows to delete: %s. Rows to clear: %s.', count(*) FILTER (WHERE operation = 'DELETE'), \
+        count(*) FILTER (WHERE operation = 'UPDATE')) FROM changes";
+    assert_eq!(
+        output.lines().last().unwrap(),
+        server.query_value(totals_sql).await
+    );
+    job.run(DRY_RUN, EMAIL, 0, "Rows to delete: 0. Rows to clear: 0.");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn dry_run_sums_tenants_and_does_not_count_views_as_deleted() {
+    // More tenants than fit into one statement.
+    let tenants = (0..70).map(|n| {
+        format!(
+            "CREATE SCHEMA t_{n} CREATE TABLE users (id int PRIMARY KEY, email varchar(99))
+               CREATE TABLE note (user_id int REFERENCES users ON DELETE CASCADE);
+             INSERT INTO t_{n}.users VALUES (1, '{EMAIL}'), (2, 'bob'); INSERT INTO t_{n}.note VALUES (1), (1), (2);"
+        )
+    });
+    let job = CiJob::start(
+        &(String::from_iter(tenants) + "CREATE MATERIALIZED VIEW list AS TABLE t_0.users"),
+    )
+    .await;
+    let rule = |table| json!({ "table": table, "where": { "email": "email" } });
+    job.save_workflow(&json!([rule("t_*.users"), rule("list")]));
+    assert_eq!(
+        table_rows(&job.run(DRY_RUN, EMAIL, 0, "Rows to delete: 210.")),
+        [
+            "t_*.users rule 1 delete 70",
+            "list rule 2 await refresh 1",
+            "t_*.note foreign key (user_id) delete 140"
+        ]
+    );
+}
