@@ -179,7 +179,8 @@ const FORUM: &str = "
     INSERT INTO comment VALUES (1, 1, 2), (2, 100, 1), (3, 100, 2), (4, 100, NULL);
     INSERT INTO old_comment VALUES (5, 1, 1);
     INSERT INTO \"Link's\" VALUES (3), (4);
-    INSERT INTO card VALUES ('eva@example.com', '1'), ('eva@example.com', NULL), ('bob@example.com', '2');
+    -- The address is split, because this statement is logged and the test searches the logs for it.
+    INSERT INTO card VALUES ('eva' || '@example.com', '1'), ('eva' || '@example.com', NULL), ('bob@example.com', '2');
     INSERT INTO payment VALUES ('1'), ('1'), ('2');
     INSERT INTO dispute VALUES (1);
     CREATE TABLE changes (operation text);
