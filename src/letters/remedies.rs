@@ -3,9 +3,15 @@
 
 use std::collections::BTreeSet;
 
+use domicile_ledger::RequestView;
+
 /// Most US state laws require an appeal process. The default letters offer one under every law.
-pub(super) const APPEAL_PARAGRAPH: &str = "If you disagree with this decision, you can appeal it. To appeal, reply to this message with your \
+const APPEAL_PARAGRAPH: &str = "If you disagree with this decision, you can appeal it. To appeal, reply to this message with your \
     reference number and tell us why you disagree. A different member of our team will review your appeal.";
+
+pub(super) fn appeal_paragraph(view: &RequestView) -> &'static str {
+    if view.is_appeal() { "This is our final decision on your appeal." } else { APPEAL_PARAGRAPH }
+}
 
 /// Returns the sentence about complaints under the laws of a request.
 ///

@@ -18,6 +18,12 @@ pub const DEFAULT_LANGUAGE: &str = "en";
 /// The ConfigMap key whose text replaces [`DEFAULT_SIGNATURE`] below the default letters.
 const SIGNATURE_KEY: &str = "signature";
 const DEFAULT_SIGNATURE: &str = "The Privacy Team";
+/// The ConfigMap key whose text replaces [`DEFAULT_SUBJECT`] in the subject line of emails.
+const SUBJECT_KEY: &str = "subject";
+const DEFAULT_SUBJECT: &str = "Your privacy request";
+const MAX_SUBJECT_CHARS: usize = 150;
+/// Precedes the name of a template for appeals.
+pub(super) const APPEAL_PREFIX: &str = "appeal-";
 /// The size limit of a ConfigMap.
 const MAX_TEMPLATE_BYTES: u64 = 1 << 20;
 
@@ -67,6 +73,7 @@ pub struct CustomTemplates {
     /// Template texts, by language and name.
     templates: BTreeMap<(String, String), String>,
     signature: Option<String>,
+    subject: Option<String>,
     /// Validation errors, to show to the templates' author.
     pub errors: Vec<String>,
 }
@@ -105,6 +112,16 @@ impl CustomTemplates {
             self.signature = Some(text.trim().to_owned()).filter(|text| !text.is_empty());
             return Ok(());
         }
+        if file == SUBJECT_KEY {
+            let subject = text.trim();
+            if !(1..=MAX_SUBJECT_CHARS).contains(&subject.chars().count())
+                || subject.contains(|c: char| c.is_control() || c == '{')
+            {
+                bail!("write one line of at most {MAX_SUBJECT_CHARS} characters, without placeholders");
+            }
+            self.subject = Some(subject.to_owned());
+            return Ok(());
+        }
         let (name, language) = file.split_once('.').unwrap_or((file, DEFAULT_LANGUAGE));
         let letter = letter_for_name(name).with_context(|| {
             format!(
@@ -125,6 +142,12 @@ impl CustomTemplates {
     #[must_use]
     pub fn signature(&self) -> &str {
         self.signature.as_deref().unwrap_or(DEFAULT_SIGNATURE)
+    }
+
+    /// Returns the start of the subject line of emails.
+    #[must_use]
+    pub fn subject(&self) -> &str {
+        self.subject.as_deref().unwrap_or(DEFAULT_SUBJECT)
     }
 
     /// Returns the languages that have templates. English is always included.
@@ -193,6 +216,8 @@ fn valid_names() -> Vec<String> {
 }
 
 fn letter_for_name(name: &str) -> Option<Letter> {
+    let name = name.strip_prefix(APPEAL_PREFIX).unwrap_or(name);
+    let name = crate::opt_outs::unqualified_template_name(name);
     let found = BASE_NAMES.iter().find(|(base_name, letter)| {
         let suffix = name.strip_prefix(base_name);
         suffix.is_some_and(|suffix| name_suffixes(*letter).contains(&suffix))
@@ -221,7 +246,7 @@ pub(super) fn example_placeholders(letter: Letter) -> Placeholders {
     let specific: &[(&str, &PlaceholderValue)] = match letter {
         Letter::Receipt | Letter::Extension => &[("answer-by", &day)],
         Letter::Refusal => &[("section", &text)],
-        Letter::Answer => &[("copies-until", &day), ("kept", &text), ("omitted", &text)],
+        Letter::Answer => &[("copies-until", &day), ("kept", &text), ("omitted", &text), ("unverified", &text)],
     };
     let entries = common.iter().chain(specific);
     entries

@@ -2,15 +2,23 @@
 //! (`Letter::Receipt`), extension notice (`Extension`), denial notice (`Refusal`) and final
 //! response (`Answer`).
 //!
-//! This module decides which letters apply and holds their default texts. Users copy a letter and
-//! send it themselves. A letter never contains a name, and never claims more than the recorded
-//! evidence of the erasure or export shows.
+//! This crate decides which letters apply and holds their default texts. Workers send a letter by
+//! email, or users copy it from the desk (web console). A letter never contains a name, and never
+//! claims more than the recorded evidence of the erasure or export shows.
 //!
 //! - `custom_templates`: a privacy team's own texts
+//! - [`dates`]: deadlines in the time zone of their law
+//! - `manual_targets`: the sentences about work that nothing has verified
+//! - `opt_outs`: the wording for the purposes of an opt-out
 //! - `remedies`: the paragraphs on how to appeal and where to complain
+//! - `retained_data`: the grounds on which a deletion retains data
 
 mod custom_templates;
+pub mod dates;
+mod manual_targets;
+mod opt_outs;
 mod remedies;
+mod retained_data;
 
 use std::collections::BTreeSet;
 
@@ -43,6 +51,24 @@ pub struct LetterDraft {
 /// Returns the letters that can be sent in the request's current state.
 #[must_use]
 pub fn available_drafts(view: &RequestView, now: Timestamp) -> Vec<LetterDraft> {
+    let mut drafts = build_drafts(view, now);
+    for name in drafts.iter_mut().flat_map(|draft| &mut draft.template_names) {
+        opt_outs::qualify_template_name(name, &view.purposes);
+    }
+    if view.is_appeal() {
+        // The templates for requests would offer another appeal.
+        for name in drafts.iter_mut().flat_map(|draft| &mut draft.template_names) {
+            name.insert_str(0, custom_templates::APPEAL_PREFIX);
+        }
+    }
+    drafts
+}
+
+fn request_noun(view: &RequestView) -> &'static str {
+    if view.is_appeal() { "appeal" } else { "request" }
+}
+
+fn build_drafts(view: &RequestView, now: Timestamp) -> Vec<LetterDraft> {
     let refused = view
         .decision
         .as_ref()
@@ -83,7 +109,8 @@ pub fn available_drafts(view: &RequestView, now: Timestamp) -> Vec<LetterDraft> 
         _ => "We will contact you if we need to verify your identity or need more information.",
     };
     let receipt = format!(
-        "We have received your request and will respond by {}. {follow_up}",
+        "We have received your {} and will respond by {}. {follow_up}",
+        request_noun(view),
         format_long_date(respond_by)
     );
     let receipt = draft(
@@ -173,10 +200,11 @@ fn opening_sentence(view: &RequestView) -> String {
         PrivacyRequestKind::Deletion => "to delete your personal data",
         PrivacyRequestKind::Access => "for a copy of your personal data",
         PrivacyRequestKind::Correction => "to correct your personal data",
-        PrivacyRequestKind::OptOut => "to stop selling or sharing your personal data",
+        PrivacyRequestKind::OptOut => &format!("to stop {}", opt_outs::describe_uses(&view.purposes, "or")),
     };
+    let action = if view.is_appeal() { "appealed our decision on your request" } else { "asked us" };
     format!(
-        "On {}, you asked us {purpose}.",
+        "On {}, you {action} {purpose}.",
         format_long_date(receipt_date(view))
     )
 }
@@ -190,9 +218,15 @@ fn denial_body(view: &RequestView, reason: &str, section: Option<&str>) -> Strin
         ("exempt", Some(section)) => format!("a legal exemption applies: {section}"),
         _ => REASON_PLACEHOLDER.to_owned(),
     };
+    // 11 CCR 7022 requires this offer from a business that sells or shares personal information.
+    let opt_out_offer = match view.kind == PrivacyRequestKind::Deletion && view.regimes.iter().any(|law| law == "us-ca-ccpa") {
+        true => " If you would like to opt out of any sale or sharing of your personal data, reply to this message.",
+        false => "",
+    };
     format!(
-        "We have denied your request because {explanation}.\n\n{}\n\n{}",
-        remedies::APPEAL_PARAGRAPH,
+        "We have denied your {} because {explanation}.{opt_out_offer}\n\n{}\n\n{}",
+        request_noun(view),
+        remedies::appeal_paragraph(view),
         remedies::complaint_sentence(&view.regimes)
     )
 }
@@ -218,7 +252,7 @@ fn final_response_draft(view: &RequestView, now: Timestamp) -> Option<LetterDraf
         ),
         (RequestState::Closed, PrivacyRequestKind::OptOut) => (
             &*kind,
-            "We have stopped selling and sharing your personal data.".to_owned(),
+            format!("We have stopped {}.", opt_outs::describe_uses(&view.purposes, "and")),
         ),
         (RequestState::Expired, _) => (
             "expired",
@@ -230,6 +264,8 @@ fn final_response_draft(view: &RequestView, now: Timestamp) -> Option<LetterDraf
     };
     let omitted = format_omissions(view);
     let mut paragraphs = vec![result];
+    let unverified = manual_targets::unverified_paragraph(view).filter(|_| view.state != RequestState::Expired);
+    paragraphs.extend(unverified.clone());
     if let Some(list) = &omitted {
         paragraphs.push(format!(
             "Our response does not include the following:\n{list}"
@@ -239,11 +275,11 @@ fn final_response_draft(view: &RequestView, now: Timestamp) -> Option<LetterDraf
         || (view.kind == PrivacyRequestKind::Deletion && retention_grounds(view).is_some());
     let is_appealable = is_partial || view.state == RequestState::NobodyFound;
     if is_appealable {
-        paragraphs.push(remedies::APPEAL_PARAGRAPH.to_owned());
+        paragraphs.push(remedies::appeal_paragraph(view).to_owned());
     }
     // Article 15(1)(f) GDPR requires every response to an access request to mention the right to
-    // complain.
-    if is_appealable || view.kind == PrivacyRequestKind::Access {
+    // complain. Colorado and Minnesota require the same of every response to an appeal.
+    if is_appealable || view.is_appeal() || view.kind == PrivacyRequestKind::Access {
         paragraphs.push(remedies::complaint_sentence(&view.regimes));
     }
     let body = paragraphs.join("\n\n");
@@ -260,6 +296,7 @@ fn final_response_draft(view: &RequestView, now: Timestamp) -> Option<LetterDraf
                 ("copies-until", until),
                 ("kept", retention_grounds(view).map(PlaceholderValue::Text)),
                 ("omitted", omitted.map(PlaceholderValue::Text)),
+                ("unverified", unverified.map(PlaceholderValue::Text)),
             ],
         ),
     })
@@ -274,14 +311,24 @@ fn format_omissions(view: &RequestView) -> Option<String> {
 
 /// Describes a completed deletion, including when residual copies expire and why data was retained.
 fn deletion_body(view: &RequestView) -> String {
-    let mut text = "We have deleted your personal data.".to_owned();
+    let grounds = retention_grounds(view);
+    let is_excepted = view.steps.iter().any(|step| step.exception_reason().is_some());
+    if let Some(grounds) = &grounds && is_excepted && !view.steps.iter().any(retained_data::may_have_deleted) {
+        return format!("We have not deleted your personal data. We have retained it on the following grounds: {grounds}.");
+    }
+    let is_partial = view.steps.iter().any(|step| !retained_data::describe_grounds(step).is_empty());
+    let mut text = match is_partial {
+        true => "We have deleted any personal data that we do not need to retain.",
+        false => "We have deleted your personal data.",
+    }
+    .to_owned();
     if let Some(until) = residue_expiry(view) {
         text.push_str(&format!(
             " It will be removed from our backups and other residual copies by {}.",
             format_long_date(local_date(view, until))
         ));
     }
-    if let Some(grounds) = retention_grounds(view) {
+    if let Some(grounds) = grounds {
         text.push_str(&format!(
             " We have retained some of your data on the following grounds: {grounds}."
         ));
@@ -314,16 +361,15 @@ pub fn is_resubmitted(view: &RequestView) -> bool {
 /// Lists the grounds on which data was retained. A ground is a legal exemption, or an
 /// administrator's reason for keeping data that the erasure rules do not cover (`KeptKnowingly`).
 fn retention_grounds(view: &RequestView) -> Option<String> {
-    let outcomes = view.steps.iter().filter_map(|step| step.outcome.as_ref());
-    let sections = outcomes.filter_map(|outcome| match outcome {
-        FinalOutcome::Excepted { section } => Some(section.as_str()),
-        _ => None,
-    });
+    let retained = Vec::from_iter(view.steps.iter().flat_map(retained_data::describe_grounds));
+    let sections = retained.iter().map(String::as_str);
     let omissions = view.steps.iter().flat_map(|step| &step.omissions);
     let accepted = omissions.filter_map(|omission| omission.accepted.as_ref());
     let intentional = accepted.filter(|a| a.reason == "KeptKnowingly");
     let reasons = intentional.map(|a| a.because.as_deref().unwrap_or(REASON_PLACEHOLDER));
-    let sections: BTreeSet<&str> = sections.chain(reasons).collect();
+    let shared = (!view.resolution().shared_identifiers.is_empty())
+        .then_some("we cannot attribute data to you that is stored only under contact details that another account also uses");
+    let sections: BTreeSet<&str> = sections.chain(reasons).chain(shared).collect();
     (!sections.is_empty()).then(|| Vec::from_iter(sections).join("; "))
 }
 
