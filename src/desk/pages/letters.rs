@@ -19,6 +19,7 @@ use super::request::load_request;
 use super::{Page, UserExtension, forbidden, form_values, request_not_found, subject_data};
 use crate::audit_events;
 use crate::dates::DisplayTime;
+use crate::email_status;
 use crate::letters::{
     CustomTemplates, DEFAULT_LANGUAGE, LetterDraft, REASON_PLACEHOLDER, available_drafts,
     find_sent_event,
@@ -47,6 +48,8 @@ struct LettersPage {
     id: Uuid,
     short_reference: String,
     template_errors: Vec<String>,
+    is_mailed: bool,
+    unsent_emails: Vec<String>,
     /// Empty if there is only one language.
     languages: Vec<String>,
     language: String,
@@ -167,6 +170,8 @@ async fn render(
             Vec::new()
         },
         template_errors: templates.errors,
+        is_mailed: !details.view.notices.is_empty(),
+        unsent_emails: email_status::describe_unsent(&details.view),
         language,
         version: form_values::encode_version(details.version()),
         task_position: response_pending

@@ -1,0 +1,38 @@
+//! Describes the emails of a request that the SMTP relay has not accepted. The audit log shows the
+//! accepted ones.
+
+use domicile_ledger::RequestView;
+use domicile_ledger::notices::{NoticeState, NoticeView};
+
+/// Returns one paragraph for each email that is queued or has failed.
+pub fn describe_unsent(view: &RequestView) -> Vec<String> {
+    view.notices.iter().filter_map(describe).collect()
+}
+
+/// Returns whether a worker is expected to send the request's latest letter, so that staff need not.
+pub fn is_queued(view: &RequestView) -> bool {
+    view.notices.last().is_some_and(|n| n.state == NoticeState::Queued)
+}
+
+fn describe(notice: &NoticeView) -> Option<String> {
+    let letter = match &*notice.letter {
+        "receipt" => "acknowledgment",
+        "extension" => "extension notice, without which the deadline is not extended,",
+        _ => "final response",
+    };
+    let (status, remedy) = match notice.state {
+        NoticeState::Accepted | NoticeState::Canceled => return None,
+        NoticeState::Queued => ("is queued", "Domicile sends it automatically."),
+        NoticeState::Delayed => (
+            "has been queued for more than four hours",
+            "Ask the workflow administrator to check the email settings, or send the letter yourself and mark it as sent.",
+        ),
+        NoticeState::Failed => ("was not sent", "Send the letter yourself, then mark it as sent."),
+    };
+    let cause = match (notice.failure, notice.reply_code) {
+        (Some(failure), Some(code)) => format!(": {failure} (code {code})"),
+        (Some(failure), None) => format!(": {failure}"),
+        (None, _) => String::new(),
+    };
+    Some(format!("The {letter} {status}{cause}. {remedy}"))
+}
