@@ -21,11 +21,11 @@ use super::{env_or, is_selected, write_results};
 use crate::desk::browser::driver::Browser;
 use crate::desk::browser::scenario::{DeskServer, sample_targets};
 use crate::desk::fixture::{new_desk, read_only_user};
-use crate::ledger::fixture::{PostgresFixture, new_deletion};
+use crate::ledger::failover_pair::FailoverPair;
+use crate::ledger::fixture::new_deletion;
 use crate::ledger::ledger_fixture::LedgerFixture;
 use crate::ledger::{REGION, absent_result};
-use crate::postgres_server::{PostgresServer, connect};
-use crate::servers::{TestCa, wait_until};
+use crate::servers::TestCa;
 
 /// The number of requests per submission.
 const BATCH_SIZE: u32 = 1_000;
@@ -166,44 +166,6 @@ async fn measure_submission_ratio(runs: usize) -> BenchResult {
     BenchResult::new("filing/ratio", "times", &ratios).unwrap()
 }
 
-/// A primary and a standby that swap roles at each failover.
-struct FailoverPair<'a> {
-    fixture: &'a LedgerFixture,
-    standby: PostgresServer,
-    /// Whether the original standby is currently the primary.
-    swapped: bool,
-}
-
-impl FailoverPair<'_> {
-    fn primary_and_standby(&self) -> (&PostgresServer, &PostgresServer) {
-        let first: &PostgresServer = &self.fixture.postgres;
-        if self.swapped {
-            (&self.standby, first)
-        } else {
-            (first, &self.standby)
-        }
-    }
-
-    /// Kills the primary, promotes the standby, and re-clones the old primary as the new standby.
-    async fn fail_over(&mut self) {
-        let (primary, standby) = self.primary_and_standby();
-        primary.kill();
-        let client = connect(&standby.superuser_config("postgres"))
-            .await
-            .unwrap();
-        let promoted = client.query_one("SELECT pg_promote()", &[]).await.unwrap();
-        assert!(promoted.get::<_, bool>(0));
-        std::fs::remove_dir_all(primary.data_dir()).unwrap();
-        PostgresFixture::clone_standby(standby, primary).await;
-        wait_until("the new standby is streaming", async || {
-            let streaming_sql = "SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming' AND replay_lag IS NOT NULL";
-            client.query_one(streaming_sql, &[]).await.unwrap().get::<_, i64>(0) == 1
-        })
-        .await;
-        self.swapped = !self.swapped;
-    }
-}
-
 /// Claims and finishes steps until `stop` is set, ignoring ledger errors.
 async fn run_worker(worker: Ledger, target: String, stop: Arc<AtomicBool>) {
     while !stop.load(Ordering::Relaxed) {
@@ -226,16 +188,16 @@ async fn run_worker(worker: Ledger, target: String, stop: Arc<AtomicBool>) {
 async fn measure_availability(open: u32, kills: u32) -> Vec<BenchResult> {
     let fixture = LedgerFixture::with_targets(&sample_targets()).await;
     seed_requests(&fixture, open).await;
-    let standby = fixture.postgres.start_standby().await;
-    let hosts = [&*fixture.postgres.address, &standby.address].map(str::to_owned);
+    let mut pair = FailoverPair::start(&fixture.postgres, &fixture.postgres.ca).await;
+    let hosts = pair.hosts();
     let site = DeskServer::start(new_desk(
         &fixture,
-        &hosts.each_ref().map(|h| &**h),
+        &[&hosts[0], &hosts[1]],
         read_only_user(true, true),
     ))
     .await;
     let mut database = fixture.postgres.database("w");
-    database.hosts = hosts.to_vec();
+    database.hosts = hosts;
     let (name, stop) = (role("w", Role::Worker), Arc::new(AtomicBool::new(false)));
     let mut workers = JoinSet::new();
     for system in sample_targets() {
@@ -255,11 +217,6 @@ async fn measure_availability(open: u32, kills: u32) -> Vec<BenchResult> {
         "/?what=approve".to_owned(),
     ];
     let loader = tokio::spawn(load_pages(site.url.clone(), pages, stop.clone()));
-    let mut pair = FailoverPair {
-        fixture: &fixture,
-        standby,
-        swapped: false,
-    };
     let mut recovery_times = Vec::new();
     for _ in 0..kills {
         let started_at = Instant::now();

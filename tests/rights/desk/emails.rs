@@ -1,0 +1,77 @@
+//! Tests how the desk shows emailed letters, and which of them become tasks.
+
+use domicile::ledger::RequestAction;
+use domicile::ledger::model::PrivacyRequestKind;
+use domicile::ledger::notices::{NoticeFailure, NoticeState, Recipient};
+use domicile::ledger::outbox::NoticeResult;
+
+use super::canary_submission;
+use super::fixture::{DeskFixture, team_lead};
+use crate::ledger::ledger_fixture::LedgerFixture;
+use crate::mail::fixture::advance_and_count;
+use crate::with_timeout;
+
+/// Claims the only queued letter as a worker does, and records its acceptance or a bounce.
+async fn finish_letter(ledger: &LedgerFixture, state: NoticeState) {
+    assert_eq!(advance_and_count(&ledger.superuser, "state = 'queued'").await, 1);
+    let notice = ledger.worker.claim_notices(&ledger.keyring, 9).await.unwrap().remove(0);
+    assert_eq!(notice.recipient.unwrap().as_str(), "agent@agency.test");
+    assert!(ledger.worker.claim_notices(&ledger.keyring, 9).await.unwrap().is_empty());
+    let result = NoticeResult {
+        request: notice.request.id,
+        letter: notice.letter,
+        state,
+        failure: (state == NoticeState::Failed).then_some(NoticeFailure::Bounced),
+        reply_code: None,
+    };
+    ledger.worker.finish_notices(&[result]).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_bounced_and_delayed_emails_are_tasks() {
+    with_timeout(async {
+        let mut fixture = DeskFixture::new().await;
+        fixture.set_user(team_lead("ada"));
+        let ledger = &fixture.ledger;
+        let mut submission = canary_submission(PrivacyRequestKind::Deletion);
+        submission.options.recipient = Recipient::parse("agent@agency.test");
+        let id = ledger.submit(&submission, &fixture.targets()).await;
+        let path = format!("/requests/{id}");
+        let has_task = async || fixture.get("/").await.text.contains(&path);
+
+        let page = fixture.get(&path).await;
+        assert!(page.text.contains("The acknowledgment is queued.") && !has_task().await);
+        let delay = "UPDATE ledger.notice SET queued_at = now() - interval '5 hours'";
+        ledger.superuser.batch_execute(delay).await.unwrap();
+        assert!(has_task().await);
+        finish_letter(ledger, NoticeState::Accepted).await;
+        assert!(!has_task().await);
+
+        // The automatic acknowledgment does not outdate the page.
+        let response = fixture.submit_form(&page, &format!("{path}/extend"), "reason=complexity&email=yes").await;
+        assert_eq!(response.status, 303, "{response:?}");
+        finish_letter(ledger, NoticeState::Failed).await;
+        assert!(has_task().await);
+        assert_eq!(ledger.get_request(id).await.extended_to, None);
+
+        for target in fixture.targets() {
+            ledger.finish_steps(&target.name, Some(true)).await;
+        }
+        assert!(!has_task().await);
+        ledger.superuser.batch_execute("UPDATE ledger.contact SET rotate_at = now()").await.unwrap();
+        assert_eq!(ledger.worker.rotate_contacts(&ledger.keyring).await, Ok(1));
+        finish_letter(ledger, NoticeState::Failed).await;
+        let tasks = fixture.get("/?what=respond").await;
+        assert!(tasks.text.contains("An email to the data subject was not sent"));
+        let page = fixture.get(&format!("{path}/letters")).await;
+        assert!(page.text.contains("The final response was not sent: the mail server rejected"));
+        fixture.submit_form(&page, &format!("{path}/letter"), "").await;
+        assert!(!has_task().await);
+
+        submission.id = uuid::Uuid::now_v7();
+        let id = ledger.submit(&submission, &fixture.targets()).await;
+        ledger.gateway.apply_action(id, "ada", &RequestAction::Withdraw).await.unwrap();
+        assert_eq!(advance_and_count(&ledger.superuser, "state = 'queued'").await, 0);
+    })
+    .await;
+}

@@ -1,0 +1,162 @@
+//! Tests the letters that a worker emails through Postfix. `benchmarks::notices` adds failovers, and
+//! `desk::emails` tests the tasks.
+
+pub mod fixture;
+pub mod relay;
+
+use serde_json::{Value, json};
+
+use self::fixture::{METRICS_PORT, MailFixture, PASSWORD, SENDER, advance_and_count};
+use self::relay::{SINK_PORT, STARTTLS_PORT, TLS_PORT};
+use crate::gateway::fixture::{CANARY, GatewayFixture};
+use crate::gateway_client::{GatewayClient, plain_http_get};
+use crate::log::captured_logs;
+use crate::servers::{TestCa, wait_until};
+use crate::with_timeout;
+
+/// Returns a correction request, which a test can close, with the fields in `overrides`.
+fn request(overrides: &Value) -> Value {
+    let mut body = json!({
+        "kind": "correction", "message": "Bcc: written by the requester",
+        "identifiers": {"customerId": "4711", "email": format!("{CANARY}@mail.test")},
+    });
+    json_patch::merge(&mut body, overrides);
+    body
+}
+
+async fn act(client: &mut GatewayClient, id: &str, action: &str, body: Value) -> Value {
+    let response = client.post(&format!("/v1/requests/{id}/{action}"), &body).await;
+    assert_eq!(response.status, 200, "{response:?}");
+    response.body
+}
+
+async fn read(client: &mut GatewayClient, id: &str) -> Value {
+    client.get(&format!("/v1/requests/{id}")).await.body
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn letters_reach_only_their_recipient() {
+    with_timeout(async {
+        let ledger = GatewayFixture::new().await;
+        let Some(fixture) = MailFixture::new(&ledger, ledger.workflow()).await else {
+            return;
+        };
+        fixture.write("letters/subject", "Your data");
+        fixture.write("letters/answer-correction", "Corrected: {reference}");
+        ledger.kube.grant("lead", &["create", "get", "update", "approve"]);
+        let (gateway, _worker) = fixture.start().await;
+        let (client, superuser) = (&mut gateway.client("lead-token"), ledger.superuser().await);
+        let is_drained = async || advance_and_count(&superuser, "state = 'queued'").await == 0;
+
+        let mut ids = Vec::new();
+        for overrides in [
+            json!({}),
+            json!({"channel": "agent", "contact": "agent@agency.test"}),
+            json!({"contact": format!("{CANARY}@unknown.test")}),
+            json!({}),
+        ] {
+            ids.push(client.submit(None, &request(&overrides)).await.id());
+        }
+        let [corrected, denied, bounced, unexplained]: [String; 4] = ids.try_into().unwrap();
+        for overrides in [
+            json!({"channel": "agent"}),
+            json!({"channel": "registry"}),
+            json!({"kind": "opt-out", "source": "gpc", "message": null}),
+            json!({"identifiers": {"email": ["a@mail.test", "b@mail.test"]}}),
+            json!({"identifiers": {"email": "\u{212a}@mail.test"}}),
+        ] {
+            let id = client.submit(None, &request(&overrides)).await.id();
+            assert_eq!(read(client, &id).await["notices"], Value::Null, "{overrides}");
+        }
+        for overrides in [
+            json!({"contact": "a@mail.test\r\nBcc: b@mail.test"}),
+            json!({"contact": "a@mail.test", "channel": "registry"}),
+        ] {
+            let response = client.submit(None, &request(&overrides)).await;
+            assert_eq!(response.body["errors"][0]["pointer"], "/contact", "{response:?}");
+        }
+
+        for id in [&corrected, &bounced] {
+            act(client, id, "extend", json!({"reason": "complexity"})).await;
+        }
+        wait_until("the first letters are processed", &is_drained).await;
+        assert!(read(client, &corrected).await["extendedTo"].is_string());
+        let view = read(client, &bounced).await;
+        assert_eq!(view["extendedTo"], Value::Null);
+        let bounce = json!({"letter": "extension", "state": "failed", "failure": "bounced", "replyCode": 550});
+        assert_eq!(view["notices"][1], bounce);
+
+        fixture.set_url("smtps", PASSWORD, TLS_PORT);
+        act(client, &corrected, "close", json!({"outcome": "done"})).await;
+        act(client, &denied, "refuse", json!({"reason": "not-verifiable"})).await;
+        act(client, &unexplained, "refuse", json!({"reason": "other"})).await;
+        wait_until("the responses are processed", &is_drained).await;
+        assert_eq!(read(client, &unexplained).await["notices"][1]["failure"], "incomplete");
+        let kept = superuser.query_one("SELECT request::text FROM ledger.contact", &[]).await;
+        assert_eq!(kept.unwrap().get::<_, String>(0), unexplained);
+
+        let (messages, own) = (fixture.relay.messages(), format!("{CANARY}@mail.test"));
+        let expected = [
+            (&corrected, "receipt", &*own, "We have received your request"),
+            (&corrected, "extension", &*own, "because your request is complex"),
+            (&corrected, "answer", &*own, "Corrected: "),
+            (&denied, "receipt", "agent@agency.test", "Subject: Your data ("),
+            (&denied, "answer", "agent@agency.test", "we could not verify your identity"),
+            (&unexplained, "receipt", &*own, "Content-Type: text/plain"),
+        ];
+        assert_eq!(messages.len(), expected.len(), "{messages:#?}");
+        for (id, letter, recipient, text) in expected {
+            let message_id = format!("<{id}.{letter}@company.test>");
+            let message = messages.iter().find(|m| m.contains(&message_id)).unwrap();
+            assert!(message.contains(&format!("X-Rcpt-Args: <{recipient}>")), "{message}");
+            assert!(message.contains(text) && !message.contains("Bcc"), "{message}");
+        }
+
+        let audit_log = superuser.query_one("SELECT string_agg(entry, '') FROM ledger.record", &[]).await;
+        let audit_log: String = audit_log.unwrap().get(0);
+        assert_eq!(audit_log.matches("accepted by relay").count(), expected.len());
+        let (_, metrics) = plain_http_get((fixture.relay.address, METRICS_PORT).into(), "/metrics").await;
+        assert!(metrics.contains("rights_notices_total{outcome=\"failed\"} 3"), "{metrics}");
+        for output in [audit_log, metrics, captured_logs(), ledger.postgres.log()] {
+            assert!(!output.contains(CANARY) && !output.contains(&hex::encode(CANARY)));
+        }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn wrong_settings_keep_the_letter_queued() {
+    with_timeout(async {
+        let ledger = GatewayFixture::new().await;
+        let Some(mut fixture) = MailFixture::new(&ledger, ledger.workflow()).await else {
+            return;
+        };
+        fixture.set_sender("other@company.test");
+        let (gateway, _worker) = fixture.start().await;
+        let superuser = ledger.superuser().await;
+        gateway.client("forms-token").submit(None, &request(&json!({}))).await.id();
+        let wait_for = async |condition: &str, log: &str| {
+            let is_met = async || advance_and_count(&superuser, condition).await == 1 && captured_logs().contains(log);
+            wait_until(&format!("{condition}, and the log has: {log}"), is_met).await;
+        };
+        let retried = "state = 'queued' AND failure = 'relay'";
+
+        // Postfix rejects the sender only in its reply to the recipient.
+        wait_for(&format!("{retried} AND reply_code = 554"), "failed to send a letter").await;
+        fixture.set_url("smtp", "wrong-password", STARTTLS_PORT);
+        fixture.set_sender(SENDER);
+        wait_for(retried, "password in spec.mail.urlFrom): reply code 535").await;
+        fixture.set_url("smtp", PASSWORD, SINK_PORT);
+        wait_for(retried, "STARTTLS is not supported").await;
+        fixture.write("mail/ca.crt", &TestCa::new().pem);
+        fixture.set_url("smtp", PASSWORD, STARTTLS_PORT);
+        wait_for(retried, "spec.mail.caFrom): invalid peer certificate").await;
+        assert_eq!(fixture.relay.messages().len(), 0);
+
+        fixture.write("mail/ca.crt", &ledger.ca.pem);
+        wait_for("state = 'accepted'", "").await;
+        assert_eq!(fixture.relay.messages().len(), 1);
+        assert!(!captured_logs().contains(PASSWORD));
+    })
+    .await;
+}

@@ -1,0 +1,98 @@
+//! An SMTP relay on a loopback address: Postfix, which requires TLS and a password, in front of
+//! `smtp-sink`, which stores or rejects the messages.
+
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::net::Ipv4Addr;
+use std::os::unix::process::CommandExt as _;
+use std::process::{Child, Command, Stdio};
+use std::sync::Mutex;
+
+use tempfile::TempDir;
+use tokio::net::TcpStream;
+
+use crate::servers::{TestCa, temp_dir, wait_until};
+use crate::subnet::Subnet;
+
+// The ports in postfix.sh.
+pub const STARTTLS_PORT: u16 = 12587;
+pub const TLS_PORT: u16 = 12465;
+pub const SINK_PORT: u16 = 12526;
+
+static POSTFIX_HELPER: Mutex<Option<Child>> = Mutex::new(None);
+
+/// Must be called while the process is still root. The helper has its own process group, so that it
+/// outlives an interrupted test and stops Postfix.
+pub fn start_postfix_helper() {
+    let mut command = Command::new("sh");
+    command.args(["-c", include_str!("postfix.sh")]).process_group(0);
+    command.stdin(Stdio::piped()).stdout(Stdio::piped());
+    *POSTFIX_HELPER.lock().unwrap() = Some(command.spawn().unwrap());
+}
+
+pub struct TestRelay {
+    pub address: Ipv4Addr,
+    sink: Option<tokio::process::Child>,
+    dir: TempDir,
+    _subnet: Subnet,
+}
+
+impl TestRelay {
+    /// Returns `None` if the tests were not started as root, which Postfix requires.
+    pub async fn start(ca: &TestCa) -> Option<Self> {
+        let (dir, subnet) = (temp_dir(), Subnet::new());
+        POSTFIX_HELPER.lock().unwrap().as_ref()?;
+        let address = subnet.address(1);
+        ca.write_tls_secret(dir.path(), &address.to_string());
+        let mut relay = Self { address, sink: None, dir, _subnet: subnet };
+        relay.set_fault(None).await;
+        relay.restart_postfix().await;
+        Some(relay)
+    }
+
+    /// Also breaks all open connections.
+    pub async fn restart_postfix(&self) {
+        self.command("start");
+        self.wait_for_port(TLS_PORT).await;
+    }
+
+    /// Restarts `smtp-sink` with a flag that makes an SMTP command fail. Messages are stored only
+    /// without a fault, because `smtp-sink` would also store those that it rejects.
+    pub async fn set_fault(&mut self, fault: Option<[&str; 2]>) {
+        if let Some(mut sink) = self.sink.take() {
+            sink.kill().await.unwrap();
+        }
+        let mut command = tokio::process::Command::new("/usr/sbin/smtp-sink");
+        command.current_dir(self.dir.path()).kill_on_drop(true);
+        command.arg("-4").args(fault.unwrap_or(["-D", "messages"]));
+        command.arg(format!("{}:{SINK_PORT}", self.address)).arg("64");
+        self.sink = Some(command.spawn().expect("smtp-sink: run make setup"));
+        self.wait_for_port(SINK_PORT).await;
+    }
+
+    /// Returns the stored messages with their envelopes, and without soft line breaks.
+    pub fn messages(&self) -> Vec<String> {
+        let dump = std::fs::read_to_string(self.dir.path().join("messages")).unwrap_or_default();
+        let messages = dump.split("X-Client-Addr: ").skip(1);
+        messages.map(|message| message.replace("=\n", "")).collect()
+    }
+
+    async fn wait_for_port(&self, port: u16) {
+        let is_open = async || TcpStream::connect((self.address, port)).await.is_ok();
+        wait_until("the relay listens", is_open).await;
+    }
+
+    fn command(&self, command: &str) {
+        let mut helper = POSTFIX_HELPER.lock().unwrap();
+        let helper = helper.as_mut().unwrap();
+        let input = helper.stdin.as_mut().unwrap();
+        writeln!(input, "{command} {} {}", self.address, self.dir.path().display()).unwrap();
+        let mut output = BufReader::new(helper.stdout.as_mut().unwrap());
+        output.read_line(&mut String::new()).unwrap();
+    }
+}
+
+impl Drop for TestRelay {
+    fn drop(&mut self) {
+        self.command("stop");
+    }
+}
