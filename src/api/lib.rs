@@ -7,8 +7,8 @@
 //!
 //! - `privacy_data_store`: stores, with their backup settings in `store_backup` and the reserved
 //!   PostgreSQL parameters in `parameters`
-//! - `rights_workflow`: workflows, with the systems to erase from in `rights_targets` and the web
-//!   console in `rights_desk`
+//! - `rights_workflow`: workflows, with the systems to erase from in `rights_targets`, the web
+//!   console in `rights_desk` and the SMTP relay in `rights_mail`
 //! - `region`, `residency_policy`: geographic locations, and the data that each may hold
 //! - `backup_location`, `object_storage`: the buckets for backups, and the settings of any bucket
 //! - `authentication`: cloud identities, client certificates and OAuth clients
@@ -48,6 +48,7 @@ pub mod quantity;
 pub mod region;
 pub mod residency_policy;
 pub mod rights_desk;
+pub mod rights_mail;
 pub mod rights_targets;
 pub mod rights_workflow;
 pub mod scheduling;

@@ -345,8 +345,10 @@ pub mod rights {
         pub const DESK_CERTIFICATE: &str = "/etc/domicile/rights/desk-certificate";
         /// Keys that encrypt the desk's cookies: one `epoch-YYYY-MM-DD` per day, 32 bytes each.
         pub const COOKIE_KEYS: &str = "/etc/domicile/rights/cookie-keys";
-        /// Custom letter templates, as `LETTER.LANGUAGE`. Desks only.
+        /// Custom letter templates, as `LETTER.LANGUAGE`. Desks, and workers that send mail.
         pub const LETTERS: &str = "/etc/domicile/rights/letters";
+        /// Credentials of the SMTP relay: url, ca.crt. Only workers that send mail.
+        pub const MAIL: &str = "/etc/domicile/rights/mail";
     }
 
     /// Database role of a workflow component, which limits its access to the ledger.

@@ -7,6 +7,9 @@
 //! This module has the settings for Redis, NATS, Kafka and webhooks. The submodules have the rest:
 //!
 //! - `tables`: the settings for PostgreSQL and MySQL
+//! - `opt_outs`, `retention`: their rules for opt-outs and for rows that are exempt from erasure
+//! - `resolution`: the query that finds a data subject's account in a target
+//! - `manual`: the settings for systems without an API
 //! - `documents`: the settings for OpenSearch and MongoDB
 //! - `buckets`: the settings for object stores
 //! - `system`: the configuration ([`System`]) for the workers, the pods that execute privacy
@@ -20,7 +23,11 @@
 mod buckets;
 mod credentials;
 mod documents;
+mod manual;
+mod opt_outs;
 mod requirements;
+mod resolution;
+mod retention;
 mod system;
 mod tables;
 
@@ -31,7 +38,11 @@ use serde::{Deserialize, Serialize};
 pub use self::buckets::{AzureBlobTarget, GcsTarget, S3Target};
 pub use self::credentials::TargetLogin;
 pub use self::documents::{CollectionErasure, IndexErasure, MongoDbTarget, OpenSearchTarget};
+pub use self::manual::ManualTarget;
+pub use self::opt_outs::{OptOutPurpose, OptOutRule};
 pub use self::requirements::{IdentifierRequirements, MissingIdentifiers};
+pub use self::resolution::Resolution;
+pub use self::retention::RetainRule;
 pub use self::system::{KafkaCluster, Service, System};
 pub use self::tables::{Comparison, ComparisonMode, MySqlTarget, PostgreSqlTarget, TableErasure};
 use crate::authentication::{AwsIam, ClientCertificate, OAuthClient};
@@ -50,7 +61,11 @@ pub type Likeness = ComparisonMode;
         .message(Message::Expression("'target ' + self.name + ' is of type ' + self.type + ': set the field ' + (self.type == 'AzureBlob' ? 'azureBlob' : self.type.lowerAscii()) + ' and remove the fields for other target types'".into())),
     validation = Rule::new("has(self.gcs) == (self.type == 'GCS') && has(self.azureBlob) == (self.type == 'AzureBlob')")
         .message("the field gcs is required for type GCS, and azureBlob for type AzureBlob; both must be unset for other types"),
-    validation = Rule::new("has(self.region) != (has(self.postgresql) && has(self.postgresql.storeRef))")
+    validation = Rule::new("has(self.manual) == (self.type == 'Manual')")
+        .message("the field manual is required for type Manual, and must be unset for other types"),
+    validation = Rule::new("self.type != 'Manual' || !(has(self.region) || has(self.cluster) || has(self.settleSeconds) || has(self.residueDays) || has(self.withhold))")
+        .message("no worker accesses a Manual target: remove region, cluster, settleSeconds, residueDays and withhold"),
+    validation = Rule::new("self.type == 'Manual' || has(self.region) != (has(self.postgresql) && has(self.postgresql.storeRef))")
         .message(Message::Expression("'target ' + self.name + (has(self.region) ? ' takes its regions from its store: remove region, or use urlFrom instead of storeRef' : ' needs a region, because only workers in that region may access it: set region to the Region where the system runs')".into()))
 )]
 pub struct Target {
@@ -67,7 +82,7 @@ pub struct Target {
     pub kind: TargetType,
 
     /// Name of the Region in which the target system is located. Only workers in that region access it. Must be unset if the target is a
-    /// store (`postgresql.storeRef`). Required for all other targets.
+    /// store (`postgresql.storeRef`) or has type `Manual`. Required for all other targets.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(
         length(min = 1, max = 63),
@@ -152,6 +167,10 @@ pub struct Target {
     /// Connection settings and erasure rules for a MongoDB database. Required for type `MongoDB`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mongodb: Option<MongoDbTarget>,
+
+    /// Settings for a vendor or system without an API, whose tasks staff complete. Required for type `Manual`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub manual: Option<ManualTarget>,
 }
 
 /// Type of a target system.
@@ -184,6 +203,8 @@ pub enum TargetType {
     Gcs,
     /// Blobs in an Azure Blob Storage container, including all their versions and snapshots.
     AzureBlob,
+    /// A vendor or system without an API, whose tasks staff complete.
+    Manual,
 }
 
 impl Target {
@@ -195,11 +216,20 @@ impl Target {
     #[must_use]
     pub fn system<Store>(&self, store: Option<Store>, targets: &[Self]) -> Option<System<Store>> {
         let system = if let Some(t) = &self.postgresql {
-            let erase = t.erase.clone();
-            System::PostgreSql { store, erase }
+            System::PostgreSql {
+                store,
+                erase: t.erase.clone(),
+                opt_out: t.opt_out.clone(),
+                retain: t.retain.clone(),
+            }
         } else if let Some(t) = &self.mysql {
-            let erase = t.erase.clone();
-            System::MySql { erase }
+            System::MySql {
+                erase: t.erase.clone(),
+                opt_out: t.opt_out.clone(),
+                retain: t.retain.clone(),
+            }
+        } else if let Some(t) = &self.manual {
+            System::Manual(t.clone())
         } else if let Some(t) = &self.mongodb {
             let erase = t.erase.clone();
             System::MongoDb { erase }
@@ -244,6 +274,9 @@ impl Target {
                 erase_url: t.erase_url.clone(),
                 probe_url: t.probe_url.clone(),
                 export_url: t.export_url.clone(),
+                resolve_url: t.resolve_url.clone(),
+                opt_out_url: t.opt_out_url.clone(),
+                correct_url: t.correct_url.clone(),
                 identifiers: t.identifiers.clone(),
                 timeout_seconds: t.timeout_seconds,
             })
@@ -446,6 +479,30 @@ pub struct WebhookTarget {
         regex(pattern = r"^https://[^\s/@?#]+(/[^\s?#]*)?$")
     )]
     pub export_url: Option<String>,
+
+    /// HTTPS URL that workers call (POST) to find a data subject's accounts. Required if `spec.resolve` names this target.
+    #[serde(rename = "resolveURL", default, skip_serializing_if = "Option::is_none")]
+    #[schemars(
+        length(max = 1024),
+        regex(pattern = r"^https://[^\s/@?#]+(/[^\s?#]*)?$")
+    )]
+    pub resolve_url: Option<String>,
+
+    /// HTTPS URL to which workers POST opt-outs, with their purposes. If unset, opt-outs skip this target.
+    #[serde(rename = "optOutURL", default, skip_serializing_if = "Option::is_none")]
+    #[schemars(
+        length(max = 1024),
+        regex(pattern = r"^https://[^\s/@?#]+(/[^\s?#]*)?$")
+    )]
+    pub opt_out_url: Option<String>,
+
+    /// HTTPS URL to which workers POST the corrected values that staff have accepted. If unset, corrections skip this target.
+    #[serde(rename = "correctURL", default, skip_serializing_if = "Option::is_none")]
+    #[schemars(
+        length(max = 1024),
+        regex(pattern = r"^https://[^\s/@?#]+(/[^\s?#]*)?$")
+    )]
+    pub correct_url: Option<String>,
 
     /// Reference to the Secret that holds the HMAC-SHA-256 key with which workers sign their calls, so that the service can authenticate
     /// them. The key has the Standard Webhooks format: `whsec_` followed by at least 24 random bytes in base64. During a key rotation, put

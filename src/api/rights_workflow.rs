@@ -29,7 +29,8 @@ use super::https_service::HttpsService;
 use super::privacy_data_store::Resources;
 use super::region::NameRef;
 use super::rights_desk::DeskSpec;
-use super::rights_targets::Target;
+use super::rights_mail::MailSpec;
+use super::rights_targets::{Resolution, Target};
 use super::scheduling::Toleration;
 use super::schema::{conditions_schema, date_time_schema};
 use super::secrets::SecretRef;
@@ -47,7 +48,7 @@ use super::secrets::SecretRef;
     category = "domicile",
     shortname = "rwf",
     derive = "PartialEq",
-    doc = "RightsWorkflow receives privacy requests from data subjects and tracks their deadlines. It executes erasure and access requests in every system that holds the subject's data, and closes them only with evidence of completion. Corrections and opt-outs are only tracked. Requests are stored in a ledger database in a PrivacyDataStore, never in this object.",
+    doc = "RightsWorkflow receives privacy requests from data subjects and tracks their deadlines. It executes erasure and access requests in every system that holds the subject's data, and closes them only with evidence of completion. It applies opt-outs and corrections in the systems that are configured for them. Requests are stored in a ledger database in a PrivacyDataStore, never in this object.",
     printcolumn(name = "Ready", type_ = "string", json_path = ".status.conditions[?(@.type==\"Ready\")].status", description = "Whether the gateway, workers and desk are ready and match the spec"),
     printcolumn(name = "Open", type_ = "integer", json_path = ".status.backlog.open", description = "Number of open requests"),
     printcolumn(name = "Late", type_ = "integer", json_path = ".status.backlog.projectedLate", description = "Number of requests projected to miss their legal deadline"),
@@ -115,6 +116,15 @@ pub struct RightsWorkflowSpec {
     #[x_kube(merge_strategy = ListMerge::Map(vec!["name".into()]))]
     pub targets: Vec<Target>,
 
+    /// Identity resolution: a query that finds the identifiers that the targets need, such as a customer ID, from one that the data subject
+    /// knows, such as an email address. If unset, each privacy request must carry all identifiers that the targets need.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub resolve: Option<Resolution>,
+
+    /// SMTP relay through which workers send acknowledgments and responses to data subjects. If unset, Domicile sends no mail.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mail: Option<MailSpec>,
+
     /// Threshold in seconds for adding a worker when no deadline is at risk. For example, with 300, the operator adds a worker only if that
     /// clears the backlog more than 5 minutes sooner. The time saved must also exceed the overhead of starting and stopping a worker
     /// (initially 45 seconds). A higher value handles bursts with fewer workers. Workers that are needed to meet a legal deadline are added
@@ -158,6 +168,14 @@ pub struct RightsWorkflowSpec {
     /// Retention period for the records of closed privacy requests.
     #[serde(default)]
     pub retention: Retention,
+}
+
+impl RightsWorkflowSpec {
+    /// Returns `spec.resolve` if it queries this target.
+    #[must_use]
+    pub fn resolution_at(&self, target: &str) -> Option<&Resolution> {
+        self.resolve.as_ref().filter(|r| r.target == target)
+    }
 }
 
 impl RightsWorkflow {

@@ -20,13 +20,16 @@ use sha2::{Digest as _, Sha256};
 
 use crate::model::PrivacyRequestKind;
 use domicile_api::rights_desk::RequestKind;
+use domicile_api::rights_mail::MailSpec;
 use domicile_api::rights_targets::{self, TableErasure};
 use domicile_api::rights_workflow::{AcceptedOmission, NobodyFound, Regime};
 use domicile_api::schema_pattern::SchemaPattern;
 use domicile_rules::deadlines::may_require_approval;
 use domicile_shared::postgres::StoreDatabase;
 
-pub use domicile_api::rights_targets::{KafkaCluster, ObjectStore, Service, TargetLogin};
+pub use domicile_api::rights_targets::{
+    KafkaCluster, ManualTarget, ObjectStore, Resolution, Service, TargetLogin,
+};
 
 /// A target's type and type-specific configuration.
 pub type System = rights_targets::System<StoreDatabase>;
@@ -78,9 +81,49 @@ pub struct Workflow {
     /// The names of the `targets` that only the workers of other Kubernetes clusters may process.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub remote_targets: Vec<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub resolve: Option<Resolution>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mail: Option<Mail>,
     /// The connection parameters of the ledger.
     pub ledger: StoreDatabase,
     pub targets: Vec<Target>,
+}
+
+/// The settings of `spec.mail`, without the credentials.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Mail {
+    /// The Region whose workers send the mail.
+    pub region: String,
+    pub from: String,
+    /// The name of the identifier that holds the data subject's address.
+    pub email_identifier: String,
+    /// The language tag of the custom letter templates.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub language: Option<String>,
+}
+
+impl From<&MailSpec> for Mail {
+    fn from(spec: &MailSpec) -> Self {
+        Self {
+            region: spec.region.clone(),
+            from: spec.from.clone(),
+            email_identifier: spec.email_identifier().to_owned(),
+            language: spec.language.clone(),
+        }
+    }
+}
+
+/// Converts the kind of a request to the type that manifests use.
+#[must_use]
+pub fn spec_kind(kind: PrivacyRequestKind) -> RequestKind {
+    match kind {
+        PrivacyRequestKind::Deletion => RequestKind::Deletion,
+        PrivacyRequestKind::Access => RequestKind::Access,
+        PrivacyRequestKind::Correction => RequestKind::Correction,
+        PrivacyRequestKind::OptOut => RequestKind::OptOut,
+    }
 }
 
 /// A loss of keys that an administrator has accepted.
@@ -122,12 +165,7 @@ impl Workflow {
         kind: PrivacyRequestKind,
         regimes: &[Regime],
     ) -> bool {
-        let listed = self.second_person.contains(&match kind {
-            PrivacyRequestKind::Deletion => RequestKind::Deletion,
-            PrivacyRequestKind::Access => RequestKind::Access,
-            PrivacyRequestKind::Correction => RequestKind::Correction,
-            PrivacyRequestKind::OptOut => RequestKind::OptOut,
-        });
+        let listed = self.second_person.contains(&spec_kind(kind));
         let regimes = if regimes.is_empty() {
             &self.regimes
         } else {
@@ -146,7 +184,9 @@ impl Workflow {
     /// steps, the ledger adds them.
     pub fn to_json(&self) -> serde_json::Result<String> {
         let mut v1 = self.clone();
-        v1.targets.retain(|target| !target.uses_v2_features());
+        // Resolution can leave a request without identifiers that old workers expect at any target.
+        v1.targets
+            .retain(|target| self.resolve.is_none() && !target.uses_v2_features());
         let v2 = (v1.targets.len() < self.targets.len()).then(|| V2Section {
             revision: std::mem::take(&mut v1.revision),
             targets: self.targets.clone(),
@@ -208,7 +248,7 @@ impl Target {
     #[must_use]
     pub fn uses_v2_features(&self) -> bool {
         let table_rules: &[TableErasure] = match &self.system {
-            System::PostgreSql { erase, .. } | System::MySql { erase } => erase,
+            System::PostgreSql { erase, .. } | System::MySql { erase, .. } => erase,
             _ => &[],
         };
         let is_v2 = |rule: &TableErasure| {
@@ -224,6 +264,10 @@ impl Target {
             || !login.is_unset()
             || is_cloud_bucket
             || table_rules.iter().any(is_v2)
+            || self.system.is_manual()
+            || self.system.handles(RequestKind::OptOut)
+            || self.system.handles(RequestKind::Correction)
+            || !self.system.retain_rules().is_empty()
     }
 
     /// Returns a digest of the target's rules (which select a data subject's data) and of the
@@ -340,6 +384,26 @@ mod tests {
                 json!({"name": "a", "regions": ["r"], "login": {"ca": true}, "system": system});
             let target: Target = serde_json::from_value(target).unwrap();
             assert_eq!(target.uses_v2_features(), expected, "{rule}");
+        }
+    }
+
+    #[test]
+    fn other_operations_change_the_digest_and_are_hidden_from_format_1() {
+        let rules = json!([{"table": "a", "where": {"id": "id"}, "purposes": ["sale"], "set": {"b": 1}, "basis": "c"}]);
+        let database = json!({"type": "MySQL", "erase": rules});
+        let service = json!({"type": "Webhook", "eraseUrl": "a", "probeUrl": "b", "identifiers": ["id"], "timeoutSeconds": 1});
+        for (plain, field, value) in [
+            (&database, "optOut", &rules),
+            (&database, "retain", &rules),
+            (&service, "optOutUrl", &json!("c")),
+            (&service, "correctUrl", &json!("c")),
+        ] {
+            let mut system = plain.clone();
+            system[field] = value.clone();
+            assert_ne!(digest_of(&system), digest_of(plain), "{field}");
+            let target = json!({"name": "a", "regions": ["r"], "system": system});
+            let target: Target = serde_json::from_value(target).unwrap();
+            assert!(target.uses_v2_features(), "{field}");
         }
     }
 

@@ -166,7 +166,7 @@ pub struct RightsAccess {
     #[serde(default)]
     pub ledger: bool,
 
-    /// Tables in the application database that the workflow's workers erase from.
+    /// Tables in the application database that the workflow's workers read or erase from.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 1024))]
     #[x_kube(merge_strategy = ListMerge::Atomic)]
@@ -192,9 +192,9 @@ pub struct TableAccess {
     #[serde(default)]
     pub delete: bool,
 
-    /// Columns that workers overwrite when a rule clears a row's personal data instead of deleting the row.
+    /// Columns that workers overwrite when a rule clears a row's personal data instead of deleting the row, or records an opt-out.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = 64), inner(length(min = 1, max = 64)))]
+    #[schemars(length(max = 128), inner(length(min = 1, max = 64)))]
     #[x_kube(merge_strategy = ListMerge::Atomic)]
     pub clear_columns: Vec<String>,
 

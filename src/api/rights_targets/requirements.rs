@@ -12,7 +12,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::system::sorted_unique;
-use super::{CollectionErasure, IndexErasure, System, TableErasure};
+use super::{CollectionErasure, IndexErasure, OptOutRule, Resolution, RetainRule, System, TableErasure};
+use crate::rights_desk::RequestKind;
 use crate::table_name::split_or;
 
 /// The identifiers that a target requires. The default requires none.
@@ -90,6 +91,29 @@ impl IdentifierRequirements {
         }))
     }
 
+    /// Returns the requirements at submission, where the identifiers that `resolution` searches by
+    /// can replace those that it yields.
+    #[must_use]
+    pub fn with_resolution(mut self, resolution: Option<&Resolution>) -> Self {
+        let Some(Resolution { columns, yields, .. }) = resolution else {
+            return self;
+        };
+        for group in &mut self.groups {
+            for names in group.alternatives.clone() {
+                let kept = names.iter().filter(|name| !yields.contains_key(*name));
+                let replaced: BTreeSet<String> = kept.chain(columns.values()).cloned().collect();
+                if replaced.is_superset(&names) {
+                    continue;
+                }
+                if replaced.is_subset(&names) {
+                    group.alternatives.remove(&names);
+                }
+                group.alternatives.insert(replaced);
+            }
+        }
+        self
+    }
+
     /// Returns the identifiers that a request lacks, or `None` if it can be served. `has` returns
     /// whether the request carries an identifier.
     #[must_use]
@@ -145,15 +169,37 @@ impl IdentifierRequirements {
 }
 
 impl<Store> System<Store> {
-    /// Returns the identifiers that a request must carry for this target.
+    /// Returns the identifiers that a request of this kind must carry for this target.
+    #[must_use]
+    pub fn requirements_for(&self, kind: RequestKind) -> IdentifierRequirements {
+        let opt_out = self.opt_out_rules();
+        if !self.handles(kind) {
+            IdentifierRequirements::default()
+        } else if kind == RequestKind::OptOut && !opt_out.is_empty() {
+            self.table_requirements(&Vec::from_iter(opt_out.iter().map(OptOutRule::to_table_rule)))
+        } else {
+            self.requirements()
+        }
+    }
+
+    /// Returns the identifiers that some rules for this SQL database need.
+    #[must_use]
+    pub fn table_requirements(&self, rules: &[TableErasure]) -> IdentifierRequirements {
+        // MySQL's default database is unknown here, because only the target's URL names it.
+        let is_postgres = matches!(self, Self::PostgreSql { .. });
+        IdentifierRequirements::from_table_rules(rules, if is_postgres { "public" } else { "" })
+    }
+
+    /// Returns the identifiers that an erasure or an export needs at this target.
     #[must_use]
     pub fn requirements(&self) -> IdentifierRequirements {
         match self {
-            Self::PostgreSql { erase, .. } => {
-                IdentifierRequirements::from_table_rules(erase, "public")
+            Self::PostgreSql { erase, retain, .. } | Self::MySql { erase, retain, .. } => {
+                let retained = Vec::from_iter(retain.iter().map(RetainRule::to_table_rule));
+                let mut groups = self.table_requirements(erase).groups;
+                groups.extend(self.table_requirements(&retained).groups);
+                IdentifierRequirements { groups }
             }
-            // The default database is unknown here, because only the target's URL names it.
-            Self::MySql { erase } => IdentifierRequirements::from_table_rules(erase, ""),
             Self::MongoDb { erase } => {
                 IdentifierRequirements::from_keyed_rules(erase.iter().map(|rule| {
                     let key = CollectionErasure {
@@ -178,7 +224,8 @@ impl<Store> System<Store> {
             | Self::Nats { .. }
             | Self::Kafka(_)
             | Self::S3(_)
-            | Self::Webhook(_) => IdentifierRequirements::all_of(self.required()),
+            | Self::Webhook(_)
+            | Self::Manual(_) => IdentifierRequirements::all_of(self.required()),
         }
     }
 }
@@ -228,6 +275,21 @@ mod tests {
             describe_missing("PostgreSQL", &spelled_differently, &["id"]),
             None
         );
+    }
+
+    #[test]
+    fn lookup_identifier_replaces_yielded_one() {
+        let resolution = json!({"target": "a", "where": {"e": "email"}, "yields": {"id": "id"}});
+        let resolution: Resolution = serde_json::from_value(resolution).unwrap();
+        let missing = |names: &[&str], given: &str| {
+            let requirements = IdentifierRequirements::all_of(names.iter().map(|name| (*name).to_owned()));
+            let missing = requirements.with_resolution(Some(&resolution)).missing(|name| name == given);
+            missing.map(|missing| missing.description)
+        };
+        assert_eq!(missing(&["id"], "email"), None);
+        assert_eq!(missing(&["id"], "phone").unwrap(), "email or id");
+        assert_eq!(missing(&["id", "email"], "phone").unwrap(), "email");
+        assert_eq!(missing(&["phone"], "email").unwrap(), "phone");
     }
 
     #[test]

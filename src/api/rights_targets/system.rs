@@ -5,8 +5,12 @@
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::{CollectionErasure, IndexErasure, SaslMechanism, TableErasure, Topic};
+use super::{
+    CollectionErasure, IndexErasure, ManualTarget, OptOutRule, RetainRule, SaslMechanism,
+    TableErasure, Topic,
+};
 use crate::object_storage::{ObjectStore, Provider};
+use crate::rights_desk::RequestKind;
 
 /// Worker configuration for a target, as written to `workflow.json`. It contains no secrets.
 /// `Store` is the type that locates a store's database.
@@ -22,12 +26,24 @@ pub enum System<Store> {
         store: Option<Store>,
         /// Rules that select a data subject's rows.
         erase: Vec<TableErasure>,
+        /// Rules that record an opt-out.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        opt_out: Vec<OptOutRule>,
+        /// Rules for rows that are exported but not erased.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        retain: Vec<RetainRule>,
     },
     /// A MySQL or MariaDB database, reached at the URL in the target's credentials.
     #[serde(rename = "MySQL")]
     MySql {
         /// Rules that select a data subject's rows.
         erase: Vec<TableErasure>,
+        /// Rules that record an opt-out.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        opt_out: Vec<OptOutRule>,
+        /// Rules for rows that are exported but not erased.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        retain: Vec<RetainRule>,
     },
     /// A MongoDB database, reached at the URL in the target's credentials.
     #[serde(rename = "MongoDB")]
@@ -64,6 +80,8 @@ pub enum System<Store> {
     /// A service that performs the erasure itself. Calls are signed with the key in the target's
     /// credentials.
     Webhook(Service),
+    /// A system without an API. It has no connector, and staff complete its steps.
+    Manual(ManualTarget),
 }
 
 impl<Store> System<Store> {
@@ -84,6 +102,44 @@ impl<Store> System<Store> {
                 Provider::AzureBlob(_) => "AzureBlob",
             },
             Self::Webhook(_) => "Webhook",
+            Self::Manual(_) => "Manual",
+        }
+    }
+
+    /// Returns whether staff, and not workers, complete the target's steps.
+    #[must_use]
+    pub fn is_manual(&self) -> bool {
+        matches!(self, Self::Manual(_))
+    }
+
+    /// Returns whether a request of this kind has a step at the target.
+    #[must_use]
+    pub fn handles(&self, kind: RequestKind) -> bool {
+        match (self, kind) {
+            (Self::Manual(manual), _) => manual.kinds.contains(&kind),
+            (_, RequestKind::Deletion | RequestKind::Access) => true,
+            (Self::Webhook(service), RequestKind::OptOut) => service.opt_out_url.is_some(),
+            (Self::Webhook(service), RequestKind::Correction) => service.correct_url.is_some(),
+            (_, RequestKind::OptOut) => !self.opt_out_rules().is_empty(),
+            (_, RequestKind::Correction) => false,
+        }
+    }
+
+    /// Returns the `optOut` rules of a SQL database.
+    #[must_use]
+    pub fn opt_out_rules(&self) -> &[OptOutRule] {
+        match self {
+            Self::PostgreSql { opt_out, .. } | Self::MySql { opt_out, .. } => opt_out,
+            _ => &[],
+        }
+    }
+
+    /// Returns the `retain` rules of a SQL database.
+    #[must_use]
+    pub fn retain_rules(&self) -> &[RetainRule] {
+        match self {
+            Self::PostgreSql { retain, .. } | Self::MySql { retain, .. } => retain,
+            _ => &[],
         }
     }
 
@@ -92,11 +148,10 @@ impl<Store> System<Store> {
     #[must_use]
     pub fn needs(&self) -> Vec<Vec<String>> {
         let needs: Vec<Vec<String>> = match self {
-            Self::PostgreSql { erase, .. } | Self::MySql { erase } => {
-                let rules = erase.iter();
-                rules
-                    .map(|r| r.columns.values().cloned().collect())
-                    .collect()
+            Self::PostgreSql { erase, .. } | Self::MySql { erase, .. } => {
+                let retained = self.retain_rules().iter().map(|r| &r.columns);
+                let conditions = erase.iter().map(|r| &r.columns).chain(retained);
+                conditions.map(|c| c.values().cloned().collect()).collect()
             }
             Self::MongoDb { erase } => {
                 let rules = erase.iter();
@@ -119,11 +174,10 @@ impl<Store> System<Store> {
             Self::S3(store) => placeholders(store.prefixes.iter().chain(&store.objects)),
             // The service receives all values of each identifier at once, so it needs no
             // combinations.
-            Self::Webhook(service) => service
-                .identifiers
-                .iter()
-                .map(|i| vec![i.clone()])
-                .collect(),
+            Self::Webhook(Service { identifiers, .. })
+            | Self::Manual(ManualTarget { identifiers, .. }) => {
+                identifiers.iter().map(|i| vec![i.clone()]).collect()
+            }
         };
         needs.into_iter().map(sorted_unique).collect()
     }
@@ -135,14 +189,27 @@ impl<Store> System<Store> {
         sorted_unique(self.needs().into_iter().flatten().collect())
     }
 
-    /// Returns the erasure rules as JSON, with the settings that identify the system, such as its
+    /// Returns the rules as JSON, with the settings that identify the system, such as its
     /// bucket or brokers. Two erasures count as the same only if this JSON is equal for both.
     /// `store_identity` returns the JSON that identifies a store (a `PrivacyDataStore`).
     #[must_use]
     pub fn rules(&self, store_identity: impl Fn(&Store) -> Value) -> Value {
+        let erasure = self.erasure_rules(store_identity);
+        let (opt_out, retain) = (self.opt_out_rules(), self.retain_rules());
         match self {
-            Self::PostgreSql { store, erase } => json!([store.as_ref().map(store_identity), erase]),
-            Self::MySql { erase } => json!(erase),
+            Self::Webhook(s) if s.opt_out_url.is_some() || s.correct_url.is_some() => {
+                json!([erasure, s.opt_out_url, s.correct_url])
+            }
+            // This JSON is hashed in existing ledgers and must not change.
+            _ if opt_out.is_empty() && retain.is_empty() => erasure,
+            _ => json!([erasure, opt_out, retain]),
+        }
+    }
+
+    fn erasure_rules(&self, store_identity: impl Fn(&Store) -> Value) -> Value {
+        match self {
+            Self::PostgreSql { store, erase, .. } => json!([store.as_ref().map(store_identity), erase]),
+            Self::MySql { erase, .. } => json!(erase),
             Self::MongoDb { erase } => json!(erase),
             Self::OpenSearch { erase } => json!(erase),
             // Only the URL in the Secret identifies the server, so a change of server is not
@@ -164,6 +231,8 @@ impl<Store> System<Store> {
             Self::Webhook(service) => {
                 json!([service.erase_url, service.probe_url, service.identifiers])
             }
+            // A change of owner or instructions must not reopen completed tasks.
+            Self::Manual(manual) => json!({"manual": sorted_unique(manual.identifiers.clone())}),
         }
     }
 }
@@ -221,6 +290,15 @@ pub struct Service {
     /// URL that returns a data subject's data. `None` if the service does not support exports.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub export_url: Option<String>,
+    /// URL that returns a data subject's accounts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub resolve_url: Option<String>,
+    /// URL that receives opt-outs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub opt_out_url: Option<String>,
+    /// URL that receives corrections.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub correct_url: Option<String>,
     /// Names of the identifiers that are sent to the service.
     pub identifiers: Vec<String>,
     /// Timeout for each call, in seconds.

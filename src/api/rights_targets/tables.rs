@@ -7,7 +7,7 @@ use kube::KubeSchema;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::SecretSource;
+use super::{OptOutRule, RetainRule, SecretSource};
 use crate::authentication::AwsIam;
 use crate::region::NameRef;
 use crate::schema::{clear_with_schema, follow_schema, only_schema, where_schema};
@@ -176,6 +176,19 @@ pub struct PostgreSqlTarget {
     #[schemars(length(min = 1, max = 64))]
     #[x_kube(merge_strategy = ListMerge::Atomic)]
     pub erase: Vec<TableErasure>,
+
+    /// Rules that record an opt-out in a data subject's rows. If unset, opt-outs skip this target.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 16))]
+    #[x_kube(merge_strategy = ListMerge::Atomic)]
+    pub opt_out: Vec<OptOutRule>,
+
+    /// Rules for rows that a legal exception exempts from erasure, such as invoices. Access requests export these rows, and the evidence of
+    /// an erasure names their tables and the legal basis.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 16))]
+    #[x_kube(merge_strategy = ListMerge::Atomic)]
+    pub retain: Vec<RetainRule>,
 }
 
 /// A MySQL or MariaDB target. Rows are erased in one transaction, in foreign key order.
@@ -199,4 +212,17 @@ pub struct MySqlTarget {
     #[schemars(length(min = 1, max = 64))]
     #[x_kube(merge_strategy = ListMerge::Atomic)]
     pub erase: Vec<TableErasure>,
+
+    /// Rules that record an opt-out in a data subject's rows. If unset, opt-outs skip this target.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 16))]
+    #[x_kube(merge_strategy = ListMerge::Atomic)]
+    pub opt_out: Vec<OptOutRule>,
+
+    /// Rules for rows that a legal exception exempts from erasure, such as invoices. Access requests export these rows, and the evidence of
+    /// an erasure names their tables and the legal basis.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 16))]
+    #[x_kube(merge_strategy = ListMerge::Atomic)]
+    pub retain: Vec<RetainRule>,
 }

@@ -18,6 +18,8 @@ fn each_table_needs_the_identifiers_of_its_columns() {
         ..TableErasure::default()
     };
     let system = ExternalSystem::PostgreSql {
+        opt_out: Vec::new(),
+        retain: Vec::new(),
         store: None,
         erase: vec![
             table("customers", &[("id", "customerId")]),

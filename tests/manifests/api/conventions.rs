@@ -186,7 +186,9 @@ const ALLOWED_BOOLEANS: [(&str, &str); 25] = [
 ];
 
 /// Enums whose values are defined elsewhere and are therefore not PascalCase, each with the reason.
-const EXTERNAL_ENUMS: [(&str, &str); 2] = [
+const EXTERNAL_ENUMS: [(&str, &str); 4] = [
+    (".manual.kinds[]", "kinds of requests, as in the gateway's API"),
+    (".optOut[].purposes[]", "purposes, as in the gateway's API"),
     (
         "RightsWorkflow.spec.desk.secondPerson[]",
         "kinds of requests, as the gateway's API and tables write them",

@@ -100,3 +100,7 @@ Only negative amounts and amounts in an implausible unit are rejected, and an un
 - "rightsworkflows: v1alpha1.spec.workers.pools[].resources.requests.cpu: pattern is new or narrower: ^[+]?([0-9]+[.]?[0-9]*|[.][0-9]+)([numk]|[eE][-+]?[0-9][0-9]?)?$"
 - "rightsworkflows: v1alpha1.spec.workers.pools[].resources.requests.memory: minimum is tighter"
 - "rightsworkflows: v1alpha1.spec.workers.pools[].resources.requests.memory: pattern is new or narrower: ^[+]?(([0-9]+[.]?[0-9]*|[.][0-9]+)([KMGTPE]i|[kMGTPE]|[eE][-+]?[0-9][0-9]?)|0|[0-9]{7,}([.][0-9]*)?|[0-9]{10,}m)$"
+The rule treats only Manual targets differently, which the release did not have:
+- "rightsworkflows: v1alpha1.spec.targets[]: rule is new or changed: has(self.manual) == (self.type == 'Manual')"
+- "rightsworkflows: v1alpha1.spec.targets[]: rule is new or changed: self.type != 'Manual' || !(has(self.region) || has(self.cluster) || has(self.settleSeconds) || has(self.residueDays) || has(self.withhold))"
+- "rightsworkflows: v1alpha1.spec.targets[]: rule is new or changed: self.type == 'Manual' || has(self.region) != (has(self.postgresql) && has(self.postgresql.storeRef))"
