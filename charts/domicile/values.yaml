@@ -106,7 +106,7 @@ rbac:
   # Create the operator's RBAC roles and role bindings.
   create: true
   # Create ClusterRoles for users (see docs/security.md). `domicile-view`, `domicile-edit` and `domicile-drills` are aggregated into the
-  # built-in `view`, `edit` and `admin` roles. You bind the others yourself: `domicile-requests`, `domicile-archives`, `domicile-desk`,
+  # built-in `view`, `edit` and `admin` roles. You bind the others yourself: `domicile-requests`, `domicile-archives`, `domicile-lookups`, `domicile-desk`,
   # `domicile-desk-lead`, `domicile-auditor`, `domicile-status` and `domicile-policies-view`.
   userRoles: true
 

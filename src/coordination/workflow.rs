@@ -11,6 +11,7 @@ use serde_json::Value;
 
 use crate::store_declaration::{self, StoreDeclaration};
 use crate::{ClusterView, RecordError, majority};
+use domicile_api::rights_targets::Resolution;
 use domicile_api::rights_workflow::AcceptedOmission;
 
 const RECORD_PREFIX: &str = "workflow/";
@@ -54,6 +55,9 @@ pub struct DeclaredTarget {
     pub regions: BTreeSet<String>,
     /// The target's entry in `workflow.json`, against which gateways validate identifiers.
     pub definition: Value,
+    /// `spec.resolve`, if it queries this target.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub resolution: Option<Resolution>,
 }
 
 /// The settings that are in effect in all clusters.
@@ -89,6 +93,13 @@ pub struct MergedTarget {
 }
 
 impl MergedWorkflow {
+    /// Returns the identity resolution that is in effect. While the clusters name different targets
+    /// for it, the first by name applies.
+    #[must_use]
+    pub fn resolution(&self) -> Option<&Resolution> {
+        self.targets.values().find_map(|t| t.current.resolution.as_ref())
+    }
+
     /// Returns `None` if no cluster has declared the workflow.
     pub fn read(view: &ClusterView, workflow: &str) -> Result<Option<Self>, RecordError> {
         view.shared(&record(workflow))

@@ -59,6 +59,7 @@ pub mod observe;
 pub mod plan;
 pub mod referenced_secrets;
 pub mod report;
+mod rule_checks;
 pub mod scaling;
 pub mod shared_keys;
 pub mod step;

@@ -85,6 +85,22 @@ rules:
   resources: [rightsworkflows/requests]
   verbs: [get, fetch]
 ---
+# For applications that check whether a data subject has opted out or was erased. No other role includes this permission, because the
+# response reveals who has made a request. Bind it in the workflow's namespace:
+#   kubectl -n records create rolebinding ads-lookups --clusterrole=domicile-lookups --serviceaccount=web:ads
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: domicile-lookups
+  labels:
+    app.kubernetes.io/name: domicile
+    app.kubernetes.io/component: user-roles
+rules:
+# A virtual subresource that the gateway checks with SubjectAccessReviews.
+- apiGroups: [domicile.dev]
+  resources: [rightsworkflows/requests]
+  verbs: [lookup]
+---
 # The next three roles are for users of a workflow's desk (the web console). They are not bound by default. Bind them in the workflow's
 # namespace, with the user and group names that the desk assigns:
 #   kubectl -n records create rolebinding privacy-team --clusterrole=domicile-desk --group=desk:privacy-team
@@ -113,7 +129,7 @@ metadata:
     app.kubernetes.io/component: user-roles
 rules:
 # The verb approve allows approving or denying a request, fetch allows downloading an export, and audit allows reading the audit log.
-# The verb hold is reserved for legal holds and has no effect yet.
+# The verb hold allows placing, listing and releasing legal holds.
 - apiGroups: [domicile.dev]
   resources: [rightsworkflows/requests]
   verbs: [list, get, create, update, identify, approve, hold, fetch, audit]

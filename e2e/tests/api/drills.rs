@@ -65,7 +65,7 @@ async fn queued_blocked_frozen_and_shadowed_drills_clean_up() -> Result<()> {
         step("unsaved report", Box::pin(unsaved_report)).await?;
         step("frozen", frozen_primary_recovers(namespace)).await?;
         let shadow_workflow = shadow_workflow_is_cleaned_up(namespace, hold);
-        step("shadow workflow", shadow_workflow).await
+        step("shadow workflow", Box::pin(shadow_workflow)).await
     })
     .await
 }

@@ -179,6 +179,10 @@ async fn read_affected_tables(
     let mut workflows = Vec::new();
     for workflow in &desired.workflows {
         for table in tenants::expand_patterns(client, &workflow.tables).await? {
+            // Workers only read this table, so they leave no residue in it.
+            if !table.delete && table.clear_columns.is_empty() {
+                continue;
+            }
             let (schema, name) = split_or("public", &table.table);
             schemas.push(schema);
             names.push(name);

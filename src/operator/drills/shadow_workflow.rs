@@ -39,9 +39,11 @@ pub fn build_shadow_workflow(
     workflow: &RightsWorkflow,
     metadata: &Value,
 ) -> serde_json::Result<Value> {
-    // Synthetic requests need no web console.
+    // Synthetic requests need no web console or identity resolution, and must never send mail.
     let mut spec = RightsWorkflowSpec {
         desk: None,
+        resolve: None,
+        mail: None,
         ..workflow.spec.clone()
     };
     // The Service's annotations could claim the real gateway's DNS name or load balancer backend.

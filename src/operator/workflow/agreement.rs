@@ -14,6 +14,7 @@ use domicile_api::conditions::{CLUSTERS_AGREE, ConditionDraft, reasons};
 use domicile_api::rights_workflow::RightsWorkflowSpec;
 use domicile_coordination::ClusterView;
 use domicile_coordination::workflow::{self as records, MergedWorkflow};
+use domicile_ledger::workflow_file::Mail;
 
 /// The fields, besides the targets, that affect how a request is handled. Replicas, resources and
 /// credentials may differ between clusters.
@@ -50,7 +51,19 @@ pub fn spec_digests(spec: &RightsWorkflowSpec) -> BTreeMap<String, String> {
         ]);
         (format!("spec.targets[{}]", t.name), digest(&value))
     });
-    fields.into_iter().chain(targets).collect()
+    let mut digests: BTreeMap<_, _> = fields.into_iter().chain(targets).collect();
+    // Unset fields have no entry, so that the operators of earlier releases still agree.
+    let mut add = |path: String, value: Value| {
+        digests.extend((!value.is_null()).then(|| (path, digest(&value))));
+    };
+    add("spec.resolve".to_owned(), json!(spec.resolve));
+    add("spec.mail".to_owned(), json!(spec.mail.as_ref().map(Mail::from)));
+    for t in &spec.targets {
+        let path = |field: &str| format!("spec.targets[{}].{field}", t.name);
+        add(path("manual.kinds"), json!(t.manual.as_ref().map(|m| &m.kinds)));
+        add(path("webhook.resolveURL"), json!(t.webhook.as_ref().map(|w| &w.resolve_url)));
+    }
+    digests
 }
 
 /// Returns the condition, or `None` if the workflow is not shared.

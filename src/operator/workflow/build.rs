@@ -11,6 +11,7 @@
 
 pub mod deployments;
 mod desk;
+mod mail;
 
 use kube::ResourceExt;
 use kube::api::DynamicObject;

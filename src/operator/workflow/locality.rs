@@ -91,7 +91,7 @@ impl<'a> Locality<'a> {
         }
     }
 
-    /// Returns the workflow without the pools and targets of other clusters.
+    /// Returns the workflow without the pools, targets and mail relay of other clusters.
     #[must_use]
     pub fn local_part(self) -> Cow<'a, RightsWorkflow> {
         let mut workflow = Cow::Borrowed(self.workflow);
@@ -99,6 +99,8 @@ impl<'a> Locality<'a> {
             let spec = &mut workflow.to_mut().spec;
             spec.targets.retain(|target| self.has_target(target));
             spec.workers.pools.retain(|pool| self.has_pool(pool));
+            let pools = &spec.workers.pools;
+            spec.mail.take_if(|mail| pools.iter().all(|p| p.region != mail.region));
         }
         workflow
     }

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use domicile_api::RightsWorkflow;
 use domicile_api::rights_desk::DeskSpec;
+use domicile_api::rights_mail::MailSpec;
 use domicile_api::rights_targets::SecretKeyRef;
 
 /// The maximum number of a Secret's keys listed in a message.
@@ -15,7 +16,7 @@ const MAX_LISTED_KEYS: usize = 10;
 /// The key names of a Secret, or `None` if the Secret does not exist.
 pub type SecretKeys = Option<BTreeSet<String>>;
 
-/// Returns the names of the Secrets that the targets and the desk reference.
+/// Returns the names of the Secrets that the targets, the mail relay and the desk reference.
 #[must_use]
 pub fn referenced_secrets(workflow: &RightsWorkflow) -> BTreeSet<&str> {
     workflow
@@ -23,9 +24,15 @@ pub fn referenced_secrets(workflow: &RightsWorkflow) -> BTreeSet<&str> {
         .targets
         .iter()
         .flat_map(|target| target.secrets())
+        .chain(mail_secrets(workflow))
         .map(|key| key.name.as_str())
         .chain(workflow.spec.desk.iter().flat_map(desk_secrets))
         .collect()
+}
+
+pub(super) fn mail_secrets(workflow: &RightsWorkflow) -> impl Iterator<Item = &SecretKeyRef> {
+    let credentials = workflow.spec.mail.iter().flat_map(MailSpec::credentials);
+    credentials.map(|(_, key)| key)
 }
 
 /// Returns the names of the Secrets that the desk's spec references.

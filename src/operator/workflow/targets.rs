@@ -15,7 +15,7 @@ use super::components::WORKER;
 use super::coverage;
 use super::ledger_summary::TargetFailure;
 use super::observe::{ObservedState, referenced_stores};
-use super::referenced_secrets::missing_key_message;
+use super::referenced_secrets::{mail_secrets, missing_key_message};
 use crate::store::primary;
 use domicile_api::conditions::{ConditionDraft, reasons};
 use domicile_api::{PrivacyDataStore, RightsWorkflow, conditions, labels};
@@ -52,6 +52,14 @@ pub fn collect_issues(observed: &ObservedState) -> Vec<TargetIssue> {
                 });
             }
         }
+    }
+    for key in mail_secrets(&local) {
+        let cause = missing_key_message(&observed.referenced_secrets, key);
+        issues.extend(cause.map(|cause| TargetIssue {
+            blocks_readiness: true,
+            reason: reasons::CREDENTIALS_MISSING,
+            message: format!("spec.mail is missing credentials: {cause}"),
+        }));
     }
     let name = observed.workflow.name_any();
     for store in referenced_stores(&local) {
@@ -135,7 +143,8 @@ fn cluster_issues(observed: &ObservedState) -> Option<Vec<TargetIssue>> {
     let peers = records::active_peers(view, &name).ok()?;
     let mut targets = MergedWorkflow::read(view, &name).ok()??.targets;
     let is_active = |cluster: &String| cluster == view.local() || peers.contains_key(cluster);
-    targets.retain(|_, target| !target.clusters.iter().any(is_active));
+    // A manual target has no regions, and staff can complete its steps in any cluster.
+    targets.retain(|_, t| !t.current.regions.is_empty() && !t.clusters.iter().any(is_active));
     let to_issue = |(name, target): (String, MergedTarget)| {
         let regions = Vec::from_iter(target.current.regions).join(", ");
         let (reason, cause) = match Vec::from_iter(target.clusters).join(", ").as_str() {

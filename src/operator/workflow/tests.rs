@@ -8,6 +8,7 @@ mod deployments;
 mod desk;
 mod fake_cluster;
 mod lost_keys;
+mod operations;
 mod residency;
 mod rotation;
 mod shadow_workflow;

@@ -17,6 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::observe::ObservedState;
+use super::rule_checks::check_rules;
 use super::store_database::store_database;
 use crate::common::effective_policy::{PolicyUsage, Problem};
 use crate::coordination::CoordinationError;
@@ -24,7 +25,7 @@ use domicile_api::PrivacyDataStore;
 use domicile_api::conditions::reasons;
 use domicile_api::privacy_data_store::{RightsAccess, TableAccess};
 use domicile_api::residency_policy::Data;
-use domicile_api::rights_targets::{PostgreSqlTarget, TableErasure, Target};
+use domicile_api::rights_targets::{PostgreSqlTarget, Resolution, TableErasure, Target};
 use domicile_api::rights_workflow::WorkerPool;
 use domicile_api::table_name::split_or;
 use domicile_coordination::store_declaration::merge_table_access;
@@ -134,6 +135,7 @@ fn resolve_config(
     let workflow = &observed.workflow;
     let (name, spec) = (workflow.name_any(), &workflow.spec);
     let mut problems = observed.locality().problems(&observed.clusters.local);
+    problems.extend(check_rules(spec));
     let ledger = &spec.ledger_ref.name;
     let entry = |access: &mut BTreeMap<String, RightsAccess>, store: &str| {
         let initial = RightsAccess {
@@ -166,7 +168,8 @@ fn resolve_config(
             && observed.locality().has_target(target)
         {
             let mut store_access = entry(access, &store.name);
-            store_access.tables.extend(table_access(postgres));
+            let resolution = spec.resolution_at(&target.name);
+            store_access.tables.extend(table_access(postgres, resolution));
             access.insert(store.name.clone(), store_access);
         }
     }
@@ -202,6 +205,8 @@ fn resolve_config(
                 has_desk: spec.desk.is_some(),
                 cluster: None,
                 remote_targets: Vec::new(),
+                resolve: spec.resolve.clone(),
+                mail: spec.mail.as_ref().map(workflow_file::Mail::from),
                 ledger,
                 targets,
             })
@@ -342,7 +347,7 @@ fn resolve_target(
     regions.retain(|r| pools.contains(r.as_str()));
     regions.sort();
     regions.dedup();
-    if regions.is_empty() {
+    if regions.is_empty() && !system.is_manual() {
         return Err(Problem {
             reason: reasons::NO_POOL,
             message: format!(
@@ -390,12 +395,23 @@ fn check_joined_tables(
     }
 }
 
-/// Returns the table privileges that each erasure rule of a PostgreSQL target needs.
-fn table_access(postgres: &PostgreSqlTarget) -> impl Iterator<Item = TableAccess> {
-    postgres.erase.iter().map(|e| TableAccess {
+/// Returns the table privileges that each rule of a PostgreSQL target needs.
+fn table_access(postgres: &PostgreSqlTarget, resolution: Option<&Resolution>) -> Vec<TableAccess> {
+    let erased = postgres.erase.iter().map(|e| TableAccess {
         table: e.table.clone(),
         delete: e.clear_columns.is_empty(),
         clear_columns: e.clear_columns.clone(),
         referenced: !e.referenced_by.is_empty(),
-    })
+    });
+    let read_only = |table: &String| TableAccess {
+        table: table.clone(),
+        ..TableAccess::default()
+    };
+    let updated = postgres.opt_out.iter().map(|rule| TableAccess {
+        clear_columns: rule.set.keys().cloned().collect(),
+        ..read_only(&rule.table)
+    });
+    let retained = postgres.retain.iter().map(|rule| &rule.table);
+    let read = retained.chain(resolution.and_then(|r| r.table.as_ref()));
+    erased.chain(updated).chain(read.map(read_only)).collect()
 }

@@ -125,7 +125,7 @@ pub fn worker_deployment(input: &BuildInput<'_>, pool: &WorkerPool, config: &str
     let workflow = input.workflow;
     let name = workflow.name_any();
     let tls = names::worker_tls(&name, &workflow.spec.ledger_ref.name);
-    let volumes = [
+    let mut volumes = vec![
         ("config", config_volume(&name), parent_dir(paths::CONFIG)),
         ("tls", secret_volume(&tls), paths::TLS),
         ("keys", secret_volume(&names::keys(&name)), paths::KEYS),
@@ -135,6 +135,7 @@ pub fn worker_deployment(input: &BuildInput<'_>, pool: &WorkerPool, config: &str
             paths::TARGETS,
         ),
     ];
+    volumes.extend(super::mail::worker_volumes(&workflow.spec, &pool.region));
     let command = ["worker", "--region", &pool.region];
     let mut pod = pod_spec(
         input,

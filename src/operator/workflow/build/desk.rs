@@ -146,12 +146,7 @@ fn deployment(input: &BuildInput<'_>, desk: &DeskSpec, config: &str) -> Value {
         certificate["secret"]["optional"] = json!(true);
         volumes.push(("certificate", certificate, paths::DESK_CERTIFICATE));
     }
-    if let Some(from) = &desk.letters_from {
-        // If the ConfigMap is missing, the desk uses its built-in letters and shows a notice.
-        let letters =
-            json!({ "configMap": { "name": from.config_map_ref.name, "optional": true } });
-        volumes.push(("letters", letters, paths::LETTERS));
-    }
+    volumes.extend(super::mail::letters_volume(&input.workflow.spec));
     let ports = [("--https", names::DESK_PORT), ("--http", HTTP_PORT)];
     let mut command = vec!["desk"];
     if input.draining {

@@ -87,15 +87,18 @@ fn build_declaration(observed: &ObservedState, config: &Workflow) -> WorkflowDec
             *store = None;
         }
         let store = spec.postgresql.as_ref().map(|p| &p.store_ref);
-        let is_processed = observed.locality().has_target(spec)
+        let has_workers = observed.locality().has_target(spec)
             && pools.iter().any(|p| resolved.regions.contains(&p.region));
+        let is_processed = has_workers || resolved.system.is_manual();
+        let resolution = workflow.spec.resolution_at(&spec.name);
+        let mut version = json!([definition.rules_digest(), store, spec.region, spec.cluster]);
+        // These decide which steps a request gets, but are not in the rules digest.
+        if resolution.is_some() || spec.manual.is_some() {
+            version = json!([version, resolution, spec.manual.as_ref().map(|m| &m.kinds)]);
+        }
         let target = DeclaredTarget {
-            version: digest(&json!([
-                definition.rules_digest(),
-                store,
-                spec.region,
-                spec.cluster
-            ])),
+            version: digest(&version),
+            resolution: resolution.cloned(),
             rules_digest: is_processed.then(|| resolved.rules_digest()),
             regions: resolved.regions.iter().cloned().collect(),
             definition: json!(definition),
@@ -148,8 +151,14 @@ fn apply_merged(
             }
         };
         entry.regions = target.current.regions.iter().cloned().collect();
+        if entry.system.is_manual() {
+            config.remote_targets.retain(|remote| remote != name);
+        }
         config.targets.push(entry);
     }
+    let resolve = merged.resolution().filter(|resolution| {
+        config.resolve.as_ref() == Some(resolution) || config.remote_targets.contains(&resolution.target)
+    });
     for identifier in &merged.identifiers {
         if !config.identifiers.contains(identifier) {
             config.identifiers.push(identifier.clone());
@@ -160,6 +169,7 @@ fn apply_merged(
         accepted_omissions: merged.accepted_omissions.clone(),
         closed_requests_months: merged.closed_requests_months,
         has_desk: merged.has_desk,
+        resolve: resolve.cloned(),
         ..config
     })
 }

@@ -111,6 +111,25 @@ fn each_cluster_runs_its_own_pods_with_equal_rule_digests() {
 }
 
 #[test]
+fn resolution_and_manual_targets_of_one_cluster_apply_in_all() {
+    let mut world = World::settled();
+    world.edit(&[WEST], super::operations::add_operations);
+    let east = &world.clusters[EAST];
+    assert_condition(east, CLUSTERS_AGREE, reasons::CLUSTERS_DIFFER, "spec.mail, spec.resolve");
+    let config = workflow_config(east);
+    assert!(config.resolve.is_some() && config.targets[2].system.is_manual());
+    assert_eq!(config.remote_targets, ["accounts", "sessions"]);
+
+    world.edit(&[EAST, CENTRAL], super::operations::add_operations);
+    for (n, cluster) in world.clusters.iter().enumerate() {
+        for kind in [READY, TARGETS_READY, CLUSTERS_AGREE] {
+            assert_condition(cluster, kind, reasons::AS_SPECIFIED, "");
+        }
+        assert_eq!(cluster.observed.locality().local_part().spec.mail.is_some(), n == EAST);
+    }
+}
+
+#[test]
 fn cluster_without_a_permitted_gateway_region_runs_only_workers() {
     let mut world = World::new();
     world.clusters[CENTRAL].observed.policy = Some(policy(&["us-west"], &REGIONS));
