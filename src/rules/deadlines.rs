@@ -5,6 +5,7 @@
 //! - [`regimes`]: the data of each regime, with citations
 //! - [`calendar`]: business days and holidays
 //! - [`mod@compute_deadlines`]: the deadlines of one request, and their extension
+//! - [`appeals`]: the deadlines of an appeal
 //! - [`identity_verification`]: whether a data subject may be asked to prove their identity
 //! - [`mod@calendar_year`]: dates and calendar years in a regime's time zone
 //!
@@ -15,6 +16,7 @@
 //! is a day early is harmless, but one that is a day late is a breach. `docs/deadlines.md` lists
 //! these interpretations.
 
+pub mod appeals;
 pub mod calendar;
 pub mod calendar_year;
 pub mod compute_deadlines;
@@ -25,6 +27,7 @@ pub mod rules;
 #[cfg(test)]
 mod tests;
 
+pub use appeals::compute_appeal_deadlines;
 pub use calendar_year::{calendar_year, receipt_date, year_at};
 pub use compute_deadlines::{
     AvailableExtension, DeadlineError, ExtensionError, RequestDeadlines, compute_deadlines,

@@ -155,7 +155,14 @@ pub fn compute_deadlines(
     kind: PrivacyRequestKind,
     received: Timestamp,
 ) -> Result<RequestDeadlines, DeadlineError> {
-    let regimes = applicable_rules(regimes, kind)?;
+    earliest_deadlines(&applicable_rules(regimes, kind)?, kind, received)
+}
+
+pub(super) fn earliest_deadlines(
+    regimes: &[&RegimeRules],
+    kind: PrivacyRequestKind,
+    received: Timestamp,
+) -> Result<RequestDeadlines, DeadlineError> {
     let per_regime = regimes
         .iter()
         .map(|rules| RegimeDeadlines::compute(rules, kind, received))
@@ -252,17 +259,17 @@ pub fn extend_deadline(
 }
 
 /// The deadlines under a single regime.
-struct RegimeDeadlines {
-    rules: &'static RegimeRules,
+struct RegimeDeadlines<'a> {
+    rules: &'a RegimeRules,
     acknowledge: Option<Timestamp>,
     response: Timestamp,
     /// The extended deadline. Equals `response` if the regime allows no extension.
     extended: Timestamp,
 }
 
-impl RegimeDeadlines {
+impl<'a> RegimeDeadlines<'a> {
     fn compute(
-        rules: &'static RegimeRules,
+        rules: &'a RegimeRules,
         kind: PrivacyRequestKind,
         received: Timestamp,
     ) -> Result<Self, DeadlineError> {

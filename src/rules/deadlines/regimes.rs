@@ -134,7 +134,7 @@ const fn from_receipt(amount: u16, unit: PeriodUnit) -> Period {
 }
 
 /// Returns a time limit in calendar days, starting on the day after receipt.
-const fn days(amount: u16, citation: &'static str) -> TimeLimit {
+pub(super) const fn days(amount: u16, citation: &'static str) -> TimeLimit {
     TimeLimit {
         period: after_receipt(amount, PeriodUnit::CalendarDays),
         citation,
@@ -143,7 +143,7 @@ const fn days(amount: u16, citation: &'static str) -> TimeLimit {
 
 /// Returns an extension to a total of `amount` calendar days after receipt, including the initial
 /// period.
-const fn extendable_to_days(amount: u16, citation: &'static str) -> Option<ExtensionLimit> {
+pub(super) const fn extendable_to_days(amount: u16, citation: &'static str) -> Option<ExtensionLimit> {
     Some(ExtensionLimit {
         total: after_receipt(amount, PeriodUnit::CalendarDays),
         citation,

@@ -76,7 +76,7 @@ pub static US_VA: RegimeRules = RegimeRules {
     zones: single_zone("America/New_York"),
     counting_rule: "Va. Code 1-210(A): the day of receipt is not counted",
     caveats: Some(
-        "An appeal against a denied request has its own deadline (60 days), which Domicile does not track. Domicile's authors read Va. \
+        "Domicile's authors read Va. \
          Code 59.1-577 in an unofficial copy. They did not check its subsections B(1) and B(4), or Va. Code 1-210.",
     ),
 };
@@ -104,8 +104,8 @@ pub static US_CO: RegimeRules = RegimeRules {
     counting_rule: "C.R.S. 2-4-108(1): the first day is excluded, the last included",
     caveats: Some(
         "An opt-out must be honored \"as soon as feasibly possible and without undue delay\" (4 CCR 904-3 Rule 4.03). The rule sets no \
-         fixed period, so 45 days is the outer limit. An appeal against a denied request has its own deadline, which Domicile does not \
-         track. The description of C.R.S. 6-1-1306(2) is based on secondary sources. Domicile's authors did not check the text of C.R.S. \
+         fixed period, so 45 days is the outer limit. \
+         The description of C.R.S. 6-1-1306(2) is based on secondary sources. Domicile's authors did not check the text of C.R.S. \
          2-4-108.",
     ),
 };

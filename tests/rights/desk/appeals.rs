@@ -1,0 +1,67 @@
+//! Tests how the desk records, decides and reports an appeal.
+
+use super::fixture::{CANARY, DeskFixture, PageResponse, auditor, team_lead};
+use crate::with_timeout;
+
+#[track_caller]
+pub(super) fn assert_shows(page: &PageResponse, text: &str) {
+    assert!(page.text.contains(text), "{text}: {}", page.text);
+}
+
+/// Returns the ID of the request whose receipt the response redirects to.
+pub(super) fn submitted_id(response: &PageResponse) -> String {
+    assert_eq!(response.status, 303, "{response:?}");
+    response.headers["location"].to_str().unwrap().replace("/filed/", "")
+}
+
+async fn deny(fixture: &DeskFixture, id: &str) {
+    let page = fixture.get(&format!("/requests/{id}")).await;
+    let response = fixture.submit_form(&page, &format!("/requests/{id}/refuse"), "reason=not-verifiable").await;
+    assert_eq!(response.status, 303, "{response:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn appeal_is_decided_by_another_user_and_counted_separately() {
+    with_timeout(async {
+        let mut fixture = DeskFixture::new().await;
+        fixture.set_user(team_lead("ada"));
+        let fields = format!("channel=operator&who.email={CANARY}%40mail.example");
+        let form = fixture.get("/file").await;
+        let original = submitted_id(&fixture.submit_form(&form, "/file", &format!("kind=correction&{fields}")).await);
+        deny(&fixture, &original).await;
+
+        fixture.set_user(team_lead("ben"));
+        let form_path = format!("/file?appeal={original}");
+        assert_shows(&fixture.get(&format!("/requests/{original}")).await, &form_path);
+        let form = fixture.get(&form_path).await;
+        let form = fixture.submit_form(&form, "/file", "channel=operator&who.email=other%40mail.example").await;
+        assert_shows(&form, "belongs to the original request");
+        let appeal = submitted_id(&fixture.submit_form(&form, "/file", &fields).await);
+        let path = format!("/requests/{appeal}");
+        let page = fixture.get(&format!("/requests/{original}")).await;
+        assert_shows(&page, &path);
+        assert_shows(&page, "You recorded an appeal");
+        assert_shows(&fixture.get(&path).await, "/approve");
+
+        fixture.set_user(team_lead("ada"));
+        let page = fixture.get(&path).await;
+        assert_shows(&page, "another user must decide this appeal");
+        assert!(!page.text.contains("/approve") && !page.text.contains("/refuse"));
+        let while_open = fixture.get("/figures.csv").await;
+
+        fixture.set_user(team_lead("ben"));
+        deny(&fixture, &appeal).await;
+        let letter = fixture.get(&format!("{path}/letters")).await;
+        assert_shows(&letter, "We have denied your appeal because");
+        assert_shows(&letter, "complaint");
+        assert!(!letter.text.contains("To appeal"));
+
+        fixture.set_user(auditor());
+        assert_shows(&fixture.get("/register.csv").await, &format!("appeal of {original}"));
+        for metrics in [while_open, fixture.get("/figures.csv").await] {
+            assert_shows(&metrics, "Appeals,received,0,0,1,");
+            assert!(!metrics.text.contains("received,0,0,2"), "{}", metrics.text);
+        }
+    })
+    .await;
+}
