@@ -190,6 +190,22 @@ pub fn normalize(text: &str) -> String {
     without_spaces.flat_map(char::to_lowercase).nfc().collect()
 }
 
+/// Removes the separators of a code, UUID or phone number, and the leading zeros of a number.
+/// Returns `None` if the result would be the [normalized](normalize) form. Different data subjects
+/// can have the same result, so never erase by it.
+#[must_use]
+pub fn fold(text: &str) -> Option<String> {
+    if text.contains('@') {
+        return None;
+    }
+    let normalized = normalize(text);
+    let mut folded = normalized.replace("(0)", "").replace(|c| is_hyphen(c) || "+()./{}".contains(c), "");
+    if folded.bytes().all(|byte| byte.is_ascii_digit()) {
+        folded = folded.trim_start_matches('0').to_owned();
+    }
+    (!folded.is_empty() && folded != normalized).then_some(folded)
+}
+
 /// Converts full-width letters, digits and punctuation, which Chinese and Japanese keyboards
 /// produce, to ASCII.
 fn to_half_width(text: &str) -> String {

@@ -1,0 +1,320 @@
+-- Legal holds, which suspend the erasure of a data subject, and exceptions, which waive one
+-- request's erasure at a target.
+--
+-- ledger.claim enforces holds, however a step became ready. It shares an advisory lock that placing
+-- and releasing take exclusively, so a claim either precedes a hold, which then reports it, or sees
+-- the hold. Parking a step earlier only keeps it out of the queue and shows why it waits.
+
+CREATE OR REPLACE FUNCTION ledger.has_legal_holds() RETURNS boolean
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET jit = off AS $$
+BEGIN
+    RETURN EXISTS (SELECT FROM ledger.legal_hold h WHERE h.released_at IS NULL);
+END
+$$;
+
+-- Returns the active holds that share an identifier with a request, and cover a target.
+CREATE OR REPLACE FUNCTION ledger.covering_holds(request_id uuid, target_name text) RETURNS uuid[]
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan
+SET enable_seqscan = off SET enable_bitmapscan = on AS $$
+BEGIN
+    RETURN ARRAY(
+        SELECT x.id FROM (
+            SELECT h.id, h.released_at, h.excluded_targets FROM ledger.legal_hold h
+            WHERE h.hashes && (ARRAY(SELECT m.person FROM ledger.mention m WHERE m.request = request_id)
+                               || (SELECT r.folded_hashes FROM ledger.request r WHERE r.id = request_id))
+            -- OFFSET 0 leaves the planner only the index on the hashes.
+            OFFSET 0) x
+        WHERE x.released_at IS NULL AND target_name <> ALL (x.excluded_targets));
+END
+$$;
+
+-- Returns whether a target is covered by a hold whose hash key was replaced. Such a hold could
+-- apply to any request. Unlike `<>`, the two ranges use the index.
+CREATE OR REPLACE FUNCTION ledger.has_unmatchable_hold(target_name text) RETURNS boolean
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
+DECLARE current_key bytea := (SELECT s.key_fingerprint FROM ledger.suppression_state s WHERE s.singleton);
+BEGIN
+    RETURN EXISTS (
+        SELECT FROM (SELECT h.excluded_targets FROM ledger.legal_hold h WHERE h.released_at IS NULL AND h.key_fingerprint < current_key
+                     UNION ALL
+                     SELECT h.excluded_targets FROM ledger.legal_hold h WHERE h.released_at IS NULL AND h.key_fingerprint > current_key) x
+        WHERE target_name <> ALL (x.excluded_targets));
+END
+$$;
+
+-- Returns whether a request must not erase data at a target.
+CREATE OR REPLACE FUNCTION ledger.is_on_hold(request_id uuid, target_name text) RETURNS boolean
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN ledger.has_legal_holds() AND (ledger.covering_holds(request_id, target_name) <> '{}' OR ledger.has_unmatchable_hold(target_name));
+END
+$$;
+
+-- Indexes the folded hashes by which a request matches a hold, for ledger.matching_requests.
+CREATE OR REPLACE FUNCTION ledger.index_folded_hashes(request_id uuid, hold_ids uuid[]) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET enable_seqscan = off AS $$
+BEGIN
+    INSERT INTO ledger.mention (request, person)
+    SELECT r.id, unnest(r.folded_hashes) FROM ledger.request r WHERE r.id = request_id
+    INTERSECT SELECT request_id, unnest(h.hashes) FROM ledger.legal_hold h WHERE h.id = ANY (hold_ids)
+    EXCEPT SELECT m.request, m.person FROM ledger.mention m WHERE m.request = request_id;
+END
+$$;
+
+-- Returns the open and closed requests of any kind that have one of these search hashes.
+CREATE OR REPLACE FUNCTION ledger.matching_requests(hashes bytea[]) RETURNS uuid[]
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off AS $$
+BEGIN
+    RETURN ARRAY(SELECT DISTINCT x.request FROM (SELECT m.request FROM ledger.mention m WHERE m.person = ANY (hashes) OFFSET 0) x);
+END
+$$;
+
+-- Returns whether the caller must park an erasure step. If so, the hold cannot be released before
+-- the caller commits, so the release finds the step. Waiting for a release that has already begun
+-- could deadlock: the step becomes ready instead, and the claim decides.
+CREATE OR REPLACE FUNCTION ledger.lock_covering_holds(request_id uuid, target_name text) RETURNS boolean
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE hold_ids uuid[] := CASE WHEN ledger.has_legal_holds() THEN ledger.covering_holds(request_id, target_name) ELSE '{}' END;
+BEGIN
+    IF hold_ids = '{}' THEN
+        RETURN false;
+    END IF;
+    PERFORM ledger.index_folded_hashes(request_id, hold_ids);
+    RETURN true IN (SELECT h.released_at IS NULL FROM ledger.legal_hold h WHERE h.id = ANY (hold_ids) FOR KEY SHARE SKIP LOCKED);
+END
+$$;
+
+-- Parks those of the locked erasure steps that a hold covers, and returns the others.
+CREATE OR REPLACE FUNCTION ledger.park_held_steps(steps tid[]) RETURNS tid[]
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET enable_seqscan = off AS $$
+DECLARE step record;
+BEGIN
+    FOR step IN
+        SELECT s.ctid, s.request, l.manual, ledger.covering_holds(s.request, l.target) AS hold_ids
+        FROM ledger.step s JOIN ledger.lane l ON l.id = ANY (ARRAY[s.lane]) WHERE s.ctid = ANY (steps)
+    LOOP
+        CONTINUE WHEN step.hold_ids = '{}';
+        PERFORM ledger.index_folded_hashes(step.request, step.hold_ids);
+        -- Record now that a failover may have lost a claim, because resuming resets the timeline.
+        UPDATE ledger.step s
+        SET state = 'parked', due_at = NULL, failures = 0, last_failure = NULL, detail = NULL,
+            erasure = ledger.known(s, ledger.timeline(), NOT step.manual)
+        WHERE s.ctid = step.ctid;
+        steps := array_remove(steps, step.ctid);
+    END LOOP;
+    RETURN steps;
+END
+$$;
+
+-- Returns those of a claim's erasure steps that may be leased.
+CREATE OR REPLACE FUNCTION ledger.enforce_holds(steps tid[], target_name text) RETURNS tid[]
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET jit = off AS $$
+BEGIN
+    IF NOT ledger.has_unmatchable_hold(target_name) THEN
+        RETURN ledger.park_held_steps(steps);
+    END IF;
+    UPDATE ledger.lane l
+    SET trouble = 'hold-key-lost', troubled_until = now() + interval '20 seconds',
+        detail = 'erasures are suspended because the hash key of a legal hold was lost; if this lasts for more than five minutes, '
+                 || 'place each unmatchable hold again, and then release the original'
+    WHERE l.target = target_name AND l.id > 0 AND coalesce(l.troubled_until < now() + interval '10 seconds', true);
+    RETURN '{}';
+END
+$$;
+
+-- Lists the erasure steps that a hold covers, of the latest 100 matching requests, with a status:
+--   pending   no worker has erased data
+--   started   a worker is erasing data or may have done so, or the task was offered to staff
+--   finished  the erasure is complete
+--   retained  the request was denied, or has an exception
+CREATE OR REPLACE FUNCTION ledger.covered_erasures(h ledger.legal_hold) RETURNS jsonb
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
+BEGIN
+    RETURN (
+        SELECT coalesce(jsonb_agg(to_jsonb(x) ORDER BY x.request DESC, x.target), '[]')
+        FROM (SELECT id FROM unnest(ledger.matching_requests(h.hashes)) id ORDER BY id DESC LIMIT 100) m CROSS JOIN LATERAL (
+            SELECT s.request, l.target, CASE
+                WHEN s.outcome = 'excepted' THEN 'retained'
+                WHEN s.state = 'done' THEN 'finished'
+                WHEN s.state = 'leased' OR s.settling OR s.erasure IS NOT NULL OR l.manual AND (
+                    SELECT r.state = 'open' AND r.filed_at < h.placed_at FROM ledger.request r WHERE r.id = m.id) THEN 'started'
+                ELSE 'pending' END AS status
+            FROM ledger.step s JOIN ledger.lane l ON l.id = ANY (ARRAY[s.lane]) WHERE s.request = m.id AND l.operation = 'erase'
+            UNION ALL
+            SELECT c.id, s ->> 'target', CASE
+                WHEN c.state = 'withdrawn' OR s #>> '{outcome,outcome}' = 'excepted' THEN 'retained'
+                WHEN s ? 'outcome' THEN 'finished' WHEN s -> 'attempts' <> '0' THEN 'started' ELSE 'retained' END
+            FROM ledger.closed c CROSS JOIN jsonb_array_elements(c.steps) s
+            WHERE c.id = m.id AND c.kind = 'deletion' AND NOT s ? 'operation' AND (c.state <> 'withdrawn' OR c.decision IS NOT NULL)
+            OFFSET 0) x
+        WHERE x.target <> ALL (h.excluded_targets));
+END
+$$;
+
+-- Returns the hold `hold_id` with its erasures or, if that is null, the active holds that follow
+-- `after_id` in the order of their review dates.
+CREATE OR REPLACE FUNCTION staff.legal_holds(hold_id uuid, after_id uuid, max_rows integer)
+RETURNS TABLE (epoch date, wrapped_key bytea, reference bytea, hold_view jsonb)
+LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off AS $$
+    SELECT h.epoch, h.wrapped_key, h.reference, jsonb_build_object(
+        'id', h.id, 'basis', h.basis, 'excluded_targets', h.excluded_targets, 'review_by', h.review_by, 'placed_at', h.placed_at,
+        'placed_by', h.placed_by, 'released_at', h.released_at,
+        'unmatchable', h.released_at IS NULL AND EXISTS (SELECT FROM ledger.suppression_state s WHERE s.key_fingerprint <> h.key_fingerprint),
+        'erasures', CASE h.id WHEN hold_id THEN ledger.covered_erasures(h) END)
+    FROM ledger.legal_hold h
+    WHERE h.id = ANY (hold_id || ARRAY(
+        SELECT a.id FROM ledger.legal_hold a
+        WHERE hold_id IS NULL AND a.released_at IS NULL
+            AND ((a.review_by, a.id) > (SELECT p.review_by, p.id FROM ledger.legal_hold p WHERE p.id = after_id)) IS NOT FALSE
+        ORDER BY a.review_by, a.id LIMIT max_rows))
+    ORDER BY h.review_by, h.id
+$$;
+
+-- Counts the active holds whose review date has come.
+CREATE OR REPLACE FUNCTION ledger.count_due_holds() RETURNS bigint
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET jit = off AS $$
+    SELECT count(*) FROM ledger.legal_hold h WHERE h.released_at IS NULL AND h.review_by <= (now() AT TIME ZONE 'UTC')::date
+$$;
+
+-- Places a hold, whose columns are in `fields`. Returns changed, already or hold-id-reused.
+CREATE OR REPLACE FUNCTION staff.place_hold(fields jsonb, actor text) RETURNS text
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off AS $$
+DECLARE
+    h ledger.legal_hold := jsonb_populate_record(NULL::ledger.legal_hold, fields);
+    request_ids uuid[];
+BEGIN
+    PERFORM ledger.durably();
+    PERFORM pg_advisory_xact_lock(hashtext('ledger.legal_hold'));
+    SELECT clock_timestamp(), now(), actor, NULL INTO h.placed_at, h.wrapped_at, h.placed_by, h.released_at;
+    INSERT INTO ledger.legal_hold SELECT h.* ON CONFLICT DO NOTHING;
+    IF NOT FOUND THEN
+        RETURN (SELECT CASE WHEN o.content = h.content AND o.released_at IS NULL THEN 'already' ELSE 'hold-id-reused' END
+                FROM ledger.legal_hold o WHERE o.id = h.id);
+    END IF;
+    PERFORM ledger.index_folded_hashes(r.id, ARRAY[h.id]) FROM ledger.request r WHERE r.folded_hashes && h.hashes AND r.kind = 'deletion';
+    request_ids := ledger.matching_requests(h.hashes);
+    PERFORM FROM ledger.request r WHERE r.id = ANY (request_ids) ORDER BY r.id FOR UPDATE;
+    -- Locking first gives the next statement the latest row versions.
+    PERFORM FROM ledger.step s WHERE s.request = ANY (request_ids) AND s.lease IS NULL FOR UPDATE;
+    -- A settling step keeps its delay. The claim parks it afterward.
+    PERFORM ledger.park_held_steps(ARRAY(
+        SELECT s.ctid FROM ledger.step s
+        WHERE s.request = ANY (request_ids) AND s.lane > 0 AND s.state IN ('ready', 'waiting') AND NOT s.settling));
+    PERFORM ledger.write_down(NULL, actor, jsonb_build_object('act', 'place-hold', 'details', jsonb_build_object(
+        'hold', h.id, 'basis', h.basis, 'reviewBy', h.review_by, 'excludedTargets', nullif(array_to_string(h.excluded_targets, ', '), ''))));
+    RETURN 'changed';
+END
+$$;
+
+-- Records that a hold is still needed, with the date of its next review.
+CREATE OR REPLACE FUNCTION staff.review_hold(hold_id uuid, actor text, next_review date) RETURNS text
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    PERFORM ledger.durably();
+    UPDATE ledger.legal_hold h SET review_by = next_review WHERE h.id = hold_id AND h.released_at IS NULL AND h.review_by <> next_review;
+    IF NOT FOUND THEN
+        RETURN coalesce((SELECT CASE WHEN h.released_at IS NULL THEN 'already' ELSE 'hold-released' END
+                         FROM ledger.legal_hold h WHERE h.id = hold_id), 'unknown');
+    END IF;
+    PERFORM ledger.write_down(NULL, actor, jsonb_build_object(
+        'act', 'review-hold', 'details', jsonb_build_object('hold', hold_id, 'reviewBy', next_review)));
+    RETURN 'changed';
+END
+$$;
+
+-- Releases a hold, and resumes the erasures that no other hold covers.
+CREATE OR REPLACE FUNCTION staff.release_hold(hold_id uuid, actor text) RETURNS text
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off AS $$
+DECLARE
+    h ledger.legal_hold;
+    request_ids uuid[];
+BEGIN
+    PERFORM ledger.durably();
+    PERFORM pg_advisory_xact_lock(hashtext('ledger.legal_hold'));
+    -- Waits for the callers of ledger.lock_covering_holds.
+    SELECT * INTO h FROM ledger.legal_hold o WHERE o.id = hold_id FOR UPDATE;
+    IF NOT FOUND OR h.released_at IS NOT NULL THEN
+        RETURN CASE WHEN FOUND THEN 'already' ELSE 'unknown' END;
+    END IF;
+    UPDATE ledger.legal_hold o SET released_at = now(), epoch = NULL, wrapped_key = NULL, spellings = NULL, reference = NULL WHERE o.id = hold_id;
+    request_ids := ledger.matching_requests(h.hashes);
+    PERFORM FROM ledger.request r WHERE r.id = ANY (request_ids) ORDER BY r.id FOR UPDATE;
+    request_ids := ARRAY(SELECT r.id FROM ledger.request r WHERE r.id = ANY (request_ids) AND ledger.waiting_for(r) = 'hold');
+    PERFORM ledger.recheck_resolutions(request_ids);
+    PERFORM ledger.advance_requests(request_ids);
+    PERFORM ledger.write_down(NULL, actor, jsonb_build_object('act', 'release-hold', 'details', jsonb_build_object('hold', hold_id)));
+    RETURN 'changed';
+END
+$$;
+
+-- Returns the keys of active holds, and of their open deletion requests, that an earlier day's key
+-- wraps, in ID order. A hold is also returned, with its spellings, if it needs hashes under the key
+-- `fingerprint`.
+CREATE OR REPLACE FUNCTION worker.outdated_hold_keys(fingerprint bytea, today date, after_id uuid, max_rows integer)
+RETURNS TABLE (id uuid, epoch date, wrapped_key bytea, spellings bytea)
+LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off AS $$
+    SELECT * FROM (
+        SELECT h.id, h.epoch, h.wrapped_key, CASE WHEN h.key_fingerprint <> fingerprint
+            AND fingerprint = (SELECT s.key_fingerprint FROM ledger.suppression_state s) THEN h.spellings END AS spellings
+        FROM ledger.legal_hold h WHERE h.released_at IS NULL
+        UNION ALL
+        SELECT r.id, r.epoch, r.wrapped_key, NULL
+        FROM unnest(ledger.matching_requests(ARRAY(SELECT unnest(h.hashes) FROM ledger.legal_hold h WHERE h.released_at IS NULL))) m (id)
+        CROSS JOIN LATERAL (SELECT * FROM ledger.request q WHERE q.id = m.id OFFSET 0) r WHERE r.kind = 'deletion') x
+    WHERE x.id > after_id AND (x.epoch < today OR x.spellings IS NOT NULL) ORDER BY x.id LIMIT max_rows
+$$;
+
+-- Stores the rewrapped key of a hold or a request, and any new hashes of a hold. The old hashes
+-- stay, because earlier requests have them. Waits for the quorum, because the operator destroys a
+-- day's key once no row refers to it.
+CREATE OR REPLACE FUNCTION worker.replace_hold_key(
+    owner_id uuid, old_key bytea, new_epoch date, new_key bytea, new_hashes bytea[], fingerprint bytea) RETURNS void
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    PERFORM ledger.durably();
+    UPDATE ledger.legal_hold h
+    SET epoch = new_epoch, wrapped_key = new_key, wrapped_at = now(), hashes = h.hashes || new_hashes,
+        key_fingerprint = CASE WHEN new_hashes IS NULL THEN h.key_fingerprint ELSE fingerprint END
+    WHERE h.id = owner_id AND h.wrapped_key = old_key;
+    UPDATE ledger.request r SET epoch = new_epoch, wrapped_key = new_key, rewrapped_at = now()
+    WHERE r.id = owner_id AND r.wrapped_key = old_key;
+END
+$$;
+
+-- Ends a deletion request's steps at these targets without erasing, either all of them or none.
+CREATE OR REPLACE FUNCTION staff.record_exception(request_id uuid, actor text, target_names text[], provision text, reason text, has_desk boolean)
+RETURNS text
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off AS $$
+DECLARE
+    rejection text := ledger.lock_open_request(request_id);
+    queues integer[] := ARRAY(SELECT l.id FROM ledger.lane l WHERE l.target = ANY (target_names) AND l.id > 0);
+    action jsonb := jsonb_build_object('act', 'except', 'details', jsonb_build_object(
+        'targets', array_to_string(target_names, ', '), 'section', provision, 'reason', reason));
+BEGIN
+    IF EXISTS (SELECT FROM ledger.changes(request_id, 0) c WHERE c.entry @> action) THEN
+        RETURN 'already';
+    ELSIF rejection IS NOT NULL OR ledger.reviews_own_decision(request_id, actor, action) THEN
+        RETURN coalesce(rejection, 'own-decision');
+    END IF;
+    PERFORM ledger.catch_up(ARRAY[r.id]) FROM ledger.request r WHERE r.id = request_id AND r.state IN ('awaiting-approval', 'open');
+    -- Locking the steps rules out a concurrent claim.
+    PERFORM FROM ledger.step s WHERE s.request = request_id ORDER BY s.lane FOR UPDATE;
+    IF NOT target_names <@ ARRAY(
+        SELECT l.target FROM ledger.step s JOIN ledger.lane l ON l.id = s.lane
+        WHERE s.request = request_id AND s.lane = ANY (queues) AND s.state NOT IN ('done', 'leased')
+            AND s.erasure -> 'found' IS DISTINCT FROM 'true') THEN
+        RETURN 'no-pending-erasure';
+    END IF;
+    -- The evidence of an attempt with an unknown result stays.
+    UPDATE ledger.step s
+    SET state = 'done', outcome = 'excepted', section = provision, due_at = NULL, settling = false, erasure = NULL, finished_at = now(),
+        evidence = (coalesce(ledger.known(s, ledger.timeline(), s.state <> 'parked'), '{}') - 'found')
+                   || jsonb_build_object('exception', reason, 'exceptedBy', actor)
+    WHERE s.request = request_id AND s.lane = ANY (queues) AND s.state NOT IN ('done', 'leased');
+    PERFORM ledger.write_down(request_id, actor, action);
+    -- As in desk.act.
+    INSERT INTO ledger.response_tracking SELECT WHERE has_desk ON CONFLICT DO NOTHING;
+    PERFORM ledger.end_whole(ARRAY[request_id]);
+    RETURN 'changed';
+END
+$$;
