@@ -1,0 +1,64 @@
+//! Tests legal holds at the desk, and how its pages, letters and metrics report retained data.
+
+use domicile::ledger::AttemptResult;
+use domicile::ledger::legal_holds::today;
+use domicile::ledger::model::{FinalOutcome, PrivacyRequestKind};
+use jiff::ToSpan as _;
+use serde_json::json;
+
+use super::canary_submission;
+use super::casework::{assert_contains, post};
+use super::fixture::{CANARY, DeskFixture, team_lead};
+use crate::log::captured_logs;
+use crate::with_timeout;
+
+const EXCEPTION: &str = "provision=Art.+17(3)(e)&purpose=legal-claims&target=a";
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn staff_place_holds_and_letters_name_retained_data() {
+    with_timeout(async {
+        let mut fixture = DeskFixture::new().await;
+        for path in ["/holds", "/holds/new", "/holds/1"] {
+            assert_eq!(fixture.get(path).await.status, 403, "{path}");
+        }
+        for path in ["/holds/new", "/holds/1", "/requests/1/exceptions"] {
+            assert_eq!(post(&fixture, path, "").await.status, 403, "{path}");
+        }
+        fixture.set_user(team_lead("ada"));
+        let [first, second] = [PrivacyRequestKind::Deletion; 2].map(canary_submission);
+        let form = format!("basis=litigation&reference=Case+7&target=a&target=b&identifier.email={}", first.identifiers.values("email")[0]);
+        assert_contains(&post(&fixture, "/holds/new", "basis=other").await, "valid identifiers are: email");
+        let placed = post(&fixture, "/holds/new", &form).await;
+        let hold = placed.headers["location"].to_str().unwrap();
+        let denied = format!("/requests/{}", fixture.ledger.submit(&first, &fixture.targets()).await);
+        let partial = format!("/requests/{}", fixture.ledger.submit(&second, &fixture.targets()).await);
+        assert_contains(&fixture.get(hold).await, &denied);
+
+        fixture.ledger.superuser.batch_execute("UPDATE ledger.legal_hold SET review_by = current_date - 2").await.unwrap();
+        assert_contains(&fixture.get("/").await, "1 legal hold to review");
+        assert_contains(&fixture.get("/holds").await, "Review due");
+        assert_contains(&fixture.get(&denied).await, "On legal hold");
+        assert_eq!(post(&fixture, hold, &format!("reviewBy={}", today() + 7.days())).await.status, 303);
+        assert_contains(&fixture.get("/holds").await, "Active");
+
+        assert_eq!(post(&fixture, &format!("{denied}/exceptions"), &format!("{EXCEPTION}&target=b")).await.status, 303);
+        let page = fixture.get(&format!("{denied}/letters")).await;
+        let letter = page.text.split_once("Hello,").unwrap().1.split_once("Sincerely").unwrap().0;
+        assert!(letter.contains("We have not deleted") && letter.contains("defend legal claims"), "{letter}");
+        assert!(!letter.contains("hold") && !letter.contains("Case 7"), "{letter}");
+
+        assert_eq!(post(&fixture, &format!("{partial}/exceptions"), EXCEPTION).await.status, 303);
+        assert_eq!(post(&fixture, hold, "release=on").await.status, 303);
+        let evidence = json!({"found": true, "retained": [{"table": "invoice", "rows": 2, "basis": "AO 147"}]});
+        let result = AttemptResult::Done(FinalOutcome::Absent, serde_json::from_value(evidence).unwrap());
+        fixture.ledger.finish_next_step("b", result).await;
+        assert_contains(&fixture.get(&partial).await, "Retained in invoice: AO 147");
+        assert_contains(&fixture.get(&format!("{partial}/letters")).await, "AO 147, for the &quot;invoice&quot; records");
+        let superuser = &fixture.ledger.superuser;
+        superuser.batch_execute("UPDATE ledger.closed SET responded_at = now()").await.unwrap();
+        let tally = "SELECT answer = 'part' AND grounds @> '{AO 147,Art. 17(3)(e)}' FROM ledger.tallied(ARRAY[$1::uuid], NULL, NULL)";
+        assert!(superuser.query_one(tally, &[&second.id]).await.unwrap().get::<_, bool>(0));
+        assert!(!captured_logs().contains(CANARY));
+    })
+    .await;
+}
