@@ -1,0 +1,309 @@
+//! Handles the gateway's endpoints for the work of staff on one open privacy request: its assignee,
+//! its notes, the values of a correction, and the audited read of this data.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use axum::Json;
+use axum::extract::{Path, Request as HttpRequest, State};
+use axum::http::HeaderMap;
+use domicile_ledger::casework::{Casework, CaseworkError};
+use domicile_ledger::corrections::CorrectionValues;
+use domicile_ledger::log_fields::record_request_id;
+use domicile_ledger::model::Identifiers;
+use jiff::Timestamp;
+use serde::Serialize;
+use serde_json::Value;
+use utoipa::ToSchema;
+use uuid::Uuid;
+
+use super::actions::get_request;
+use super::{SharedGateway, ledger_problem, parse_request_id, request_not_found};
+use crate::api_types;
+use crate::auth::{Peer, Verb};
+use crate::limits::{MAX_BODY_BYTES, RequestLimiter};
+use crate::problem::{Fault, Problem, ProblemDocument, ProblemKind};
+use crate::strict_json::FieldReader;
+
+/// The assignee that stands for the caller.
+pub(super) const CALLER_ALIAS: &str = "me";
+/// `Retry-After` at the hourly limit of viewed data subjects.
+const LOOKUP_LIMIT_RETRY_AFTER: Duration = Duration::from_secs(600);
+
+/// The new assignee of a request.
+#[derive(ToSchema)]
+pub struct Assignment {
+    /// A user name, or `me` for the caller. Omit the field to remove the assignee.
+    #[schema(example = "ada@example.com", max_length = 254)]
+    assignee: Option<String>,
+}
+
+/// A note to add to a request.
+#[derive(ToSchema)]
+pub struct NewNote {
+    /// Plain text, which may contain personal data.
+    #[schema(min_length = 1, max_length = 2000)]
+    text: String,
+}
+
+/// The values that staff have accepted for a correction.
+#[derive(ToSchema)]
+pub struct Correction {
+    /// The new value of each of 1 to 20 fields. A name has at most 64 characters, and a value at most 500. An empty value clears the field.
+    values: BTreeMap<String, String>,
+}
+
+/// The personal data that staff need for their work on a request.
+#[derive(Serialize, ToSchema)]
+pub struct CaseFile {
+    /// For each manual target with an open task, the identifiers that the target needs. An identifier has a string or a list of strings.
+    #[schema(value_type = Object)]
+    tasks: BTreeMap<String, Identifiers>,
+    /// The accepted values of a correction.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    correction: Option<BTreeMap<String, String>>,
+    /// The notes, oldest first.
+    notes: Vec<Note>,
+    /// The identifiers of each matching account, while the request awaits a selection of accounts.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schema(value_type = Vec<Object>, required = false)]
+    candidates: Vec<Identifiers>,
+}
+
+/// A staff note.
+#[derive(Serialize, ToSchema)]
+pub struct Note {
+    /// The author, as named in the audit log.
+    by: String,
+    /// When the note was added.
+    #[schema(value_type = String, format = DateTime)]
+    at: Timestamp,
+    /// The text of the note.
+    text: String,
+}
+
+impl From<CaseworkError> for Problem {
+    fn from(error: CaseworkError) -> Self {
+        let detail = error.to_string();
+        match error {
+            CaseworkError::Invalid { field, .. } => {
+                Self::from_faults(vec![Fault::new(ProblemKind::Invalid, format!("/{field}"), detail)])
+            }
+            CaseworkError::NotFound => request_not_found(),
+            CaseworkError::Conflict(_) => Self::new(ProblemKind::WrongState, detail),
+            CaseworkError::RateLimited => {
+                Self::retryable(ProblemKind::RateLimited, detail, LOOKUP_LIMIT_RETRY_AFTER)
+            }
+            CaseworkError::Crypto(error) => {
+                tracing::error!(%error, "failed to use the encryption key of a request");
+                Self::new(ProblemKind::Internal, detail)
+            }
+            CaseworkError::Ledger(error) => ledger_problem(&error),
+        }
+    }
+}
+
+/// Authorizes the caller for `verb`, and returns a session in its name.
+pub(super) async fn admit_casework(
+    gateway: &SharedGateway,
+    headers: &HeaderMap,
+    peer: Option<&Peer>,
+    verb: Verb,
+) -> Result<Casework, Problem> {
+    let caller = gateway.admit(headers, peer, verb).await?;
+    Ok(Casework {
+        ledger: gateway.settings.ledger(),
+        keyring: gateway.settings.keyring().as_ref().clone(),
+        actor: caller.name.to_string(),
+    })
+}
+
+/// Parses a body that has only the fields `names`. `take` must record a fault if it returns `None`.
+pub(super) fn parse_body<T>(
+    body: Value,
+    names: &[&str],
+    take: impl FnOnce(&mut FieldReader, &mut Vec<Fault>) -> Option<T>,
+) -> Result<T, Problem> {
+    let mut faults = Vec::new();
+    let parsed = FieldReader::new(body, String::new(), &mut faults).and_then(|mut fields| {
+        let parsed = take(&mut fields, &mut faults);
+        fields.reject_unknown(names, &mut faults);
+        parsed
+    });
+    match parsed {
+        Some(parsed) if faults.is_empty() => Ok(parsed),
+        _ => Err(Problem::from_faults(faults)),
+    }
+}
+
+/// Returns the response to a successful change.
+pub(super) async fn changed_request(
+    gateway: &SharedGateway,
+    id: Uuid,
+) -> Result<Json<api_types::Request>, Problem> {
+    record_request_id(id);
+    Ok(Json(get_request(gateway, id).await?.into()))
+}
+
+/// Assign a request.
+///
+/// Sets or removes the staff member who is responsible for an unfinished request. The assignment does not change any permission.
+#[utoipa::path(
+    post, path = "/v1/requests/{id}/assign", tag = "requests", operation_id = "assignRequest",
+    params(("id" = Uuid, Path, description = "The request ID")),
+    request_body = Assignment,
+    responses(
+        (status = 200, description = "The assignee is set", body = api_types::Request),
+        (status = 401, description = "The caller is not authenticated", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 403, description = "The caller is not authorized (requires the RBAC verb `update`)", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 404, description = "The request does not exist", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 409, description = "The request has finished", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 422, description = "The body failed validation", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 429, description = "The rate limit was exceeded, or the gateway is overloaded", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 503, description = "The ledger or the Kubernetes API server is unavailable", body = ProblemDocument, content_type = "application/problem+json"),
+    ),
+    security(("bearer" = []), ("mutualTLS" = [])),
+)]
+pub async fn assign(
+    State(gateway): State<SharedGateway>,
+    Path(id): Path<String>,
+    request: HttpRequest,
+) -> Result<Json<api_types::Request>, Problem> {
+    let casework = admit_casework(&gateway, request.headers(), request.extensions().get(), Verb::Update).await?;
+    let id = parse_request_id(&id)?;
+    let (body, _body_permit) = gateway.limiter.read_json(request, MAX_BODY_BYTES).await?;
+    let body = parse_body(body, &["assignee"], |fields, faults| {
+        let assignee = fields.take_string("assignee", faults);
+        Some(Assignment { assignee })
+    })?;
+    let assignee = match body.assignee.as_deref() {
+        Some(CALLER_ALIAS) => Some(casework.actor.as_str()),
+        other => other,
+    };
+    casework.assign(id, assignee).await?;
+    changed_request(&gateway, id).await
+}
+
+/// Add a note to a request.
+///
+/// The note is encrypted, and is deleted when the request finishes. Repeating the latest note has no further effect.
+#[utoipa::path(
+    post, path = "/v1/requests/{id}/notes", tag = "requests", operation_id = "addNote",
+    params(("id" = Uuid, Path, description = "The request ID")),
+    request_body = NewNote,
+    responses(
+        (status = 200, description = "The note is stored", body = api_types::Request),
+        (status = 401, description = "The caller is not authenticated", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 403, description = "The caller is not authorized (requires the RBAC verb `update`)", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 404, description = "The request does not exist", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 409, description = "The request has finished, or has 100 notes", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 422, description = "The body failed validation", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 429, description = "The rate limit was exceeded, or the gateway is overloaded", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 503, description = "The ledger or the Kubernetes API server is unavailable", body = ProblemDocument, content_type = "application/problem+json"),
+    ),
+    security(("bearer" = []), ("mutualTLS" = [])),
+)]
+pub async fn add_note(
+    State(gateway): State<SharedGateway>,
+    Path(id): Path<String>,
+    request: HttpRequest,
+) -> Result<Json<api_types::Request>, Problem> {
+    let casework = admit_casework(&gateway, request.headers(), request.extensions().get(), Verb::Update).await?;
+    let id = parse_request_id(&id)?;
+    let (body, _body_permit) = gateway.limiter.read_json(request, MAX_BODY_BYTES).await?;
+    let body = parse_body(body, &["text"], |fields, faults| {
+        let text = fields.take_string("text", faults).unwrap_or_default();
+        Some(NewNote { text })
+    })?;
+    casework.add_note(id, &body.text).await?;
+    changed_request(&gateway, id).await
+}
+
+/// Enter the accepted values of a correction.
+///
+/// The values are encrypted, and go to each webhook with a `correctURL` and to each manual target that takes corrections. The request
+/// finishes when all of them have, so correct any other system first. Different values replace the earlier ones and go to every target
+/// again. Repeating the call has no further effect.
+#[utoipa::path(
+    post, path = "/v1/requests/{id}/correct", tag = "requests", operation_id = "correctRequest",
+    params(("id" = Uuid, Path, description = "The request ID")),
+    request_body = Correction,
+    responses(
+        (status = 200, description = "The values are stored", body = api_types::Request),
+        (status = 401, description = "The caller is not authenticated", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 403, description = "The caller is not authorized (requires the RBAC verb `update`)", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 404, description = "The request does not exist", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 409, description = "The request is not an approved, unfinished correction, no target takes \
+            corrections, or a worker is sending the previous values", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 422, description = "The body failed validation", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 429, description = "The rate limit was exceeded, or the gateway is overloaded", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 503, description = "The ledger or the Kubernetes API server is unavailable", body = ProblemDocument, content_type = "application/problem+json"),
+    ),
+    security(("bearer" = []), ("mutualTLS" = [])),
+)]
+pub async fn correct(
+    State(gateway): State<SharedGateway>,
+    Path(id): Path<String>,
+    request: HttpRequest,
+) -> Result<Json<api_types::Request>, Problem> {
+    let casework = admit_casework(&gateway, request.headers(), request.extensions().get(), Verb::Update).await?;
+    let id = parse_request_id(&id)?;
+    let (body, _body_permit) = gateway.limiter.read_json(request, MAX_BODY_BYTES).await?;
+    let body = parse_body(body, &["values"], |fields, faults| {
+        let values = fields.take_typed("values", "an object whose values are strings", faults)?;
+        Some(Correction { values })
+    })?;
+    casework.enter_correction(id, &CorrectionValues(body.values)).await?;
+    gateway.settings.notify_workers();
+    changed_request(&gateway, id).await
+}
+
+/// Read the notes, corrected values, candidate accounts and task identifiers of a request.
+///
+/// The audit log records each call before any data is returned. A caller can read the data of 500 requests per hour.
+#[utoipa::path(
+    post, path = "/v1/requests/{id}/reveal", tag = "requests", operation_id = "revealRequest",
+    params(("id" = Uuid, Path, description = "The request ID")),
+    responses(
+        (status = 200, description = "The decrypted data", body = CaseFile),
+        (status = 401, description = "The caller is not authenticated", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 403, description = "The caller is not authorized (requires the RBAC verb `identify`)", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 404, description = "The request does not exist", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 409, description = "The request has finished, and its data has been deleted", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 429, description = "The rate limit was exceeded, or the gateway is overloaded", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 503, description = "The ledger or the Kubernetes API server is unavailable", body = ProblemDocument, content_type = "application/problem+json"),
+    ),
+    security(("bearer" = []), ("mutualTLS" = [])),
+)]
+pub async fn reveal(
+    State(gateway): State<SharedGateway>,
+    Path(id): Path<String>,
+    request: HttpRequest,
+) -> Result<Json<CaseFile>, Problem> {
+    let casework = admit_casework(&gateway, request.headers(), request.extensions().get(), Verb::Identify).await?;
+    RequestLimiter::reject_large_body(&request)?;
+    let id = parse_request_id(&id)?;
+    let view = get_request(&gateway, id).await?;
+    record_request_id(id);
+    let file = casework.read_case_files(&[id]).await?.remove(&id);
+    let file = file.ok_or(CaseworkError::Conflict(
+        "the request has finished, and its personal data has been deleted",
+    ))?;
+    let workflow = gateway.settings.workflow();
+    let tasks = view.steps.iter().filter_map(|step| {
+        let target = workflow.manual_target(&step.target).filter(|_| step.is_open_task())?;
+        Some((step.target.clone(), file.identifiers(&target.identifiers)))
+    });
+    let tasks = tasks.collect();
+    let notes = file.notes.into_iter().map(|note| Note {
+        by: note.by,
+        at: note.at,
+        text: note.text,
+    });
+    Ok(Json(CaseFile {
+        tasks,
+        correction: file.correction.map(|values| values.0),
+        notes: notes.collect(),
+        candidates: file.candidates,
+    }))
+}
