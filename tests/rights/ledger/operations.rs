@@ -1,0 +1,148 @@
+//! Tests which steps a request gets for each operation, when they start, and how the request ends.
+
+use domicile::api::rights_targets::OptOutPurpose;
+use domicile::ledger::model::{FinalOutcome, PrivacyRequestKind, RequestState, Submission};
+use domicile::ledger::operations::{Operation, OperationStep, WaitingFor};
+use domicile::ledger::workflow_file::{System, Target};
+use domicile::ledger::{ActionOutcome, AttemptResult, FinishedStep, RequestAction, StepState};
+use serde_json::{Value, json};
+use uuid::Uuid;
+
+use super::fixture::{manual_target, target};
+use super::ledger_fixture::{LedgerFixture, found_evidence, two_targets, unique_deletion};
+use super::{LEASE_DURATION, REGION, claim_steps, step_result};
+use crate::with_timeout;
+
+/// Returns the target `a` with an opt-out rule for the purpose `sale`.
+fn opt_out_target() -> Target {
+    let mut target = target("a", &[REGION]);
+    if let System::PostgreSql { opt_out, .. } = &mut target.system {
+        let rule = json!({"purposes": ["sale"], "table": "t", "where": {"email": "email"}, "set": {"sold": "false"}});
+        opt_out.push(serde_json::from_value(rule).unwrap());
+    }
+    target
+}
+
+fn opt_out(purpose: OptOutPurpose) -> Submission {
+    let mut submission = unique_deletion(true);
+    submission.kind = PrivacyRequestKind::OptOut;
+    submission.options.purposes = vec![purpose];
+    submission
+}
+
+fn close_as(outcome: &str) -> RequestAction {
+    RequestAction::Close { outcome: Some(outcome.to_owned()) }
+}
+
+async fn act(fixture: &LedgerFixture, id: Uuid, action: RequestAction) -> ActionOutcome {
+    fixture.gateway.apply_action(id, "ada", &action).await.unwrap()
+}
+
+async fn claim(fixture: &LedgerFixture, operation: Operation, target: &str) -> Vec<OperationStep> {
+    let claim = fixture.worker.claim_operation(operation, target, REGION, "worker-1", 10, LEASE_DURATION);
+    claim.await.unwrap()
+}
+
+async fn query_json(fixture: &LedgerFixture, sql: &str) -> Value {
+    fixture.superuser.query_one(sql, &[]).await.unwrap().get(0)
+}
+
+/// Returns the names of the queues for which the autoscaler would start workers.
+async fn demanded_queues(fixture: &LedgerFixture) -> Value {
+    query_json(fixture, "SELECT jsonb_path_query_array(observer.demand(), '$.lanes[*].target')").await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn opt_out_has_steps_only_at_targets_with_rule_for_its_purposes() {
+    with_timeout(async {
+        let targets = [opt_out_target(), target("b", &[REGION])];
+        let fixture = LedgerFixture::new().await;
+        let id = fixture.submit(&opt_out(OptOutPurpose::Sale), &targets).await;
+        // No worker has published the targets, as in a pool that is scaled to zero.
+        assert_eq!(demanded_queues(&fixture).await, json!(["a/opt-out"]));
+        fixture.worker.publish_targets(1, &targets).await.unwrap();
+        assert!(claim_steps(&fixture.worker, "a", 10).await.is_empty());
+        let export = fixture.worker.claim_export("a", REGION, "worker-1", LEASE_DURATION);
+        assert_eq!(export.await, Ok(None));
+
+        let step = claim(&fixture, Operation::OptOut, "a").await.remove(0);
+        assert_eq!(step.purposes, [OptOutPurpose::Sale]);
+        assert_eq!(act(&fixture, id, RequestAction::Withdraw).await, ActionOutcome::TooLate);
+        let unmatched = AttemptResult::Done(FinalOutcome::Applied, found_evidence(Some(false)));
+        let result = FinishedStep {
+            rules_digest: Some(targets[0].rules_digest().into()),
+            ..step_result(&step.claim, unmatched)
+        };
+        fixture.report_result(result).await;
+        let view = fixture.get_request(id).await;
+        assert_eq!((view.state, view.steps.len()), (RequestState::Closed, 1));
+        assert_eq!(view.steps[0].outcome, Some(FinalOutcome::Applied));
+        // Earlier releases cannot parse that outcome.
+        let raw = query_json(&fixture, &format!("SELECT gateway.view('{id}')")).await;
+        assert_eq!(raw["steps"][0].get("outcome"), None);
+
+        let without_rule = fixture.submit(&opt_out(OptOutPurpose::Profiling), &targets).await;
+        assert_eq!(act(&fixture, without_rule, close_as("done")).await, ActionOutcome::Applied);
+
+        // This gateway has not loaded the rule yet.
+        let id = fixture.submit(&opt_out(OptOutPurpose::Sale), &two_targets()).await;
+        assert_eq!(act(&fixture, id, close_as("done")).await, ActionOutcome::TooLate);
+        assert_eq!(fixture.get_request(id).await.steps[0].state, StepState::Ready);
+
+        // Removing the rule leaves the opt-out to staff, and retires no erasure.
+        fixture.submit(&unique_deletion(true), &targets).await;
+        let retire = || fixture.gateway.retire_target("a", "switched-off", "ada");
+        assert_eq!(retire().await, Ok(None));
+        fixture.worker.publish_targets(2, &two_targets()).await.unwrap();
+        assert_eq!(retire().await, Ok(Some(1)));
+        assert_eq!(fixture.state(id).await, RequestState::InReview);
+        assert_eq!(claim_steps(&fixture.worker, "a", 10).await.len(), 1);
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn pending_steps_follow_resolving_target_and_target_type() {
+    with_timeout(async {
+        let targets = two_targets();
+        let fixture = LedgerFixture::new().await;
+        let worker = &fixture.worker;
+        worker.publish_targets_with(1, &targets, Some("a")).await.unwrap();
+        let mut submission = unique_deletion(true);
+        submission.needs_approval = true;
+        submission.options.resolve_at = Some("a".to_owned());
+        let id = fixture.submit(&submission, &targets).await;
+        assert_eq!(act(&fixture, id, RequestAction::Approve).await, ActionOutcome::Applied);
+        assert_eq!(fixture.get_request(id).await.waiting_for, Some(WaitingFor::Resolution));
+        assert!(claim_steps(worker, "a", 10).await.is_empty());
+        assert_eq!(demanded_queues(&fixture).await, json!(["a/resolve"]));
+        worker.publish_targets_with(2, &targets, Some("b")).await.unwrap();
+        assert_eq!(claim(&fixture, Operation::Resolve, "b").await.len(), 1);
+        assert_eq!(act(&fixture, id, RequestAction::Withdraw).await, ActionOutcome::Applied);
+
+        let id = fixture.submit(&unique_deletion(true), &targets).await;
+        assert_eq!(claim_steps(worker, "b", 10).await.len(), 1);
+        let with_manual = [target("a", &[REGION]), manual_target("b")];
+        worker.publish_targets(3, &with_manual).await.unwrap();
+        assert_eq!(fixture.finish_steps("a", Some(true)).await, 1);
+        assert!(claim_steps(worker, "b", 10).await.is_empty());
+        assert_eq!(demanded_queues(&fixture).await, json!([]));
+        let age_targets = "UPDATE ledger.target SET since = now() - interval '1 hour'";
+        fixture.superuser.batch_execute(age_targets).await.unwrap();
+        let step = fixture.get_request(id).await.steps.remove(1);
+        assert_eq!((step.manual, step.state, step.target_failure), (true, StepState::Ready, None));
+
+        // A correction that a target has not received can be refused, but is not done.
+        let mut correction = unique_deletion(true);
+        correction.kind = PrivacyRequestKind::Correction;
+        let correction = fixture.submit(&correction, &with_manual).await;
+        assert_eq!(act(&fixture, correction, close_as("done")).await, ActionOutcome::TooLate);
+        assert_eq!(fixture.get_request(correction).await.steps[0].state, StepState::Parked);
+        assert_eq!(act(&fixture, correction, close_as("refused")).await, ActionOutcome::Applied);
+
+        worker.publish_targets(4, &targets).await.unwrap();
+        assert_eq!(fixture.finish_steps("b", Some(true)).await, 1);
+        assert_eq!(fixture.state(id).await, RequestState::Closed);
+    })
+    .await;
+}
