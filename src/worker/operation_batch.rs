@@ -1,0 +1,195 @@
+//! Executes a claimed batch of identity resolutions, opt-outs or corrections at one target (a system
+//! that holds personal data). A call that fails as a whole is bisected, so that one data subject
+//! never blocks the others.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use jiff::SignedDuration;
+
+use super::bisection::{BatchBisector, FailureScope, SubjectVerdict, TargetHealth};
+use super::decrypt::{decrypt_identifiers, decryption_failure};
+use super::lease::{LocalLease, while_held};
+use super::resolution::resolve_batch;
+use super::results::claimed_at;
+use super::step_outcome::{StepOutcome, failure_scope};
+use domicile_api::rights_targets::OptOutPurpose;
+use domicile_connectors::{Connector, FailureReason, Subject, SubjectResults, TargetError};
+use domicile_ledger::corrections::CorrectionValues;
+use domicile_ledger::encryption::Keyring;
+use domicile_ledger::model::{Evidence, FinalOutcome, Identifiers, PrivacyRequestKind};
+use domicile_ledger::operations::{Operation, OperationStep, TargetCapabilities};
+use domicile_ledger::workflow_file::{Target, Workflow};
+use domicile_ledger::{ClaimedStep, Ledger};
+
+/// How long a worker's configuration may lag behind that of the gateway that accepted a request.
+const MAX_CONFIG_LAG: SignedDuration = SignedDuration::from_mins(5);
+
+pub struct OperationExecutor {
+    pub operation: Operation,
+    pub target: Target,
+    pub workflow: Arc<Workflow>,
+    pub ledger: Ledger,
+    pub connector: Box<dyn Connector>,
+    pub keys: Keyring,
+}
+
+#[derive(Default)]
+pub struct BatchResult<'a> {
+    /// One outcome for each step, in any order.
+    pub outcomes: Vec<(&'a ClaimedStep, StepOutcome)>,
+    pub any_succeeded: bool,
+    /// A failure that is attributed to the target rather than to a data subject.
+    pub target_failure: Option<TargetError>,
+    pub lease_lost: bool,
+}
+
+struct DecryptedStep<'a> {
+    claim: &'a ClaimedStep,
+    identifiers: Identifiers,
+    /// Empty unless the operation is a correction.
+    values: CorrectionValues,
+}
+
+impl OperationExecutor {
+    /// `was_healthy` is whether the operation worked when it was last tried.
+    pub async fn execute<'a>(
+        &self,
+        steps: &'a [OperationStep],
+        lease: &LocalLease,
+        was_healthy: bool,
+    ) -> BatchResult<'a> {
+        let mut batch = BatchResult::default();
+        let capabilities = TargetCapabilities::new(&self.target, None);
+        let is_opt_out = self.operation == Operation::OptOut;
+        // The subjects of one call share their purposes.
+        let mut groups: BTreeMap<&[OptOutPurpose], Vec<DecryptedStep<'a>>> = BTreeMap::new();
+        for step in steps {
+            let purposes: &[OptOutPurpose] = if is_opt_out { &step.purposes } else { &[] };
+            if is_opt_out && !capabilities.carries_out(purposes) {
+                batch.outcomes.push((&step.claim, outcome_without_rule(&step.claim)));
+                continue;
+            }
+            match self.decrypt(step) {
+                Ok(step) => groups.entry(purposes).or_default().push(step),
+                Err(failure) => batch.outcomes.push((&step.claim, StepOutcome::Retry(failure))),
+            }
+        }
+        for (purposes, group) in groups {
+            self.execute_group(group, purposes, lease, was_healthy, &mut batch).await;
+        }
+        batch
+    }
+
+    fn decrypt<'a>(&self, step: &'a OperationStep) -> Result<DecryptedStep<'a>, TargetError> {
+        let claim = &step.claim;
+        let (kind, values) = match self.operation {
+            Operation::Correct => {
+                let ciphertext = step.correction.as_deref().unwrap_or_default();
+                let values = self
+                    .keys
+                    .decrypt_correction(claim.step.request, claim.key_epoch, &claim.wrapped_key, ciphertext)
+                    .map_err(|error| decryption_failure(claim, &error))?;
+                (PrivacyRequestKind::Correction, values)
+            }
+            Operation::OptOut => (PrivacyRequestKind::OptOut, CorrectionValues::default()),
+            _ => (claim.kind, CorrectionValues::default()),
+        };
+        let identifiers = decrypt_identifiers(&self.keys, claim, kind)?;
+        Ok(DecryptedStep { claim, identifiers, values })
+    }
+
+    async fn execute_group<'a>(
+        &self,
+        mut steps: Vec<DecryptedStep<'a>>,
+        purposes: &[OptOutPurpose],
+        lease: &LocalLease,
+        was_healthy: bool,
+        batch: &mut BatchResult<'a>,
+    ) {
+        steps.sort_by_key(|step| step.claim.failures > 0);
+        let prior_failures: Vec<u32> = steps.iter().map(|step| step.claim.failures).collect();
+        let first_suspect = prior_failures.partition_point(|failures| *failures == 0);
+        let mut bisector = BatchBisector::new(steps.len(), first_suspect);
+        // The result of the latest call for each step, by index.
+        let mut results = BTreeMap::new();
+        let mut call_failure = None;
+        while let Some(part) = bisector.next_part() {
+            let call = self.call(steps.get(part.clone()).unwrap_or_default(), purposes);
+            match while_held(lease, call).await {
+                Ok(Ok(returned)) => {
+                    results.extend(part.clone().zip(returned));
+                    bisector.record_success(part);
+                }
+                Ok(Err(failure)) => {
+                    results.extend(part.clone().map(|index| (index, Err(failure.clone()))));
+                    bisector.record_call_failure(part, failure_scope(failure.reason));
+                    call_failure = Some(failure);
+                }
+                Err(_) => {
+                    batch.lease_lost = true;
+                    break;
+                }
+            }
+        }
+        let (verdicts, health) = bisector.finish(was_healthy, &prior_failures);
+        if health == TargetHealth::Unhealthy {
+            batch.target_failure = call_failure;
+        }
+        for (index, (step, verdict)) in steps.iter().zip(verdicts).enumerate() {
+            let outcome = match (results.remove(&index), verdict) {
+                (Some(Ok(evidence)), _) => {
+                    batch.any_succeeded = true;
+                    StepOutcome::Done(FinalOutcome::Applied, evidence)
+                }
+                (Some(Err(failure)), SubjectVerdict::Processed | SubjectVerdict::AtFault) => {
+                    if failure_scope(failure.reason) == FailureScope::Target {
+                        batch.target_failure = Some(failure.clone());
+                    }
+                    StepOutcome::Retry(failure)
+                }
+                (Some(Err(failure)), _) => StepOutcome::Defer(failure),
+                (None, _) => StepOutcome::Release,
+            };
+            batch.outcomes.push((step.claim, outcome));
+        }
+    }
+
+    async fn call(
+        &self,
+        steps: &[DecryptedStep<'_>],
+        purposes: &[OptOutPurpose],
+    ) -> Result<SubjectResults<Evidence>, TargetError> {
+        let subjects: Vec<_> = steps.iter().map(|step| Subject { identifiers: &step.identifiers }).collect();
+        let results = match self.operation {
+            Operation::Resolve => {
+                let steps: Vec<_> = steps.iter().map(|s| (s.claim, &s.identifiers)).collect();
+                resolve_batch(&self.ledger, &self.keys, &*self.connector, &self.workflow, &steps).await?
+            }
+            Operation::OptOut => self.connector.opt_out(&subjects, purposes).await?,
+            Operation::Correct => {
+                let values: Vec<_> = steps.iter().map(|step| step.values.clone()).collect();
+                self.connector.correct(&subjects, &values).await?
+            }
+            // These have their own loops.
+            Operation::Erase | Operation::Export => Vec::new(),
+        };
+        if results.len() != steps.len() {
+            let message = "the connector did not return one result for each data subject; this is a bug in Domicile";
+            return Err(TargetError::new(FailureReason::Protocol, message));
+        }
+        Ok(results)
+    }
+}
+
+/// Decides about an opt-out for whose purposes this worker has no rule. Either the rule was removed
+/// after the submission, or it is new and the worker has yet to load it.
+fn outcome_without_rule(step: &ClaimedStep) -> StepOutcome {
+    if claimed_at(step).duration_since(step.submitted_at) < MAX_CONFIG_LAG {
+        let message = "the worker has no optOut rule for the request's purposes; the step waits up to 5 minutes for a configuration update";
+        return StepOutcome::Retry(TargetError::new(FailureReason::Missing, message));
+    }
+    let mut evidence = Evidence::default();
+    evidence.0.insert("reason".to_owned(), "rule-removed".into());
+    StepOutcome::Done(FinalOutcome::Retired, evidence)
+}
