@@ -1,0 +1,138 @@
+-- Identity resolution: records the accounts that workers find, and the selection of staff among
+-- them. Only workers change a request's identifiers.
+
+-- Returns the evidence of a request's lookup if staff must select among its accounts, or else null.
+CREATE OR REPLACE FUNCTION ledger.pending_selection(request_id uuid) RETURNS jsonb
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off AS $$
+BEGIN
+    RETURN (SELECT s.evidence FROM ledger.request r JOIN ledger.step s ON s.request = r.id
+            WHERE r.id = request_id AND r.selected_accounts IS NULL AND s.evidence @> '{"awaitsSelection": true}' LIMIT 1);
+END
+$$;
+
+-- Repeats the lookup of requests that have waited, because another account may have taken the
+-- address meanwhile. The caller must have locked the requests.
+CREATE OR REPLACE FUNCTION ledger.recheck_resolutions(request_ids uuid[]) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET jit = off
+SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off SET enable_mergejoin = off AS $$
+BEGIN
+    UPDATE ledger.step s
+    SET state = 'ready', outcome = NULL, evidence = NULL, finished_at = NULL, rules = NULL, deadline = r.deadline
+    FROM ledger.request r, ledger.lane l
+    WHERE r.id = ANY (request_ids) AND s.request = ANY (ARRAY[r.id]) AND l.id = s.lane AND l.operation = 'resolve' AND s.outcome = 'applied'
+        AND ledger.pending_selection(r.id) IS NULL
+        AND EXISTS (SELECT FROM ledger.step p WHERE p.request = r.id AND p.state = 'parked'
+                    UNION ALL SELECT WHERE r.state = 'awaiting-approval');
+END
+$$;
+
+-- Returns what earlier lookups recorded for these requests. `shared_hashes` are the search hashes of
+-- a request's identifiers that any request has found to be shared.
+CREATE OR REPLACE FUNCTION worker.resolution_history(request_ids uuid[])
+RETURNS TABLE (id uuid, submitted bytea, candidates bytea, selected_accounts integer[], shared_hashes bytea[], age_seconds bigint)
+LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off SET enable_mergejoin = off AS $$
+    SELECT r.id, coalesce(r.submitted_identifiers, r.sealed), r.candidates, r.selected_accounts,
+           ARRAY(SELECT m.person FROM ledger.mention m
+                 WHERE m.request = r.id AND EXISTS (SELECT FROM ledger.mention o WHERE o.person = m.person AND o.shared)),
+           extract(epoch FROM now() - r.filed_at)::bigint
+    FROM ledger.request r WHERE r.id = ANY (request_ids)
+$$;
+
+-- Completes the resolve steps whose lease is still held, and ignores the others. Each element of
+-- `results` has the fields of the record below.
+--
+-- The other steps become visible as ready only once the quorum has this commit. That order matters,
+-- because an erasure destroys the mapping from the address to the account.
+CREATE OR REPLACE FUNCTION worker.finish_resolutions(results jsonb) RETURNS void
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off SET enable_mergejoin = off SET jit = off AS $$
+DECLARE
+    result record;
+    resolved_ids uuid[] := '{}';
+BEGIN
+    PERFORM ledger.durably();
+    PERFORM FROM ledger.request r WHERE r.id = ANY (ARRAY(SELECT (e ->> 'request')::uuid FROM jsonb_array_elements(results) e))
+    ORDER BY r.id FOR UPDATE;
+    FOR result IN
+        SELECT * FROM jsonb_to_recordset(results) AS g (
+            request uuid, lane integer, lease uuid, evidence jsonb, identifiers bytea, names text[], hashes bytea,
+            search_hashes bytea[], folded_hashes bytea[], shared_hashes bytea[], candidates bytea, selected_accounts integer[])
+    LOOP
+        UPDATE ledger.step s
+        SET state = 'done', outcome = 'applied', lease = NULL, worker = NULL, due_at = NULL, finished_at = now(),
+            evidence = result.evidence || CASE WHEN result.evidence ? 'awaitsSelection' AND r.state <> 'awaiting-approval'
+                                               THEN '{"approved": true}'::jsonb ELSE '{}' END
+        FROM ledger.request r
+        WHERE r.id = result.request AND s.request = result.request AND s.lane = result.lane AND s.lease = result.lease;
+        CONTINUE WHEN NOT FOUND;
+        resolved_ids := resolved_ids || result.request;
+        -- `subject` and `content` stay, so that a repeated submission is still recognized.
+        UPDATE ledger.request r
+        SET submitted_identifiers = coalesce(r.submitted_identifiers, r.sealed), sealed = result.identifiers, names = result.names,
+            folded_hashes = nullif(ARRAY(SELECT DISTINCT unnest(r.folded_hashes || result.folded_hashes)), '{}'),
+            hashes = result.hashes, candidates = result.candidates, selected_accounts = result.selected_accounts,
+            state = CASE WHEN result.evidence ? 'awaitsSelection' THEN 'awaiting-approval' ELSE r.state END
+        WHERE r.id = result.request;
+        INSERT INTO ledger.mention (request, person)
+        SELECT result.request, unnest(result.search_hashes)
+        EXCEPT SELECT m.request, m.person FROM ledger.mention m WHERE m.request = result.request;
+        UPDATE ledger.mention m SET shared = true WHERE m.request = result.request AND m.person = ANY (result.shared_hashes);
+        -- If an account has appeared since a lookup without a match, the earlier results are void.
+        UPDATE ledger.step s
+        SET state = 'parked', outcome = NULL, until = NULL, evidence = NULL, finished_at = NULL, rules = NULL,
+            lease = NULL, worker = NULL, due_at = NULL, settling = false,
+            erasure = CASE WHEN s.state = 'leased' AND s.lane > 0 THEN ledger.doubted(s.erasure)
+                           WHEN s.evidence ? 'erased' THEN s.evidence - ARRAY['probed', 'reason', 'by', 'at'] ELSE s.erasure END
+        WHERE s.request = result.request AND s.lane <> result.lane AND s.state <> 'parked'
+            AND (s.evidence ->> 'reason' = 'unresolved'
+                 OR result.evidence ? 'awaitsSelection' AND coalesce(s.outcome, '') NOT IN ('retired', 'excepted'));
+    END LOOP;
+
+    PERFORM ledger.catch_up(resolved_ids);
+    UPDATE ledger.step s
+    SET state = 'done', outcome = 'retired', settling = false, erasure = NULL, finished_at = now(),
+        evidence = coalesce(s.erasure, '{}') || '{"reason": "unresolved"}'
+    FROM jsonb_to_recordset(results) AS g (request uuid, unresolved_targets text[]), ledger.lane l
+    WHERE g.request = ANY (resolved_ids) AND s.request = g.request AND s.state IN ('parked', 'ready')
+        AND l.id = s.lane AND l.target = ANY (g.unresolved_targets);
+    PERFORM ledger.suppress(resolved_ids);
+    PERFORM ledger.advance_requests(resolved_ids);
+END
+$$;
+
+-- Records which of the candidates belong to the data subject, and approves the request if that is
+-- still needed. `positions` is sorted and has no duplicates. Returns one of the results of ledger.act,
+-- or `out-of-range` or `only-one`.
+CREATE OR REPLACE FUNCTION staff.select_accounts(request_id uuid, actor text, positions integer[]) RETURNS text
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    action jsonb := jsonb_build_object('act', 'select-accounts', 'details', jsonb_build_object('accounts', positions));
+    lookup jsonb;
+    outcome text;
+BEGIN
+    PERFORM ledger.durably();
+    PERFORM FROM ledger.request r WHERE r.id = request_id FOR UPDATE;
+    IF NOT FOUND AND NOT EXISTS (SELECT FROM ledger.closed c WHERE c.id = request_id) THEN
+        RETURN 'unknown';
+    END IF;
+    lookup := ledger.pending_selection(request_id);
+    IF lookup IS NULL THEN
+        RETURN CASE WHEN EXISTS (SELECT FROM ledger.changes(request_id, 0) c WHERE c.entry -> 'details' = action -> 'details')
+                    THEN 'already' ELSE 'too-late' END;
+    ELSIF (1 <= ALL (positions) AND (lookup ->> 'accounts')::integer >= ALL (positions)) IS NOT TRUE THEN
+        RETURN 'out-of-range';
+    ELSIF cardinality(positions) > 1 AND lookup ? 'selectOnlyOne' THEN
+        RETURN 'only-one';
+    END IF;
+    UPDATE ledger.request r SET selected_accounts = positions WHERE r.id = request_id;
+    -- The approval queues the resolve step again, which applies the selection.
+    outcome := CASE WHEN lookup ? 'approved' THEN ledger.approve(request_id) ELSE ledger.act(request_id, actor, '{"act": "approve"}') END;
+    IF outcome = 'changed' THEN
+        PERFORM ledger.write_down(request_id, actor, action);
+    ELSE
+        UPDATE ledger.request r SET selected_accounts = NULL WHERE r.id = request_id;
+    END IF;
+    RETURN outcome;
+END
+$$;

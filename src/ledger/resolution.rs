@@ -1,0 +1,81 @@
+//! Identity resolution (`spec.resolve`): a worker looks up the accounts that match an identifier
+//! that the data subject knows, and adds the accounts' identifiers to the privacy request.
+//!
+//! This module defines the result, as stored in the evidence of the resolve step.
+//!
+//! - `decision`: decides which accounts and identifiers a request applies to, without I/O
+//! - `storage`: records that decision in the ledger
+//! - `selection`: records the choice of staff among several accounts
+
+mod decision;
+mod selection;
+mod storage;
+
+use std::ops::Not;
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::model::Identifiers;
+use crate::types::{RequestView, StepView};
+use crate::workflow_file::Workflow;
+
+/// The number of accounts at which a lookup stops.
+pub const MAX_ACCOUNTS: usize = 50;
+/// Binds the ciphertext of the candidate accounts to its use.
+pub(crate) const CANDIDATES_PURPOSE: &str = "candidates";
+
+/// The result of a request's resolution. It contains no personal data.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct ResolutionSummary {
+    /// Whether any account matched.
+    pub found: bool,
+    /// The number of candidate accounts.
+    pub accounts: usize,
+    /// The number of those that the request applies to.
+    pub selected_accounts: usize,
+    #[serde(skip_serializing_if = "Not::not")]
+    pub awaits_selection: bool,
+    /// Whether the candidates cannot be processed in one request.
+    #[serde(skip_serializing_if = "Not::not")]
+    pub select_only_one: bool,
+    /// Whether the request needs only the selection, and no approval. The ledger sets it.
+    #[serde(skip_serializing)]
+    pub approved: bool,
+    /// The identifiers that rules would search by, but that another account also has.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub shared_identifiers: Vec<String>,
+}
+
+impl RequestView {
+    /// Returns the result of the resolution, or the default if none has finished.
+    #[must_use]
+    pub fn resolution(&self) -> ResolutionSummary {
+        let step = self.steps.iter().find(|step| step.is_resolution());
+        let evidence = step.and_then(|step| step.evidence.clone());
+        let summary = evidence.and_then(|e| serde_json::from_value(Value::Object(e.0)).ok());
+        summary.unwrap_or_default()
+    }
+}
+
+impl StepView {
+    /// Returns whether the target was skipped, because resolution left no identifier that it uses.
+    #[must_use]
+    pub fn is_unresolved(&self) -> bool {
+        let reason = self.evidence.as_ref().and_then(|e| e.0.get("reason"));
+        reason.is_some_and(|reason| reason == "unresolved")
+    }
+}
+
+impl Workflow {
+    /// Returns the target at which a new request is resolved. Returns `None` if the request lacks
+    /// the identifiers to search by, or has all that the lookup would add.
+    #[must_use]
+    pub fn resolve_target_for(&self, identifiers: &Identifiers) -> Option<String> {
+        let resolution = self.resolve.as_ref()?;
+        let has = |name: &String| identifiers.has(name);
+        let is_needed = resolution.columns.values().all(has) && !resolution.yields.keys().all(has);
+        is_needed.then(|| resolution.target.clone())
+    }
+}
