@@ -1,0 +1,248 @@
+//! Applies a SQL target's `optOut` rules. They run as rules that overwrite columns, so they share the
+//! transactions, batch bisection, journal and read-back of erasures.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use futures::future::BoxFuture;
+use tokio::sync::Mutex;
+
+use crate::connector::{ConnectorLimits, Presence, Subject, SubjectResults};
+use domicile_api::rights_targets::{
+    IdentifierRequirements, OptOutPurpose, OptOutRule, TableErasure,
+};
+use domicile_ledger::model::{Evidence, Finding, Severity};
+use domicile_ledger::workflow_file::{System, Target};
+use domicile_shared::target_error::{FailureReason, TargetError};
+
+/// Replacements, in order, that adapt the messages of the shared code to opt-outs.
+const OPT_OUT_TERMS: [(&str, &str); 6] = [
+    ("clearWith", "`set`"),
+    ("clearColumns", "`set`"),
+    ("be cleared", "be set"),
+    ("erase from", "update"),
+    (" erasure ", " opt-out "),
+    ("opt-out journal", "erasure journal"),
+];
+
+/// A SQL connector that is dedicated to opt-outs.
+pub trait OptOutWriter: Send + Sync {
+    /// Replaces the rules and keeps the connections. From then on, the connector also overwrites
+    /// NULL, which an erasure leaves alone.
+    fn set_rules(&mut self, rules: Vec<TableErasure>, requirements: IdentifierRequirements);
+
+    /// Writes the rules' values. The evidence counts only the rows that changed.
+    fn write<'a>(
+        &'a self,
+        subjects: &'a [Subject<'a>],
+    ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>>;
+
+    /// Returns [`Presence::Present`] for each subject with a row that the rules would still change.
+    fn read_back<'a>(
+        &'a self,
+        subjects: &'a [Subject<'a>],
+        written: &'a [Evidence],
+    ) -> BoxFuture<'a, Result<SubjectResults<Presence>, TargetError>>;
+
+    /// Fails if a table, column, value or privilege does not fit the rules. Changes no row.
+    fn validate_rules(&self) -> BoxFuture<'_, Result<(), TargetError>>;
+}
+
+/// The `optOut` rules of one target, and the connector that applies them.
+pub struct SqlOptOuts {
+    system: System,
+    /// All combinations of purposes share one writer, which bounds the number of connections.
+    writer: Mutex<Box<dyn OptOutWriter>>,
+    durability_timeout: Duration,
+}
+
+impl SqlOptOuts {
+    #[must_use]
+    pub fn new(
+        target: &Target,
+        writer: impl OptOutWriter + 'static,
+        limits: ConnectorLimits,
+    ) -> Box<Self> {
+        Box::new(Self {
+            system: target.system.clone(),
+            writer: Mutex::new(Box::new(writer)),
+            durability_timeout: limits.response,
+        })
+    }
+
+    fn select_rules(&self, purposes: &[OptOutPurpose]) -> Vec<TableErasure> {
+        // A table rule without values would delete the rows.
+        let rules = self
+            .system
+            .opt_out_rules()
+            .iter()
+            .filter(|rule| !rule.set.is_empty());
+        let rules = rules.filter(|rule| rule.purposes.iter().any(|p| purposes.contains(p)));
+        rules.map(OptOutRule::to_table_rule).collect()
+    }
+
+    async fn write_and_verify(
+        &self,
+        subjects: &[Subject<'_>],
+        mut rules: Vec<TableErasure>,
+    ) -> Result<SubjectResults<Evidence>, TargetError> {
+        let requirements = self.system.table_requirements(&rules);
+        let mut writer = self.writer.lock().await;
+        writer.set_rules(rules.clone(), requirements.clone());
+        let written = writer.write(subjects).await?;
+        let evidence = Vec::from_iter(
+            written
+                .iter()
+                .map(|result| result.clone().unwrap_or_default()),
+        );
+        let read_back = self
+            .wait_until_durable(&**writer, subjects, &evidence)
+            .await;
+        let read_back = read_back.map_err(TargetError::mark_maybe_applied)?;
+
+        // A subject whose rows already had the values is a match too. Without columns to write, the
+        // rules select all of the subject's rows.
+        let mut matches = Vec::new();
+        if evidence
+            .iter()
+            .any(|evidence| evidence.found() == Some(false))
+        {
+            for rule in &mut rules {
+                rule.clear_columns.clear();
+                rule.clear_with.clear();
+            }
+            writer.set_rules(rules, requirements);
+            matches = writer
+                .read_back(subjects, &[])
+                .await
+                .map_err(TargetError::mark_maybe_applied)?;
+        }
+        let results =
+            written
+                .into_iter()
+                .zip(read_back)
+                .enumerate()
+                .map(|(index, (written, read_back))| {
+                    let has_rows = matches!(matches.get(index), Some(Ok(Presence::Present)));
+                    build_evidence(written?, read_back?, has_rows)
+                });
+        Ok(results.map(|result| result.map_err(reword_error)).collect())
+    }
+
+    /// Waits here instead of failing, because a retry would make a new write that is again not yet
+    /// durable.
+    async fn wait_until_durable(
+        &self,
+        writer: &dyn OptOutWriter,
+        subjects: &[Subject<'_>],
+        written: &[Evidence],
+    ) -> Result<SubjectResults<Presence>, TargetError> {
+        let started_at = Instant::now();
+        loop {
+            let results = writer.read_back(subjects, written).await?;
+            let delay = results.iter().find_map(|result| match result {
+                Ok(Presence::NotDurable { retry_after, .. }) => Some(*retry_after),
+                _ => None,
+            });
+            match delay {
+                Some(delay) if started_at.elapsed() < self.durability_timeout => {
+                    tokio::time::sleep(delay).await
+                }
+                _ => return Ok(results),
+            }
+        }
+    }
+}
+
+/// Implements `Connector::opt_out` for a SQL connector.
+pub async fn apply_opt_outs(
+    opt_outs: Option<&SqlOptOuts>,
+    subjects: &[Subject<'_>],
+    purposes: &[OptOutPurpose],
+) -> Result<SubjectResults<Evidence>, TargetError> {
+    match opt_outs.map(|opt_outs| (opt_outs, opt_outs.select_rules(purposes))) {
+        Some((opt_outs, rules)) if !rules.is_empty() => opt_outs
+            .write_and_verify(subjects, rules)
+            .await
+            .map_err(reword_error),
+        _ => Err(TargetError::new(
+            FailureReason::Missing,
+            "the target has no optOut rule for the request's purposes: add one to the workflow",
+        )),
+    }
+}
+
+/// Adds a blocking finding if the `optOut` rules do not fit the database.
+pub async fn check_opt_outs(
+    opt_outs: Option<&SqlOptOuts>,
+    mut findings: Vec<Finding>,
+) -> Result<Vec<Finding>, TargetError> {
+    let Some(opt_outs) = opt_outs.filter(|o| !o.system.opt_out_rules().is_empty()) else {
+        return Ok(findings);
+    };
+    let mut writer = opt_outs.writer.lock().await;
+    writer.set_rules(
+        opt_outs.select_rules(&OptOutPurpose::ALL),
+        IdentifierRequirements::default(),
+    );
+    match writer.validate_rules().await.map_err(reword_error) {
+        Err(error)
+            if matches!(
+                error.reason,
+                FailureReason::Missing | FailureReason::Refused
+            ) =>
+        {
+            findings.insert(0, Finding::new(Severity::Blocking, error.detail));
+        }
+        result => result?,
+    }
+    Ok(findings)
+}
+
+/// Returns the distinct identifier names of each rule.
+#[must_use]
+pub fn list_rule_identifiers(rules: &[TableErasure]) -> Vec<Vec<String>> {
+    let names = rules
+        .iter()
+        .map(|rule| BTreeSet::from_iter(rule.columns.values().cloned()));
+    names.map(Vec::from_iter).collect()
+}
+
+fn build_evidence(
+    Evidence(mut fields): Evidence,
+    read_back: Presence,
+    has_rows: bool,
+) -> Result<Evidence, TargetError> {
+    let (reason, message) = match read_back {
+        Presence::Absent { evidence, .. } => {
+            fields.remove("erasedAt");
+            fields.extend(
+                evidence
+                    .0
+                    .into_iter()
+                    .filter(|(key, _)| key == "readAt" || key == "readFrom"),
+            );
+            if has_rows {
+                fields.insert(Evidence::FOUND.into(), true.into());
+            }
+            return Ok(Evidence(fields));
+        }
+        Presence::Present => (
+            FailureReason::StillThere,
+            "the values in `set` were written, but other values were read back: check whether a trigger or the application resets them",
+        ),
+        Presence::NotDurable { .. } => (
+            FailureReason::Timeout,
+            "the values in `set` were written, but a restore could still lose them: check that the store can write to its backup bucket",
+        ),
+    };
+    Err(TargetError::new(reason, message).mark_maybe_applied())
+}
+
+fn reword_error(mut error: TargetError) -> TargetError {
+    let detail = OPT_OUT_TERMS
+        .iter()
+        .fold(error.detail, |text, (old, new)| text.replace(old, new));
+    error.detail = format!("optOut: {detail}");
+    error
+}
