@@ -49,7 +49,17 @@ pub fn merge_erasures(
     } else {
         prior_found
     };
-    for erased in new_erasures {
+    let mut retained = match fields.remove(Evidence::RETAINED) {
+        Some(Value::Array(entries)) => entries,
+        _ => Vec::new(),
+    };
+    for mut erased in new_erasures {
+        // Keep earlier entries: once an erasure has cleared their link to the data subject, a
+        // repetition no longer finds the retained rows.
+        if let Some(Value::Array(entries)) = erased.0.remove(Evidence::RETAINED) {
+            retained.retain(|old| entries.iter().all(|new| new["table"] != old["table"]));
+            retained.extend(entries);
+        }
         found = match (found, erased.found()) {
             (Some(true), _) | (_, Some(true)) => Some(true),
             (Some(false), Some(false)) => Some(false),
@@ -64,6 +74,9 @@ pub fn merge_erasures(
     let mut merged = Map::from_iter([(ERASED_KEY.to_owned(), Value::Array(erasures))]);
     if let Some(found) = found {
         merged.insert(Evidence::FOUND.to_owned(), found.into());
+    }
+    if !retained.is_empty() {
+        merged.insert(Evidence::RETAINED.to_owned(), retained.into());
     }
     Evidence(merged)
 }
@@ -97,6 +110,18 @@ mod tests {
     fn evidence_with_found(found: Option<bool>) -> Evidence {
         let found = found.map(|found| (Evidence::FOUND.to_owned(), found.into()));
         Evidence(Map::from_iter(found))
+    }
+
+    #[test]
+    fn retained_rows_survive_repeated_erasure() {
+        let retained = json!([{"table": "invoice", "rows": 2, "basis": "tax"}]);
+        let erased = Evidence(Map::from_iter([(
+            Evidence::RETAINED.to_owned(),
+            retained.clone(),
+        )]));
+        let prior = merge_erasures(Evidence::default(), [erased.clone(), erased]);
+        let merged = merge_erasures(prior, [evidence_with_found(Some(false))]);
+        assert_eq!(merged.0[Evidence::RETAINED], retained);
     }
 
     #[test]

@@ -1,0 +1,101 @@
+//! Reads the row counts and foreign keys that `retain` rules need from MySQL.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures::FutureExt as _;
+use futures::TryFutureExt as _;
+use futures::future::BoxFuture;
+use mysql_async::Row;
+
+use super::row_query::{SearchCriteria, row_key_string, rule_queries};
+use super::{MAX_BATCH_SIZE, MySqlConnector, quote_identifier};
+use domicile_erasure::bisection::ConnectorError;
+use domicile_erasure::connector::Subject;
+use domicile_erasure::retention::{ForeignKeys, RowCount, SqlReader};
+use domicile_shared::target_error::{FailureReason, TargetError};
+
+const PROGRAM_NAME: &str = "domicile-rights-retention";
+
+impl SqlReader for MySqlConnector {
+    fn count_rows<'a>(
+        &'a self,
+        subjects: &'a [Subject<'a>],
+    ) -> BoxFuture<'a, Result<Vec<RowCount>, TargetError>> {
+        let count = async move {
+            let (items, _) = self.partition_subjects::<()>(subjects);
+            let (mut connection, _) = self.acquire_connection(&mut None, PROGRAM_NAME).await?;
+            let (rules, _) = self.load_rules(&mut connection).await?;
+            let mut counts = Vec::new();
+            for batch in items.chunks(MAX_BATCH_SIZE) {
+                let criteria = SearchCriteria::new(&rules, batch);
+                for (index, (rule, resolved)) in self.rules.iter().zip(&rules).enumerate() {
+                    let key = Vec::from_iter(
+                        resolved
+                            .primary_key
+                            .iter()
+                            .map(|(name, _)| format!("t0.{}", quote_identifier(name))),
+                    );
+                    // Several identifiers can lead to the same row.
+                    let mut keys_by_subject: BTreeMap<usize, BTreeSet<String>> = BTreeMap::new();
+                    for query in rule_queries(&rules, &criteria, index) {
+                        let (sql, parameters) = query.to_sql(&key, &[]);
+                        let on_row = |row: Row| {
+                            let mut values = row.unwrap();
+                            let owners = query.owners(&values.split_off(key.len()));
+                            for item in owners.into_iter().filter_map(|n| batch.get(n)) {
+                                keys_by_subject
+                                    .entry(item.index)
+                                    .or_default()
+                                    .insert(row_key_string(&values));
+                            }
+                            true
+                        };
+                        let action = format!("count the retained rows of {}", rule.table);
+                        connection
+                            .for_each_row(
+                                &format!("SELECT {sql}"),
+                                parameters,
+                                self.query_timeout(),
+                                &action,
+                                on_row,
+                            )
+                            .await?;
+                    }
+                    for (subject, keys) in keys_by_subject {
+                        counts.push(RowCount {
+                            subject,
+                            rule: rule.clone(),
+                            rows: keys.len() as u64,
+                        });
+                    }
+                }
+            }
+            Ok(counts)
+        };
+        count.map_err(|error: ConnectorError| error.failure).boxed()
+    }
+
+    fn read_foreign_keys(&self) -> BoxFuture<'_, Result<ForeignKeys, TargetError>> {
+        let read = async move {
+            let (mut connection, _) = self.acquire_connection(&mut None, PROGRAM_NAME).await?;
+            if let Some(grant) = self.missing_catalog_grant(&mut connection).await? {
+                let detail = format!(
+                    "retain requires that the database user can see all foreign keys, to check that none deletes retained rows: {grant}"
+                );
+                return Err(ConnectorError::for_batch(TargetError::new(
+                    FailureReason::Refused,
+                    detail,
+                )));
+            }
+            let (_, catalog) = self
+                .resolve_with_catalog(&mut connection, Duration::ZERO, Vec::new())
+                .await?;
+            Ok(ForeignKeys {
+                keys: catalog.keys,
+                default_schema: connection.database.clone(),
+            })
+        };
+        read.map_err(|error| error.failure).boxed()
+    }
+}
