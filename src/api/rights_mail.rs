@@ -56,7 +56,11 @@ impl MailSpec {
     #[must_use]
     pub fn credentials(&self) -> Vec<(&'static str, &SecretKeyRef)> {
         let mut credentials = vec![(files::URL, &self.url_from.secret_key_ref)];
-        credentials.extend(self.ca_from.iter().map(|ca| (files::CA, &ca.secret_key_ref)));
+        credentials.extend(
+            self.ca_from
+                .iter()
+                .map(|ca| (files::CA, &ca.secret_key_ref)),
+        );
         credentials
     }
 }

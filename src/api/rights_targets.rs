@@ -481,7 +481,11 @@ pub struct WebhookTarget {
     pub export_url: Option<String>,
 
     /// HTTPS URL that workers call (POST) to find a data subject's accounts. Required if `spec.resolve` names this target.
-    #[serde(rename = "resolveURL", default, skip_serializing_if = "Option::is_none")]
+    #[serde(
+        rename = "resolveURL",
+        default,
+        skip_serializing_if = "Option::is_none"
+    )]
     #[schemars(
         length(max = 1024),
         regex(pattern = r"^https://[^\s/@?#]+(/[^\s?#]*)?$")
@@ -497,7 +501,11 @@ pub struct WebhookTarget {
     pub opt_out_url: Option<String>,
 
     /// HTTPS URL to which workers POST the corrected values that staff have accepted. If unset, corrections skip this target.
-    #[serde(rename = "correctURL", default, skip_serializing_if = "Option::is_none")]
+    #[serde(
+        rename = "correctURL",
+        default,
+        skip_serializing_if = "Option::is_none"
+    )]
     #[schemars(
         length(max = 1024),
         regex(pattern = r"^https://[^\s/@?#]+(/[^\s?#]*)?$")

@@ -68,6 +68,9 @@ pub enum RequestAction {
         /// accepted, because it could contain personal data.
         reason: String,
     },
+    /// Emails the extension notice, and applies [`RequestAction::Extend`] once the relay has
+    /// accepted it. Too late after the deadline, or if the request's letters are not emailed.
+    AnnounceExtension { to: Timestamp, reason: String },
     /// Retries failed steps immediately, or re-executes a request that is in review. Returns
     /// [`ActionOutcome::AlreadyApplied`] if no step is waiting for a retry. Not allowed before
     /// approval or after the request has closed.
@@ -102,6 +105,18 @@ pub enum Letter {
     Refusal,
     /// Reports the outcome of the request.
     Answer,
+}
+
+impl Letter {
+    /// Returns the letter's name in the outbox, where a request has one closing letter.
+    #[must_use]
+    pub fn notice_name(self) -> &'static str {
+        match self {
+            Self::Receipt => "receipt",
+            Self::Extension => "extension",
+            Self::Refusal | Self::Answer => "answer",
+        }
+    }
 }
 
 /// The grounds for refusing a request.

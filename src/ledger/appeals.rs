@@ -62,7 +62,13 @@ impl Ledger {
     ) -> Result<bool, LedgerError> {
         // Earlier releases stored the first half of the exact spelling's hash.
         let exact = appeal.hashes.iter().map(|(_, hash)| &hash[..16]);
-        let hashes: Vec<&[u8]> = appeal.search_hashes.iter().take(appeal.hashes.len()).map(|h| &h[..]).chain(exact).collect();
+        let hashes: Vec<&[u8]> = appeal
+            .search_hashes
+            .iter()
+            .take(appeal.hashes.len())
+            .map(|h| &h[..])
+            .chain(exact)
+            .collect();
         let rows = self.pool.query(&MATCH_QUERY, &[&original, &hashes]).await?;
         Ok(rows.first().ok_or_else(decode_error)?.try_get(0)?)
     }

@@ -100,12 +100,20 @@ impl Casework {
             "too-many-notes" => "the request has 100 notes, which is the limit",
             "not-a-correction" => "the request is not a correction request",
             "not-approved" => "the request awaits approval; approve it first",
-            "no-targets" => "no target takes corrections; make the correction yourself, and then close the request",
+            "no-targets" => {
+                "no target takes corrections; make the correction yourself, and then close the request"
+            }
             "in-progress" => "a worker is sending the previous values; try again in a minute",
-            "own-decision" => "you decided the original request, so another user must decide the appeal",
-            "no-pending-erasure" => "a selected target has no pending erasure, or has already started it; check the status of the request's steps",
+            "own-decision" => {
+                "you decided the original request, so another user must decide the appeal"
+            }
+            "no-pending-erasure" => {
+                "a selected target has no pending erasure, or has already started it; check the status of the request's steps"
+            }
             "hold-released" => "the legal hold was released; place a new one",
-            "hold-id-reused" => "this idempotency key or form was used for a different or a released hold; use a new key, or reload the form",
+            "hold-id-reused" => {
+                "this idempotency key or form was used for a different or a released hold; use a new key, or reload the form"
+            }
             "no-task" => NO_UPLOAD_TASK,
             _ => return Err(decode_error().into()),
         };

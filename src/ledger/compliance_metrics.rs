@@ -18,6 +18,7 @@ use tokio_postgres::types::{ToSql, Type};
 use uuid::Uuid;
 
 use super::Ledger;
+use super::appeals::APPEALS_GROUP;
 use super::error::LedgerError;
 use super::json::{decode_error, decode_json};
 use super::pool::Query;
@@ -128,6 +129,17 @@ pub struct RequestTally {
     /// The number of requests in this group.
     #[serde(rename = "n")]
     pub requests: u64,
+    /// Set for opt-outs that are requests to limit the use of sensitive personal information.
+    #[serde(default)]
+    pub limit_scope: Option<LimitScope>,
+}
+
+/// Whether a request to limit also has other purposes, and therefore also counts as an opt-out.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum LimitScope {
+    Only,
+    Combined,
 }
 
 /// A row of `desk.figures`. Its `late` refers to the earliest deadline among all laws that apply to
@@ -201,6 +213,9 @@ pub struct RegisterEntry {
     pub late: bool,
     /// The targets that were searched.
     pub systems: Vec<String>,
+    /// For an appeal, the original request.
+    #[serde(default)]
+    pub appeal_of: Option<Uuid>,
 }
 
 /// One page of the request register.
@@ -221,7 +236,11 @@ impl Ledger {
     ) -> Result<Vec<RequestTally>, LedgerError> {
         let (mut laws, mut starts, mut ends) =
             (vec![""], vec![year.overall.start], vec![year.overall.end]);
-        for (law, span) in &year.by_law {
+        for (law, span) in year
+            .by_law
+            .iter()
+            .chain([&(APPEALS_GROUP, year.overall.clone())])
+        {
             laws.push(*law);
             starts.push(span.start);
             ends.push(span.end);

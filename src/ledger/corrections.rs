@@ -109,7 +109,9 @@ impl Casework {
             .collect();
         let hash = self.keyring.hash_input(id, &parts);
         let key = self.request_key(id).await?;
-        let ciphertext = self.keyring.encrypt_json(&key, CORRECTION_PURPOSE, values)?;
+        let ciphertext = self
+            .keyring
+            .encrypt_json(&key, CORRECTION_PURPOSE, values)?;
         let params: [&(dyn ToSql + Sync); 4] = [&id, &self.actor, &ciphertext, &hash.as_slice()];
         self.apply(&ENTER_CORRECTION_QUERY, &params).await
     }

@@ -30,7 +30,8 @@ const LOG_ACCESS_QUERY: Query = Query {
 };
 /// Exchanges a ticket for the data. `sealed` holds the encrypted identifiers.
 const READ_SUBJECT_QUERY: Query = Query {
-    sql: "SELECT epoch, wrapped_key, sealed, message FROM desk.person($1)",
+    sql: "SELECT p.epoch, p.wrapped_key, p.sealed, p.message, c.correction, coalesce(c.notes, '{}'), c.candidates \
+          FROM desk.person($1) p LEFT JOIN staff.case_files(ARRAY[$1]) c ON true",
     types: &[Type::INT8],
     timeout: Duration::from_secs(3),
 };
@@ -84,6 +85,12 @@ pub struct EncryptedSubject {
     pub ciphertext: Vec<u8>,
     /// The data subject's encrypted message.
     pub message: Option<Vec<u8>>,
+    /// The encrypted values that staff accepted for a correction.
+    pub correction: Option<Vec<u8>>,
+    /// The encrypted notes of staff.
+    pub notes: Vec<Vec<u8>>,
+    /// The encrypted accounts among which staff must select.
+    pub candidates: Option<Vec<u8>>,
 }
 
 impl fmt::Debug for EncryptedSubject {
@@ -124,6 +131,9 @@ impl Ledger {
             wrapped_key: row.try_get(1)?,
             ciphertext: row.try_get(2)?,
             message: row.try_get(3)?,
+            correction: row.try_get(4)?,
+            notes: row.try_get(5)?,
+            candidates: row.try_get(6)?,
         }))
     }
 

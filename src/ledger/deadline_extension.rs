@@ -6,7 +6,8 @@
 
 use domicile_api::rights_workflow::Regime;
 use domicile_rules::deadlines::{
-    DeadlineError, ExtensionError, RequestDeadlines, compute_appeal_deadlines, compute_deadlines, extend_deadline,
+    DeadlineError, ExtensionError, RequestDeadlines, compute_appeal_deadlines, compute_deadlines,
+    extend_deadline,
 };
 use jiff::Timestamp;
 use serde::Deserialize as _;
@@ -46,7 +47,11 @@ pub fn extended_deadline(
         .iter()
         .map(parse_regime)
         .collect::<Result<Vec<_>, _>>()?;
-    let compute = if view.is_appeal() { compute_appeal_deadlines } else { compute_deadlines };
+    let compute = if view.is_appeal() {
+        compute_appeal_deadlines
+    } else {
+        compute_deadlines
+    };
     let computed = compute(&regimes, view.kind, view.received_at)?;
     let as_submitted = RequestDeadlines {
         // The deadline that was promised to the data subject applies, even if this release would

@@ -66,6 +66,21 @@ const LIST_OPEN_QUERY: Query = Query {
     ],
     timeout: Duration::from_secs(3),
 };
+const LIST_ASSIGNED_QUERY: Query = Query {
+    sql: select_with_lsn!(
+        "(SELECT coalesce(jsonb_agg(a ORDER BY a.deadline, a.id), '[]') FROM staff.assigned_requests($1, $2, $3, $4, $5, $6, $7) a)"
+    ),
+    types: &[
+        Type::TEXT_ARRAY,
+        Type::TEXT,
+        Type::TIMESTAMPTZ,
+        Type::TIMESTAMPTZ,
+        Type::UUID,
+        Type::INT4,
+        Type::TEXT,
+    ],
+    ..LIST_OPEN_QUERY
+};
 const LIST_CLOSED_QUERY: Query = Query {
     sql: select_with_lsn!("desk.ended($1, $2, coalesce($3, 'infinity'), $4, $5)"),
     types: &[
@@ -140,6 +155,8 @@ pub struct RequestRow {
     pub deadline: Timestamp,
     /// Whether the deadline was extended.
     pub extended: bool,
+    #[serde(default)]
+    pub assignee: Option<String>,
     /// The pending manual task. Set only in the task list.
     #[serde(default)]
     #[serde(rename = "work")]
@@ -148,6 +165,12 @@ pub struct RequestRow {
     #[serde(default)]
     #[serde(rename = "work_due")]
     pub task_due: Option<Timestamp>,
+    /// Whether the task is a letter whose email has failed or is delayed.
+    #[serde(default)]
+    pub unsent_email: bool,
+    /// The purposes of an opt-out. Set only in the list of a manual target's tasks.
+    #[serde(default)]
+    pub purposes: Vec<String>,
     /// Targets that need another identifier.
     #[serde(default)]
     pub targets: Vec<String>,
@@ -206,6 +229,12 @@ pub struct TaskList {
     pub entries: Vec<RequestRow>,
     /// The number of tasks of each kind, capped at [`TASK_COUNT_LIMIT`].
     pub counts: BTreeMap<TaskKind, u32>,
+    /// The number of open tasks of each manual target that has any, with the same cap.
+    #[serde(default)]
+    pub manual_tasks: BTreeMap<String, u32>,
+    /// The number of legal holds whose review date has come.
+    #[serde(default)]
+    pub due_holds: u32,
     /// Problems that need an administrator.
     #[serde(rename = "troubles")]
     pub blockers: Vec<RequestBlocker>,
@@ -222,6 +251,9 @@ pub struct RequestDetails {
     /// The state of the final response. Set only for a closed request that requires one.
     #[serde(default)]
     pub response: Option<FinalResponse>,
+    /// Whether the request is a correction for which staff can enter values.
+    #[serde(default)]
+    pub accepts_correction: bool,
     /// The ID of the last audit entry that changed the request, or 0 if there is none.
     last_entry: i64,
 }
@@ -263,6 +295,8 @@ pub struct OpenFilter {
     pub kind: Option<PrivacyRequestKind>,
     /// If set, only requests whose deadline is before this time.
     pub due_before: Option<Timestamp>,
+    /// If set, only requests with this assignee.
+    pub assignee: Option<String>,
 }
 
 /// Counts of open requests and a weekly trend. A count that equals [`OVERVIEW_LIMIT`] is a lower
@@ -353,7 +387,7 @@ impl LedgerReader {
     ) -> Result<ReadResult<Vec<RequestRow>>, LedgerError> {
         let states: Vec<String> = filter.states.iter().map(variant_name).collect();
         let (at, id) = cursor_params(after, Uuid::nil());
-        let params = vec![
+        let mut params = vec![
             boxed(states),
             boxed(filter.kind.as_ref().map(variant_name)),
             boxed(filter.due_before),
@@ -361,9 +395,12 @@ impl LedgerReader {
             boxed(id),
             boxed(i32::from(limit)),
         ];
-        self.query(&LIST_OPEN_QUERY, params)
-            .await?
-            .try_map(decode_json)
+        params.extend(filter.assignee.clone().map(boxed));
+        let query = match filter.assignee {
+            Some(_) => &LIST_ASSIGNED_QUERY,
+            None => &LIST_OPEN_QUERY,
+        };
+        self.query(query, params).await?.try_map(decode_json)
     }
 
     /// Returns up to `limit` closed requests in the given states, most recently closed first,

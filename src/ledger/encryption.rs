@@ -11,10 +11,14 @@
 //! Errors and `Debug` output never contain a key or an identifier. This module zeroizes its own
 //! buffers, but `ring` does not zeroize the keys that it holds.
 //!
+//! - `casework`: encrypts notes and corrected values with the request key
 //! - `chunks`: encrypts the chunks of an export with the request key
+//! - `legal_holds`: hashes the identifiers of holds, and rewraps keys
 //! - `tokens`: encrypts tokens, such as the web console's cookies, with an epoch key
 
+mod casework;
 mod chunks;
+mod legal_holds;
 mod tokens;
 
 use std::collections::BTreeMap;
@@ -23,6 +27,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
+use domicile_api::rights_targets::OptOutPurpose;
 use jiff::Timestamp;
 use jiff::civil::Date;
 use jiff::tz::TimeZone;
@@ -32,11 +37,13 @@ use ring::rand::{SecureRandom as _, SystemRandom};
 use uuid::Uuid;
 use zeroize::Zeroizing;
 
-use super::identifier_variants::normalize;
+use super::identifier_variants::{fold, normalize};
 use super::json::variant_name;
 use super::key_pins::{KeyFingerprint, fingerprint};
 use super::model::{Identifiers, SubjectMessage, Submission};
+use super::notices::Recipient;
 use super::types::{EncryptedSubmission, KeyedHash};
+pub(crate) use casework::WrappedKey;
 pub use chunks::ChunkKey;
 
 /// The length of every key, in bytes.
@@ -204,7 +211,25 @@ impl Keyring {
         let hash = |(name, value): (&str, &str)| (name.to_owned(), keys.hash(name, value));
         let search_hash =
             |(name, value): (&str, &str)| truncate_hash(keys.hash(name, &normalize(value)));
+        let folded_hashes = identifiers()
+            .filter_map(|(name, value)| Some(truncate_hash(keys.hash(name, &fold(value)?))));
+        let mut options = submission.options.to_json();
+        if let Some(recipient) = &submission.options.recipient {
+            // In the format of identifiers, because it becomes the closed request's contact address.
+            let contact = serde_json::json!({ Recipient::IDENTIFIER: recipient.as_str() });
+            let context = associated_data("identifiers", submission.id, None);
+            let ciphertext = encrypt(
+                &request_key,
+                &pad(contact.to_string().into_bytes()),
+                &context,
+            )?;
+            options.insert("recipient".to_owned(), hex::encode(ciphertext).into());
+        }
+        let content_hash = keys.content_hash(submission);
+        // A browser sends its signal on every visit, so a signal's content is part of its key.
+        let signal = submission.options.source.map(|_| hex::encode(content_hash));
         Ok(EncryptedSubmission {
+            options,
             id: submission.id,
             kind: submission.kind,
             regimes: submission.regimes.clone(),
@@ -215,18 +240,23 @@ impl Keyring {
             acknowledge_by,
             answer_by,
             subject_hash: keys.subject_hash(&submission.identifiers),
-            idempotency_hash: submission
-                .idempotency_key
-                .as_ref()
-                .map(|k| keys.digest("idempotency", [k.as_str()])),
-            content_hash: keys.content_hash(submission),
+            idempotency_hash: submission.idempotency_key.as_ref().map(|k| {
+                keys.digest(
+                    "idempotency",
+                    std::iter::once(k.as_str()).chain(signal.as_deref()),
+                )
+            }),
+            content_hash,
             key_fingerprints: [keys.hash_fingerprint, encrypted.epoch_fingerprint],
             key_epoch: encrypted.key_epoch,
             wrapped_key: encrypted.wrapped_key,
             ciphertext: encrypted.ciphertext,
             message: message.transpose()?,
             hashes: identifiers().map(hash).collect(),
-            search_hashes: identifiers().map(search_hash).collect(),
+            search_hashes: identifiers()
+                .map(search_hash)
+                .chain(folded_hashes)
+                .collect(),
         })
     }
 
@@ -238,8 +268,18 @@ impl Keyring {
         identifiers: &Identifiers,
         today: Date,
     ) -> Result<EncryptedIdentifiers, CryptoError> {
-        let keys = self.keys_for_day(today);
-        let (encrypted, _) = keys.encrypt_identifiers(request, &identifiers.contact(), today)?;
+        self.encrypt_under_new_key(request, &identifiers.contact(), today)
+    }
+
+    pub(crate) fn encrypt_under_new_key(
+        &self,
+        owner: Uuid,
+        identifiers: &Identifiers,
+        today: Date,
+    ) -> Result<EncryptedIdentifiers, CryptoError> {
+        let (encrypted, _) =
+            self.keys_for_day(today)
+                .encrypt_identifiers(owner, identifiers, today)?;
         Ok(encrypted)
     }
 
@@ -286,17 +326,26 @@ impl Keyring {
         key_epoch: Date,
         wrapped_key: &[u8],
     ) -> Result<LessSafeKey, CryptoError> {
+        aes_key(&self.unwrap_key_bytes(request, key_epoch, wrapped_key)?)
+            .ok_or(CryptoError::Decrypt)
+    }
+
+    fn unwrap_key_bytes(
+        &self,
+        request: Uuid,
+        key_epoch: Date,
+        wrapped_key: &[u8],
+    ) -> Result<Zeroizing<Vec<u8>>, CryptoError> {
         let keys = self.keys_for_day(key_epoch);
         let epoch_key = keys
             .epochs
             .get(&key_epoch)
             .ok_or(CryptoError::KeyUnavailable(key_epoch))?;
-        let key_bytes = decrypt(
+        decrypt(
             &epoch_key.cipher,
             wrapped_key,
             &associated_data("key", request, Some(key_epoch)),
-        )?;
-        aes_key(&key_bytes).ok_or(CryptoError::Decrypt)
+        )
     }
 
     /// Returns the keyed hash of one identifier, as stored in `ledger.erased`. The value is not
@@ -304,6 +353,10 @@ impl Keyring {
     #[must_use]
     pub fn hash(&self, name: &str, value: &str) -> KeyedHash {
         self.keys(RELOAD_INTERVAL).hash(name, value)
+    }
+
+    pub(crate) fn hash_key_fingerprint(&self) -> KeyFingerprint {
+        self.keys(RELOAD_INTERVAL).hash_fingerprint
     }
 
     /// Returns the days for which a key is available.
@@ -435,6 +488,22 @@ impl KeySet {
         let identifiers = identifiers.flat_map(|(name, value)| [name, value]);
         let head = head.iter().map(String::as_str).chain(approval);
         let parts = head.chain(identifiers).chain(message.into_iter().flatten());
+        // A recipient among the identifiers may depend on the workflow, which can change before a retry.
+        let contact = submission.options.recipient.iter().map(Recipient::as_str);
+        let contact = contact.filter(|address| {
+            submission
+                .identifiers
+                .iter()
+                .all(|(_, value)| value != *address)
+        });
+        let parts = parts.chain(contact.flat_map(|address| ["contact:", address]));
+        // The default purposes add nothing, so that an opt-out from an earlier release still matches.
+        let purposes = &submission.options.purposes;
+        let purposes = purposes
+            .iter()
+            .filter(|_| *purposes != OptOutPurpose::DEFAULT);
+        let parts = parts
+            .chain(purposes.flat_map(|purpose| -> [&str; 2] { ["purpose:", purpose.as_str()] }));
         self.digest("content", parts)
     }
 

@@ -23,6 +23,9 @@ pub struct ErasureJournalEntry {
     pub subjects: Vec<Identifiers>,
     /// The rules that select the data subjects' rows.
     pub rules: Vec<TableErasure>,
+    /// Whether the rules record an opt-out, so that the data subjects were not erased.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub opt_out: bool,
 }
 
 impl ErasureJournalEntry {
@@ -65,7 +68,11 @@ mod tests {
             columns,
             ..TableErasure::default()
         }];
-        let entry = ErasureJournalEntry { subjects, rules };
+        let entry = ErasureJournalEntry {
+            subjects,
+            rules,
+            opt_out: false,
+        };
         let ciphertext = entry.encrypt(&key.public).unwrap();
         let decrypt = |key: &KeyPair| {
             ErasureJournalEntry::decrypt(&Keyring::new([key.private()]).unwrap(), &ciphertext)

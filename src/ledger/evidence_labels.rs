@@ -23,6 +23,20 @@ const LABELS: &[(&str, &str)] = &[
     ("versions", "object versions"),
     ("unfinishedUploads", "incomplete multipart uploads"),
     ("tombstones", "tombstones written"),
+    // `retain` rules.
+    ("retained", "retained"),
+    ("table", "table"),
+    ("basis", "legal basis"),
+    // Identity resolution.
+    ("accounts", "matching accounts"),
+    ("selectedAccounts", "selected accounts"),
+    ("awaitsSelection", "awaits a selection of accounts"),
+    ("selectOnlyOne", "only one account can be selected"),
+    ("approved", "already approved"),
+    (
+        "sharedIdentifiers",
+        "not searched by, because another account shares it",
+    ),
     // Erasure.
     ("unanswered", "response from the target was lost"),
     ("position", "WAL position (LSN)"),
@@ -104,8 +118,13 @@ const LABELS: &[(&str, &str)] = &[
         "partlyExportedTables",
         "partly exported tables (some rows may belong to other data subjects)",
     ),
+    // Manual targets.
+    ("attestation", "result stated by staff (not verified)"),
+    ("attestedBy", "stated by"),
     // Retired steps.
     ("reason", "reason"),
+    ("exception", "reason for the exception"),
+    ("exceptedBy", "exception recorded by"),
     ("by", "retired by"),
     ("at", "retired at"),
 ];

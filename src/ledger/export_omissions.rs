@@ -120,6 +120,7 @@ impl RequestView {
     pub fn export_omissions(&self) -> Vec<ExportOmission> {
         // A target can have several steps, for example after it moved to another region.
         let mut omissions = BTreeSet::new();
+        let shared = self.resolution().shared_identifiers;
         for step in self
             .steps
             .iter()
@@ -140,6 +141,11 @@ impl RequestView {
                     _ if self.has_exported(&step.target) => {}
                     Some("switched-off") => {
                         add(None, not_searched(Some("the system was shut down")));
+                    }
+                    Some("unresolved") => {
+                        let reason =
+                            "we found no identifier for this system that belongs only to you";
+                        add(None, not_searched(Some(reason)));
                     }
                     Some("erased-by-hand") => add(None, not_searched(Some("the data was erased"))),
                     _ => add(None, not_searched(None)),
@@ -171,10 +177,16 @@ impl RequestView {
             for (collection, identifiers) in missing_identifiers.into_iter().flatten() {
                 let identifiers = identifiers.as_array().into_iter().flatten();
                 let identifiers: Vec<&str> = identifiers.filter_map(Value::as_str).collect();
-                let reason = format!(
-                    "the request did not include your {}",
-                    identifiers.join(", ")
-                );
+                let reason = match shared
+                    .iter()
+                    .find(|name| identifiers.contains(&name.as_str()))
+                {
+                    Some(name) => format!("another account has the same {name}"),
+                    None => format!(
+                        "the request did not include your {}",
+                        identifiers.join(", ")
+                    ),
+                };
                 add(Some(collection), OmissionCause::Partial { reason });
             }
             for omission in &step.omissions {
@@ -194,7 +206,13 @@ impl RequestView {
 
     fn has_exported(&self, target: &str) -> bool {
         let mut steps = self.steps.iter();
-        steps.any(|step| step.target == target && step.outcome == Some(FinalOutcome::Exported))
+        steps.any(|step| {
+            step.target == target
+                && matches!(
+                    step.outcome,
+                    Some(FinalOutcome::Exported | FinalOutcome::Attested)
+                )
+        })
     }
 }
 

@@ -67,7 +67,7 @@ const READ_CHUNKS_QUERY: Query = Query {
 
 /// A `bytea` parameter whose `Debug` output shows only its length. tokio-postgres logs all
 /// parameters at verbose log levels.
-struct RedactedBytes<'a>(&'a [u8]);
+pub(super) struct RedactedBytes<'a>(pub(super) &'a [u8]);
 
 impl fmt::Debug for RedactedBytes<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

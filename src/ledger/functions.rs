@@ -13,7 +13,7 @@ use tokio_postgres::{Error, Transaction};
 pub(super) const TABLE_FUNCTIONS_SQL: &str = include_str!("functions/of_tables.sql");
 
 /// All other functions. They may reference any table, and each other in any order.
-const FUNCTION_FILES: [&str; 15] = [
+const FUNCTION_FILES: [&str; 22] = [
     include_str!("functions/shared.sql"),
     include_str!("functions/steps.sql"),
     include_str!("functions/endings.sql"),
@@ -28,6 +28,13 @@ const FUNCTION_FILES: [&str; 15] = [
     include_str!("functions/worker.sql"),
     include_str!("functions/observer.sql"),
     include_str!("functions/clusters.sql"),
+    include_str!("functions/operations.sql"),
+    include_str!("functions/resolution.sql"),
+    include_str!("functions/legal_holds.sql"),
+    include_str!("functions/suppression.sql"),
+    include_str!("functions/staff_work.sql"),
+    include_str!("functions/outbox.sql"),
+    include_str!("functions/appeals.sql"),
     include_str!("functions/former.sql"),
 ];
 
@@ -36,7 +43,7 @@ const FUNCTION_FILES: [&str; 15] = [
 const LIST_FUNCTIONS_SQL: &str = "\
     SELECT p.oid::regprocedure::text, concat_ws(' ', pg_get_function_arguments(p.oid), pg_get_function_result(p.oid)) \
     FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace \
-    WHERE n.nspname IN ('ledger', 'gateway', 'worker', 'observer', 'desk', 'shared') AND NOT EXISTS ( \
+    WHERE n.nspname IN ('ledger', 'gateway', 'worker', 'observer', 'desk', 'staff', 'shared') AND NOT EXISTS ( \
         SELECT FROM pg_depend d WHERE d.refclassid = 'pg_proc'::regclass AND d.refobjid = p.oid AND d.deptype = 'n')";
 
 /// For each function, its name for `DROP FUNCTION`, and its parameters and result type.
@@ -84,7 +91,7 @@ mod tests {
     use crate::migrate::SCHEMA_VERSION;
 
     /// The current schema version and the digest of its functions.
-    const VERSION_AND_DIGEST: (i32, &str) = (28, "03b39df3fb0b3047");
+    const VERSION_AND_DIGEST: (i32, &str) = (35, "542878a48311ea70");
 
     fn lines() -> impl Iterator<Item = &'static str> {
         let files = std::iter::once(TABLE_FUNCTIONS_SQL).chain(FUNCTION_FILES);

@@ -199,7 +199,9 @@ pub fn fold(text: &str) -> Option<String> {
         return None;
     }
     let normalized = normalize(text);
-    let mut folded = normalized.replace("(0)", "").replace(|c| is_hyphen(c) || "+()./{}".contains(c), "");
+    let mut folded = normalized
+        .replace("(0)", "")
+        .replace(|c| is_hyphen(c) || "+()./{}".contains(c), "");
     if folded.bytes().all(|byte| byte.is_ascii_digit()) {
         folded = folded.trim_start_matches('0').to_owned();
     }

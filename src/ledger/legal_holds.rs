@@ -104,7 +104,8 @@ pub fn today() -> Date {
 fn validate_review_date(date: Option<Date>, today: Date) -> Result<Date, CaseworkError> {
     let date = date.unwrap_or(today.saturating_add(DEFAULT_REVIEW_DAYS.days()));
     if !(today..=today.saturating_add(MAX_REVIEW_YEARS.years())).contains(&date) {
-        let remedy = format!("enter a date between today (UTC) and {MAX_REVIEW_YEARS} years from now");
+        let remedy =
+            format!("enter a date between today (UTC) and {MAX_REVIEW_YEARS} years from now");
         return Err(CaseworkError::invalid("reviewBy", remedy));
     }
     Ok(date)
@@ -112,10 +113,15 @@ fn validate_review_date(date: Option<Date>, today: Date) -> Result<Date, Casewor
 
 impl Casework {
     /// Places a hold and returns its ID. From then on, no worker can claim a covered erasure.
-    pub async fn place_hold(&self, hold: &HoldPlacement, workflow: &Workflow) -> Result<Uuid, CaseworkError> {
+    pub async fn place_hold(
+        &self,
+        hold: &HoldPlacement,
+        workflow: &Workflow,
+    ) -> Result<Uuid, CaseworkError> {
         let reference = hold.reference.trim();
         if !is_single_line(reference, MAX_REFERENCE_CHARS) {
-            let remedy = format!("enter a case number or name of 1 to {MAX_REFERENCE_CHARS} characters");
+            let remedy =
+                format!("enter a case number or name of 1 to {MAX_REFERENCE_CHARS} characters");
             return Err(CaseworkError::invalid("reference", remedy));
         }
         let review_by = validate_review_date(hold.review_by, today())?;
@@ -123,10 +129,23 @@ impl Casework {
         let spellings = coverage::list_spellings(&hold.identifiers, &workflow.targets);
 
         let keyring = &self.keyring;
-        let id = hold.idempotency_key.as_ref().map_or_else(Uuid::now_v7, |key| keyring.derive_hold_id(&self.actor, key));
-        let content = json!([hold.identifiers, hold.basis, reference, hold.targets, hold.review_by]);
+        let id = hold
+            .idempotency_key
+            .as_ref()
+            .map_or_else(Uuid::now_v7, |key| keyring.derive_hold_id(&self.actor, key));
+        let content = json!([
+            hold.identifiers,
+            hold.basis,
+            reference,
+            hold.targets,
+            hold.review_by
+        ]);
         let encrypted = keyring.encrypt_under_new_key(id, &spellings, today())?;
-        let key = WrappedKey { request: id, epoch: encrypted.key_epoch, bytes: encrypted.wrapped_key };
+        let key = WrappedKey {
+            request: id,
+            epoch: encrypted.key_epoch,
+            bytes: encrypted.wrapped_key,
+        };
         let (hashes, hash_key) = keyring.hash_spellings(&spellings);
         let bytea = |bytes: &[u8]| format!("\\x{}", hex::encode(bytes));
         let fields = json!({
@@ -143,31 +162,51 @@ impl Casework {
             "reference": bytea(&keyring.encrypt_json(&key, REFERENCE_PURPOSE, &reference)?),
         });
         let fingerprints = vec![&hash_key[..], &encrypted.epoch_fingerprint[..]];
-        self.apply(&PLACE_QUERY, &[&fields, &self.actor, &fingerprints]).await?;
+        self.apply(&PLACE_QUERY, &[&fields, &self.actor, &fingerprints])
+            .await?;
         Ok(id)
     }
 
     /// Returns an active or released hold with its erasures.
     pub async fn get_hold(&self, id: Uuid) -> Result<HoldView, CaseworkError> {
-        self.read_holds(Some(id), None).await?.pop().ok_or(CaseworkError::NotFound)
+        self.read_holds(Some(id), None)
+            .await?
+            .pop()
+            .ok_or(CaseworkError::NotFound)
     }
 
     /// Returns a page of active holds by review date, and the value of `after` for the next page.
-    pub async fn list_holds(&self, after: Option<Uuid>) -> Result<(Vec<HoldView>, Option<Uuid>), CaseworkError> {
+    pub async fn list_holds(
+        &self,
+        after: Option<Uuid>,
+    ) -> Result<(Vec<HoldView>, Option<Uuid>), CaseworkError> {
         let holds = self.read_holds(None, after).await?;
-        let next = holds.get(usize::from(HOLDS_PER_PAGE) - 1).map(|last| last.id);
+        let next = holds
+            .get(usize::from(HOLDS_PER_PAGE) - 1)
+            .map(|last| last.id);
         Ok((holds, next))
     }
 
-    async fn read_holds(&self, id: Option<Uuid>, after: Option<Uuid>) -> Result<Vec<HoldView>, CaseworkError> {
+    async fn read_holds(
+        &self,
+        id: Option<Uuid>,
+        after: Option<Uuid>,
+    ) -> Result<Vec<HoldView>, CaseworkError> {
         let params: [&(dyn ToSql + Sync); 3] = [&id, &after, &i32::from(HOLDS_PER_PAGE)];
         let mut holds = Vec::new();
         for row in self.query(&READ_QUERY, &params).await? {
             let mut hold: HoldView = decode_json(row.try_get(0)?)?;
             if let Some(epoch) = row.try_get(1)? {
-                let key = WrappedKey { request: hold.id, epoch, bytes: row.try_get(2)? };
+                let key = WrappedKey {
+                    request: hold.id,
+                    epoch,
+                    bytes: row.try_get(2)?,
+                };
                 // Staff must be able to see and release a hold whose key is lost.
-                hold.reference = self.keyring.decrypt_json(&key, REFERENCE_PURPOSE, row.try_get(3)?).ok();
+                hold.reference = self
+                    .keyring
+                    .decrypt_json(&key, REFERENCE_PURPOSE, row.try_get(3)?)
+                    .ok();
             }
             holds.push(hold);
         }
@@ -175,9 +214,14 @@ impl Casework {
     }
 
     /// Records that a hold is still needed, and sets the date of its next review.
-    pub async fn review_hold(&self, id: Uuid, review_by: Option<Date>) -> Result<(), CaseworkError> {
+    pub async fn review_hold(
+        &self,
+        id: Uuid,
+        review_by: Option<Date>,
+    ) -> Result<(), CaseworkError> {
         let review_by = validate_review_date(review_by, today())?;
-        self.apply(&REVIEW_QUERY, &[&id, &self.actor, &review_by]).await
+        self.apply(&REVIEW_QUERY, &[&id, &self.actor, &review_by])
+            .await
     }
 
     /// Releases a hold. The caller should then wake the workers.

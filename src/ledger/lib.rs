@@ -32,8 +32,14 @@
 //! - `submission`, `requests`: submitting, reading and listing requests
 //! - [`actions`], [`deadline_extension`]: user actions on requests
 //! - `worker`, `exports`: claiming and finishing steps; storing and reading exports
+//! - [`outbox`], [`notices`]: letters that are sent by email
+//! - [`operations`]: the operations of each target; claiming resolutions, opt-outs and corrections
 //! - `contacts`: contact addresses that are kept for the final response
 //! - [`desk`], [`data_access`]: the web console's lists; audited access to personal data
+//! - [`casework`]: the work of staff on a request, which consists of [`assignment`], [`notes`],
+//!   [`corrections`], [`manual_tasks`] and the audited read of [`case_files`]
+//! - [`legal_holds`], [`exceptions`]: suspending and waiving erasures
+//! - [`suppression`]: lookups of opt-outs and erasures; opt-ins
 //! - [`audit_log`]: reading and signing the hash-chained audit log
 //! - [`compliance_metrics`]: yearly statistics and the request register
 //! - [`key_pins`]: the keys that the clusters of a multi-cluster store have agreed on
@@ -50,9 +56,14 @@
 //!   manager; `functions`: installs the SQL functions
 
 pub mod actions;
+pub mod appeals;
+pub mod assignment;
 pub mod audit_log;
+pub mod case_files;
+pub mod casework;
 pub mod combinations;
 pub mod compliance_metrics;
+pub mod corrections;
 pub mod data_access;
 pub mod deadline_extension;
 pub mod demand;
@@ -61,17 +72,26 @@ pub mod encryption;
 pub mod erasure_journal;
 pub mod error;
 pub mod evidence_labels;
+pub mod exceptions;
 pub mod export_format;
 pub mod export_omissions;
 pub mod identifier_variants;
 pub mod key_pins;
+pub mod legal_holds;
 pub mod log_fields;
+pub mod manual_tasks;
 pub mod migrate;
 pub mod model;
+pub mod notes;
+pub mod notices;
 pub mod notify;
+pub mod operations;
+pub mod outbox;
+pub mod resolution;
 pub mod roles;
 pub mod standby_reads;
 pub mod store_load;
+pub mod suppression;
 pub mod types;
 pub mod workflow_file;
 

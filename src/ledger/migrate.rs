@@ -201,10 +201,52 @@ const MIGRATIONS: &[Migration] = &[
         compatible_since: 4,
         sql: include_str!("migrations/0028_clusters.sql"),
     },
+    Migration {
+        version: 29,
+        name: "operations",
+        compatible_since: 4,
+        sql: include_str!("migrations/0029_operations.sql"),
+    },
+    Migration {
+        version: 30,
+        name: "resolution",
+        compatible_since: 4,
+        sql: include_str!("migrations/0030_resolution.sql"),
+    },
+    Migration {
+        version: 31,
+        name: "legal_holds",
+        compatible_since: 4,
+        sql: include_str!("migrations/0031_legal_holds.sql"),
+    },
+    Migration {
+        version: 32,
+        name: "suppression",
+        compatible_since: 4,
+        sql: include_str!("migrations/0032_suppression.sql"),
+    },
+    Migration {
+        version: 33,
+        name: "staff_work",
+        compatible_since: 4,
+        sql: include_str!("migrations/0033_staff_work.sql"),
+    },
+    Migration {
+        version: 34,
+        name: "outbox",
+        compatible_since: 4,
+        sql: include_str!("migrations/0034_outbox.sql"),
+    },
+    Migration {
+        version: 35,
+        name: "appeals",
+        compatible_since: 4,
+        sql: include_str!("migrations/0035_appeals.sql"),
+    },
 ];
 
 /// The schema version that this release installs. The release cannot use an older schema.
-pub const SCHEMA_VERSION: i32 = 28;
+pub const SCHEMA_VERSION: i32 = 35;
 
 /// The advisory lock that serializes migrations. The value is arbitrary, but must be the same in
 /// all releases.
@@ -304,15 +346,18 @@ async fn execute(transaction: &Transaction<'_>, sql: &str) -> anyhow::Result<()>
 
 /// Returns idempotent SQL that grants each client role the functions of its own schema and of
 /// `shared`. The gateway (the HTTPS API) also gets the functions of the observer (the operator's
-/// role), because it serves request counts.
+/// role), because it serves request counts. The gateway and the desk share the schema `staff`.
 #[must_use]
 pub fn grants_sql(workflow: &str) -> String {
     let mut sql = "REVOKE ALL ON SCHEMA ledger FROM PUBLIC;".to_owned();
     for (schemas, grantee) in [
-        (&["gateway", "observer", "shared"][..], Role::Gateway),
+        (
+            &["gateway", "observer", "staff", "shared"][..],
+            Role::Gateway,
+        ),
         (&["worker", "shared"], Role::Worker),
         (&["observer", "shared"], Role::Observer),
-        (&["desk", "shared"], Role::Desk),
+        (&["desk", "staff", "shared"], Role::Desk),
     ] {
         let grantee = escape_identifier(&role(workflow, grantee));
         for schema in schemas {

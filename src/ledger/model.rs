@@ -16,11 +16,12 @@ use std::collections::btree_map::Entry;
 use std::fmt;
 use uuid::Uuid;
 
+use domicile_api::rights_targets::OptOutPurpose;
 use domicile_api::rights_workflow::Regime;
 pub use domicile_rules::deadlines::PrivacyRequestKind;
 
 /// The identifiers of a data subject, as a map from name to values. Each name has at least one
-/// value and no duplicates. For example, a data subject can have one customer number and two email
+/// value, unless it is [waived](Self::is_waived), and no duplicates. For example, a data subject can have one customer number and two email
 /// addresses.
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
@@ -43,6 +44,9 @@ impl IdentifierValues {
     }
 }
 
+/// Appended to the name of a shared identifier. No rule can refer to the resulting name.
+const SHARED_SUFFIX: &str = " (shared)";
+
 impl Identifiers {
     /// Adds a value to an identifier, unless it is already present.
     pub fn add(&mut self, name: impl Into<String>, value: impl Into<String>) {
@@ -53,7 +57,9 @@ impl Identifiers {
             }
             Entry::Occupied(mut entry) => {
                 let mut values = entry.get().as_slice().to_vec();
-                if !values.contains(&value) {
+                if values.is_empty() {
+                    entry.insert(IdentifierValues::One(value));
+                } else if !values.contains(&value) {
                     values.push(value);
                     entry.insert(IdentifierValues::Many(values));
                 }
@@ -90,6 +96,33 @@ impl Identifiers {
     #[must_use]
     pub fn has(&self, name: &str) -> bool {
         !self.values(name).is_empty()
+    }
+
+    /// Returns whether identity resolution has established that there is no value to search by.
+    #[must_use]
+    pub fn is_waived(&self, name: &str) -> bool {
+        self.0.contains_key(name) && !self.has(name)
+    }
+
+    pub(crate) fn waive(&mut self, name: &str) {
+        self.0
+            .insert(name.to_owned(), IdentifierValues::Many(Vec::new()));
+    }
+
+    /// Hides an identifier from the rules, because it also belongs to another person. It remains a
+    /// contact address.
+    pub(crate) fn mark_shared(&mut self, name: &str) {
+        if let Some(values) = self.0.remove(name) {
+            self.0.insert(format!("{name}{SHARED_SUFFIX}"), values);
+        }
+    }
+
+    /// Returns all values, with the shared ones under their original names.
+    #[must_use]
+    pub fn with_shared(&self) -> Self {
+        self.iter()
+            .map(|(name, value)| (name.trim_end_matches(SHARED_SUFFIX), value))
+            .collect()
     }
 
     /// Iterates over all name-value pairs, ordered by name.
@@ -198,6 +231,46 @@ pub struct Submission {
     pub review_if_no_match: bool,
     /// The data subject's message to the user who executes the request.
     pub message: Option<SubjectMessage>,
+    pub options: SubmissionOptions,
+}
+
+/// The parts of a submission that only some requests have. The ledger receives the serialized form
+/// in plaintext, so it must contain no personal data.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct SubmissionOptions {
+    /// The purposes of an opt-out. Empty means [`OptOutPurpose::DEFAULT`].
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub purposes: Vec<OptOutPurpose>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub source: Option<OptOutSource>,
+    /// The target that resolves the data subject's identity before the other steps start.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub resolve_at: Option<String>,
+    /// The request whose decision this request appeals.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub appeal_of: Option<Uuid>,
+    /// The address to which workers email the letters. The ledger receives it encrypted.
+    #[serde(skip)]
+    pub recipient: Option<crate::notices::Recipient>,
+}
+
+/// The preference signal that caused an opt-out.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum OptOutSource {
+    /// Global Privacy Control.
+    Gpc,
+}
+
+impl SubmissionOptions {
+    #[must_use]
+    pub fn to_json(&self) -> serde_json::Map<String, serde_json::Value> {
+        match serde_json::json!(self) {
+            serde_json::Value::Object(options) => options,
+            _ => serde_json::Map::new(),
+        }
+    }
 }
 
 /// Free text from the data subject. May contain any personal data, so `Debug` redacts it.
@@ -227,11 +300,15 @@ pub enum FinalOutcome {
         /// The law and section that apply.
         section: String,
     },
-    /// A user ended the step, because its target was removed from the workflow or the request was
-    /// resubmitted. The evidence records the user, time and reason.
+    /// The step was not executed: its target or rule was removed, the request was resubmitted, or
+    /// identity resolution found no identifier for the target. The evidence records the reason.
     Retired,
     /// The target's data on the data subject was exported. Nothing was erased.
     Exported,
+    /// The target carried out an opt-out, a correction or an identity resolution.
+    Applied,
+    /// A staff member reported the step at a manual target as complete. Nothing was verified.
+    Attested,
 }
 
 /// What a connector observed during a step: counts, times and object names, but no personal data.
@@ -246,6 +323,8 @@ impl Evidence {
     /// missing if that is unknown, because a response was lost or an earlier release wrote the
     /// evidence.
     pub const FOUND: &'static str = "found";
+    /// The key that lists the rows that `retain` rules keep, each with `table`, `rows` and `basis`.
+    pub const RETAINED: &'static str = "retained";
 
     /// The key of the entries of the target's `withhold` setting (data to keep out of exports) that
     /// matched, each with the number of withheld values.

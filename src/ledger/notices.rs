@@ -29,7 +29,9 @@ impl Recipient {
         let (_, top_level) = domain.rsplit_once('.')?;
         let is_valid = address.len() <= 254
             && mailbox.len() <= 64
-            && mailbox.split('.').all(|atom| consists_of(atom, "#$&'*+-/=^_{}~"))
+            && mailbox
+                .split('.')
+                .all(|atom| consists_of(atom, "#$&'*+-/=^_{}~"))
             && domain.split('.').all(is_label)
             && top_level.starts_with(|c: char| c.is_ascii_alphabetic());
         is_valid.then(|| Self(address.to_owned()))

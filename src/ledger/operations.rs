@@ -108,8 +108,14 @@ impl TargetCapabilities {
     /// the default ones.
     #[must_use]
     pub fn carries_out(&self, purposes: &[OptOutPurpose]) -> bool {
-        let purposes = if purposes.is_empty() { &OptOutPurpose::DEFAULT[..] } else { purposes };
-        purposes.iter().any(|purpose| self.purposes.contains(purpose))
+        let purposes = if purposes.is_empty() {
+            &OptOutPurpose::DEFAULT[..]
+        } else {
+            purposes
+        };
+        purposes
+            .iter()
+            .any(|purpose| self.purposes.contains(purpose))
     }
 
     /// Returns whether these are the capabilities that the ledger assumes by default.

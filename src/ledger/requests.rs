@@ -153,7 +153,7 @@ pub(super) fn target_params(targets: &[Target]) -> (Vec<&str>, Vec<String>) {
 
 /// Decodes a row of `gateway.list_ended` (closed requests) if `is_closed`, and otherwise of
 /// `gateway.list_open`.
-fn parse_summary(row: &Row, is_closed: bool) -> Result<RequestSummary, LedgerError> {
+pub(super) fn parse_summary(row: &Row, is_closed: bool) -> Result<RequestSummary, LedgerError> {
     let count = |column: &str| -> Result<u32, LedgerError> {
         let n: i32 = row.try_get(column)?;
         u32::try_from(n).map_err(|_| decode_error())

@@ -1,4 +1,4 @@
-//! Runs the web console's read queries on the ledger (the PostgreSQL database of privacy requests).
+//! Runs the web console's reads and the gateway's lookups on the ledger (the request database).
 //! Falls back from the primary to standbys, and bounds the staleness of each result.
 //!
 //! The primary is queried first, and all other instances if it does not respond promptly. A standby
@@ -16,7 +16,7 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use serde_json::Value;
-use tokio::task::JoinHandle;
+use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_postgres::types::ToSql;
 
@@ -99,7 +99,8 @@ pub(super) type OwnedParams = Vec<Box<dyn ToSql + Sync + Send>>;
 pub struct LedgerReader(Arc<ReaderInner>);
 
 struct ReaderInner {
-    pools: Vec<Pool>,
+    /// Each instance's pool, with one permit for each of its connections.
+    pools: Vec<(Pool, Arc<Semaphore>)>,
     state: Mutex<ReplicationState>,
 }
 
@@ -161,7 +162,8 @@ impl LedgerReader {
             };
             let connector = PrimaryConnector::new(&single_host, user, tls_dir, application_name)?
                 .allow_standby();
-            Pool::new(Arc::new(connector), max_connections)
+            let permits = Arc::new(Semaphore::new(max_connections.max(1)));
+            anyhow::Ok((Pool::new(Arc::new(connector), max_connections)?, permits))
         };
         Ok(Self(Arc::new(ReaderInner {
             pools: database
@@ -193,8 +195,8 @@ impl LedgerReader {
         let hosts = 0..self.0.pools.len();
         let primary = self.lock_state().primary;
         let mut remaining: Vec<usize> = hosts.filter(|host| Some(*host) != primary).collect();
-        let spawn = |host| self.clone().spawn_query(host, query, params.clone());
-        let mut in_flight: FuturesUnordered<_> = primary.into_iter().filter_map(spawn).collect();
+        let spawn = |host| self.clone().query_instance(host, query, params.clone());
+        let mut in_flight: FuturesUnordered<_> = primary.into_iter().map(spawn).collect();
         let mut hedge_at = Instant::now() + primary.map_or(Duration::ZERO, |_| HEDGE_DELAY);
         let mut deadline = Instant::now() + READ_TIMEOUT;
         let mut best: Option<ReadResult<Value>> = None;
@@ -202,22 +204,25 @@ impl LedgerReader {
         while !remaining.is_empty() || !in_flight.is_empty() {
             tokio::select! {
                 Some(result) = in_flight.next() => match result {
-                    Ok(Ok(result)) if result.is_fresh() => return Ok(result),
-                    Ok(Ok(result)) => {
+                    Some(Ok(result)) if result.is_fresh() => return Ok(result),
+                    Some(Ok(result)) => {
                         deadline = deadline.min(Instant::now() + FRESH_RESULT_GRACE);
                         if best.as_ref().is_none_or(|best| best.as_of < result.as_of) {
                             best = Some(result);
                         }
                         hedge_at = Instant::now();
                     }
-                    Ok(Err(e)) => {
+                    Some(Err(e)) => {
                         last_error = e;
                         hedge_at = Instant::now();
                     }
-                    Err(_) => {}
+                    None => {}
                 },
                 () = sleep_until(hedge_at), if !remaining.is_empty() => {
-                    in_flight.extend(remaining.drain(..).filter_map(spawn));
+                    // Until the primary responds again, other queries need not wait for it. The
+                    // pool takes several seconds to report a primary that is down.
+                    self.lock_state().primary.take_if(|host| Some(*host) == primary);
+                    in_flight.extend(remaining.drain(..).map(spawn));
                 }
                 () = sleep_until(deadline) => break,
             }
@@ -226,14 +231,18 @@ impl LedgerReader {
     }
 
     /// Queries one instance in a separate task, which completes even if the caller stops waiting.
-    fn spawn_query(
+    /// The task starts only when a connection is free, so that abandoned queries cannot pile up at
+    /// an instance that is down.
+    async fn query_instance(
         self,
         host: usize,
         query: &'static Query,
         params: Arc<OwnedParams>,
-    ) -> Option<JoinHandle<Result<ReadResult<Value>, LedgerError>>> {
-        let pool = self.0.pools.get(host)?.clone();
-        Some(tokio::spawn(async move {
+    ) -> Option<Result<ReadResult<Value>, LedgerError>> {
+        let (pool, permits) = self.0.pools.get(host)?.clone();
+        let permit = permits.acquire_owned().await.ok()?;
+        let task = tokio::spawn(async move {
+            let _permit = permit;
             let sent_at = Instant::now();
             let param_refs: Vec<&(dyn ToSql + Sync)> =
                 params.iter().map(|p| &**p as &(dyn ToSql + Sync)).collect();
@@ -272,7 +281,8 @@ impl LedgerReader {
                     Err(e)
                 }
             }
-        }))
+        });
+        task.await.ok()
     }
 
     fn lock_state(&self) -> MutexGuard<'_, ReplicationState> {

@@ -10,12 +10,13 @@ use std::time::Duration;
 use jiff::Timestamp;
 use jiff::civil::Date;
 use tokio_postgres::Row;
-use tokio_postgres::types::{ToSql, Type};
+use tokio_postgres::types::{Json, ToSql, Type};
 use uuid::Uuid;
 
 use super::Ledger;
 use super::error::LedgerError;
 use super::json::variant_name;
+use super::operations::TargetCapabilities;
 use super::pool::Query;
 use super::requests::target_params;
 use super::types::{EncryptedSubmission, SubmitResult};
@@ -26,7 +27,7 @@ pub const MAX_SUBMISSIONS_PER_BATCH: usize = 1_000;
 const SUBMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Lists the parameter types of a submit query: the arrays of [`SubmissionColumns`], the targets
-/// and their regions, the keys' fingerprints, and any extra types.
+/// and their regions, the keys' fingerprints, the capabilities, the options, and any extra types.
 macro_rules! types {
     ($($more:ident),*) => {
         &[
@@ -51,28 +52,30 @@ macro_rules! types {
             Type::TEXT_ARRAY,
             Type::TEXT_ARRAY,
             Type::BYTEA_ARRAY,
+            Type::JSONB,
+            Type::JSONB_ARRAY,
             $(Type::$more),*
         ]
     };
 }
 
-/// `take_in` stores a batch. In each result row, `number` is the submission's position (from 1),
+/// `submit` stores a batch. In each result row, `number` is the submission's position (from 1),
 /// `how` is `new`, `same` (a duplicate) or `conflict`, and `request` is the stored request's ID.
 const GATEWAY_SUBMIT_QUERY: Query = Query {
-    sql: "SELECT number, how, request FROM gateway.take_in($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, \
-          $15, $16, $17, $18, $19, $20) WHERE shared.require_pinned_keys($21)",
+    sql: "SELECT number, how, request FROM gateway.submit($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, \
+          $15, $16, $17, $18, $19, $20, $22, $23, NULL, NULL) WHERE shared.require_pinned_keys($21)",
     types: types!(),
     timeout: SUBMIT_TIMEOUT,
 };
 const AUDITED_SUBMIT_QUERY: Query = Query {
-    sql: "SELECT number, how, request FROM gateway.take_in_audited($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, \
-          $15, $16, $17, $18, $19, $20, $22, $23) WHERE shared.require_pinned_keys($21)",
+    sql: "SELECT number, how, request FROM gateway.submit($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, \
+          $15, $16, $17, $18, $19, $20, $22, $23, $24, $25) WHERE shared.require_pinned_keys($21)",
     types: types!(TEXT, UUID_ARRAY),
     timeout: SUBMIT_TIMEOUT,
 };
 const DESK_SUBMIT_QUERY: Query = Query {
-    sql: "SELECT number, how, request FROM desk.take_in($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, \
-          $15, $16, $17, $18, $19, $20, $22) WHERE shared.require_pinned_keys($21)",
+    sql: "SELECT number, how, request FROM desk.submit($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, \
+          $15, $16, $17, $18, $19, $20, $22, $23, $24) WHERE shared.require_pinned_keys($21)",
     types: types!(TEXT),
     timeout: SUBMIT_TIMEOUT,
 };
@@ -142,6 +145,13 @@ impl Ledger {
         let fingerprints = submissions.iter().flat_map(|s| &s.key_fingerprints);
         let fingerprints: BTreeSet<&[u8]> = fingerprints.map(|f| &f[..]).collect();
         let fingerprints = Vec::from_iter(fingerprints);
+        // The ledger takes a faster path if both of these are null.
+        let capabilities = TargetCapabilities::by_name(targets, None);
+        let is_basic = capabilities.values().all(TargetCapabilities::is_basic);
+        let capabilities = (!is_basic).then_some(Json(capabilities));
+        let has_options = submissions.iter().any(|s| !s.options.is_empty());
+        let options: Option<Vec<_>> =
+            has_options.then(|| submissions.iter().map(|s| Json(&s.options)).collect());
         let mut params: Vec<&(dyn ToSql + Sync)> = vec![
             &columns.ids,
             &columns.kinds,
@@ -164,6 +174,8 @@ impl Ledger {
             &names,
             &regions,
             &fingerprints,
+            &capabilities,
+            &options,
         ];
         params.extend(extra_params);
         let rows = self.pool.query(query, &params).await?;

@@ -20,6 +20,8 @@ use crate::model::{
     Acceptance, Channel, Evidence, FinalOutcome, Finding, Omission, PrivacyRequestKind,
     RequestState,
 };
+use crate::operations::{Operation, WaitingFor};
+use domicile_api::rights_targets::OptOutPurpose;
 use domicile_api::rights_workflow::Regime;
 
 /// An HMAC-SHA256 under the workflow's hash key.
@@ -64,8 +66,11 @@ pub struct EncryptedSubmission {
     /// The name and keyed hash of each identifier value.
     pub hashes: Vec<(String, KeyedHash)>,
     /// For each identifier value, the first 16 bytes of the keyed hash of its normalized form. The
-    /// desk searches by these.
+    /// desk searches by these. The hashes of any [folded](crate::identifier_variants::fold) forms
+    /// follow, for legal holds.
     pub search_hashes: Vec<[u8; 16]>,
+    /// The serialized [options](crate::model::SubmissionOptions).
+    pub options: serde_json::Map<String, serde_json::Value>,
 }
 
 impl fmt::Debug for EncryptedSubmission {
@@ -102,7 +107,7 @@ pub enum ActionOutcome {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum StepState {
-    /// The request is awaiting approval.
+    /// The step waits for approval, identity resolution, corrected values or a legal hold.
     Parked,
     /// A worker can claim the step.
     Ready,
@@ -130,6 +135,12 @@ pub struct StepView {
     pub target: String,
     /// The regions whose workers may access the target.
     pub regions: Vec<String>,
+    /// Unset for erasures and exports.
+    #[serde(default)]
+    pub operation: Option<Operation>,
+    /// Whether staff complete the step.
+    #[serde(default)]
+    pub manual: bool,
     pub state: StepState,
     /// Whether the erasure was verified once, and awaits a second probe after the settle period.
     #[serde(default)]
@@ -154,8 +165,8 @@ pub struct StepView {
     /// When the lease expires or the wait ends.
     #[serde(default)]
     pub due_at: Option<Timestamp>,
-    /// Set once the step is done.
-    #[serde(default)]
+    /// Set once the step is done. `ledger.rename_new_outcomes` explains the alias.
+    #[serde(default, alias = "result")]
     pub outcome: Option<FinalOutcome>,
     #[serde(default)]
     pub evidence: Option<Evidence>,
@@ -165,6 +176,14 @@ pub struct StepView {
     pub omissions: Vec<Omission>,
     #[serde(default)]
     pub finished_at: Option<Timestamp>,
+}
+
+impl StepView {
+    /// Returns whether the step only looks up identifiers for the request's other steps.
+    #[must_use]
+    pub fn is_resolution(&self) -> bool {
+        self.operation == Some(Operation::Resolve)
+    }
 }
 
 /// A user's decision that closed a request.
@@ -257,14 +276,32 @@ pub struct RequestView {
     pub fetch_by: Option<Timestamp>,
     #[serde(default)]
     pub closed_at: Option<Timestamp>,
+    /// The letters that are sent by email, oldest first. Empty if staff send the letters.
+    #[serde(default)]
+    pub notices: Vec<crate::notices::NoticeView>,
+    #[serde(default)]
+    pub appeal: crate::appeals::AppealLinks,
     /// Set if a user closed or refused the request.
     #[serde(default)]
     pub decision: Option<Decision>,
+    /// The staff member to whom the open request is assigned.
+    #[serde(default)]
+    pub assignee: Option<String>,
+    /// The number of staff notes.
+    #[serde(default)]
+    pub note_count: u32,
     /// Whether the request is done at every target, but held in review because of an unaccepted
     /// omission.
     #[serde(default)]
     pub held: bool,
-    /// One step per target. Empty for requests that are executed manually.
+    #[serde(default)]
+    pub waiting_for: Option<WaitingFor>,
+    /// The purposes of an opt-out.
+    #[serde(default)]
+    pub purposes: Vec<OptOutPurpose>,
+    #[serde(default)]
+    pub source: Option<crate::model::OptOutSource>,
+    /// Any identity resolution, and then one step for each target that can carry out the request.
     pub steps: Vec<StepView>,
 }
 
@@ -336,8 +373,8 @@ impl RequestSummary {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct StepId {
     pub request: Uuid,
-    /// The ID of the work queue (`ledger.lane`) for the target and its regions. Negative for
-    /// exports.
+    /// The ID of the work queue (`ledger.lane`) for the target and its regions. Positive only for
+    /// erasures.
     pub queue: i32,
 }
 
@@ -478,7 +515,13 @@ pub struct StepCount {
     /// Whether these are export steps rather than erasure steps.
     #[serde(default)]
     pub exports: bool,
-    /// Steps whose request awaits approval.
+    /// Unset for erasures and exports.
+    #[serde(default)]
+    pub operation: Option<Operation>,
+    /// Whether staff complete the steps.
+    #[serde(default)]
+    pub manual: bool,
+    /// Steps that may not start yet.
     pub parked: u64,
     /// Steps that can be claimed.
     pub ready: u64,

@@ -22,6 +22,7 @@ use uuid::Uuid;
 use super::Ledger;
 use super::error::LedgerError;
 use super::json::{decode_error, decode_json, parse_variant};
+use super::operations::TargetCapabilities;
 use super::pool::Query;
 use super::requests::target_params;
 use super::types::{
@@ -86,12 +87,13 @@ const BATCH_STATS_QUERY: Query = Query {
 };
 /// Stores the workflow's list of targets.
 const PUBLISH_TARGETS_QUERY: Query = Query {
-    sql: "SELECT worker.adopt($1, $2, $3, $4)",
+    sql: "SELECT worker.adopt_operations($1, $5) FROM worker.adopt($1, $2, $3, $4)",
     types: &[
         Type::INT8,
         Type::TEXT_ARRAY,
         Type::TEXT_ARRAY,
         Type::TEXT_ARRAY,
+        Type::JSONB,
     ],
     timeout: Duration::from_secs(5),
 };
@@ -305,12 +307,23 @@ impl Ledger {
         revision: i64,
         targets: &[Target],
     ) -> Result<(), LedgerError> {
+        self.publish_targets_with(revision, targets, None).await
+    }
+
+    /// Like [`Self::publish_targets`], for a workflow that may resolve identities at a target.
+    pub async fn publish_targets_with(
+        &self,
+        revision: i64,
+        targets: &[Target],
+        resolve_target: Option<&str>,
+    ) -> Result<(), LedgerError> {
+        let capabilities = Json(TargetCapabilities::by_name(targets, resolve_target));
         let (names, regions) = target_params(targets);
         let rules_digests: Vec<String> = targets.iter().map(Target::rules_digest).collect();
         self.pool
             .query(
                 &PUBLISH_TARGETS_QUERY,
-                &[&revision, &names, &regions, &rules_digests],
+                &[&revision, &names, &regions, &rules_digests, &capabilities],
             )
             .await?;
         Ok(())
@@ -469,9 +482,22 @@ impl<'a> StepResultParams<'a> {
                         evidence,
                         ..base("done")
                     },
-                    // Neither is the outcome of an erasure. Users retire steps through the gateway,
+                    FinalOutcome::Applied if finished.step.queue < 0 => Self {
+                        outcome: Some("applied"),
+                        evidence,
+                        ..base("done")
+                    },
+                    FinalOutcome::Retired if finished.step.queue < 0 => Self {
+                        outcome: Some("retired"),
+                        evidence,
+                        ..base("done")
+                    },
+                    // None is the outcome of an erasure by a worker. Users retire and attest steps,
                     // and `Ledger::complete_export` finishes exports.
-                    FinalOutcome::Retired | FinalOutcome::Exported => Self {
+                    FinalOutcome::Retired
+                    | FinalOutcome::Exported
+                    | FinalOutcome::Applied
+                    | FinalOutcome::Attested => Self {
                         seconds: INVALID_RESULT_RETRY_SECS,
                         reason: Some("no-erasure"),
                         ..base("retry")

@@ -12,7 +12,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::system::sorted_unique;
-use super::{CollectionErasure, IndexErasure, OptOutRule, Resolution, RetainRule, System, TableErasure};
+use super::{
+    CollectionErasure, IndexErasure, OptOutRule, Resolution, RetainRule, System, TableErasure,
+};
 use crate::rights_desk::RequestKind;
 use crate::table_name::split_or;
 
@@ -95,7 +97,10 @@ impl IdentifierRequirements {
     /// can replace those that it yields.
     #[must_use]
     pub fn with_resolution(mut self, resolution: Option<&Resolution>) -> Self {
-        let Some(Resolution { columns, yields, .. }) = resolution else {
+        let Some(Resolution {
+            columns, yields, ..
+        }) = resolution
+        else {
             return self;
         };
         for group in &mut self.groups {
@@ -176,7 +181,9 @@ impl<Store> System<Store> {
         if !self.handles(kind) {
             IdentifierRequirements::default()
         } else if kind == RequestKind::OptOut && !opt_out.is_empty() {
-            self.table_requirements(&Vec::from_iter(opt_out.iter().map(OptOutRule::to_table_rule)))
+            self.table_requirements(&Vec::from_iter(
+                opt_out.iter().map(OptOutRule::to_table_rule),
+            ))
         } else {
             self.requirements()
         }
@@ -282,8 +289,11 @@ mod tests {
         let resolution = json!({"target": "a", "where": {"e": "email"}, "yields": {"id": "id"}});
         let resolution: Resolution = serde_json::from_value(resolution).unwrap();
         let missing = |names: &[&str], given: &str| {
-            let requirements = IdentifierRequirements::all_of(names.iter().map(|name| (*name).to_owned()));
-            let missing = requirements.with_resolution(Some(&resolution)).missing(|name| name == given);
+            let requirements =
+                IdentifierRequirements::all_of(names.iter().map(|name| (*name).to_owned()));
+            let missing = requirements
+                .with_resolution(Some(&resolution))
+                .missing(|name| name == given);
             missing.map(|missing| missing.description)
         };
         assert_eq!(missing(&["id"], "email"), None);

@@ -208,7 +208,9 @@ impl<Store> System<Store> {
 
     fn erasure_rules(&self, store_identity: impl Fn(&Store) -> Value) -> Value {
         match self {
-            Self::PostgreSql { store, erase, .. } => json!([store.as_ref().map(store_identity), erase]),
+            Self::PostgreSql { store, erase, .. } => {
+                json!([store.as_ref().map(store_identity), erase])
+            }
             Self::MySql { erase, .. } => json!(erase),
             Self::MongoDb { erase } => json!(erase),
             Self::OpenSearch { erase } => json!(erase),

@@ -3,31 +3,54 @@
 use jiff::civil::Date;
 use uuid::{Builder, Uuid};
 
-use super::{CryptoError, Keyring, RELOAD_INTERVAL, WrappedKey, associated_data, encrypt, truncate_hash};
+use super::{
+    CryptoError, Keyring, RELOAD_INTERVAL, WrappedKey, associated_data, encrypt, truncate_hash,
+};
 use crate::key_pins::KeyFingerprint;
 use crate::model::Identifiers;
 
 impl Keyring {
     /// Returns the same ID each time that a user repeats an idempotency key.
     pub(crate) fn derive_hold_id(&self, actor: &str, idempotency_key: &str) -> Uuid {
-        let hash = self.keys(RELOAD_INTERVAL).digest("hold-id", [actor, idempotency_key]);
+        let hash = self
+            .keys(RELOAD_INTERVAL)
+            .digest("hold-id", [actor, idempotency_key]);
         Builder::from_custom_bytes(truncate_hash(hash)).into_uuid()
     }
 
     /// Returns the search hashes of the values as written, and the fingerprint of their key.
     pub(crate) fn hash_spellings(&self, spellings: &Identifiers) -> (Vec<Vec<u8>>, KeyFingerprint) {
         let keys = self.keys(RELOAD_INTERVAL);
-        let hashes = spellings.iter().map(|(name, value)| truncate_hash(keys.hash(name, value)).to_vec());
+        let hashes = spellings
+            .iter()
+            .map(|(name, value)| truncate_hash(keys.hash(name, value)).to_vec());
         (hashes.collect(), keys.hash_fingerprint)
     }
 
     /// Wraps a key with today's key, whose fingerprint it also returns. All ciphertexts stay valid.
-    pub(crate) fn rewrap(&self, key: &WrappedKey, today: Date) -> Result<(WrappedKey, KeyFingerprint), CryptoError> {
+    pub(crate) fn rewrap(
+        &self,
+        key: &WrappedKey,
+        today: Date,
+    ) -> Result<(WrappedKey, KeyFingerprint), CryptoError> {
         let request = key.request;
         let plaintext = self.unwrap_key_bytes(request, key.epoch, &key.bytes)?;
         let keys = self.keys_for_day(today);
-        let (epoch, epoch_key) = keys.current_epoch_key(today).ok_or(CryptoError::NoCurrentKey(today))?;
-        let bytes = encrypt(&epoch_key.cipher, &plaintext, &associated_data("key", request, Some(epoch)))?;
-        Ok((WrappedKey { request, epoch, bytes }, epoch_key.fingerprint))
+        let (epoch, epoch_key) = keys
+            .current_epoch_key(today)
+            .ok_or(CryptoError::NoCurrentKey(today))?;
+        let bytes = encrypt(
+            &epoch_key.cipher,
+            &plaintext,
+            &associated_data("key", request, Some(epoch)),
+        )?;
+        Ok((
+            WrappedKey {
+                request,
+                epoch,
+                bytes,
+            },
+            epoch_key.fingerprint,
+        ))
     }
 }

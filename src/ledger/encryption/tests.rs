@@ -37,6 +37,7 @@ fn new_submission(identifiers: &[(&str, &str)]) -> Submission {
         needs_approval: false,
         idempotency_key: Some("key-1".to_owned()),
         review_if_no_match: true,
+        options: Default::default(),
         message: None,
     }
 }

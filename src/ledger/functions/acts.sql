@@ -3,7 +3,7 @@
 
 -- Applies an action on behalf of `who`, whom the caller has authorized. `deed` holds the action's
 -- name in `act` and its parameters in `details`. Returns changed, already, too-late, unknown, or
--- own (`who` submitted the request and may not approve it).
+-- own (`who` submitted the request and may not approve it, or decided the original of an appeal).
 CREATE OR REPLACE FUNCTION ledger.act(wanted uuid, who text, deed jsonb) RETURNS text
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -11,11 +11,15 @@ DECLARE
     answer text;
 BEGIN
     PERFORM ledger.durably();
+    IF ledger.reviews_own_decision(wanted, who, deed) THEN
+        RETURN 'own';
+    END IF;
     answer := CASE deed ->> 'act'
         WHEN 'approve' THEN CASE WHEN ledger.takes_another(wanted, who) THEN 'own' ELSE ledger.approve(wanted) END
         WHEN 'refuse' THEN ledger.refuse(wanted, who, more ->> 'reason', more ->> 'section')
         WHEN 'withdraw' THEN ledger.withdraw(wanted, NULL)
         WHEN 'extend' THEN ledger.extend(wanted, (more ->> 'to')::timestamptz, more ->> 'reason')
+        WHEN 'announce-extension' THEN ledger.announce_extension(wanted, (more ->> 'to')::timestamptz, more ->> 'reason')
         WHEN 'retry' THEN ledger.retry(wanted)
         WHEN 'close' THEN ledger.conclude(wanted, who, more ->> 'outcome')
         WHEN 'supersede' THEN ledger.supersede(wanted, who)
@@ -26,6 +30,7 @@ BEGIN
         RAISE EXCEPTION 'unknown action for a request' USING ERRCODE = 'DR007';
     ELSIF answer = 'changed' THEN
         PERFORM ledger.write_down(wanted, who, deed);
+        PERFORM ledger.cancel_notice(wanted, deed);
     END IF;
     RETURN answer;
 END
@@ -51,39 +56,37 @@ LANGUAGE sql SET search_path = pg_catalog, pg_temp SET TimeZone = 'UTC' AS $$
     RETURNING id
 $$;
 
--- Returns the audit entries after `since` that changed a request. Data accesses and downloads are
--- not changes.
+-- Returns the audit entries after `since` that changed a request. Assignments, notes, data accesses
+-- and downloads are not changes.
 CREATE OR REPLACE FUNCTION ledger.changes(wanted uuid, since bigint) RETURNS TABLE (id bigint, entry jsonb)
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT r.id, r.entry::jsonb FROM ledger.record r
-    WHERE r.request = wanted AND r.id > since AND r.entry::jsonb ->> 'act' NOT IN ('fetch', 'look')
+    WHERE r.request = wanted AND r.id > since AND r.entry::jsonb ->> 'act' NOT IN ('assign', 'note', 'fetch', 'look')
+        -- Nor are the emails that workers send.
+        AND r.entry::jsonb ->> 'by' IS DISTINCT FROM 'Domicile'
 $$;
 
 -- Approves a request after a user has verified the data subject's identity. Adds steps for targets
 -- that were added since submission.
 CREATE OR REPLACE FUNCTION ledger.approve(wanted uuid) RETURNS text
-LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-DECLARE
-    now_is text;
-    asked text;
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
+DECLARE now_is text;
 BEGIN
     PERFORM ledger.durably();
-    SELECT state, kind INTO now_is, asked FROM ledger.request WHERE id = wanted FOR UPDATE;
+    SELECT state INTO now_is FROM ledger.request WHERE id = wanted FOR UPDATE;
     IF NOT FOUND THEN
         SELECT state INTO now_is FROM ledger.closed WHERE id = wanted;
         RETURN CASE WHEN now_is IN ('closed', 'nobody-found') THEN 'already' WHEN now_is IS NULL THEN 'unknown'
                     ELSE 'too-late' END;
     ELSIF now_is <> 'awaiting-approval' THEN
         RETURN 'already';
-    ELSIF asked NOT IN ('deletion', 'access') THEN
-        UPDATE ledger.request SET state = 'in-review' WHERE id = wanted;
-        RETURN 'changed';
+    ELSIF ledger.pending_selection(wanted) IS NOT NULL THEN
+        RETURN 'too-late';
     END IF;
-    PERFORM ledger.catch_up(ARRAY[wanted]);
-    UPDATE ledger.request SET state = 'open' WHERE id = wanted;
-    -- The steps were parked, so no worker can have claimed them on an earlier timeline.
-    UPDATE ledger.step SET state = 'ready', timeline = ledger.timeline()
-    WHERE request = wanted AND state = 'parked';
+    PERFORM ledger.recheck_resolutions(ARRAY[wanted]);
+    UPDATE ledger.request r SET state = CASE WHEN ledger.is_executable(r) THEN 'open' ELSE 'in-review' END WHERE r.id = wanted;
+    PERFORM ledger.suppress(ARRAY[wanted]);
+    PERFORM ledger.advance_requests(ARRAY[wanted]);
     RETURN 'changed';
 END
 $$;
@@ -92,6 +95,7 @@ $$;
 --
 -- Allowed only while no data can have been erased: no step has erased data, is settling or is
 -- leased. A request without a match can be withdrawn, and so can an access request until it closes.
+-- An opt-out or a correction can be withdrawn unless a step is leased or was applied.
 -- Failed attempts remain in the closed request's steps.
 CREATE OR REPLACE FUNCTION ledger.withdraw(wanted uuid, refusal jsonb) RETURNS text
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
@@ -111,10 +115,10 @@ BEGIN
     END IF;
     -- A claim locks its step but not the request. Locking the steps rules out a concurrent claim.
     PERFORM FROM ledger.step WHERE request = wanted ORDER BY lane FOR UPDATE;
-    IF EXISTS (SELECT FROM ledger.step s
-               WHERE s.request = wanted AND s.lane > 0
+    IF EXISTS (SELECT FROM ledger.step s JOIN ledger.lane l ON l.id = s.lane
+               WHERE s.request = wanted AND l.operation NOT IN ('export', 'resolve')
                  AND (s.state = 'leased'
-                      OR CASE WHEN s.outcome = 'retired' THEN s.evidence ? 'erased'
+                      OR CASE WHEN s.outcome = 'retired' OR s.outcome = 'excepted' AND s.attempts = 0 THEN s.evidence ? 'erased'
                               ELSE s.state = 'done' OR s.settling OR ledger.known(s, here, false) IS NOT NULL END
                          AND coalesce(s.evidence, ledger.known(s, here, false)) -> 'found' IS DISTINCT FROM 'false')) THEN
         RETURN 'too-late';
@@ -124,10 +128,13 @@ BEGIN
     SET state = 'ready', outcome = NULL, until = NULL, section = NULL, evidence = NULL, finished_at = NULL,
         lease = NULL, worker = NULL, due_at = NULL
     WHERE request = wanted AND state IN ('done', 'leased');
-    -- A refused correction or opt-out is stored as 'closed', as in earlier releases.
+    -- A refused correction or opt-out is stored as 'closed', as in earlier releases. That state
+    -- admits no unfinished steps.
+    DELETE FROM ledger.step WHERE request = wanted AND refusal IS NOT NULL AND asked IN ('correction', 'opt-out');
     PERFORM ledger.end_requests(ARRAY[wanted], CASE WHEN refusal IS NULL THEN 'withdrawn'
                                                     WHEN asked IN ('correction', 'opt-out') THEN 'closed' ELSE 'refused' END);
     UPDATE ledger.closed SET decision = refusal WHERE id = wanted AND refusal IS NOT NULL;
+    PERFORM ledger.lift_suppression(wanted, NULL, NULL);
     RETURN 'changed';
 END
 $$;
@@ -175,28 +182,36 @@ CREATE OR REPLACE FUNCTION ledger.retry(wanted uuid) RETURNS text
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     now_is text;
-    asked text;
+    executable boolean;
     was_held boolean;
+    resolves_again boolean;
 BEGIN
     PERFORM ledger.durably();
-    SELECT state, kind, held INTO now_is, asked, was_held FROM ledger.request WHERE id = wanted FOR UPDATE;
+    SELECT r.state, ledger.is_executable(r), r.held INTO now_is, executable, was_held FROM ledger.request r WHERE id = wanted FOR UPDATE;
     IF NOT FOUND THEN
         RETURN CASE WHEN EXISTS (SELECT FROM ledger.closed WHERE id = wanted) THEN 'too-late' ELSE 'unknown' END;
-    ELSIF now_is = 'awaiting-approval' OR asked NOT IN ('deletion', 'access') THEN
+    ELSIF ledger.has_pending_step(wanted, 'resolve') THEN
+        -- A resolution runs in every state, and is retried below.
+        NULL;
+    ELSIF now_is = 'awaiting-approval' OR NOT executable THEN
         RETURN 'too-late';
     ELSIF now_is = 'in-review' THEN
         UPDATE ledger.request SET state = 'open', held = false WHERE id = wanted;
+        -- A repeated lookup keeps the accounts that were found, and detects a recycled address.
+        resolves_again := ledger.repeat_lookup(wanted);
         -- The deadline may have been extended in the meantime. Steps that were retired by a
         -- resubmission are retried too: their target still exists, and its rules may no longer need
         -- the missing identifier.
         UPDATE ledger.step s
         SET erasure = CASE WHEN s.lane > 0 AND (s.outcome = 'retired' OR was_held) AND s.evidence ? 'erased'
                            THEN s.evidence - ARRAY['probed', 'reason', 'by', 'at'] END,
-            state = 'ready', deadline = r.deadline, failures = 0, last_failure = NULL, detail = NULL, outcome = NULL,
+            state = CASE l.operation WHEN 'resolve' THEN 'ready' ELSE 'parked' END,
+            deadline = r.deadline, failures = 0, last_failure = NULL, detail = NULL, outcome = NULL,
             until = NULL, section = NULL, evidence = NULL, finished_at = NULL, rules = NULL, timeline = ledger.timeline()
-        FROM ledger.request r WHERE r.id = wanted AND s.request = wanted
-            AND (s.outcome <> 'retired' OR s.evidence ->> 'reason' = 'filed-anew');
-        PERFORM ledger.catch_up(ARRAY[wanted]);
+        FROM ledger.request r, ledger.lane l WHERE r.id = wanted AND s.request = wanted AND l.id = s.lane
+            AND CASE WHEN l.operation = 'resolve' OR s.evidence ->> 'reason' = 'unresolved' THEN resolves_again
+                     ELSE s.outcome NOT IN ('retired', 'excepted', 'attested') OR s.evidence ->> 'reason' = 'filed-anew' END;
+        PERFORM ledger.advance_requests(ARRAY[wanted]);
         RETURN 'changed';
     END IF;
     UPDATE ledger.step SET state = 'ready', due_at = NULL WHERE request = wanted AND state = 'waiting' AND NOT settling;
@@ -232,9 +247,19 @@ BEGIN
     ELSIF now_is <> 'in-review' THEN
         RETURN 'too-late';
     ELSIF asked IN ('correction', 'opt-out') THEN
-        IF outcome IS NULL THEN
+        IF outcome IS NULL OR outcome <> 'refused' AND ledger.has_pending_step(wanted, 'resolve') THEN
+            RETURN 'too-late';
+        ELSIF (outcome = 'done' OR outcome = 'nobody-found' AND asked = 'opt-out') AND (
+            ledger.has_pending_step(wanted, ledger.operation_of(asked)) OR EXISTS (SELECT FROM ledger.target t WHERE ledger.lacks(wanted, t)))
+        THEN
+            -- A target has yet to receive the request.
+            UPDATE ledger.request r SET state = 'open' WHERE r.id = wanted AND ledger.is_executable(r);
+            PERFORM ledger.advance_requests(ARRAY[wanted]);
             RETURN 'too-late';
         END IF;
+        DELETE FROM ledger.step s WHERE s.request = wanted AND s.state <> 'done';
+        -- The backfill misses an opt-out whose submission was waiting for the migration's lock.
+        PERFORM ledger.suppress(ARRAY[wanted]);
         how := CASE outcome WHEN 'nobody-found' THEN 'nobody-found' ELSE 'closed' END;
     ELSIF EXISTS (SELECT FROM ledger.target t WHERE ledger.lacks(wanted, t)) THEN
         UPDATE ledger.request SET state = 'open', held = false WHERE id = wanted;
@@ -256,6 +281,7 @@ BEGIN
         how := 'nobody-found';
     END IF;
     PERFORM ledger.end_requests(ARRAY[wanted], how);
+    PERFORM ledger.lift_suppression(wanted, NULL, NULL) WHERE asked = 'opt-out' AND outcome = 'refused';
     UPDATE ledger.closed
     SET decision = jsonb_strip_nulls(jsonb_build_object('by', who, 'at', now(), 'outcome', outcome)),
         -- Delivering the export meets the deadline, even if the closing letter follows later.
@@ -288,6 +314,7 @@ BEGIN
                     THEN 'already' ELSE 'too-late' END;
     END IF;
     PERFORM ledger.retire(ARRAY[wanted], failing, 'filed-anew', who);
+    PERFORM ledger.release_steps(ARRAY[wanted]);
     PERFORM ledger.end_whole(ARRAY[wanted]);
     RETURN 'changed';
 END

@@ -13,6 +13,7 @@ SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off S
     SELECT jsonb_build_object(
         'entries', coalesce((
             SELECT jsonb_agg(r.entry || jsonb_strip_nulls(jsonb_build_object(
+                'unsent_email', CASE WHEN d.work IN ('acknowledge', 'respond') AND ledger.format_notices(d.id) IS NOT NULL THEN true END,
                 'work', d.work, 'work_due', d.deadline, 'fetch_by', r.fetch_by,
                 'targets', CASE d.work WHEN 'file-again' THEN (
                     SELECT jsonb_agg(DISTINCT l.target) FROM ledger.step s JOIN ledger.lane l ON l.id = s.lane
@@ -27,6 +28,8 @@ SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off S
             SELECT jsonb_object_agg(w.work, (
                 SELECT least(count(*), enough) FROM ledger.work(ARRAY[w.work], '-infinity', '00000000-0000-0000-0000-000000000000', enough)))
             FROM unnest(ARRAY['approve', 'nobody-found', 'carry-out', 'hand-over', 'file-again', 'acknowledge', 'respond']) w (work)),
+        'due_holds', ledger.count_due_holds(),
+        'manual_tasks', ledger.count_tasks(enough),
         'troubles', ledger.troubles(enough))
 $$;
 
@@ -66,13 +69,15 @@ SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off S
     WHERE 'file-again' = ANY (wanted)
     UNION ALL
     (SELECT 'acknowledge', r.id, r.acknowledge_by FROM ledger.request r
-     WHERE 'acknowledge' = ANY (wanted) AND r.acknowledge_by IS NOT NULL AND r.acknowledged_at IS NULL
+     WHERE 'acknowledge' = ANY (wanted) AND r.acknowledge_by IS NOT NULL AND r.acknowledged_at IS NULL AND r.recipient IS NULL
          AND (r.acknowledge_by, r.id) > (after_time, after_id)
      ORDER BY r.acknowledge_by, r.id LIMIT most)
     UNION ALL
     (SELECT 'respond', c.request, c.due_at FROM ledger.contact c
-     WHERE 'respond' = ANY (wanted) AND c.expires_at > now() AND (c.due_at, c.request) > (after_time, after_id)
+     WHERE 'respond' = ANY (wanted) AND NOT c.mailed AND c.expires_at > now() AND (c.due_at, c.request) > (after_time, after_id)
      ORDER BY c.due_at, c.request LIMIT most)
+    UNION ALL
+    SELECT * FROM ledger.unsent_letters(wanted, after_time, after_id, most)
 $$;
 
 -- Returns the blockers that only an administrator can fix, one per target and reason. Each has the
@@ -82,7 +87,7 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp
 SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off SET enable_mergejoin = off AS $$
     WITH
     lanes AS MATERIALIZED (
-        SELECT l.id, l.target, ledger.is_retired(l.target) AS retired, ledger.held_up(l) AS held_up FROM ledger.lane l),
+        SELECT l.id, l.target, ledger.is_retired_lane(l) AS retired, ledger.held_up(l) AS held_up FROM ledger.lane l),
     found AS (
         -- The whole target fails, or was removed.
         SELECT l.target, CASE WHEN l.retired THEN 'retired' ELSE l.held_up ->> 'reason' END AS reason,
@@ -121,7 +126,7 @@ CREATE OR REPLACE FUNCTION ledger.desk_entry(r ledger.request) RETURNS jsonb
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT jsonb_build_object(
         'id', r.id, 'kind', r.kind, 'regimes', to_jsonb(r.regimes), 'channel', r.channel, 'state', r.state, 'held', r.held,
-        'received_at', r.received_at, 'deadline', r.deadline, 'extended', r.extended_to IS NOT NULL)
+        'received_at', r.received_at, 'assignee', r.assignee, 'deadline', r.deadline, 'extended', r.extended_to IS NOT NULL)
 $$;
 
 -- Formats a closed request as a list row.
@@ -279,7 +284,8 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT gateway.view(wanted) || jsonb_build_object(
         'deeds', coalesce((SELECT jsonb_agg(x.entry::jsonb ORDER BY x.id DESC) FROM (
             SELECT r.id, r.entry FROM ledger.record r
-            WHERE r.request = wanted AND r.entry::jsonb ->> 'act' <> 'look' ORDER BY r.id DESC LIMIT 50) x), '[]'),
+            WHERE r.request = wanted AND r.entry::jsonb ->> 'act' NOT IN ('look', 'note') ORDER BY r.id DESC LIMIT 50) x), '[]'),
+        'accepts_correction', EXISTS (SELECT FROM ledger.request r WHERE r.id = wanted AND ledger.correction_blocker(r) IS NULL),
         'last_entry', coalesce((SELECT max(c.id) FROM ledger.changes(wanted, 0) c), 0),
         'response', (
             SELECT jsonb_build_object('sent_at', c.responded_at, 'contact_expires_at', k.expires_at)
@@ -463,8 +469,8 @@ LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT CASE WHEN ledger.fetch(wanted) = 'changed' THEN ledger.write_down(wanted, who, '{"act": "fetch"}') END
 $$;
 
--- Like gateway.archive and gateway.pieces. Chunks need no ticket, because they are unreadable
--- without the key that desk.archive returns.
+-- Like gateway.archive and gateway.pieces. A download can outlast its ticket, so chunks require
+-- only that the request has a committed audit entry for a download.
 CREATE OR REPLACE FUNCTION desk.archive(ticket bigint) RETURNS TABLE (epoch date, wrapped_key bytea, ready_at timestamptz, parts jsonb)
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT * FROM gateway.archive(ledger.admitted(ticket, 'fetch'))
@@ -472,4 +478,6 @@ $$;
 CREATE OR REPLACE FUNCTION desk.pieces(wanted uuid, part integer, first integer, most integer) RETURNS TABLE (number integer, sealed bytea)
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT * FROM gateway.pieces(wanted, part, first, most)
+    WHERE EXISTS (SELECT FROM ledger.record e WHERE e.request = wanted AND e.entry::jsonb ->> 'act' = 'fetch'
+                      AND e.transaction IS DISTINCT FROM pg_current_xact_id_if_assigned())
 $$;

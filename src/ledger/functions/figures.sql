@@ -20,12 +20,15 @@ CREATE OR REPLACE FUNCTION ledger.tallied(wanted uuid[], begins timestamptz, end
 RETURNS TABLE (id uuid, received timestamptz, kind text, regimes text[], answer text, reason text, grounds text[], days integer, late boolean,
                answered timestamptz, extended boolean)
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET jit = off AS $$
-    SELECT c.id, date_trunc('hour', c.received_at, 'UTC'), c.kind, c.regimes, c.answer,
+    SELECT c.id, date_trunc('hour', c.received_at, 'UTC'), CASE c.kind WHEN 'opt-out' THEN ledger.opt_out_category(c.purposes) ELSE c.kind END,
+           CASE WHEN c.id IN (SELECT p.request FROM ledger.appeal p) THEN '{appeals}' ELSE c.regimes END, c.answer,
            CASE c.answer WHEN 'refused' THEN coalesce(c.decision ->> 'reason', 'other') END,
            CASE c.answer
                WHEN 'refused' THEN array_remove(ARRAY[c.decision ->> 'section'], NULL)
                WHEN 'part' THEN ARRAY(
                    SELECT g #>> '{}' FROM jsonb_path_query(c.steps, '$[*].outcome.section') g
+                   UNION
+                   SELECT g #>> '{}' FROM jsonb_path_query(c.steps, '$[*].evidence.retained[*].basis') g
                    UNION
                    SELECT g #>> '{}'
                    FROM jsonb_path_query(c.steps, '$[*].omissions[*].accepted ? (@.reason == "KeptKnowingly").because') g
@@ -43,7 +46,8 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET jit = off AS $$
             WHEN x.state IN ('unreadable', 'expired') THEN 'lapsed'
             WHEN x.steps @> '[{"evidence": {"reason": "filed-anew"}}]' THEN 'again'
             WHEN x.state = 'nobody-found' THEN 'nothing'
-            WHEN x.steps @? '$[*] ? (exists(@.outcome.section) || @.omissions[*].accepted.reason == "KeptKnowingly")' THEN 'part'
+            WHEN x.steps @? '$[*] ? (exists(@.outcome.section) || exists(@.evidence.retained)
+                                     || @.omissions[*].accepted.reason == "KeptKnowingly")' THEN 'part'
             ELSE 'whole' END AS answer
         FROM (
             SELECT * FROM ledger.closed q WHERE q.id = ANY (wanted)
@@ -56,7 +60,7 @@ $$;
 
 -- Counts a year's requests by law and by the attributes of ledger.tallied. `open` means that there
 -- is no response yet. Each law has its own date range, and the empty law stands for all requests.
--- Purged requests are counted from ledger.tally.
+-- Purged requests are counted from ledger.tally. Appeals count only under the pseudo-law `appeals`.
 CREATE OR REPLACE FUNCTION desk.figures(laws text[], begins timestamptz[], ends timestamptz[]) RETURNS jsonb
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off AS $$
     WITH
@@ -72,32 +76,34 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET j
         FROM ledger.tally t
         WHERE t.received >= (SELECT s.begins FROM span s) AND t.received < (SELECT s.ends FROM span s)
         UNION ALL
-        SELECT date_trunc('hour', r.received_at, 'UTC'), r.kind, r.regimes, 'open', NULL, '{}', NULL, r.deadline < now(), 1,
+        SELECT date_trunc('hour', r.received_at, 'UTC'), CASE r.kind WHEN 'opt-out' THEN ledger.opt_out_category(r.purposes) ELSE r.kind END,
+               CASE WHEN r.id IN (SELECT p.request FROM ledger.appeal p) THEN '{appeals}' ELSE r.regimes END, 'open', NULL, '{}', NULL, r.deadline < now(), 1,
                date_trunc('hour', now(), 'UTC'), r.extended_to IS NOT NULL
         FROM ledger.request r
         WHERE r.received_at >= (SELECT s.begins FROM span s) AND r.received_at < (SELECT s.ends FROM span s))
     SELECT coalesce(jsonb_agg(jsonb_strip_nulls(to_jsonb(x))), '[]')
     FROM (
-        SELECT y.law, c.kind, c.answer, c.reason, c.grounds, c.days, c.late,
+        SELECT y.law, split_part(c.kind, '/', 1) AS kind, c.answer, c.reason, c.grounds, c.days, c.late,
                CASE WHEN c.late AND cardinality(c.regimes) > 1 AND y.law <> '' THEN
                    jsonb_build_object('received', c.received, 'answered', c.answered, 'extended', c.extended) END AS timing,
-               sum(c.n) AS n
-        FROM counted c CROSS JOIN LATERAL unnest(array_append(c.regimes, '')) AS l (law)
+               sum(c.n) AS n, nullif(split_part(c.kind, '/', 2), '') AS limit_scope
+        FROM counted c CROSS JOIN LATERAL unnest(CASE c.regimes WHEN '{appeals}' THEN c.regimes ELSE array_append(c.regimes, '') END) AS l (law)
         JOIN years y ON y.law = l.law AND c.received >= y.begins AND c.received < y.ends
-        GROUP BY 1, 2, 3, 4, 5, 6, 7, 8) x
+        GROUP BY 1, c.kind, 3, 4, 5, 6, 7, 8) x
 $$;
 
 -- Formats requests as register entries, in ID order.
 CREATE OR REPLACE FUNCTION ledger.registered(wanted uuid[]) RETURNS jsonb
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp
 SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off SET enable_mergejoin = off AS $$
-    SELECT coalesce(jsonb_agg(jsonb_strip_nulls(x.entry) ORDER BY x.id), '[]') FROM (
+    SELECT coalesce(jsonb_agg(jsonb_strip_nulls(x.entry || jsonb_build_object(
+        'appeal_of', (SELECT p.original FROM ledger.appeal p WHERE p.request = x.id))) ORDER BY x.id), '[]') FROM (
         SELECT r.id, jsonb_build_object(
             'id', r.id, 'kind', r.kind, 'regimes', to_jsonb(r.regimes), 'channel', r.channel, 'received_at', r.received_at,
             'deadline', r.deadline, 'extension_reason', r.extension_reason, 'answer', 'open', 'late', r.deadline < now(),
             'systems', (SELECT coalesce(jsonb_agg(l.target ORDER BY l.target), '[]')
                         FROM ledger.step s JOIN ledger.lane l ON l.id = s.lane
-                        WHERE s.request = r.id AND s.outcome <> 'retired')) AS entry
+                        WHERE s.request = r.id AND s.outcome <> 'retired' AND l.operation <> 'resolve')) AS entry
         FROM ledger.request r WHERE r.id = ANY (wanted)
         UNION ALL
         SELECT c.id, jsonb_build_object(
@@ -105,7 +111,7 @@ SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off S
             'deadline', coalesce(c.extended_to, c.answer_by), 'extension_reason', c.extension_reason, 'closed_at', c.closed_at,
             'responded_at', c.responded_at,
             'answer', t.answer, 'reason', t.reason, 'grounds', to_jsonb(t.grounds), 'days', t.days, 'late', t.late,
-            'systems', jsonb_path_query_array(c.steps, '$[*] ? (@.outcome.outcome != "retired").target'))
+            'systems', jsonb_path_query_array(c.steps, '$[*] ? (@.outcome.outcome != "retired" && !(@.operation == "resolve")).target'))
         FROM ledger.tallied(wanted, NULL, NULL) t JOIN ledger.closed c ON c.id = t.id) x
 $$;
 

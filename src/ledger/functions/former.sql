@@ -2,6 +2,55 @@
 -- and reject values that they do not know. Each comment names the schema versions of those clients.
 -- A function can be removed once `compatible_since` exceeds them.
 
+-- The next three are for versions 15 to 28. Replaced by gateway.submit and desk.submit.
+CREATE OR REPLACE FUNCTION gateway.take_in(
+    ids uuid[], kinds text[], regimes text[], channels text[], approvals boolean[], received timestamptz[],
+    acknowledge timestamptz[], answer timestamptz[], subjects bytea[], idempotencies bytea[], contents bytea[],
+    epochs date[], wrapped_keys bytea[], sealeds bytea[], names text[], hashes bytea[], reviews boolean[],
+    messages bytea[], targets text[], target_regions text[])
+RETURNS TABLE (number integer, how text, request uuid)
+LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+    SELECT * FROM gateway.submit(
+        ids, kinds, regimes, channels, approvals, received, acknowledge, answer, subjects, idempotencies, contents, epochs,
+        wrapped_keys, sealeds, names, hashes, reviews, messages, targets, target_regions, NULL, NULL, NULL, NULL)
+$$;
+CREATE OR REPLACE FUNCTION gateway.take_in_audited(
+    ids uuid[], kinds text[], regimes text[], channels text[], approvals boolean[], received timestamptz[],
+    acknowledge timestamptz[], answer timestamptz[], subjects bytea[], idempotencies bytea[], contents bytea[],
+    epochs date[], wrapped_keys bytea[], sealeds bytea[], names text[], hashes bytea[], reviews boolean[],
+    messages bytea[], targets text[], target_regions text[], who text, self_approvable uuid[])
+RETURNS TABLE (number integer, how text, request uuid)
+LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+    SELECT * FROM gateway.submit(
+        ids, kinds, regimes, channels, approvals, received, acknowledge, answer, subjects, idempotencies, contents, epochs,
+        wrapped_keys, sealeds, names, hashes, reviews, messages, targets, target_regions, NULL, NULL, who, self_approvable)
+$$;
+CREATE OR REPLACE FUNCTION desk.take_in(
+    ids uuid[], kinds text[], regimes text[], channels text[], approvals boolean[], received timestamptz[],
+    acknowledge timestamptz[], answer timestamptz[], subjects bytea[], idempotencies bytea[], contents bytea[],
+    epochs date[], wrapped_keys bytea[], sealeds bytea[], names text[], hashes bytea[], reviews boolean[],
+    messages bytea[], targets text[], target_regions text[], who text)
+RETURNS TABLE (number integer, how text, request uuid)
+LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+    SELECT * FROM gateway.submit(
+        ids, kinds, regimes, channels, approvals, received, acknowledge, answer, subjects, idempotencies, contents, epochs,
+        wrapped_keys, sealeds, names, hashes, reviews, messages, targets, target_regions, NULL, NULL, who, '{}')
+$$;
+
+-- For versions up to 28, which reject the outcomes `applied` and `attested`: moves these to the key
+-- `result`, which only later versions read.
+CREATE OR REPLACE FUNCTION ledger.rename_new_outcomes(steps jsonb) RETURNS jsonb
+LANGUAGE plpgsql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    FOR i IN 0 .. jsonb_array_length(steps) - 1 LOOP
+        IF steps -> i -> 'outcome' ->> 'outcome' IN ('applied', 'attested') THEN
+            steps := jsonb_set(steps, ARRAY[i::text, 'result'], steps -> i -> 'outcome') #- ARRAY[i::text, 'outcome'];
+        END IF;
+    END LOOP;
+    RETURN steps;
+END
+$$;
+
 -- For versions 13 to 22, which reject counts of unknown task kinds. Replaced by desk.tasks.
 CREATE OR REPLACE FUNCTION desk.to_do(wanted text[], after_time timestamptz, after_id uuid, most integer, enough integer) RETURNS jsonb
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$

@@ -6,7 +6,7 @@
 
 -- Counts requests and steps by state and target, and the requests that closed within a day. Also
 -- returns failure reasons and the workers' findings. If a whole target fails, all of its pending
--- steps count as failing. Requests other than erasures, and export steps, are counted separately.
+-- steps count as failing. Requests other than erasures, and other operations, are counted separately.
 CREATE OR REPLACE FUNCTION observer.census() RETURNS jsonb
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET max_parallel_workers_per_gather = 0 AS $$
     WITH RECURSIVE
@@ -52,7 +52,7 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET m
         'at', now(),
         -- True if no stored data depends on the workflow's keys.
         'empty', NOT EXISTS (SELECT FROM ledger.request) AND NOT EXISTS (SELECT FROM ledger.closed)
-            AND NOT EXISTS (SELECT FROM ledger.erased),
+            AND NOT EXISTS (SELECT FROM ledger.erased) AND NOT EXISTS (SELECT FROM ledger.suppression) AND NOT ledger.has_legal_holds(),
         'requests', coalesce((SELECT jsonb_agg(jsonb_strip_nulls(jsonb_build_object(
             'state', q.state, 'count', q.n, 'nearest_deadline', q.nearest, 'overdue', q.overdue,
             'within_day', q.day, 'within_week', q.week, 'within_month', q.month))) FROM requests q), '[]'),
@@ -62,12 +62,13 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET m
                   FROM ledger.request r WHERE r.kind <> 'deletion' GROUP BY 1, 2) o), '[]'),
         'ended', ledger.ended_today(),
         'steps', coalesce((SELECT jsonb_agg(jsonb_strip_nulls(jsonb_build_object(
-            'target', l.target, 'regions', to_jsonb(l.regions), 'exports', CASE WHEN l.id < 0 THEN true END,
+            'target', l.target, 'regions', to_jsonb(l.regions), 'exports', CASE l.operation WHEN 'export' THEN true END,
+            'operation', CASE WHEN l.operation NOT IN ('erase', 'export') THEN l.operation END, 'manual', nullif(l.manual, false),
             'parked', t.parked, 'ready', t.ready, 'leased', t.leased,
             'waiting', t.waiting, 'settling', t.settling, 'done', t.done,
             'failing', CASE WHEN h.held_up IS NOT NULL THEN t.begun ELSE t.failing END,
             'raised', t.raised, 'overdue', t.overdue, 'nearest_deadline', t.nearest, 'oldest_received', t.oldest,
-            'retired', CASE WHEN t.parked + t.begun > 0 AND ledger.is_retired(l.target) THEN true END,
+            'retired', CASE WHEN t.parked + t.begun > 0 AND ledger.is_retired_lane(l) THEN true END,
             'last_failure', CASE WHEN t.example IS NOT NULL THEN
                 jsonb_build_object('reason', t.example[1], 'detail', t.example[2]) END,
             'held_up', CASE WHEN t.begun > 0 THEN h.held_up END)) ORDER BY l.target, l.id < 0, l.id)
@@ -79,7 +80,7 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET m
         -- An expired contact does not count, so its key is destroyed even if no worker runs to
         -- delete the row.
         'epochs', coalesce((SELECT jsonb_agg(e.epoch ORDER BY e.epoch)
-            FROM (SELECT epoch FROM epochs UNION SELECT k.epoch FROM contact_epochs k
+            FROM (SELECT epoch FROM epochs UNION SELECT epoch FROM ledger.legal_hold UNION SELECT k.epoch FROM contact_epochs k
                   WHERE (SELECT c.expires_at FROM ledger.contact c WHERE c.epoch = k.epoch ORDER BY c.expires_at DESC LIMIT 1) > now()) e
             WHERE e.epoch IS NOT NULL), '[]'))
 $$;
@@ -118,7 +119,7 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 $$;
 
 -- Returns the autoscaler's input: the backlog by target and deadline. Excludes steps that wait for
--- a user, and those of removed targets. Exports have their own queue, because one export takes as
+-- a user, and those of removed targets. Each operation has its own queue: one export takes as
 -- long as thousands of erasures.
 --
 -- The query may scan a million steps, so it reads each only once and calls no ledger function per
@@ -138,7 +139,7 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET j
                (SELECT rpad(lpad(to_hex((extract(epoch FROM r.at - interval '1 minute') * 1000)::bigint), 12, '0'), 32, '0')::uuid
                 -- The list that operators publish is always current.
                 FROM (SELECT CASE WHEN coordinated AND ledger.is_multi_cluster() THEN now() ELSE said_at END FROM ledger.revision) r (at)) AS since
-        FROM ledger.lane l WHERE ledger.is_retired(l.target)),
+        FROM ledger.lane l WHERE ledger.is_retired_lane(l)),
     counted AS MATERIALIZED (
         SELECT s.lane, width_bucket(s.deadline, (SELECT b.at FROM borders b)) AS together, min(s.deadline) AS by, count(*) AS steps
         FROM ledger.step s
@@ -158,9 +159,9 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET j
     -- current regions process. More workers do not help a failing target, but they do help one that
     -- no worker has checked, so only the former counts as held up.
     lanes AS MATERIALIZED (
-        SELECT l.id, l.target || CASE WHEN l.id < 0 THEN '/exports' ELSE '' END AS target, coalesce(t.regions, l.regions) AS regions,
-               coalesce(l.troubled_until > now(), false) AS held_up
-        FROM ledger.lane l LEFT JOIN ledger.target t ON t.name = l.target),
+        SELECT l.id, l.target || CASE l.operation WHEN 'erase' THEN '' WHEN 'export' THEN '/exports' ELSE '/' || l.operation END AS target,
+               coalesce(nullif(t.regions, '{}'), l.regions) AS regions, coalesce(l.troubled_until > now(), false) AS held_up
+        FROM ledger.lane l LEFT JOIN ledger.target t ON t.name = l.target WHERE NOT l.manual),
     due AS (
         SELECT x.target, x.regions, sum(x.steps) AS steps,
                jsonb_agg(jsonb_build_array(extract(epoch FROM x.by), x.steps) ORDER BY x.by) AS list

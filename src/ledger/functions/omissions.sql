@@ -73,11 +73,11 @@ BEGIN
 END
 $$;
 
--- Takes steps as formatted by ledger.step_view, and adds the target's omissions and their
--- acceptances to each finished step.
+-- Takes steps as formatted by ledger.format_step, and adds the target's omissions and their
+-- acceptances to each finished erasure or export.
 CREATE OR REPLACE FUNCTION ledger.with_omissions(steps jsonb) RETURNS jsonb
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT coalesce(jsonb_agg(s.one || CASE WHEN s.one ->> 'state' = 'done' AND o.listed IS NOT NULL
+    SELECT coalesce(jsonb_agg(s.one || CASE WHEN s.one ->> 'state' = 'done' AND NOT s.one ? 'operation' AND o.listed IS NOT NULL
                                             THEN jsonb_build_object('omissions', o.listed) ELSE '{}' END ORDER BY s.n), '[]')
     FROM jsonb_array_elements(steps) WITH ORDINALITY AS s (one, n)
     CROSS JOIN LATERAL (

@@ -10,17 +10,43 @@ BEGIN
 END
 $$;
 
+-- Queues a request's finished lookup again, at the target that resolves identities now, and returns
+-- whether it did. If no target does, the earlier result stands, unless a selection has yet to be
+-- applied. The caller must have locked the request.
+CREATE OR REPLACE FUNCTION ledger.repeat_lookup(request_id uuid) RETURNS boolean
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET jit = off
+SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off SET enable_mergejoin = off AS $$
+DECLARE resolver_lane integer := (SELECT min(t.lane) FROM ledger.target t WHERE 'resolve' = ANY (t.operations));
+BEGIN
+    UPDATE ledger.step s
+    SET lane = CASE WHEN resolver_lane IS NULL THEN s.lane ELSE ledger.operation_lane(resolver_lane, 'resolve') END,
+        state = 'ready', outcome = NULL, evidence = NULL, finished_at = NULL, rules = NULL, deadline = r.deadline
+    FROM ledger.request r, ledger.lane l
+    WHERE r.id = request_id AND s.request = request_id AND l.id = s.lane AND l.operation = 'resolve' AND s.outcome = 'applied'
+        AND (resolver_lane IS NOT NULL OR NOT ledger.is_retired_lane(l) OR s.evidence ? 'awaitsSelection');
+    RETURN FOUND;
+END
+$$;
+
+-- Repeats the lookup of requests that skipped a target whose rules have changed since, because the
+-- new rules may use the address.
+CREATE OR REPLACE FUNCTION ledger.recheck_skipped_targets(request_ids uuid[]) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
+BEGIN
+    PERFORM ledger.repeat_lookup(s.request) FROM ledger.step s
+    WHERE s.request = ANY (request_ids) AND s.evidence ->> 'reason' = 'unresolved'
+        AND s.rules <> (SELECT t.rules FROM ledger.lane l JOIN ledger.target t ON t.name = l.target WHERE l.id = s.lane);
+END
+$$;
+
 -- Repeats the lookup of requests that have waited, because another account may have taken the
 -- address meanwhile. The caller must have locked the requests.
 CREATE OR REPLACE FUNCTION ledger.recheck_resolutions(request_ids uuid[]) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET jit = off
 SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off SET enable_mergejoin = off AS $$
 BEGIN
-    UPDATE ledger.step s
-    SET state = 'ready', outcome = NULL, evidence = NULL, finished_at = NULL, rules = NULL, deadline = r.deadline
-    FROM ledger.request r, ledger.lane l
-    WHERE r.id = ANY (request_ids) AND s.request = ANY (ARRAY[r.id]) AND l.id = s.lane AND l.operation = 'resolve' AND s.outcome = 'applied'
-        AND ledger.pending_selection(r.id) IS NULL
+    PERFORM ledger.repeat_lookup(r.id) FROM ledger.request r
+    WHERE r.id = ANY (request_ids) AND r.submitted_identifiers IS NOT NULL AND ledger.pending_selection(r.id) IS NULL
         AND EXISTS (SELECT FROM ledger.step p WHERE p.request = r.id AND p.state = 'parked'
                     UNION ALL SELECT WHERE r.state = 'awaiting-approval');
 END
@@ -91,10 +117,11 @@ BEGIN
 
     PERFORM ledger.catch_up(resolved_ids);
     UPDATE ledger.step s
-    SET state = 'done', outcome = 'retired', settling = false, erasure = NULL, finished_at = now(),
+    SET state = 'done', outcome = 'retired', due_at = NULL, settling = false, erasure = NULL, finished_at = now(),
+        rules = (SELECT t.rules FROM ledger.target t WHERE t.name = l.target),
         evidence = coalesce(s.erasure, '{}') || '{"reason": "unresolved"}'
     FROM jsonb_to_recordset(results) AS g (request uuid, unresolved_targets text[]), ledger.lane l
-    WHERE g.request = ANY (resolved_ids) AND s.request = g.request AND s.state IN ('parked', 'ready')
+    WHERE g.request = ANY (resolved_ids) AND s.request = g.request AND s.state IN ('parked', 'ready', 'waiting')
         AND l.id = s.lane AND l.target = ANY (g.unresolved_targets);
     PERFORM ledger.suppress(resolved_ids);
     PERFORM ledger.advance_requests(resolved_ids);

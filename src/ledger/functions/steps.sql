@@ -11,22 +11,22 @@ BEGIN
     FROM unnest(targets, target_regions) WITH ORDINALITY AS t (target, regions, n)
     LEFT JOIN ledger.lane l ON l.target = t.target AND l.regions = string_to_array(t.regions, ',') AND l.id > 0;
     IF array_position(lanes, NULL) IS NOT NULL THEN
-        INSERT INTO ledger.lane (target, regions)
-        SELECT t.target, string_to_array(t.regions, ',') FROM unnest(targets, target_regions) AS t (target, regions)
+        INSERT INTO ledger.lane (target, regions, manual)
+        SELECT t.target, string_to_array(t.regions, ','), t.regions = '' FROM unnest(targets, target_regions) AS t (target, regions)
         ORDER BY 1, 2
         ON CONFLICT DO NOTHING;
         SELECT array_agg(l.id ORDER BY t.n) INTO lanes
         FROM unnest(targets, target_regions) WITH ORDINALITY AS t (target, regions, n)
         JOIN ledger.lane l ON l.target = t.target AND l.regions = string_to_array(t.regions, ',') AND l.id > 0;
-        INSERT INTO ledger.lane (id, target, regions) OVERRIDING SYSTEM VALUE
-        SELECT -l.id, l.target, l.regions FROM ledger.lane l WHERE l.id = ANY (lanes) ORDER BY 2, 3
+        INSERT INTO ledger.lane (id, target, regions, operation, manual) OVERRIDING SYSTEM VALUE
+        SELECT -l.id, l.target, l.regions, 'export', l.manual FROM ledger.lane l WHERE l.id = ANY (lanes) ORDER BY 2, 3
         ON CONFLICT DO NOTHING;
     END IF;
     RETURN lanes;
 END
 $$;
 
--- Implements worker.claim and worker.claim_export: claims up to `most` steps of a target for a
+-- Implements the workers' claims: leases up to `most` steps of one operation at a target to a
 -- worker in a region, earliest deadline first. Each call generates a new lease token, and a result
 -- counts only with that token. If a target moves to other regions, its steps move with it.
 --
@@ -36,7 +36,7 @@ $$;
 --
 -- If a worker died on a step, or a claim may have been lost, the next claim reports that data may
 -- already have been erased.
-CREATE OR REPLACE FUNCTION ledger.claim(wanted text, region text, exports boolean, who text, most integer, seconds double precision)
+CREATE OR REPLACE FUNCTION ledger.claim(wanted text, region text, claimed_operation text, who text, most integer, seconds double precision)
 RETURNS TABLE (request uuid, lane integer, lease uuid, until timestamptz, kind text, received_at timestamptz,
                filed_at timestamptz, deadline timestamptz, attempts integer, failures integer, settling boolean,
                erasure jsonb, epoch date, wrapped_key bytea, sealed bytea)
@@ -51,11 +51,13 @@ DECLARE
 BEGIN
     PERFORM set_config('synchronous_commit', 'local', true);
     SELECT array_agg(l.id) INTO lanes FROM ledger.lane l
-    WHERE l.target = wanted AND (l.id < 0) = exports AND (l.regions @> ARRAY[region]
+    WHERE l.target = wanted AND l.operation = claimed_operation AND NOT l.manual AND (l.regions @> ARRAY[region]
         OR EXISTS (SELECT FROM ledger.target t WHERE t.name = wanted AND t.regions @> ARRAY[region]));
     IF lanes IS NULL THEN
         RETURN;
-    ELSIF NOT exports THEN
+    ELSIF claimed_operation = 'erase' THEN
+        -- See legal_holds.sql.
+        PERFORM pg_advisory_xact_lock_shared(hashtext('ledger.legal_hold'));
         IF ledger.block_erasures(wanted) THEN
             RETURN;
         END IF;
@@ -91,6 +93,8 @@ BEGIN
           ORDER BY x.deadline, x.received_at, x.request LIMIT most) p;
     IF picked IS NULL THEN
         RETURN;
+    ELSIF claimed_operation = 'erase' AND ledger.has_legal_holds() THEN
+        picked := ledger.enforce_holds(picked, wanted);
     END IF;
     RETURN QUERY
     WITH claimed AS (
@@ -106,7 +110,8 @@ BEGIN
     -- `= ANY` leaves the planner only a lookup for each row. With `=`, a plan that was cached while
     -- the table was almost empty scans its whole primary key, also once there is a backlog.
     FROM claimed c JOIN ledger.request r
-        ON r.id = ANY (ARRAY[c.request]) AND r.kind = CASE WHEN exports THEN 'access' ELSE 'deletion' END
+        ON r.id = ANY (ARRAY[c.request]) AND r.kind = CASE claimed_operation WHEN 'erase' THEN 'deletion' WHEN 'export' THEN 'access'
+            WHEN 'correct' THEN 'correction' WHEN 'opt-out' THEN 'opt-out' ELSE r.kind END
     ORDER BY c.deadline, c.received_at, c.request;
 END
 $$;
@@ -128,7 +133,7 @@ $$;
 -- lost a claim.
 --
 -- `here` is the current timeline. With `fearful`, this also applies to a step without any recorded
--- claim. Exports have no such evidence, because a retry exports everything again.
+-- claim. Other operations have no such evidence, because a retry finds the same data again.
 CREATE OR REPLACE FUNCTION ledger.known(s ledger.step, here integer, fearful boolean) RETURNS jsonb
 LANGUAGE plpgsql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
@@ -164,6 +169,7 @@ $$;
 CREATE OR REPLACE FUNCTION ledger.held_up(l ledger.lane) RETURNS jsonb
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT CASE
+        WHEN l.manual THEN NULL
         WHEN l.troubled_until > now() THEN jsonb_build_object('reason', l.trouble, 'detail', l.detail)
         WHEN EXISTS (SELECT FROM ledger.target t WHERE t.name = l.target AND t.since < now() - interval '5 minutes')
             AND NOT EXISTS (SELECT FROM ledger.finding f
@@ -180,6 +186,8 @@ BEGIN
     RETURN jsonb_strip_nulls(jsonb_build_object(
         'target', l.target,
         'regions', to_jsonb(l.regions),
+        'operation', CASE WHEN l.operation NOT IN ('erase', 'export') THEN l.operation END,
+        'manual', CASE WHEN s.outcome = 'attested' OR l.manual AND s.state <> 'done' THEN true END,
         'state', s.state,
         'settling', CASE WHEN s.settling THEN true END,
         'attempts', s.attempts,
@@ -187,7 +195,7 @@ BEGIN
         'last_failure', s.last_failure,
         'detail', s.detail,
         'due_at', s.due_at,
-        'retired', CASE WHEN s.state <> 'done' AND ledger.is_retired(l.target) THEN true END,
+        'retired', CASE WHEN s.state <> 'done' AND ledger.is_retired_lane(l) THEN true END,
         'held_up', CASE WHEN s.state NOT IN ('done', 'parked') THEN ledger.held_up(l) END,
         'outcome', CASE WHEN s.outcome IS NOT NULL THEN
             jsonb_build_object('outcome', s.outcome, 'until', s.until, 'section', s.section) END,
@@ -195,10 +203,4 @@ BEGIN
         -- Add the evidence unchanged, including any nulls in it.
         || CASE WHEN s.evidence IS NULL THEN '{}' ELSE jsonb_build_object('evidence', s.evidence) END;
 END
-$$;
-
--- Calls ledger.format_step with the step's queue.
-CREATE OR REPLACE FUNCTION ledger.step_view(s ledger.step) RETURNS jsonb
-LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT ledger.format_step(s, l) FROM ledger.lane l WHERE l.id = s.lane
 $$;

@@ -8,7 +8,7 @@ RETURNS TABLE (request uuid, lane integer, lease uuid, until timestamptz, kind t
                erasure jsonb, epoch date, wrapped_key bytea, sealed bytea)
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    RETURN QUERY SELECT * FROM ledger.claim(wanted, region, false, who, most, seconds);
+    RETURN QUERY SELECT * FROM ledger.claim(wanted, region, 'erase', who, most, seconds);
 END
 $$;
 
@@ -19,7 +19,7 @@ RETURNS TABLE (request uuid, lane integer, lease uuid, until timestamptz, kind t
                erasure jsonb, epoch date, wrapped_key bytea, sealed bytea)
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    RETURN QUERY SELECT * FROM ledger.claim(wanted, region, true, who, 1, seconds);
+    RETURN QUERY SELECT * FROM ledger.claim(wanted, region, 'export', who, 1, seconds);
 END
 $$;
 
@@ -310,12 +310,15 @@ BEGIN
     -- The response stays pending without its contact address.
     UPDATE ledger.contact c SET epoch = NULL, wrapped_key = NULL, sealed = NULL, rotate_at = c.expires_at
     WHERE c.epoch = coalesce(day, c.epoch) AND c.encrypted_at < before;
+    -- A legal hold stays in effect without its case reference.
+    UPDATE ledger.legal_hold h SET epoch = NULL, wrapped_key = NULL, spellings = NULL, reference = NULL
+    WHERE h.epoch = coalesce(day, h.epoch) AND h.wrapped_at < before;
     -- Filter by the indexed epoch, because many requests may have been submitted since. A gateway's
     -- clock may be off by a day.
     SELECT array_agg(x.id) INTO unreadable FROM (
         SELECT r.id FROM ledger.request r
         WHERE r.epoch BETWEEN coalesce(day, '-infinity') AND coalesce(day, (before AT TIME ZONE 'UTC')::date + 1)
-            AND r.filed_at < before AND NOT (r.held AND r.kind = 'deletion')
+            AND coalesce(r.rewrapped_at, r.filed_at) < before AND NOT (r.held AND r.kind = 'deletion')
         LIMIT most FOR UPDATE SKIP LOCKED) x;
     IF unreadable IS NULL THEN
         RETURN 0;
@@ -368,9 +371,13 @@ BEGIN
         INSERT INTO ledger.tally
         SELECT t.received, t.kind, t.regimes, t.answer, t.reason, t.grounds, t.days, t.late, count(*), t.answered, t.extended
         FROM ledger.tallied(old, NULL, NULL) t GROUP BY 1, 2, 3, 4, 5, 6, 7, 8, 10, 11;
+        PERFORM ledger.preserve_erasures(old);
         DELETE FROM ledger.closed WHERE id = ANY (old);
+        DELETE FROM ledger.notice WHERE request = ANY (old);
         DELETE FROM ledger.mention WHERE request = ANY (old);
+        DELETE FROM ledger.appeal WHERE request = ANY (old);
     END IF;
+    DELETE FROM ledger.legal_hold h WHERE h.released_at < now() - make_interval(months => months);
     UPDATE ledger.record e SET entry = NULL, request = NULL, signature = NULL, signatures = NULL WHERE e.id IN (
         SELECT o.id FROM ledger.record o
         WHERE o.entry IS NOT NULL AND o.number IS NOT NULL AND o.at < now() - make_interval(months => months)

@@ -13,14 +13,30 @@ use crate::workflow_file::Target;
 
 /// Checks that the hold has an identifier for each rule of its targets, and returns the names of the
 /// other targets.
-pub(super) fn check_targets<'a>(hold: &HoldPlacement, targets: &'a [Target]) -> Result<Vec<&'a str>, CaseworkError> {
-    let is_covered = |target: &&Target| hold.targets.as_ref().is_none_or(|names| names.contains(&target.name));
+pub(super) fn check_targets<'a>(
+    hold: &HoldPlacement,
+    targets: &'a [Target],
+) -> Result<Vec<&'a str>, CaseworkError> {
+    let is_covered = |target: &&Target| {
+        hold.targets
+            .as_ref()
+            .is_none_or(|names| names.contains(&target.name))
+    };
     let (covered, excluded): (Vec<_>, Vec<_>) = targets.iter().partition(is_covered);
-    if hold.targets.as_ref().is_some_and(|names| names.is_empty() || names.len() != covered.len()) {
+    if hold
+        .targets
+        .as_ref()
+        .is_some_and(|names| names.is_empty() || names.len() != covered.len())
+    {
         let names = Vec::from_iter(targets.iter().map(|target| target.name.as_str())).join(", ");
-        return Err(CaseworkError::invalid("targets", format!("select one or more of {names}")));
+        return Err(CaseworkError::invalid(
+            "targets",
+            format!("select one or more of {names}"),
+        ));
     }
-    let is_unprotected = |names: &Vec<String>| !names.is_empty() && !names.iter().any(|name| hold.identifiers.has(name));
+    let is_unprotected = |names: &Vec<String>| {
+        !names.is_empty() && !names.iter().any(|name| hold.identifiers.has(name))
+    };
     for target in covered.into_iter().filter(|_| !hold.incomplete) {
         if let Some(names) = target.system.needs().into_iter().find(is_unprotected) {
             let remedy = format!(
@@ -31,7 +47,10 @@ pub(super) fn check_targets<'a>(hold: &HoldPlacement, targets: &'a [Target]) -> 
             return Err(CaseworkError::invalid("identifiers", remedy));
         }
     }
-    Ok(excluded.into_iter().map(|target| target.name.as_str()).collect())
+    Ok(excluded
+        .into_iter()
+        .map(|target| target.name.as_str())
+        .collect())
 }
 
 /// Returns the values whose hashes a request for the same data subject can have.
@@ -42,11 +61,16 @@ pub(super) fn list_spellings(identifiers: &Identifiers, targets: &[Target]) -> I
         let numbers = countries.flat_map(|country| phone_variants(value, Some(country)));
         for variant in numbers.chain([value.to_owned()]) {
             // Gateways of the earliest releases hashed the value as written.
-            let forms = fold(&variant).into_iter().chain([normalize(&variant), variant]);
+            let forms = fold(&variant)
+                .into_iter()
+                .chain([normalize(&variant), variant]);
             spellings.extend(forms.map(|form| (name, form)));
         }
     }
-    spellings.iter().map(|(name, form)| (*name, form.as_str())).collect()
+    spellings
+        .iter()
+        .map(|(name, form)| (*name, form.as_str()))
+        .collect()
 }
 
 /// Returns the country codes with which erasure rules compare an identifier as a phone number.
@@ -56,7 +80,11 @@ fn country_codes<'a>(name: &str, targets: &'a [Target]) -> BTreeSet<&'a str> {
         _ => &[],
     });
     rules
-        .flat_map(|rule| rule.compare.iter().filter(|c| rule.columns.get(&c.column).is_some_and(|n| n == name)))
+        .flat_map(|rule| {
+            rule.compare
+                .iter()
+                .filter(|c| rule.columns.get(&c.column).is_some_and(|n| n == name))
+        })
         .filter_map(|comparison| comparison.country_code.as_deref())
         .collect()
 }

@@ -21,18 +21,33 @@ const OUTDATED_KEYS_QUERY: Query = Query {
 };
 const REPLACE_KEY_QUERY: Query = Query {
     sql: "SELECT worker.replace_hold_key($1, $2, $3, $4, $5, $6) WHERE shared.require_pinned_keys(ARRAY[$6, $7])",
-    types: &[Type::UUID, Type::BYTEA, Type::DATE, Type::BYTEA, Type::BYTEA_ARRAY, Type::BYTEA, Type::BYTEA],
+    types: &[
+        Type::UUID,
+        Type::BYTEA,
+        Type::DATE,
+        Type::BYTEA,
+        Type::BYTEA_ARRAY,
+        Type::BYTEA,
+        Type::BYTEA,
+    ],
     timeout: Duration::from_secs(5),
 };
 
 impl Ledger {
     /// Moves all holds and their requests to the current keys, and skips unreadable ones. Safe to
     /// run concurrently.
-    pub async fn rotate_hold_keys(&self, keyring: &Keyring, today: Date) -> Result<(), LedgerError> {
+    pub async fn rotate_hold_keys(
+        &self,
+        keyring: &Keyring,
+        today: Date,
+    ) -> Result<(), LedgerError> {
         let hash_key = keyring.hash_key_fingerprint().to_vec();
         let mut after = Uuid::nil();
         loop {
-            let rows = self.pool.query(&OUTDATED_KEYS_QUERY, &[&hash_key, &today, &after]).await?;
+            let rows = self
+                .pool
+                .query(&OUTDATED_KEYS_QUERY, &[&hash_key, &today, &after])
+                .await?;
             let Some(last) = rows.last() else {
                 return Ok(());
             };
@@ -50,12 +65,23 @@ impl Ledger {
         }
     }
 
-    async fn replace_hold_key(&self, keyring: &Keyring, row: &Row, today: Date) -> Result<(), CaseworkError> {
-        let old = WrappedKey { request: row.try_get(0)?, epoch: row.try_get(1)?, bytes: row.try_get(2)? };
+    async fn replace_hold_key(
+        &self,
+        keyring: &Keyring,
+        row: &Row,
+        today: Date,
+    ) -> Result<(), CaseworkError> {
+        let old = WrappedKey {
+            request: row.try_get(0)?,
+            epoch: row.try_get(1)?,
+            bytes: row.try_get(2)?,
+        };
         let (new, epoch_key) = keyring.rewrap(&old, today)?;
         let ciphertext: Option<&[u8]> = row.try_get(3)?;
-        let spellings = ciphertext.map(|bytes| keyring.decrypt_identifiers(old.request, old.epoch, &old.bytes, bytes));
-        let (hashes, hash_key) = keyring.hash_spellings(&spellings.transpose()?.unwrap_or_default());
+        let spellings = ciphertext
+            .map(|bytes| keyring.decrypt_identifiers(old.request, old.epoch, &old.bytes, bytes));
+        let (hashes, hash_key) =
+            keyring.hash_spellings(&spellings.transpose()?.unwrap_or_default());
         let params: [&(dyn ToSql + Sync); 7] = [
             &old.request,
             &old.bytes,

@@ -66,17 +66,31 @@ mod tests {
 
     #[test]
     fn earliest_appeal_deadline_applies() {
-        let (kind, received) = (PrivacyRequestKind::Deletion, "2026-06-01T18:00:00Z".parse().unwrap());
+        let (kind, received) = (
+            PrivacyRequestKind::Deletion,
+            "2026-06-01T18:00:00Z".parse().unwrap(),
+        );
         for (regimes, due, extended) in [
             (&[Regime::UsVa][..], "2026-08-01T03:59:59Z", None),
-            (&[Regime::UsCo], "2026-07-17T05:59:59Z", Some("2026-09-15T05:59:59Z")),
-            (&[Regime::UsVa, Regime::UsCo], "2026-07-17T05:59:59Z", Some("2026-08-01T03:59:59Z")),
+            (
+                &[Regime::UsCo],
+                "2026-07-17T05:59:59Z",
+                Some("2026-09-15T05:59:59Z"),
+            ),
+            (
+                &[Regime::UsVa, Regime::UsCo],
+                "2026-07-17T05:59:59Z",
+                Some("2026-08-01T03:59:59Z"),
+            ),
             // Nevada's 30 days for a deletion do not apply to its appeal.
             (&[Regime::UsNvHealth], "2026-07-17T05:59:59Z", None),
         ] {
             let deadlines = compute_appeal_deadlines(regimes, kind, received).unwrap();
             assert_eq!(deadlines.answer_by.to_string(), due);
-            assert_eq!(deadlines.extension.map(|e| e.to.to_string()).as_deref(), extended);
+            assert_eq!(
+                deadlines.extension.map(|e| e.to.to_string()).as_deref(),
+                extended
+            );
         }
         assert_eq!(
             compute_appeal_deadlines(&[Regime::EuGdpr], kind, received),
@@ -88,7 +102,10 @@ mod tests {
     fn manual_lists_every_limit() {
         let page = include_str!("../../../docs/appeals.md");
         for (regime, period, extension, citation) in APPEAL_LIMITS {
-            let row = format!("| `{}` | {period} | {extension} | {citation} |", rules(regime).id);
+            let row = format!(
+                "| `{}` | {period} | {extension} | {citation} |",
+                rules(regime).id
+            );
             assert!(page.contains(&row), "{row}");
         }
     }

@@ -143,7 +143,10 @@ pub(super) const fn days(amount: u16, citation: &'static str) -> TimeLimit {
 
 /// Returns an extension to a total of `amount` calendar days after receipt, including the initial
 /// period.
-pub(super) const fn extendable_to_days(amount: u16, citation: &'static str) -> Option<ExtensionLimit> {
+pub(super) const fn extendable_to_days(
+    amount: u16,
+    citation: &'static str,
+) -> Option<ExtensionLimit> {
     Some(ExtensionLimit {
         total: after_receipt(amount, PeriodUnit::CalendarDays),
         citation,

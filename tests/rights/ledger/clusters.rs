@@ -133,6 +133,15 @@ async fn only_operators_publish_targets_while_store_has_several_clusters() {
         let rules = operator.client.query_one("SELECT observer.rules_digests()", &[]).await;
         assert_eq!(rules.unwrap().get::<_, serde_json::Value>(0), json!({ "b": "other" }));
 
+        // An operator adds the operations to a revision that an earlier release has published.
+        for (revision, expected) in [(3_i64, "{erase,export}"), (4, "{correct}")] {
+            let sql = "SELECT observer.adopt_operations($1, $2)";
+            let capabilities = json!({ "b": { "operations": ["correct"], "purposes": [] } });
+            operator.client.execute(sql, &[&revision, &capabilities]).await.unwrap();
+            let stored = superuser.query_one("SELECT operations::text FROM ledger.target", &[]).await;
+            assert_eq!(stored.unwrap().get::<_, &str>(0), expected);
+        }
+
         execute(&format!("DROP DATABASE \"{DATABASE}\"")).await;
         publish_as_worker(1).await;
         let refused = LedgerError::Rejected("DR010".to_owned());

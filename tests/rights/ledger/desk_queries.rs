@@ -212,7 +212,7 @@ async fn filters_and_paginates_request_lists() {
             let filter = OpenFilter {
                 states: states.to_vec(),
                 kind,
-                due_before: None,
+                ..OpenFilter::default()
             };
             reader.list_open(&filter, after, limit).await.unwrap().value
         };

@@ -16,7 +16,11 @@ impl<'a> FailoverPair<'a> {
     /// Adds an asynchronous standby to `primary`.
     pub async fn start(primary: &'a PostgresServer, ca: &TestCa) -> Self {
         let second = PostgresServer::new(&TEST_PROCESS, ca);
-        let pair = Self { first: primary, second, swapped: false };
+        let pair = Self {
+            first: primary,
+            second,
+            swapped: false,
+        };
         pair.clone_standby().await;
         pair
     }
@@ -24,8 +28,13 @@ impl<'a> FailoverPair<'a> {
     /// Adds a synchronous standby to `primary`. After a failover, commits wait until the old
     /// primary is a standby again.
     pub async fn start_synchronous(primary: &'a PostgresServer, ca: &TestCa) -> Self {
-        let client = connect(&primary.superuser_config("postgres")).await.unwrap();
-        for sql in ["ALTER SYSTEM SET synchronous_standby_names = 'walreceiver'", "SELECT pg_reload_conf()"] {
+        let client = connect(&primary.superuser_config("postgres"))
+            .await
+            .unwrap();
+        for sql in [
+            "ALTER SYSTEM SET synchronous_standby_names = 'walreceiver'",
+            "SELECT pg_reload_conf()",
+        ] {
             client.batch_execute(sql).await.unwrap();
         }
         Self::start(primary, ca).await
@@ -36,11 +45,19 @@ impl<'a> FailoverPair<'a> {
     }
 
     pub fn primary(&self) -> &PostgresServer {
-        if self.swapped { &self.second } else { self.first }
+        if self.swapped {
+            &self.second
+        } else {
+            self.first
+        }
     }
 
     pub fn standby(&self) -> &PostgresServer {
-        if self.swapped { self.first } else { &self.second }
+        if self.swapped {
+            self.first
+        } else {
+            &self.second
+        }
     }
 
     /// Kills the primary, promotes the standby, and re-clones the old primary as the new standby.
@@ -55,11 +72,16 @@ impl<'a> FailoverPair<'a> {
     async fn clone_standby(&self) {
         PostgresFixture::clone_standby(self.primary(), self.standby()).await;
         let sql = "SELECT count(*) = 1 FROM pg_stat_replication WHERE state = 'streaming' AND replay_lsn IS NOT NULL";
-        wait_until("the standby is streaming", async || self.query_primary(sql).await).await;
+        wait_until("the standby is streaming", async || {
+            self.query_primary(sql).await
+        })
+        .await;
     }
 
     async fn query_primary(&self, sql: &str) -> bool {
-        let client = connect(&self.primary().superuser_config("postgres")).await.unwrap();
+        let client = connect(&self.primary().superuser_config("postgres"))
+            .await
+            .unwrap();
         client.query_one(sql, &[]).await.unwrap().get(0)
     }
 }

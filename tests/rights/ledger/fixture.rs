@@ -371,6 +371,7 @@ pub fn new_deletion(email: &str) -> Submission {
         needs_approval: false,
         idempotency_key: None,
         review_if_no_match: true,
+        options: Default::default(),
         message: None,
     }
 }
@@ -385,6 +386,18 @@ pub fn encrypt_submission(
     keyring.encrypt_submission(submission, None, due).unwrap()
 }
 
+/// Returns a manual target that takes every kind of request, and needs an email address.
+pub fn manual_target(name: &str) -> Target {
+    let system = serde_json::json!({
+        "type": "Manual", "kinds": ["deletion", "access", "correction", "opt-out"], "identifiers": ["email"],
+        "owner": "support-ops@example.com", "instructions": "Admin > Users",
+    });
+    Target {
+        system: serde_json::from_value(system).unwrap(),
+        ..target(name, &[])
+    }
+}
+
 /// Returns a PostgreSQL target without rules whose workers run in `regions`.
 pub fn target(name: &str, regions: &[&str]) -> Target {
     Target {
@@ -397,6 +410,8 @@ pub fn target(name: &str, regions: &[&str]) -> Target {
         system: System::PostgreSql {
             store: None,
             erase: Vec::<TableErasure>::new(),
+            opt_out: Vec::new(),
+            retain: Vec::new(),
         },
     }
 }

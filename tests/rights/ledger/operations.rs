@@ -31,15 +31,24 @@ fn opt_out(purpose: OptOutPurpose) -> Submission {
 }
 
 fn close_as(outcome: &str) -> RequestAction {
-    RequestAction::Close { outcome: Some(outcome.to_owned()) }
+    RequestAction::Close {
+        outcome: Some(outcome.to_owned()),
+    }
 }
 
 async fn act(fixture: &LedgerFixture, id: Uuid, action: RequestAction) -> ActionOutcome {
-    fixture.gateway.apply_action(id, "ada", &action).await.unwrap()
+    fixture
+        .gateway
+        .apply_action(id, "ada", &action)
+        .await
+        .unwrap()
 }
 
 async fn claim(fixture: &LedgerFixture, operation: Operation, target: &str) -> Vec<OperationStep> {
-    let claim = fixture.worker.claim_operation(operation, target, REGION, "worker-1", 10, LEASE_DURATION);
+    let claim =
+        fixture
+            .worker
+            .claim_operation(operation, target, REGION, "worker-1", 10, LEASE_DURATION);
     claim.await.unwrap()
 }
 
@@ -47,9 +56,47 @@ async fn query_json(fixture: &LedgerFixture, sql: &str) -> Value {
     fixture.superuser.query_one(sql, &[]).await.unwrap().get(0)
 }
 
+/// Finishes the only pending lookup at `target` without a match, which skips both targets.
+async fn resolve_without_match(fixture: &LedgerFixture, target: &str) {
+    let sql = "SELECT worker.finish_resolutions(jsonb_build_array(to_jsonb(c) || jsonb_build_object( \
+            'evidence', jsonb_build_object('found', false), 'identifiers', c.sealed, 'names', ARRAY['email'], \
+            'hashes', sha256('ada'), 'unresolved_targets', ARRAY['a', 'b']))) \
+        FROM worker.claim_operation($1, $2, 'resolve', 'w', 10, 60) c";
+    let finished = fixture.superuser.execute(sql, &[&target, &REGION]).await;
+    assert_eq!(finished.unwrap(), 1);
+}
+
+async fn assert_finished_lookup_follows_workflow(fixture: &LedgerFixture) {
+    let (worker, targets) = (&fixture.worker, two_targets());
+    let mut submission = unique_deletion(true);
+    submission.options.resolve_at = Some("a".to_owned());
+    let id = fixture.submit(&submission, &targets).await;
+    resolve_without_match(fixture, "a").await;
+
+    // A retry uses the target that resolves identities now.
+    let published = worker.publish_targets_with(5, &targets, Some("b")).await;
+    published.unwrap();
+    let retried = act(fixture, id, RequestAction::Retry).await;
+    assert_eq!(retried, ActionOutcome::Applied);
+    resolve_without_match(fixture, "b").await;
+
+    // New rules of a skipped target may use the address.
+    let changed = [opt_out_target(), target("b", &[REGION])];
+    let published = worker.publish_targets_with(6, &changed, Some("b")).await;
+    published.unwrap();
+    let close = || act(fixture, id, RequestAction::Close { outcome: None });
+    assert_eq!(close().await, ActionOutcome::TooLate);
+    resolve_without_match(fixture, "b").await;
+    assert_eq!(close().await, ActionOutcome::Applied);
+}
+
 /// Returns the names of the queues for which the autoscaler would start workers.
 async fn demanded_queues(fixture: &LedgerFixture) -> Value {
-    query_json(fixture, "SELECT jsonb_path_query_array(observer.demand(), '$.lanes[*].target')").await
+    query_json(
+        fixture,
+        "SELECT jsonb_path_query_array(observer.demand(), '$.lanes[*].target')",
+    )
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -57,17 +104,24 @@ async fn opt_out_has_steps_only_at_targets_with_rule_for_its_purposes() {
     with_timeout(async {
         let targets = [opt_out_target(), target("b", &[REGION])];
         let fixture = LedgerFixture::new().await;
-        let id = fixture.submit(&opt_out(OptOutPurpose::Sale), &targets).await;
+        let id = fixture
+            .submit(&opt_out(OptOutPurpose::Sale), &targets)
+            .await;
         // No worker has published the targets, as in a pool that is scaled to zero.
         assert_eq!(demanded_queues(&fixture).await, json!(["a/opt-out"]));
         fixture.worker.publish_targets(1, &targets).await.unwrap();
         assert!(claim_steps(&fixture.worker, "a", 10).await.is_empty());
-        let export = fixture.worker.claim_export("a", REGION, "worker-1", LEASE_DURATION);
+        let export = fixture
+            .worker
+            .claim_export("a", REGION, "worker-1", LEASE_DURATION);
         assert_eq!(export.await, Ok(None));
 
         let step = claim(&fixture, Operation::OptOut, "a").await.remove(0);
         assert_eq!(step.purposes, [OptOutPurpose::Sale]);
-        assert_eq!(act(&fixture, id, RequestAction::Withdraw).await, ActionOutcome::TooLate);
+        assert_eq!(
+            act(&fixture, id, RequestAction::Withdraw).await,
+            ActionOutcome::TooLate
+        );
         let unmatched = AttemptResult::Done(FinalOutcome::Applied, found_evidence(Some(false)));
         let result = FinishedStep {
             rules_digest: Some(targets[0].rules_digest().into()),
@@ -81,19 +135,36 @@ async fn opt_out_has_steps_only_at_targets_with_rule_for_its_purposes() {
         let raw = query_json(&fixture, &format!("SELECT gateway.view('{id}')")).await;
         assert_eq!(raw["steps"][0].get("outcome"), None);
 
-        let without_rule = fixture.submit(&opt_out(OptOutPurpose::Profiling), &targets).await;
-        assert_eq!(act(&fixture, without_rule, close_as("done")).await, ActionOutcome::Applied);
+        let without_rule = fixture
+            .submit(&opt_out(OptOutPurpose::Profiling), &targets)
+            .await;
+        assert_eq!(
+            act(&fixture, without_rule, close_as("done")).await,
+            ActionOutcome::Applied
+        );
 
         // This gateway has not loaded the rule yet.
-        let id = fixture.submit(&opt_out(OptOutPurpose::Sale), &two_targets()).await;
-        assert_eq!(act(&fixture, id, close_as("done")).await, ActionOutcome::TooLate);
-        assert_eq!(fixture.get_request(id).await.steps[0].state, StepState::Ready);
+        let id = fixture
+            .submit(&opt_out(OptOutPurpose::Sale), &two_targets())
+            .await;
+        assert_eq!(
+            act(&fixture, id, close_as("done")).await,
+            ActionOutcome::TooLate
+        );
+        assert_eq!(
+            fixture.get_request(id).await.steps[0].state,
+            StepState::Ready
+        );
 
         // Removing the rule leaves the opt-out to staff, and retires no erasure.
         fixture.submit(&unique_deletion(true), &targets).await;
         let retire = || fixture.gateway.retire_target("a", "switched-off", "ada");
         assert_eq!(retire().await, Ok(None));
-        fixture.worker.publish_targets(2, &two_targets()).await.unwrap();
+        fixture
+            .worker
+            .publish_targets(2, &two_targets())
+            .await
+            .unwrap();
         assert_eq!(retire().await, Ok(Some(1)));
         assert_eq!(fixture.state(id).await, RequestState::InReview);
         assert_eq!(claim_steps(&fixture.worker, "a", 10).await.len(), 1);
@@ -107,18 +178,33 @@ async fn pending_steps_follow_resolving_target_and_target_type() {
         let targets = two_targets();
         let fixture = LedgerFixture::new().await;
         let worker = &fixture.worker;
-        worker.publish_targets_with(1, &targets, Some("a")).await.unwrap();
+        worker
+            .publish_targets_with(1, &targets, Some("a"))
+            .await
+            .unwrap();
         let mut submission = unique_deletion(true);
         submission.needs_approval = true;
         submission.options.resolve_at = Some("a".to_owned());
         let id = fixture.submit(&submission, &targets).await;
-        assert_eq!(act(&fixture, id, RequestAction::Approve).await, ActionOutcome::Applied);
-        assert_eq!(fixture.get_request(id).await.waiting_for, Some(WaitingFor::Resolution));
+        assert_eq!(
+            act(&fixture, id, RequestAction::Approve).await,
+            ActionOutcome::Applied
+        );
+        assert_eq!(
+            fixture.get_request(id).await.waiting_for,
+            Some(WaitingFor::Resolution)
+        );
         assert!(claim_steps(worker, "a", 10).await.is_empty());
         assert_eq!(demanded_queues(&fixture).await, json!(["a/resolve"]));
-        worker.publish_targets_with(2, &targets, Some("b")).await.unwrap();
+        worker
+            .publish_targets_with(2, &targets, Some("b"))
+            .await
+            .unwrap();
         assert_eq!(claim(&fixture, Operation::Resolve, "b").await.len(), 1);
-        assert_eq!(act(&fixture, id, RequestAction::Withdraw).await, ActionOutcome::Applied);
+        assert_eq!(
+            act(&fixture, id, RequestAction::Withdraw).await,
+            ActionOutcome::Applied
+        );
 
         let id = fixture.submit(&unique_deletion(true), &targets).await;
         assert_eq!(claim_steps(worker, "b", 10).await.len(), 1);
@@ -130,19 +216,33 @@ async fn pending_steps_follow_resolving_target_and_target_type() {
         let age_targets = "UPDATE ledger.target SET since = now() - interval '1 hour'";
         fixture.superuser.batch_execute(age_targets).await.unwrap();
         let step = fixture.get_request(id).await.steps.remove(1);
-        assert_eq!((step.manual, step.state, step.target_failure), (true, StepState::Ready, None));
+        assert_eq!(
+            (step.manual, step.state, step.target_failure),
+            (true, StepState::Ready, None)
+        );
 
         // A correction that a target has not received can be refused, but is not done.
         let mut correction = unique_deletion(true);
         correction.kind = PrivacyRequestKind::Correction;
         let correction = fixture.submit(&correction, &with_manual).await;
-        assert_eq!(act(&fixture, correction, close_as("done")).await, ActionOutcome::TooLate);
-        assert_eq!(fixture.get_request(correction).await.steps[0].state, StepState::Parked);
-        assert_eq!(act(&fixture, correction, close_as("refused")).await, ActionOutcome::Applied);
+        assert_eq!(
+            act(&fixture, correction, close_as("done")).await,
+            ActionOutcome::TooLate
+        );
+        assert_eq!(
+            fixture.get_request(correction).await.steps[0].state,
+            StepState::Parked
+        );
+        assert_eq!(
+            act(&fixture, correction, close_as("refused")).await,
+            ActionOutcome::Applied
+        );
 
         worker.publish_targets(4, &targets).await.unwrap();
         assert_eq!(fixture.finish_steps("b", Some(true)).await, 1);
         assert_eq!(fixture.state(id).await, RequestState::Closed);
+
+        Box::pin(assert_finished_lookup_follows_workflow(&fixture)).await;
     })
     .await;
 }

@@ -41,7 +41,7 @@ async fn role_can_call_only_its_own_functions() {
              WHERE relkind IN ('r', 'v', 'm', 'p') AND nspname NOT IN ('pg_catalog', 'information_schema', 'pg_toast')",
         )
         .await;
-        assert_eq!(tables.len(), 20, "{tables:?}");
+        assert_eq!(tables.len(), 25, "{tables:?}");
         let functions = query_strings(
             "SELECT p.oid::regprocedure::text FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace \
              WHERE nspname NOT IN ('pg_catalog', 'information_schema')",
@@ -52,10 +52,10 @@ async fn role_can_call_only_its_own_functions() {
         // `search_path`.
         let violations = query_strings(
             "SELECT relname::text FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
-             WHERE nspname IN ('ledger', 'gateway', 'worker', 'observer', 'desk', 'shared') \
+             WHERE nspname IN ('ledger', 'gateway', 'worker', 'observer', 'desk', 'staff', 'shared') \
              AND pg_get_userbyid(relowner) <> 'rights-con-sumers-owner' \
              UNION ALL SELECT proname::text FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace \
-             WHERE nspname IN ('ledger', 'gateway', 'worker', 'observer', 'desk', 'shared') \
+             WHERE nspname IN ('ledger', 'gateway', 'worker', 'observer', 'desk', 'staff', 'shared') \
              AND (pg_get_userbyid(proowner) <> 'rights-con-sumers-owner' \
                   OR NOT EXISTS (SELECT FROM unnest(proconfig) c WHERE c LIKE 'search_path=pg_catalog, pg_temp'))",
         )
@@ -96,6 +96,7 @@ async fn role_can_call_only_its_own_functions() {
             let is_allowed = |sql: &str| {
                 sql.contains(&format!("{schema}."))
                     || ledger_role == Role::Gateway && sql.contains("observer.")
+                    || matches!(ledger_role, Role::Gateway | Role::Desk) && sql.contains("staff.")
             };
             let expected_functions: Vec<String> = functions
                 .iter()

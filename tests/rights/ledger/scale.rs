@@ -146,7 +146,7 @@ async fn queries_do_not_scan_closed_leased_or_backed_off_rows() {
                 ("claim", "SELECT * FROM worker.claim('crm', 'here', 'w', 50, 30)", 60, 160, 0),
                 ("empty claim", "SELECT * FROM worker.claim('cache', 'here', 'w', 50, 30)", 0, 0, 0),
                 // With response tracking, each of the 50 requests reads back its own closed row.
-                ("finish", finish_sql, 250, 250, 50),
+                ("finish", finish_sql, 300, 300, 50),
                 ("submit", &submit_sql, 20, 10, 10),
                 ("read", &format!("SELECT gateway.show({id_literal})"), 2, 2, 1),
                 ("withdraw", &format!("SELECT gateway.withdraw({id_literal})"), 5, 10, 1),
