@@ -67,6 +67,51 @@ paths:
                 {"file": "letters/1.txt", "base64": "RGVhciBBZGEs"}
                 {"end": true}
         "401": *unsigned
+  /resolve:
+    post:
+      operationId: resolve
+      summary: List the accounts that match each data subject. This endpoint is optional, and stands for resolveURL.
+      parameters: *headers
+      requestBody: *people
+      responses:
+        "200":
+          description: The matching accounts, with exactly one entry per data subject
+          content:
+            application/json:
+              schema:
+                type: object
+                additionalProperties: false
+                required: [people]
+                properties:
+                  people: {type: array, maxItems: 100, items: {$ref: "#/components/schemas/Resolved"}}
+              example: {people: [{id: 019b2f0e6c3a7d108a552f7f6a1f3c11-0, accounts: [{id: 4711}]}]}
+        "401": *unsigned
+  /opt-out:
+    post:
+      operationId: optOut
+      summary: Stop using each data subject's data for the given purposes. This endpoint is optional, and stands for optOutURL.
+      parameters: *headers
+      requestBody: *people
+      responses: &changed
+        "200":
+          description: The result, with exactly one entry per data subject
+          content:
+            application/json:
+              schema:
+                type: object
+                additionalProperties: false
+                required: [people]
+                properties:
+                  people: {type: array, maxItems: 100, items: {$ref: "#/components/schemas/Changed"}}
+              example: {people: [{id: 019b2f0e6c3a7d108a552f7f6a1f3c11-0, state: applied}]}
+        "401": *unsigned
+  /correct:
+    post:
+      operationId: correct
+      summary: Store the corrected values of each data subject. This endpoint is optional, and stands for correctURL.
+      parameters: *headers
+      requestBody: *people
+      responses: *changed
 components:
   securitySchemes:
     signature:
@@ -106,6 +151,14 @@ components:
                 type: object
                 description: The identifiers that the target lists, each with all of the data subject's values
                 additionalProperties: {type: array, minItems: 1, items: {type: string}}
+              purposes:
+                type: array
+                description: The uses of the data that must stop. Sent only to optOutURL
+                items: {enum: [sale, advertising, profiling, sensitive, marketing, processing]}
+              values:
+                type: object
+                description: The new value of each field. An empty value clears the field. Sent only to correctURL
+                additionalProperties: {type: string}
       example: {people: [{id: 019b2f0e6c3a7d108a552f7f6a1f3c11-0, identifiers: {email: [ada@example.com, ada@work.example]}}]}
     Erased:
       type: object
@@ -125,6 +178,23 @@ components:
           type: string
           format: date-time
           description: The time until which backups or replicas may still hold the data. A time in the past means that none does
+    Changed:
+      type: object
+      additionalProperties: false
+      required: [id, state]
+      properties:
+        id: {type: string}
+        state: {enum: [applied, not-found, refused]}
+    Resolved:
+      type: object
+      additionalProperties: false
+      required: [id, accounts]
+      properties:
+        id: {type: string}
+        accounts:
+          type: array
+          description: Each account has the fields that spec.resolve.yields names
+          items: {type: object, additionalProperties: {type: [string, integer, "null"]}}
     Line:
       oneOf:
       - type: object

@@ -25,6 +25,7 @@ mod mysql;
 mod nats;
 mod opensearch;
 mod redis;
+mod retention;
 mod s3;
 mod shared_documents;
 mod templates;
@@ -39,7 +40,9 @@ pub use domicile_shared::target_error::{FailureReason, TargetError};
 
 use std::path::Path;
 
+use self::retention::apply_retention;
 use domicile_erasure::PostgreSqlConnector;
+use domicile_erasure::opt_out::SqlOptOuts;
 use domicile_ledger::workflow_file::{System, Target};
 
 /// Builds the connector for a target, or fails if the target's rules are invalid.
@@ -55,21 +58,34 @@ pub fn build_connector(
     limits: ConnectorLimits,
 ) -> anyhow::Result<Box<dyn Connector>> {
     let connector: Box<dyn Connector> = match &target.system {
-        System::PostgreSql { store, erase } => Box::new(PostgreSqlConnector::new(
-            target,
-            store.as_ref(),
+        System::PostgreSql {
+            store,
             erase,
-            tls_dir,
-            credentials_dir,
-            role,
-            limits,
-        )),
-        System::MySql { erase } => Box::new(mysql::MySqlConnector::new(
-            target,
-            erase,
-            credentials_dir,
-            limits,
-        )),
+            retain,
+            ..
+        } => {
+            let build = |rules: &[_]| {
+                PostgreSqlConnector::new(
+                    target,
+                    store.as_ref(),
+                    rules,
+                    tls_dir,
+                    credentials_dir,
+                    role,
+                    limits,
+                )
+            };
+            let eraser = build(erase).with_opt_outs(SqlOptOuts::new(target, build(&[]), limits));
+            apply_retention(Box::new(eraser), erase, retain, |rules| {
+                build(rules).for_reading()
+            })
+        }
+        System::MySql { erase, retain, .. } => {
+            let build =
+                |rules: &[_]| mysql::MySqlConnector::new(target, rules, credentials_dir, limits);
+            let eraser = build(erase).with_opt_outs(SqlOptOuts::new(target, build(&[]), limits));
+            apply_retention(Box::new(eraser), erase, retain, build)
+        }
         System::MongoDb { erase } => Box::new(mongodb::MongoDbConnector::new(
             target,
             erase,
@@ -112,6 +128,7 @@ pub fn build_connector(
             credentials_dir,
             limits,
         )?),
+        System::Manual(_) => anyhow::bail!("a manual target has no connector"),
         System::Webhook(service) => Box::new(webhook::WebhookConnector::new(
             target,
             service,

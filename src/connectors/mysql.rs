@@ -9,6 +9,9 @@
 //! - `erase`: locks the matching rows, and deletes or clears them
 //! - `probe`: verifies an erasure
 //! - `export`: streams the matching rows into an export
+//! - `opt_out`: writes and verifies opt-outs
+//! - `resolution`: looks up a data subject's accounts
+//! - `retention`: counts the rows that `retain` rules keep
 //! - `checks`: tests the rules against the live server
 //! - [`catalog`]: parses the table definitions
 //! - [`rules`]: resolves the rules against those definitions
@@ -36,8 +39,11 @@ mod error;
 mod export;
 mod legacy_text;
 mod login;
+mod opt_out;
 mod probe;
 mod related_tables;
+mod resolution;
+mod retention;
 mod row_query;
 mod rules;
 mod shared_rows;
@@ -57,7 +63,7 @@ use self::connection::MySqlConnection;
 use self::login::MySqlLogin;
 use self::related_tables::FOREIGN_KEYS_MAX_AGE;
 use self::rules::{ResolvedRule, qualified_name, resolve_rules};
-use domicile_api::rights_targets::{IdentifierRequirements, TableErasure};
+use domicile_api::rights_targets::{IdentifierRequirements, OptOutPurpose, TableErasure};
 use domicile_api::table_name;
 use domicile_erasure::bisection::{BatchItem, ConnectorError, PendingResults, validate_subjects};
 use domicile_erasure::connector::{
@@ -65,8 +71,9 @@ use domicile_erasure::connector::{
 };
 use domicile_erasure::credentials::CredentialsVersion;
 use domicile_erasure::export::{ExportWriter, TableColumns};
-use domicile_ledger::model::{Evidence, Finding};
-use domicile_ledger::workflow_file::Target;
+use domicile_erasure::opt_out::{SqlOptOuts, apply_opt_outs, check_opt_outs};
+use domicile_ledger::model::{Evidence, Finding, Identifiers};
+use domicile_ledger::workflow_file::{Resolution, Target};
 use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// Maximum number of data subjects per transaction. It limits the length of conditions, and how
@@ -88,6 +95,9 @@ pub struct MySqlConnector {
     probe_connection: Mutex<Option<MySqlConnection>>,
     /// The foreign keys of all tables of the listed databases, and when they were read.
     foreign_keys: Mutex<Option<(Instant, Arc<ForeignKeyRows>)>>,
+    opt_outs: Option<Box<SqlOptOuts>>,
+    /// Whether `rules` record opt-outs instead of erasing data.
+    writes_opt_outs: bool,
 }
 
 /// Quotes an SQL identifier.
@@ -127,6 +137,8 @@ impl MySqlConnector {
             erase_connection: Mutex::new(None),
             probe_connection: Mutex::new(None),
             foreign_keys: Mutex::new(None),
+            opt_outs: None,
+            writes_opt_outs: false,
         }
     }
 
@@ -235,8 +247,11 @@ impl MySqlConnector {
         names.dedup();
         let foreign_keys = self.foreign_keys(connection, max_age).await?;
         let catalog = connection.read_catalog(&names, &foreign_keys).await?;
-        let rules =
+        let mut rules =
             resolve_rules(&self.rules, &catalog, &database).map_err(ConnectorError::for_batch)?;
+        for column in rules.iter_mut().flat_map(|rule| &mut rule.cleared_columns) {
+            column.overwrites_null = self.writes_opt_outs;
+        }
         Ok((rules, catalog))
     }
 
@@ -278,8 +293,24 @@ impl Connector for MySqlConnector {
         self.read_table_columns(tables).boxed()
     }
 
+    fn resolve<'a>(
+        &'a self,
+        resolution: &'a Resolution,
+        subjects: &'a [Subject<'a>],
+    ) -> BoxFuture<'a, Result<SubjectResults<Vec<Identifiers>>, TargetError>> {
+        self.find_accounts(resolution, subjects).boxed()
+    }
+
+    fn opt_out<'a>(
+        &'a self,
+        subjects: &'a [Subject<'a>],
+        purposes: &'a [OptOutPurpose],
+    ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>> {
+        apply_opt_outs(self.opt_outs.as_deref(), subjects, purposes).boxed()
+    }
+
     fn check(&self) -> BoxFuture<'_, Result<Vec<Finding>, TargetError>> {
-        self.check_target().boxed()
+        async { check_opt_outs(self.opt_outs.as_deref(), self.check_target().await?).await }.boxed()
     }
 
     fn residue(&self) -> Option<Residue> {

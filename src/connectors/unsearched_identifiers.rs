@@ -12,13 +12,20 @@ use serde_json::json;
 
 use crate::{Connector, ExportWriter, Presence, Residue, Subject, SubjectResults, TargetError};
 use domicile_api::rights_targets::IdentifierRequirements;
-use domicile_ledger::model::{Evidence, Finding};
-use domicile_ledger::workflow_file::Target;
+use domicile_api::rights_targets::OptOutPurpose;
+use domicile_ledger::corrections::CorrectionValues;
+use domicile_ledger::model::{Evidence, Finding, Identifiers};
+use domicile_ledger::workflow_file::{Resolution, System, Target};
 
-/// Wraps `inner` if the target accepts alternative identifiers, and otherwise returns it as is.
+/// Wraps `inner` if the target can be searched without one of its identifiers: it has alternative
+/// rules, or is a SQL database, where identity resolution can waive an identifier.
 pub fn report_unsearched(inner: Box<dyn Connector>, target: &Target) -> Box<dyn Connector> {
     let requirements = target.system.requirements();
-    if !requirements.has_alternatives() {
+    let is_sql = matches!(
+        target.system,
+        System::PostgreSql { .. } | System::MySql { .. }
+    );
+    if !is_sql && !requirements.has_alternatives() {
         return inner;
     }
     Box::new(UnsearchedReporter {
@@ -83,6 +90,30 @@ impl Connector for UnsearchedReporter {
             Ok(evidence)
         }
         .boxed()
+    }
+
+    fn opt_out<'a>(
+        &'a self,
+        subjects: &'a [Subject<'a>],
+        purposes: &'a [OptOutPurpose],
+    ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>> {
+        self.inner.opt_out(subjects, purposes)
+    }
+
+    fn correct<'a>(
+        &'a self,
+        subjects: &'a [Subject<'a>],
+        values: &'a [CorrectionValues],
+    ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>> {
+        self.inner.correct(subjects, values)
+    }
+
+    fn resolve<'a>(
+        &'a self,
+        resolution: &'a Resolution,
+        subjects: &'a [Subject<'a>],
+    ) -> BoxFuture<'a, Result<SubjectResults<Vec<Identifiers>>, TargetError>> {
+        self.inner.resolve(resolution, subjects)
     }
 
     fn check(&self) -> BoxFuture<'_, Result<Vec<Finding>, TargetError>> {

@@ -12,11 +12,15 @@
 //! - `message`: builds and signs messages
 //! - `client`: sends them and classifies the HTTP status
 //! - `responses`: validates the responses to erasures and probes
+//! - `changes`: sends opt-outs and corrections
+//! - `resolution`: looks up a data subject's accounts
 //! - `export`: forwards the response to an export request
 
+mod changes;
 mod client;
 mod export;
 mod message;
+mod resolution;
 mod responses;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,15 +34,17 @@ use serde_json::{Map, json};
 
 use self::client::{Endpoint, WebhookClient};
 use self::export::ExportReader;
-use self::message::SubjectIdentifiers;
+use self::message::{RequestedChange, SubjectIdentifiers};
 use self::responses::{EraseEntry, EraseState, ProbeEntry, ProbeState, ResponseEntry};
+use domicile_api::rights_targets::OptOutPurpose;
 use domicile_erasure::connector::{
     Connector, ConnectorLimits, Presence, Residue, Subject, SubjectResults, declared_residue,
     residue_or_default,
 };
 use domicile_erasure::export::ExportWriter;
-use domicile_ledger::model::{Evidence, Finding, Severity};
-use domicile_ledger::workflow_file::{Service, Target};
+use domicile_ledger::corrections::CorrectionValues;
+use domicile_ledger::model::{Evidence, Finding, Identifiers, Severity};
+use domicile_ledger::workflow_file::{Resolution, Service, Target};
 use domicile_shared::target_error::{FailureReason, TargetError};
 
 const MAX_SUBJECTS_PER_MESSAGE: usize = 100;
@@ -107,7 +113,16 @@ impl WebhookConnector {
         let batch = subjects
             .iter()
             .map(|s| SubjectIdentifiers::new(names, s.identifiers));
-        let batch: Vec<Result<SubjectIdentifiers<'_>, TargetError>> = batch.collect();
+        let batch = batch.collect();
+        self.send_entries(client, endpoint, batch).await
+    }
+
+    async fn send_entries<S: ResponseEntry>(
+        &self,
+        client: &WebhookClient,
+        endpoint: Endpoint<'_>,
+        batch: SubjectResults<SubjectIdentifiers<'_>>,
+    ) -> Result<SubjectResults<S>, TargetError> {
         // Send duplicates only once.
         let unique: BTreeSet<&SubjectIdentifiers<'_>> = batch.iter().flatten().collect();
         let unique: Vec<&SubjectIdentifiers<'_>> = unique.into_iter().collect();
@@ -232,7 +247,7 @@ impl WebhookConnector {
         reader.forward(request.await?, self.limits.operation).await
     }
 
-    /// Sends empty erase and probe requests to check that the service is reachable, accepts the
+    /// Sends empty requests to check that the service is reachable, accepts the
     /// signing key and responds correctly.
     async fn check_target(&self) -> Result<Vec<Finding>, TargetError> {
         let (credentials, limits) = (&self.credentials, &self.limits);
@@ -242,9 +257,17 @@ impl WebhookConnector {
         let probe_request =
             self.probe_client
                 .call::<ProbeEntry>(credentials, limits, self.probe_endpoint(), &[]);
-        let (erased, probed) = tokio::join!(erase_request, probe_request);
+        let (erased, probed, opt_out_error, correction_error) = tokio::join!(
+            erase_request,
+            probe_request,
+            self.check_change_endpoint(self.opt_out_endpoint().ok()),
+            self.check_change_endpoint(self.correction_endpoint().ok()),
+        );
         let mut findings = Vec::new();
-        for failure in [erased.err(), probed.err()].into_iter().flatten() {
+        for failure in [erased.err(), probed.err(), opt_out_error, correction_error]
+            .into_iter()
+            .flatten()
+        {
             match failure.reason {
                 FailureReason::Missing | FailureReason::Refused | FailureReason::Protocol => {
                     findings.push(Finding::new(Severity::Blocking, failure.detail));
@@ -278,6 +301,43 @@ impl Connector for WebhookConnector {
         writer: &'a mut dyn ExportWriter,
     ) -> BoxFuture<'a, Result<Evidence, TargetError>> {
         self.export_subject(subject, writer).boxed()
+    }
+
+    fn resolve<'a>(
+        &'a self,
+        resolution: &'a Resolution,
+        subjects: &'a [Subject<'a>],
+    ) -> BoxFuture<'a, Result<SubjectResults<Vec<Identifiers>>, TargetError>> {
+        self.find_accounts(resolution, subjects).boxed()
+    }
+
+    fn opt_out<'a>(
+        &'a self,
+        subjects: &'a [Subject<'a>],
+        purposes: &'a [OptOutPurpose],
+    ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>> {
+        let changes = vec![RequestedChange::Purposes(purposes); subjects.len()];
+        async move {
+            self.send_changes(self.opt_out_endpoint()?, subjects, changes)
+                .await
+        }
+        .boxed()
+    }
+
+    fn correct<'a>(
+        &'a self,
+        subjects: &'a [Subject<'a>],
+        values: &'a [CorrectionValues],
+    ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>> {
+        let changes = values
+            .iter()
+            .map(|values| RequestedChange::Values(&values.0))
+            .collect();
+        async move {
+            self.send_changes(self.correction_endpoint()?, subjects, changes)
+                .await
+        }
+        .boxed()
     }
 
     fn check(&self) -> BoxFuture<'_, Result<Vec<Finding>, TargetError>> {

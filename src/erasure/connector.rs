@@ -15,8 +15,10 @@ use futures::future::BoxFuture;
 use jiff::{SignedDuration, Timestamp};
 
 use crate::export::{ExportWriter, TableColumns};
+use domicile_api::rights_targets::OptOutPurpose;
+use domicile_ledger::corrections::CorrectionValues;
 use domicile_ledger::model::{Evidence, Finding, Identifiers};
-use domicile_ledger::workflow_file::Target;
+use domicile_ledger::workflow_file::{Resolution, Target};
 use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// The data subject of a request.
@@ -124,6 +126,35 @@ pub trait Connector: Send + Sync {
         writer: &'a mut dyn ExportWriter,
     ) -> BoxFuture<'a, Result<Evidence, TargetError>>;
 
+    /// Looks up the accounts that match each subject on the primary, and returns the identifiers
+    /// that each account yields.
+    fn resolve<'a>(
+        &'a self,
+        _resolution: &'a Resolution,
+        _subjects: &'a [Subject<'a>],
+    ) -> BoxFuture<'a, Result<SubjectResults<Vec<Identifiers>>, TargetError>> {
+        unsupported("this type of target cannot look up accounts: correct spec.resolve.target")
+    }
+
+    /// Applies an opt-out from `purposes`. A successful result means that the change is durable and
+    /// was read back.
+    fn opt_out<'a>(
+        &'a self,
+        _subjects: &'a [Subject<'a>],
+        _purposes: &'a [OptOutPurpose],
+    ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>> {
+        unsupported("this type of target cannot apply opt-outs")
+    }
+
+    /// Applies corrections. `values` has one element for each subject.
+    fn correct<'a>(
+        &'a self,
+        _subjects: &'a [Subject<'a>],
+        _values: &'a [CorrectionValues],
+    ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>> {
+        unsupported("this type of target cannot apply corrections")
+    }
+
     /// Reads the columns of the exported tables, and of the tables with these names in any schema.
     /// Only SQL targets have a catalog.
     fn table_columns<'a>(
@@ -143,6 +174,11 @@ pub trait Connector: Send + Sync {
 
     /// Returns how long erased bytes may remain, if the target is declared to keep copies.
     fn residue(&self) -> Option<Residue>;
+}
+
+fn unsupported<'a, T: Send + 'a>(message: &'static str) -> BoxFuture<'a, Result<T, TargetError>> {
+    let error = TargetError::new(FailureReason::Refused, message);
+    Box::pin(std::future::ready(Err(error)))
 }
 
 /// A connector's timeouts. Every wait in a connector is bounded by these, and by no other limit.

@@ -51,6 +51,16 @@ pub fn check_requirements(
     missing.map_or(Ok(()), |missing| Err(missing_error(&missing.description)))
 }
 
+/// Like [`check_requirements`], but accepts an identifier that identity resolution has waived. A SQL
+/// rule without a value matches no row.
+pub fn check_sql_requirements(
+    identifiers: &Identifiers,
+    requirements: &IdentifierRequirements,
+) -> Result<(), TargetError> {
+    let missing = requirements.missing(|name| identifiers.has(name) || identifiers.is_waived(name));
+    missing.map_or(Ok(()), |missing| Err(missing_error(&missing.description)))
+}
+
 fn missing_error(names: &str) -> TargetError {
     TargetError::new(
         FailureReason::Identifier,

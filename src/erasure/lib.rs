@@ -5,6 +5,8 @@
 //! - [`connector`]: the trait that every connector implements, and its result types
 //! - [`identifiers`]: validation of a request's identifiers
 //! - [`export`] and [`export_values`]: the sink for an access request's data, and its JSON encoding
+//! - [`resolution`]: collects the accounts that match a data subject
+//! - [`opt_out`]: applies opt-outs in a SQL database
 //! - [`tenants`]: rules for the same table in many schemas
 //! - [`credentials`]: a target's mounted Secrets
 //! - [`rds_iam`]: login tokens for Amazon RDS and Aurora
@@ -41,8 +43,11 @@ pub mod export_values;
 pub mod identifier_formats;
 pub mod identifiers;
 pub mod joins;
+pub mod opt_out;
 pub mod polymorphic_columns;
 pub mod rds_iam;
+pub mod resolution;
+pub mod retention;
 pub mod rule_graph;
 pub mod secret_names;
 pub mod tenants;

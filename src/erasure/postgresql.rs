@@ -7,6 +7,9 @@
 //! transactions. The child modules do the rest:
 //!
 //! - [`erase`], [`probe`], [`export`]: the three operations
+//! - `opt_out`: writes and verifies opt-outs
+//! - `resolution`: looks up a data subject's accounts
+//! - `retention`: counts the rows that `retain` rules keep
 //! - `dry_run`: finds the rows that an erasure would change
 //! - `erasure_journal`: records each erasure, so that a restore can repeat it
 //! - `replayable_rules`: selects the rules that a restore can safely run again
@@ -44,10 +47,13 @@ mod export;
 mod finding_kinds;
 mod keys;
 mod missing_indexes;
+mod opt_out;
 mod parameters;
 mod probe;
 mod queries;
 mod replayable_rules;
+mod resolution;
+mod retention;
 mod rules;
 mod statement_groups;
 mod statements;
@@ -80,12 +86,15 @@ use crate::connector::{
 };
 use crate::credentials::{CredentialsVersion, read_secret, read_target_ca};
 use crate::export::{ExportWriter, TableColumns};
+use crate::opt_out::{SqlOptOuts, apply_opt_outs, check_opt_outs};
 use crate::rds_iam::{RdsLogin, UrlLogin};
 use crate::tenants::{ExpandedRules, TenantSchemas};
 use domicile_api::authentication::AwsIam;
-use domicile_api::rights_targets::{IdentifierRequirements, TableErasure, TargetLogin, files};
-use domicile_ledger::model::{Evidence, Finding};
-use domicile_ledger::workflow_file::{System, Target};
+use domicile_api::rights_targets::{
+    IdentifierRequirements, OptOutPurpose, TableErasure, TargetLogin, files,
+};
+use domicile_ledger::model::{Evidence, Finding, Identifiers};
+use domicile_ledger::workflow_file::{Resolution, System, Target};
 use domicile_shared::postgres::{ConnectError, LoginTokens, PgConnector, Session, StoreDatabase};
 use domicile_shared::target_error::{FailureReason, TargetError};
 
@@ -108,6 +117,10 @@ pub struct PostgreSqlConnector {
     reverse_order: AtomicBool,
     scan_cache: Arc<coverage_scan::ScanCache>,
     key_cache: keys::KeyCache,
+    is_read_only: bool,
+    opt_outs: Option<Box<SqlOptOuts>>,
+    /// Whether `rules` record opt-outs instead of erasing data.
+    writes_opt_outs: bool,
 }
 
 /// Where the connector gets its address and credentials from.
@@ -205,6 +218,16 @@ impl PostgreSqlConnector {
         Self::from_rules(source, rules, ConnectorLimits::default())
     }
 
+    /// Declares that the caller only reads through this connector, so that its role does not need
+    /// the `DELETE` privilege.
+    #[must_use]
+    pub fn for_reading(self) -> Self {
+        Self {
+            is_read_only: true,
+            ..self
+        }
+    }
+
     fn is_inspection(&self) -> bool {
         matches!(self.source, ConnectionSource::Inspection(_))
     }
@@ -224,6 +247,8 @@ impl PostgreSqlConnector {
             system: System::PostgreSql {
                 store: None,
                 erase: rules.to_vec(),
+                opt_out: Vec::new(),
+                retain: Vec::new(),
             },
         };
         Self::from_source(source, &target, rules, limits)
@@ -256,6 +281,9 @@ impl PostgreSqlConnector {
             reverse_order: AtomicBool::new(false),
             scan_cache: Arc::default(),
             key_cache: keys::KeyCache::default(),
+            is_read_only: false,
+            opt_outs: None,
+            writes_opt_outs: false,
         }
     }
 
@@ -494,7 +522,13 @@ impl PostgreSqlConnector {
         if self.is_inspection() {
             catalog.assume_privileges();
         }
-        let rules = resolve_rules(listed, &catalog).map_err(ConnectorError::for_batch)?;
+        for table in catalog.tables.values_mut() {
+            table.may_delete |= self.is_read_only || self.writes_opt_outs;
+        }
+        let mut rules = resolve_rules(listed, &catalog).map_err(ConnectorError::for_batch)?;
+        for column in rules.iter_mut().flat_map(|rule| &mut rule.cleared_columns) {
+            column.overwrites_null = self.writes_opt_outs;
+        }
         Ok(TransactionContext {
             groups: statement_groups(listed, &rules, &catalog.keys),
             expansion,
@@ -593,8 +627,25 @@ impl Connector for PostgreSqlConnector {
         self.read_table_columns(tables).boxed()
     }
 
+    fn resolve<'a>(
+        &'a self,
+        resolution: &'a Resolution,
+        subjects: &'a [Subject<'a>],
+    ) -> BoxFuture<'a, Result<SubjectResults<Vec<Identifiers>>, TargetError>> {
+        self.find_accounts(resolution, subjects).boxed()
+    }
+
+    fn opt_out<'a>(
+        &'a self,
+        subjects: &'a [Subject<'a>],
+        purposes: &'a [OptOutPurpose],
+    ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>> {
+        apply_opt_outs(self.opt_outs.as_deref(), subjects, purposes).boxed()
+    }
+
     fn check(&self) -> BoxFuture<'_, Result<Vec<Finding>, TargetError>> {
-        self.run_coverage_scan().boxed()
+        async { check_opt_outs(self.opt_outs.as_deref(), self.run_coverage_scan().await?).await }
+            .boxed()
     }
 
     fn residue(&self) -> Option<Residue> {

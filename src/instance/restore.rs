@@ -14,6 +14,7 @@
 //! 4. `recovery`: let PostgreSQL replay the WAL, which `wal_server` provides.
 //! 5. `subscriptions`: disable logical replication subscriptions.
 //! 6. `erasure_replay`: re-apply later erasures, which `schema` adapts to the backup's tables.
+//!    `opt_out_replay` does the same for opt-outs.
 //! 7. `ledgers`: bring the ledgers (the databases of privacy requests) to their latest state.
 //!
 //! `download` fetches objects from the bucket with retries. `tenants` expands wildcards that match
@@ -27,6 +28,7 @@ mod base_backup;
 mod download;
 mod erasure_replay;
 mod ledgers;
+mod opt_out_replay;
 pub(crate) mod provenance;
 mod recovery;
 mod schema;

@@ -117,7 +117,9 @@ impl CustomTemplates {
             if !(1..=MAX_SUBJECT_CHARS).contains(&subject.chars().count())
                 || subject.contains(|c: char| c.is_control() || c == '{')
             {
-                bail!("write one line of at most {MAX_SUBJECT_CHARS} characters, without placeholders");
+                bail!(
+                    "write one line of at most {MAX_SUBJECT_CHARS} characters, without placeholders"
+                );
             }
             self.subject = Some(subject.to_owned());
             return Ok(());
@@ -246,7 +248,12 @@ pub(super) fn example_placeholders(letter: Letter) -> Placeholders {
     let specific: &[(&str, &PlaceholderValue)] = match letter {
         Letter::Receipt | Letter::Extension => &[("answer-by", &day)],
         Letter::Refusal => &[("section", &text)],
-        Letter::Answer => &[("copies-until", &day), ("kept", &text), ("omitted", &text), ("unverified", &text)],
+        Letter::Answer => &[
+            ("copies-until", &day),
+            ("kept", &text),
+            ("omitted", &text),
+            ("unverified", &text),
+        ],
     };
     let entries = common.iter().chain(specific);
     entries

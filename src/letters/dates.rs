@@ -6,7 +6,8 @@
 
 use domicile_api::rights_workflow::Regime;
 use domicile_rules::deadlines::{
-    PrivacyRequestKind, RegimeRules, RequestDeadlines, compute_appeal_deadlines, compute_deadlines, receipt_date, rules,
+    PrivacyRequestKind, RegimeRules, RequestDeadlines, compute_appeal_deadlines, compute_deadlines,
+    receipt_date, rules,
 };
 use jiff::civil::Date;
 use jiff::tz::{TimeZone, TimeZoneDatabase};
@@ -78,11 +79,14 @@ impl DeadlineContext<'_> {
     /// Returns the law that sets `deadline`, or `None` if `deadline` is not the end of a day under
     /// that law.
     fn governing_law(&self, deadline: Timestamp) -> Option<&'static RegimeRules> {
-        let sets_deadline = |d: &RequestDeadlines| d.answer_by == deadline || d.extension.is_some_and(|e| e.to == deadline);
+        let sets_deadline = |d: &RequestDeadlines| {
+            d.answer_by == deadline || d.extension.is_some_and(|e| e.to == deadline)
+        };
         let mut deadlines = self.deadlines()?;
         if !sets_deadline(&deadlines) {
             // Another of the laws may govern an appeal.
-            let appeal = compute_appeal_deadlines(&self.known_regimes(), self.kind, self.received_at);
+            let appeal =
+                compute_appeal_deadlines(&self.known_regimes(), self.kind, self.received_at);
             deadlines = appeal.ok().filter(sets_deadline).unwrap_or(deadlines);
         }
         let governing = match deadlines.extension {

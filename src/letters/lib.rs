@@ -52,12 +52,18 @@ pub struct LetterDraft {
 #[must_use]
 pub fn available_drafts(view: &RequestView, now: Timestamp) -> Vec<LetterDraft> {
     let mut drafts = build_drafts(view, now);
-    for name in drafts.iter_mut().flat_map(|draft| &mut draft.template_names) {
+    for name in drafts
+        .iter_mut()
+        .flat_map(|draft| &mut draft.template_names)
+    {
         opt_outs::qualify_template_name(name, &view.purposes);
     }
     if view.is_appeal() {
         // The templates for requests would offer another appeal.
-        for name in drafts.iter_mut().flat_map(|draft| &mut draft.template_names) {
+        for name in drafts
+            .iter_mut()
+            .flat_map(|draft| &mut draft.template_names)
+        {
             name.insert_str(0, custom_templates::APPEAL_PREFIX);
         }
     }
@@ -65,7 +71,11 @@ pub fn available_drafts(view: &RequestView, now: Timestamp) -> Vec<LetterDraft> 
 }
 
 fn request_noun(view: &RequestView) -> &'static str {
-    if view.is_appeal() { "appeal" } else { "request" }
+    if view.is_appeal() {
+        "appeal"
+    } else {
+        "request"
+    }
 }
 
 fn build_drafts(view: &RequestView, now: Timestamp) -> Vec<LetterDraft> {
@@ -200,9 +210,15 @@ fn opening_sentence(view: &RequestView) -> String {
         PrivacyRequestKind::Deletion => "to delete your personal data",
         PrivacyRequestKind::Access => "for a copy of your personal data",
         PrivacyRequestKind::Correction => "to correct your personal data",
-        PrivacyRequestKind::OptOut => &format!("to stop {}", opt_outs::describe_uses(&view.purposes, "or")),
+        PrivacyRequestKind::OptOut => {
+            &format!("to stop {}", opt_outs::describe_uses(&view.purposes, "or"))
+        }
     };
-    let action = if view.is_appeal() { "appealed our decision on your request" } else { "asked us" };
+    let action = if view.is_appeal() {
+        "appealed our decision on your request"
+    } else {
+        "asked us"
+    };
     format!(
         "On {}, you {action} {purpose}.",
         format_long_date(receipt_date(view))
@@ -219,8 +235,12 @@ fn denial_body(view: &RequestView, reason: &str, section: Option<&str>) -> Strin
         _ => REASON_PLACEHOLDER.to_owned(),
     };
     // 11 CCR 7022 requires this offer from a business that sells or shares personal information.
-    let opt_out_offer = match view.kind == PrivacyRequestKind::Deletion && view.regimes.iter().any(|law| law == "us-ca-ccpa") {
-        true => " If you would like to opt out of any sale or sharing of your personal data, reply to this message.",
+    let opt_out_offer = match view.kind == PrivacyRequestKind::Deletion
+        && view.regimes.iter().any(|law| law == "us-ca-ccpa")
+    {
+        true => {
+            " If you would like to opt out of any sale or sharing of your personal data, reply to this message."
+        }
         false => "",
     };
     format!(
@@ -264,7 +284,22 @@ fn final_response_draft(view: &RequestView, now: Timestamp) -> Option<LetterDraf
     };
     let omitted = format_omissions(view);
     let mut paragraphs = vec![result];
-    let unverified = manual_targets::unverified_paragraph(view).filter(|_| view.state != RequestState::Expired);
+    // A completed deletion states this among its grounds, and an access response among its omissions.
+    let skips_shared = !view.resolution().shared_identifiers.is_empty()
+        && matches!(
+            (view.kind, view.state),
+            (PrivacyRequestKind::Correction, _)
+                | (PrivacyRequestKind::Deletion, RequestState::NobodyFound)
+        );
+    if skips_shared {
+        paragraphs.push(
+            "This does not cover data that is stored only under contact details that another account also uses, because we cannot \
+             attribute that data to you."
+                .to_owned(),
+        );
+    }
+    let unverified =
+        manual_targets::unverified_paragraph(view).filter(|_| view.state != RequestState::Expired);
     paragraphs.extend(unverified.clone());
     if let Some(list) = &omitted {
         paragraphs.push(format!(
@@ -272,6 +307,7 @@ fn final_response_draft(view: &RequestView, now: Timestamp) -> Option<LetterDraf
         ));
     }
     let is_partial = omitted.is_some()
+        || skips_shared
         || (view.kind == PrivacyRequestKind::Deletion && retention_grounds(view).is_some());
     let is_appealable = is_partial || view.state == RequestState::NobodyFound;
     if is_appealable {
@@ -312,11 +348,22 @@ fn format_omissions(view: &RequestView) -> Option<String> {
 /// Describes a completed deletion, including when residual copies expire and why data was retained.
 fn deletion_body(view: &RequestView) -> String {
     let grounds = retention_grounds(view);
-    let is_excepted = view.steps.iter().any(|step| step.exception_reason().is_some());
-    if let Some(grounds) = &grounds && is_excepted && !view.steps.iter().any(retained_data::may_have_deleted) {
-        return format!("We have not deleted your personal data. We have retained it on the following grounds: {grounds}.");
+    let is_excepted = view
+        .steps
+        .iter()
+        .any(|step| step.exception_reason().is_some());
+    if let Some(grounds) = &grounds
+        && is_excepted
+        && !view.steps.iter().any(retained_data::may_have_deleted)
+    {
+        return format!(
+            "We have not deleted your personal data. We have retained it on the following grounds: {grounds}."
+        );
     }
-    let is_partial = view.steps.iter().any(|step| !retained_data::describe_grounds(step).is_empty());
+    let is_partial = view
+        .steps
+        .iter()
+        .any(|step| !retained_data::describe_grounds(step).is_empty());
     let mut text = match is_partial {
         true => "We have deleted any personal data that we do not need to retain.",
         false => "We have deleted your personal data.",
@@ -513,6 +560,21 @@ mod tests {
             "{}",
             letters[0].1
         );
+    }
+
+    #[test]
+    fn final_response_states_that_a_shared_address_was_skipped() {
+        let step = json!({"operation": "resolve", "evidence": {"sharedIdentifiers": ["email"]}});
+        let mut request = closed_request(&step);
+        for kind in ["deletion", "correction"] {
+            for state in ["closed", "nobody-found"] {
+                request["kind"] = json!(kind);
+                request["state"] = json!(state);
+                let text = &draft_texts(&request)[0].1;
+                assert_eq!(text.matches("another account").count(), 1, "{text}");
+                assert!(text.contains("To appeal"), "{text}");
+            }
+        }
     }
 
     #[test]

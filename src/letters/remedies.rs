@@ -10,7 +10,11 @@ const APPEAL_PARAGRAPH: &str = "If you disagree with this decision, you can appe
     reference number and tell us why you disagree. A different member of our team will review your appeal.";
 
 pub(super) fn appeal_paragraph(view: &RequestView) -> &'static str {
-    if view.is_appeal() { "This is our final decision on your appeal." } else { APPEAL_PARAGRAPH }
+    if view.is_appeal() {
+        "This is our final decision on your appeal."
+    } else {
+        APPEAL_PARAGRAPH
+    }
 }
 
 /// Returns the sentence about complaints under the laws of a request.

@@ -11,12 +11,23 @@ use crate::REASON_PLACEHOLDER;
 pub(crate) fn describe_grounds(step: &StepView) -> Vec<String> {
     let system = &step.target;
     if let Some(FinalOutcome::Excepted { section }) = &step.outcome {
-        let purpose = step.exception_reason().map(|code| explain_exception(code).unwrap_or(REASON_PLACEHOLDER));
-        let details = purpose.map(|purpose| format!(", for any data in our system \"{system}\", which we need {purpose}"));
+        let purpose = step
+            .exception_reason()
+            .map(|code| explain_exception(code).unwrap_or(REASON_PLACEHOLDER));
+        let details = purpose.map(|purpose| {
+            format!(", for any data in our system \"{system}\", which we need {purpose}")
+        });
         return vec![format!("{section}{}", details.unwrap_or_default())];
     }
     let tables = step.retained_tables().into_iter();
-    tables.map(|kept| format!("{}, for the \"{}\" records in our system \"{system}\"", kept.basis, kept.table)).collect()
+    tables
+        .map(|kept| {
+            format!(
+                "{}, for the \"{}\" records in our system \"{system}\"",
+                kept.basis, kept.table
+            )
+        })
+        .collect()
 }
 
 /// Returns whether a step may have deleted data.

@@ -6,10 +6,13 @@
 
 use futures::future::{BoxFuture, ready};
 
+use domicile_api::rights_targets::OptOutPurpose;
 use domicile_connectors::{
     Connector, ExportWriter, FailureReason, Presence, Residue, Subject, SubjectResults, TargetError,
 };
-use domicile_ledger::model::{Evidence, Finding};
+use domicile_ledger::corrections::CorrectionValues;
+use domicile_ledger::model::{Evidence, Finding, Identifiers};
+use domicile_ledger::workflow_file::Resolution;
 
 /// A connector that fails every call.
 pub struct FailingConnector(TargetError);
@@ -48,6 +51,30 @@ impl Connector for FailingConnector {
         _: Subject<'a>,
         _: &'a mut dyn ExportWriter,
     ) -> BoxFuture<'a, Result<Evidence, TargetError>> {
+        self.fail()
+    }
+
+    fn opt_out<'a>(
+        &'a self,
+        _subjects: &'a [Subject<'a>],
+        _purposes: &'a [OptOutPurpose],
+    ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>> {
+        self.fail()
+    }
+
+    fn correct<'a>(
+        &'a self,
+        _subjects: &'a [Subject<'a>],
+        _values: &'a [CorrectionValues],
+    ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>> {
+        self.fail()
+    }
+
+    fn resolve<'a>(
+        &'a self,
+        _: &'a Resolution,
+        _: &'a [Subject<'a>],
+    ) -> BoxFuture<'a, Result<SubjectResults<Vec<Identifiers>>, TargetError>> {
         self.fail()
     }
 

@@ -5,6 +5,7 @@
 //!
 //! - [`erasure_loop`], [`export_loop`]: the two loops of each target; [`target_diff`]: which loops
 //!   to start and stop
+//! - [`operation_loop`], [`operation_batch`]: identity resolutions, opt-outs and corrections
 //! - [`decrypt`]: the identifiers of a claimed step
 //! - [`mod@erase_and_verify`], [`bisection`]: batch execution and isolation of poison items
 //! - [`chunk_writer`]: storage of exported data in the ledger
@@ -13,6 +14,7 @@
 //! - [`throttle`], [`load_monitor`]: yielding to the other clients of the ledger's store
 //! - [`rule_check`], [`failing_connector`]: detecting and reporting rules that cannot be applied
 //! - [`lease`], [`renewal`], [`clock`]: lease handling
+//! - [`mail`]: letters to data subjects, by SMTP
 //! - [`maintenance`]: background tasks on the ledger
 //! - [`batch_stats`], [`metrics`], [`http`]: autoscaling input and observability
 //!
@@ -36,10 +38,14 @@ pub mod failing_connector;
 pub mod http;
 pub mod lease;
 pub mod load_monitor;
+pub mod mail;
 pub mod maintenance;
 pub mod metrics;
+pub mod operation_batch;
+pub mod operation_loop;
 pub mod polling;
 pub mod renewal;
+pub mod resolution;
 pub mod results;
 pub mod rule_check;
 pub mod step_outcome;
@@ -68,6 +74,8 @@ use self::failing_connector::FailingConnector;
 use self::http::{HealthError, ProbeState, WorkerHealth};
 use self::load_monitor::LoadMonitor;
 use self::metrics::Metrics;
+use self::operation_batch::OperationExecutor;
+use self::operation_loop::OperationLoop;
 use self::wakeups::WakeupReceiver;
 use domicile_api::names::HTTP_PORT;
 use domicile_api::names::rights::{Role, paths, role};
@@ -75,6 +83,7 @@ use domicile_connectors::{Connector, ConnectorLimits};
 use domicile_ledger::Ledger;
 use domicile_ledger::encryption::Keyring;
 use domicile_ledger::log_fields::target_span;
+use domicile_ledger::operations::{Operation, TargetCapabilities};
 use domicile_ledger::workflow_file::{self, Target, Workflow};
 use domicile_shared::http::serve_routes;
 use domicile_shared::log_format::set_process_field;
@@ -112,6 +121,12 @@ pub struct Args {
     /// Directory with the credentials of the targets.
     #[arg(long, default_value = paths::TARGETS)]
     pub targets: PathBuf,
+    /// Directory with the URL and the CA of the SMTP relay.
+    #[arg(long, default_value = paths::MAIL)]
+    pub mail: PathBuf,
+    /// Directory with the custom letter templates.
+    #[arg(long, default_value = paths::LETTERS)]
+    pub letters: PathBuf,
     /// Listen address for health probes and metrics.
     #[arg(long, default_value_t = SocketAddr::from(([0, 0, 0, 0], HTTP_PORT)))]
     pub listen: SocketAddr,
@@ -168,6 +183,8 @@ struct ActiveWorkflow {
     chunk_write_permits: Arc<Semaphore>,
     /// The running targets by name, each with the token that stops its loops.
     running: BTreeMap<String, (Target, CancellationToken)>,
+    /// Stops the operation loops of all targets.
+    stop_operations: CancellationToken,
     /// Stops all loops, the listener and the maintenance tasks.
     stop: CancellationToken,
 }
@@ -308,6 +325,45 @@ impl Worker {
         }
         active.workflow_tx.send_replace(workflow.clone());
         active.workflow = workflow;
+        self.restart_operation_loops(active, keys, tasks);
+    }
+
+    /// Replaces the operation loops. Any change to the workflow requires that, because identity
+    /// resolution depends on the rules of all targets.
+    fn restart_operation_loops(
+        &self,
+        active: &mut ActiveWorkflow,
+        keys: &Keyring,
+        tasks: &mut JoinSet<()>,
+    ) {
+        active.stop_operations.cancel();
+        active.stop_operations = active.stop.child_token();
+        let workflow = Arc::new(active.workflow.clone());
+        let resolve_target = workflow.resolve.as_ref().map(|r| r.target.as_str());
+        for (target, _) in active.running.values() {
+            for operation in TargetCapabilities::new(target, resolve_target).operations {
+                if matches!(operation, Operation::Erase | Operation::Export) {
+                    continue;
+                }
+                let operation_loop = OperationLoop {
+                    executor: OperationExecutor {
+                        operation,
+                        target: target.clone(),
+                        workflow: workflow.clone(),
+                        ledger: active.ledger.clone(),
+                        connector: self.new_connector(&workflow.name, target),
+                        keys: keys.clone(),
+                    },
+                    region: self.args.region.clone(),
+                    worker: self.args.name.clone(),
+                    metrics: self.metrics.clone(),
+                    wakeups: active.wakeups.clone(),
+                    notifier: active.ledger.work_notifier(),
+                    stop: active.stop_operations.clone(),
+                };
+                tasks.spawn(operation_loop.run().instrument(target_span(&target.name)));
+            }
+        }
     }
 
     /// Creates the ledger's connection pool, and starts the notification listener, the load
@@ -332,6 +388,17 @@ impl Worker {
         let (sender, wakeups) = wakeups::channel();
         tasks.spawn(sender.forward_notifications(ledger.work_listener(), stop.clone()));
         let (workflow_tx, workflow_rx) = watch::channel(workflow.clone());
+        let mail_loop = mail::MailLoop {
+            region: self.args.region.clone(),
+            relay_dir: self.args.mail.clone(),
+            letters_dir: self.args.letters.clone(),
+            ledger: ledger.clone(),
+            keys: keys.clone(),
+            workflow: workflow_rx.clone(),
+            metrics: self.metrics.clone(),
+            stop: stop.clone(),
+        };
+        tasks.spawn(mail_loop.run());
         tasks.spawn(maintenance::run_maintenance(
             ledger.clone(),
             keys.clone(),
@@ -357,6 +424,7 @@ impl Worker {
             ledger_reachable: Arc::default(),
             chunk_write_permits: Arc::new(Semaphore::new(MAX_CONCURRENT_CHUNK_WRITES)),
             running: BTreeMap::new(),
+            stop_operations: stop.child_token(),
             stop,
         })
     }

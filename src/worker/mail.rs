@@ -79,13 +79,17 @@ impl MailLoop {
         if !notices.is_empty()
             && let Err(error) = self.send_batch(mail, &notices, &mut results).await
         {
-            warn!(error = format!("{error:#}"), "failed to send email; the letters stay queued");
+            warn!(
+                error = format!("{error:#}"),
+                "failed to send email; the letters stay queued"
+            );
             let unsent = notices.iter().skip(results.len());
             results.extend(unsent.map(|n| to_result(n, Some(NoticeFailure::Relay.into()))));
         }
         self.metrics.count_notices(&results);
         if !results.is_empty() {
-            retry_while_unavailable(RECORD_TIMEOUT, || self.ledger.finish_notices(&results)).await?;
+            retry_while_unavailable(RECORD_TIMEOUT, || self.ledger.finish_notices(&results))
+                .await?;
         }
         Ok(results.iter().any(|r| r.state != NoticeState::Queued))
     }
@@ -107,7 +111,10 @@ impl MailLoop {
             templates.errors.join(" ")
         );
         let composer = Composer {
-            from: mail.from.parse().context("spec.mail.from is not an email address")?,
+            from: mail
+                .from
+                .parse()
+                .context("spec.mail.from is not an email address")?,
             language: mail.language.as_deref().unwrap_or(DEFAULT_LANGUAGE),
             templates,
         };
@@ -120,7 +127,11 @@ impl MailLoop {
                 Ok(message) => relay.send(&message).await?.err(),
                 Err(failure) => Some(failure.into()),
             };
-            if let Some(SendError { failure, reply_code }) = error {
+            if let Some(SendError {
+                failure,
+                reply_code,
+            }) = error
+            {
                 warn!(request = %notice.request.id, error = %failure, reply_code, "failed to send a letter");
             }
             results.push(to_result(notice, error));

@@ -8,6 +8,7 @@
 //! - close requests whose encryption keys are lost
 //! - expire exports that were not downloaded, and purge old requests
 //! - re-encrypt or delete the stored contact addresses of data subjects
+//! - re-encrypt legal holds and their requests
 //!
 //! Every worker runs all tasks, and they are safe to run concurrently. A worker never decides that
 //! keys are lost: an administrator declares that in the configuration.
@@ -19,6 +20,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
 use domicile_ledger::encryption::Keyring;
+use domicile_ledger::legal_holds::today;
 use domicile_ledger::workflow_file::{LostKeys, Workflow};
 use domicile_ledger::{Ledger, LedgerError};
 
@@ -34,6 +36,8 @@ const REPUBLISH_INTERVAL: Duration = Duration::from_secs(30);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How often the worker polls for contact addresses to re-encrypt or delete.
 const CONTACT_POLL_INTERVAL: Duration = Duration::from_secs(30);
+/// How often the worker polls for legal holds to re-encrypt.
+const HOLD_POLL_INTERVAL: Duration = Duration::from_secs(120);
 
 /// Runs all maintenance tasks with the latest workflow configuration until `stop` is canceled.
 pub async fn run_maintenance(
@@ -48,6 +52,7 @@ pub async fn run_maintenance(
             close_unreadable_loop(&ledger, workflow.clone()),
             purge_loop(&ledger, workflow),
             rotate_contacts(&ledger, &keys),
+            rotate_hold_keys(&ledger, &keys),
         )
     };
     tokio::select! {
@@ -113,7 +118,10 @@ async fn publish_workflow(ledger: &Ledger, workflow: &Workflow) -> Result<(), Le
     let revision = workflow.revision;
     // First, because steps are claimed and requests can close as soon as the ledger knows the targets.
     ledger.track_responses(revision, workflow.has_desk).await?;
-    ledger.publish_targets(revision, &workflow.targets).await?;
+    let resolve_target = workflow.resolve.as_ref().map(|r| r.target.as_str());
+    ledger
+        .publish_targets_with(revision, &workflow.targets, resolve_target)
+        .await?;
     ledger
         .publish_accepted_omissions(revision, &workflow.accepted_omissions)
         .await
@@ -189,6 +197,15 @@ async fn purge_loop(ledger: &Ledger, workflow: watch::Receiver<Workflow>) {
                 PURGE_INTERVAL
             }
         };
+    }
+}
+
+async fn rotate_hold_keys(ledger: &Ledger, keys: &Keyring) {
+    loop {
+        if let Err(error) = ledger.rotate_hold_keys(keys, today()).await {
+            debug!(%error, "failed to re-encrypt legal holds");
+        }
+        tokio::time::sleep(HOLD_POLL_INTERVAL).await;
     }
 }
 

@@ -26,6 +26,8 @@ use prometheus_client::registry::{Registry, Unit};
 use super::breaker::BreakerState;
 use domicile_connectors::FailureReason;
 use domicile_ledger::model::FinalOutcome;
+use domicile_ledger::notices::NoticeState;
+use domicile_ledger::outbox::NoticeResult;
 use domicile_ledger::workflow_file::Target;
 
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
@@ -66,6 +68,11 @@ struct CallLabels {
     call: &'static str,
 }
 
+#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
+struct NoticeLabels {
+    outcome: &'static str,
+}
+
 type DurationFamily = Family<TaskLabels, Histogram, fn() -> Histogram>;
 
 /// The worker's metrics registry.
@@ -85,6 +92,7 @@ pub struct Metrics {
     outdated_results: Family<SinkLabels, Counter>,
     breaker_state: Family<SinkLabels, Gauge>,
     ledger_errors: Family<CallLabels, Counter>,
+    notices: Family<NoticeLabels, Counter>,
 }
 
 impl std::fmt::Debug for Metrics {
@@ -121,6 +129,7 @@ impl Default for Metrics {
             outdated_results: Family::default(),
             breaker_state: Family::default(),
             ledger_errors: Family::default(),
+            notices: Family::default(),
         };
         let mut registry = Registry::with_prefix("rights");
         registry.register_with_unit(
@@ -197,6 +206,13 @@ impl Default for Metrics {
             "Number of failed calls to the ledger",
             metrics.ledger_errors.clone(),
         );
+        registry.register(
+            "notices",
+            "Number of attempts to email a letter to a data subject, by outcome",
+            metrics.notices.clone(),
+        );
+        // The series start at zero, so that alerts detect the first failure.
+        metrics.count_notices(&[]);
         metrics.registry = registry;
         metrics
     }
@@ -210,6 +226,19 @@ impl Metrics {
             metrics: self,
             target,
             region,
+        }
+    }
+
+    pub fn count_notices(&self, results: &[NoticeResult]) {
+        for (state, outcome) in [
+            (NoticeState::Accepted, "accepted"),
+            (NoticeState::Failed, "failed"),
+            (NoticeState::Queued, "retry"),
+        ] {
+            let count = results.iter().filter(|r| r.state == state).count();
+            self.notices
+                .get_or_create(&NoticeLabels { outcome })
+                .inc_by(count as u64);
         }
     }
 
@@ -340,6 +369,8 @@ impl TargetMetrics<'_> {
                 FinalOutcome::Excepted { .. } => "excepted",
                 FinalOutcome::Retired => "retired",
                 FinalOutcome::Exported => "exported",
+                FinalOutcome::Applied => "applied",
+                FinalOutcome::Attested => "attested",
             },
             found: match found {
                 Some(true) => "true",

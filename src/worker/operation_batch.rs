@@ -67,16 +67,21 @@ impl OperationExecutor {
         for step in steps {
             let purposes: &[OptOutPurpose] = if is_opt_out { &step.purposes } else { &[] };
             if is_opt_out && !capabilities.carries_out(purposes) {
-                batch.outcomes.push((&step.claim, outcome_without_rule(&step.claim)));
+                batch
+                    .outcomes
+                    .push((&step.claim, outcome_without_rule(&step.claim)));
                 continue;
             }
             match self.decrypt(step) {
                 Ok(step) => groups.entry(purposes).or_default().push(step),
-                Err(failure) => batch.outcomes.push((&step.claim, StepOutcome::Retry(failure))),
+                Err(failure) => batch
+                    .outcomes
+                    .push((&step.claim, StepOutcome::Retry(failure))),
             }
         }
         for (purposes, group) in groups {
-            self.execute_group(group, purposes, lease, was_healthy, &mut batch).await;
+            self.execute_group(group, purposes, lease, was_healthy, &mut batch)
+                .await;
         }
         batch
     }
@@ -88,7 +93,12 @@ impl OperationExecutor {
                 let ciphertext = step.correction.as_deref().unwrap_or_default();
                 let values = self
                     .keys
-                    .decrypt_correction(claim.step.request, claim.key_epoch, &claim.wrapped_key, ciphertext)
+                    .decrypt_correction(
+                        claim.step.request,
+                        claim.key_epoch,
+                        &claim.wrapped_key,
+                        ciphertext,
+                    )
                     .map_err(|error| decryption_failure(claim, &error))?;
                 (PrivacyRequestKind::Correction, values)
             }
@@ -96,7 +106,11 @@ impl OperationExecutor {
             _ => (claim.kind, CorrectionValues::default()),
         };
         let identifiers = decrypt_identifiers(&self.keys, claim, kind)?;
-        Ok(DecryptedStep { claim, identifiers, values })
+        Ok(DecryptedStep {
+            claim,
+            identifiers,
+            values,
+        })
     }
 
     async fn execute_group<'a>(
@@ -160,11 +174,23 @@ impl OperationExecutor {
         steps: &[DecryptedStep<'_>],
         purposes: &[OptOutPurpose],
     ) -> Result<SubjectResults<Evidence>, TargetError> {
-        let subjects: Vec<_> = steps.iter().map(|step| Subject { identifiers: &step.identifiers }).collect();
+        let subjects: Vec<_> = steps
+            .iter()
+            .map(|step| Subject {
+                identifiers: &step.identifiers,
+            })
+            .collect();
         let results = match self.operation {
             Operation::Resolve => {
                 let steps: Vec<_> = steps.iter().map(|s| (s.claim, &s.identifiers)).collect();
-                resolve_batch(&self.ledger, &self.keys, &*self.connector, &self.workflow, &steps).await?
+                resolve_batch(
+                    &self.ledger,
+                    &self.keys,
+                    &*self.connector,
+                    &self.workflow,
+                    &steps,
+                )
+                .await?
             }
             Operation::OptOut => self.connector.opt_out(&subjects, purposes).await?,
             Operation::Correct => {
@@ -190,6 +216,8 @@ fn outcome_without_rule(step: &ClaimedStep) -> StepOutcome {
         return StepOutcome::Retry(TargetError::new(FailureReason::Missing, message));
     }
     let mut evidence = Evidence::default();
-    evidence.0.insert("reason".to_owned(), "rule-removed".into());
+    evidence
+        .0
+        .insert("reason".to_owned(), "rule-removed".into());
     StepOutcome::Done(FinalOutcome::Retired, evidence)
 }

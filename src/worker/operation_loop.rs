@@ -72,8 +72,14 @@ impl OperationLoop {
                 }
             };
             let (region, worker) = (&self.region, &self.worker);
-            let claim =
-                ledger.claim_operation(operation, &target.name, region, worker, limit, LEASE_DURATION);
+            let claim = ledger.claim_operation(
+                operation,
+                &target.name,
+                region,
+                worker,
+                limit,
+                LEASE_DURATION,
+            );
             let steps = match claim.await {
                 Ok(steps) => steps,
                 Err(error) => {
@@ -94,19 +100,24 @@ impl OperationLoop {
             // A partial batch means that the queue is drained.
             let count = u32::try_from(steps.len()).unwrap_or(u32::MAX);
             if count < limit {
-                let delay = state.due_times.next_delay(BootInstant::now(), rand::random());
+                let delay = state
+                    .due_times
+                    .next_delay(BootInstant::now(), rand::random());
                 tokio::select! {
                     () = wakeups.notified() => {}
                     () = self.sleep(delay) => {}
                 }
                 let next_claim_at = claim_sent_at.saturating_add(claim_interval(count));
-                self.sleep(next_claim_at.duration_since(BootInstant::now())).await;
+                self.sleep(next_claim_at.duration_since(BootInstant::now()))
+                    .await;
             }
         }
     }
 
     async fn sleep(&self, delay: Duration) {
-        self.stop.run_until_cancelled(tokio::time::sleep(delay)).await;
+        self.stop
+            .run_until_cancelled(tokio::time::sleep(delay))
+            .await;
     }
 
     async fn process_batch(
@@ -119,7 +130,10 @@ impl OperationLoop {
         metrics.record_claim(steps.len());
         let ledger = &self.executor.ledger;
         let lease = LocalLease::new(claim_sent_at);
-        let held_leases: Vec<_> = steps.iter().map(|s| (s.claim.step, s.claim.lease)).collect();
+        let held_leases: Vec<_> = steps
+            .iter()
+            .map(|s| (s.claim.step, s.claim.lease))
+            .collect();
         let batch = tokio::select! {
             batch = self.executor.execute(steps, &lease, state.breaker.is_known_healthy()) => batch,
             never = renewal::keep_renewing(ledger, &lease, &held_leases, metrics) => match never {},
@@ -137,7 +151,9 @@ impl OperationLoop {
         for (step, outcome) in batch.outcomes {
             match &outcome {
                 StepOutcome::Done(outcome, evidence) => {
-                    state.stats.record_completion(step.submitted_at, claimed_at(step));
+                    state
+                        .stats
+                        .record_completion(step.submitted_at, claimed_at(step));
                     // The ledger finished the step when it stored the resolved identifiers.
                     if is_resolution {
                         metrics.record_step_completed(outcome, evidence.found());
@@ -155,11 +171,21 @@ impl OperationLoop {
             // The propagation metric measures erasures.
             report.propagation_times = None;
             if let AttemptResult::Retry { after, .. } = report.finished.result {
-                state.due_times.add(BootInstant::now().saturating_add(after));
+                state
+                    .due_times
+                    .add(BootInstant::now().saturating_add(after));
             }
             results.push(report);
         }
-        report_results(ledger, BatchReport { results, claim_sent_at }, metrics).await;
+        report_results(
+            ledger,
+            BatchReport {
+                results,
+                claim_sent_at,
+            },
+            metrics,
+        )
+        .await;
     }
 }
 
@@ -199,7 +225,8 @@ impl LoopState {
                 FailureReason::Credentials => BreakerFault::Credentials,
                 _ => BreakerFault::Other,
             };
-            self.breaker.record_failure(BootInstant::now(), fault, rand::random());
+            self.breaker
+                .record_failure(BootInstant::now(), fault, rand::random());
         }
     }
 }

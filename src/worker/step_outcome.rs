@@ -235,7 +235,7 @@ mod tests {
                 match outcome {
                     FinalOutcome::Absent => prop_assert!(bounds.is_empty()),
                     FinalOutcome::Bounded { until } => prop_assert!(bounds.iter().all(|b| *b <= until)),
-                    FinalOutcome::Excepted { .. } | FinalOutcome::Retired | FinalOutcome::Exported => {
+                    _ => {
                         return Err(TestCaseError::fail("unexpected outcome for an erasure"));
                     }
                 }

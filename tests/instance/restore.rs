@@ -6,13 +6,16 @@ mod refusals;
 mod released;
 
 use domicile::api::privacy_data_store::InstanceRole;
+use domicile::api::rights_targets::OptOutPurpose;
 use domicile::backup::base_backup::RecoveryTarget;
 use domicile::backup::layout::parse_journal_number;
 use domicile::backup::mounted_secret::{SUSPENDED_FILE, SuspendedBackups};
+use domicile::erasure::opt_out::{SqlOptOuts, apply_opt_outs};
 use domicile::erasure::{
     Connector as _, ConnectorLimits, PostgreSqlConnector, Presence, SocketAddress, Subject,
 };
 use domicile::ledger::model::Identifiers;
+use domicile::ledger::workflow_file::{System, Target};
 use domicile::operator::backup::store::source_journal;
 use domicile::shared::lsn::parse_lsn;
 use k8s_openapi::ByteString;
@@ -132,14 +135,58 @@ pub async fn erase_all(node: &Node, table: &str, names: &[String]) {
     erase_with_rules(node, &rules, names).await;
 }
 
-/// Like [`erase_all`], with the given erasure rules in JSON.
-pub async fn erase_with_rules(node: &Node, rules: &str, names: &[String]) {
-    let socket = SocketAddress {
+fn app_socket(node: &Node) -> SocketAddress {
+    SocketAddress {
         dir: node.config.run_dir.clone(),
         port: PORT,
         database: "app".into(),
         role: "postgres".into(),
+    }
+}
+
+/// Opts a customer out as a worker does, by setting `column` to true.
+async fn opt_out(node: &Node, name: &str, column: &str) {
+    let rule = serde_json::json!({"purposes": ["sale"], "table": "customer", "where": {"id": "name"}, "set": {column: "true"}});
+    let target = Target {
+        name: "app".into(),
+        regions: Vec::new(),
+        settle_seconds: 0,
+        residue_days: None,
+        withhold: Vec::new(),
+        login: Default::default(),
+        system: System::PostgreSql {
+            store: None,
+            erase: Vec::new(),
+            opt_out: vec![serde_json::from_value(rule).unwrap()],
+            retain: Vec::new(),
+        },
     };
+    let limits = ConnectorLimits::default();
+    let opt_outs = SqlOptOuts::new(
+        &target,
+        PostgreSqlConnector::over_socket(app_socket(node), &[], limits),
+        limits,
+    );
+    let identifiers = &Identifiers::from_iter([("name", name)]);
+    let results = apply_opt_outs(
+        Some(&opt_outs),
+        &[Subject { identifiers }],
+        &[OptOutPurpose::Sale],
+    )
+    .await;
+    assert_eq!(results.unwrap().remove(0).unwrap().found(), Some(true));
+    let unarchived = node
+        .sql_in(
+            "app",
+            "SELECT count(*) FROM domicile.erased WHERE object IS NULL",
+        )
+        .await;
+    assert_eq!(unarchived.as_deref(), Ok("0"));
+}
+
+/// Like [`erase_all`], with the given erasure rules in JSON.
+pub async fn erase_with_rules(node: &Node, rules: &str, names: &[String]) {
+    let socket = app_socket(node);
     let rules: Vec<_> = serde_json::from_str(rules).unwrap();
     let connector = PostgreSqlConnector::over_socket(socket, &rules, ConnectorLimits::default());
     let identifiers: Vec<Identifiers> = names
@@ -179,8 +226,8 @@ pub async fn assert_restore_replays_erasures(
     let backups = BackupFixture::in_bucket(access, &fixture, 1);
     let node = fixture.start(1);
     fixture.wait_for_ready(1).await;
-    let setup_sql =
-        "CREATE TABLE customer (id text); INSERT INTO customer VALUES ('eva'), ('bob'), ('zoe')";
+    let setup_sql = "CREATE TABLE customer (id text, no_sale boolean, no_ads boolean CONSTRAINT unused CHECK (NOT no_ads)); \
+        INSERT INTO customer VALUES ('eva'), ('bob'), ('zoe')";
     node.app_sql(setup_sql).await.unwrap();
     request_access(
         &fixture,
@@ -205,11 +252,19 @@ pub async fn assert_restore_replays_erasures(
     let recovery_target = current_time_target(&node).await;
     midway.await;
     erase(&node, "customer", "eva").await;
+    opt_out(&node, "bob", "no_sale").await;
+    // The backup's schema rejects this opt-out, so the restore must be able to skip it.
+    node.app_sql("ALTER TABLE customer DROP CONSTRAINT unused")
+        .await
+        .unwrap();
+    opt_out(&node, "zoe", "no_ads").await;
     node.app_sql("CREATE TABLE later AS SELECT 'dan' AS id")
         .await
         .unwrap();
     erase(&node, "later", "dan").await;
-    let ledger_marker_sql = "CREATE TABLE ledger.filed_since AS SELECT 7 AS number";
+    let ledger_marker_sql = "SELECT gateway.register_hash_key('key'); \
+        INSERT INTO ledger.suppression (hash, request, since, purposes) \
+        VALUES (substring(sha256('bob') FOR 16), gen_random_uuid(), now(), '{sale}')";
     node.sql_in("rights-consumers", ledger_marker_sql)
         .await
         .unwrap();
@@ -223,18 +278,22 @@ pub async fn assert_restore_replays_erasures(
         error.contains("are not in the backup: later.") && error.contains("absentTables"),
         "{error}"
     );
-    let (_restored, restored, record) =
-        backups.restore_and_start(recovery_target, &["later"]).await;
+    let (_restored, restored, record) = backups
+        .restore_and_start(recovery_target, &["later", "customer.no_ads"])
+        .await;
     assert_eq!((record.listed, record.erased, record.left), (2, 1, 0));
     let names = "SELECT string_agg(id, ',' ORDER BY id) FROM customer";
     assert_eq!(restored.app_sql(names).await.as_deref(), Ok("bob,zoe"));
-    let ledger_marker_sql = "SELECT number FROM ledger.filed_since";
+    let opted_out = "SELECT string_agg(id, ',') FROM customer WHERE no_sale OR no_ads";
+    assert_eq!(restored.app_sql(opted_out).await.as_deref(), Ok("bob"));
+    let ledger_marker_sql =
+        "SELECT gateway.look_up(ARRAY[sha256('bob')], 'key') #>> '{entries,0,1,0}'";
     assert_eq!(
         restored
             .sql_in("rights-consumers", ledger_marker_sql)
             .await
             .as_deref(),
-        Ok("7")
+        Ok("sale")
     );
     let audit_sql = "SELECT count(*) FROM ledger.record WHERE entry::jsonb ->> 'act' = 'restored'";
     assert_eq!(

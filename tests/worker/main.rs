@@ -19,6 +19,7 @@ mod faults;
 mod fixture;
 mod logs;
 mod multi_cluster;
+mod operations;
 mod relay;
 mod scaling;
 mod subjects;

@@ -56,6 +56,7 @@ impl TestSubject {
             needs_approval: false,
             idempotency_key: None,
             review_if_no_match: false,
+            options: Default::default(),
             message: None,
         }
     }

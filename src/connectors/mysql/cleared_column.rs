@@ -19,6 +19,8 @@ pub type SqlFragment = (String, Vec<Value>);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClearedColumn {
     pub column: String,
+    /// Whether NULL needs the replacement too. It holds no personal data, but records no opt-out.
+    pub overwrites_null: bool,
     kind: ColumnType,
     /// The value to write, or `None` for NULL.
     replacement: Option<String>,
@@ -30,6 +32,7 @@ impl ClearedColumn {
     pub fn with_null(column: &str, kind: ColumnType) -> Self {
         Self {
             column: column.to_owned(),
+            overwrites_null: false,
             kind,
             replacement: None,
         }
@@ -43,11 +46,15 @@ impl ClearedColumn {
             ColumnType::Text { .. } => replacement.to_owned(),
             _ if replacement.contains(RANDOM_PLACEHOLDER) => return None,
             ColumnType::Temporal => replacement.to_owned(),
+            // BOOLEAN is an alias of TINYINT(1).
+            ColumnType::Integer { .. } if replacement == "true" => "1".to_owned(),
+            ColumnType::Integer { .. } if replacement == "false" => "0".to_owned(),
             ColumnType::Bytes | ColumnType::Other | ColumnType::UuidBytes => return None,
             kind => kind.canonical_forms(replacement).into_iter().next()?,
         };
         Some(Self {
             column: column.to_owned(),
+            overwrites_null: false,
             kind,
             replacement: Some(replacement),
         })
@@ -103,8 +110,7 @@ impl ClearedColumn {
     pub fn uncleared_condition(&self, alias: &str) -> SqlFragment {
         let column = format!("{alias}.{}", quote_identifier(&self.column));
         let text = format!("CONVERT({column} USING utf8mb4)");
-        // A comparison with NULL is never true, so NULL always counts as cleared.
-        match &self.replacement {
+        let (sql, parameters) = match &self.replacement {
             None => (format!("{column} IS NOT NULL"), Vec::new()),
             Some(replacement) if replacement.contains(RANDOM_PLACEHOLDER) => {
                 let parts: Vec<String> = replacement
@@ -124,7 +130,12 @@ impl ClearedColumn {
                 let sql = format!("{column} <> {}", self.kind.placeholder());
                 (sql, vec![self.kind.to_parameter(replacement)])
             }
+        };
+        if self.overwrites_null {
+            return (format!("({sql}) IS NOT FALSE"), parameters);
         }
+        // A comparison with NULL is never true, so NULL counts as cleared.
+        (sql, parameters)
     }
 }
 

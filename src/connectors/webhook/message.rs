@@ -15,6 +15,7 @@ use ring::{digest, hmac};
 use serde::Serialize;
 use uuid::Uuid;
 
+use domicile_api::rights_targets::OptOutPurpose;
 use domicile_erasure::identifiers::required_value;
 use domicile_shared::target_error::{FailureReason, TargetError};
 
@@ -27,7 +28,20 @@ const MAX_PENDING_MESSAGES: usize = 256;
 /// The identifiers that are sent for one data subject: those that the workflow lists, each with all
 /// its values.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-pub struct SubjectIdentifiers<'a>(BTreeMap<&'a str, &'a [String]>);
+pub struct SubjectIdentifiers<'a> {
+    identifiers: BTreeMap<&'a str, &'a [String]>,
+    /// Part of the entry's identity, so that different changes never count as duplicates or retries.
+    #[serde(flatten)]
+    change: Option<RequestedChange<'a>>,
+}
+
+/// The purposes of an opt-out, or the values of a correction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum RequestedChange<'a> {
+    Purposes(&'a [OptOutPurpose]),
+    Values(&'a BTreeMap<String, String>),
+}
 
 impl<'a> SubjectIdentifiers<'a> {
     /// Selects the identifiers in `names`. Fails if one is missing.
@@ -36,7 +50,18 @@ impl<'a> SubjectIdentifiers<'a> {
             required_value(identifiers, name)?;
             Ok((name.as_str(), identifiers.values(name)))
         });
-        Ok(Self(selected.collect::<Result<_, TargetError>>()?))
+        Ok(Self {
+            identifiers: selected.collect::<Result<_, TargetError>>()?,
+            change: None,
+        })
+    }
+
+    #[must_use]
+    pub fn with_change(self, change: RequestedChange<'a>) -> Self {
+        Self {
+            change: Some(change),
+            ..self
+        }
     }
 }
 
@@ -49,6 +74,7 @@ struct RequestBody<'a> {
 #[derive(Serialize)]
 struct RequestEntry<'a> {
     id: &'a str,
+    #[serde(flatten)]
     identifiers: &'a SubjectIdentifiers<'a>,
 }
 

@@ -62,7 +62,7 @@ impl Layout {
                 &["json", "headers", "key", "partition", "offset", "time"],
             ),
             System::S3(_) => Self::Objects,
-            System::Webhook(_) => Self::Service,
+            System::Webhook(_) | System::Manual(_) => Self::Service,
         }
     }
 

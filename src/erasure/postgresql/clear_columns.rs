@@ -59,6 +59,8 @@ pub fn relative_time_keyword(replacement: &str, type_name: &str) -> Option<&'sta
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClearedColumn {
     pub column: String,
+    /// Whether NULL needs the replacement too. It holds no personal data, but records no opt-out.
+    pub overwrites_null: bool,
     replacement: Replacement,
 }
 
@@ -80,6 +82,7 @@ impl ClearedColumn {
     pub fn null(column: &str) -> Self {
         Self {
             column: column.to_owned(),
+            overwrites_null: false,
             replacement: Replacement::Null,
         }
     }
@@ -95,6 +98,7 @@ impl ClearedColumn {
         }
         Ok(Self {
             column: column.to_owned(),
+            overwrites_null: false,
             replacement: Replacement::Text(replacement.to_owned()),
         })
     }
@@ -107,6 +111,7 @@ impl ClearedColumn {
         let ty = COMPARABLE_TYPES.iter().find(|ty| **ty == type_name)?;
         (!replacement.contains(RANDOM_PLACEHOLDER)).then(|| Self {
             column: column.to_owned(),
+            overwrites_null: false,
             replacement: Replacement::Literal(replacement.to_owned(), ty),
         })
     }
@@ -116,6 +121,7 @@ impl ClearedColumn {
     pub fn enum_label(column: &str, label: &str) -> Self {
         Self {
             column: column.to_owned(),
+            overwrites_null: false,
             replacement: Replacement::EnumLabel(label.to_owned()),
         }
     }
@@ -177,6 +183,9 @@ impl ClearedColumn {
                 format!("pg_catalog.rtrim({text}, ' ') OPERATOR(pg_catalog.<>) {literal}")
             }
         };
+        if self.overwrites_null {
+            return format!("(({condition}) IS NOT FALSE)");
+        }
         // For NULL the comparison is not true, so a NULL counts as cleared and is left alone.
         format!("({condition})")
     }

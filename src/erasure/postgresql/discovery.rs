@@ -8,7 +8,8 @@ use super::error::ConnectorError;
 use super::{PostgreSqlConnector, server_timeout_ms};
 use crate::discovery::drift;
 use crate::discovery::schema::{Schema, Table};
-use domicile_api::rights_targets::TableErasure;
+use crate::retention::{ForeignKeys, RetentionRules};
+use domicile_api::rights_targets::{RetainRule, TableErasure};
 use domicile_api::rights_workflow::AcceptedOmission;
 use domicile_api::{schema_pattern, table_name};
 use domicile_ledger::model::{Finding, Severity};
@@ -31,6 +32,7 @@ impl PostgreSqlConnector {
     pub async fn check_drift(
         &self,
         target: &str,
+        retain: &[RetainRule],
         accepted: &[AcceptedOmission],
     ) -> Result<Vec<Finding>, TargetError> {
         let connection = Box::pin(self.connect(APPLICATION_NAME)).await?;
@@ -55,6 +57,15 @@ impl PostgreSqlConnector {
             .await
             .map_err(|error| error.failure)?;
         drift::add_omissions(&schema, &connector.rules, &connector.tenants, &mut findings);
+        let rules = RetentionRules {
+            erase: self.rules.clone(),
+            retain: retain.to_vec(),
+        };
+        let foreign_keys = ForeignKeys {
+            keys: schema.keys,
+            default_schema: DEFAULT_SCHEMA.to_owned(),
+        };
+        rules.revise_findings(&foreign_keys, &mut findings);
         findings.retain(|finding| {
             let accepts = |a: &AcceptedOmission| {
                 a.target == target && finding.matches_acceptance(&a.omission)

@@ -113,6 +113,7 @@ impl PostgreSqlConnector {
         let entry = ErasureJournalEntry {
             subjects: subjects.collect(),
             rules: self.rules.clone(),
+            opt_out: self.writes_opt_outs,
         };
         let ciphertext = entry.encrypt(key).map_err(|error| {
             let message =

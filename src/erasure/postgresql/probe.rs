@@ -218,7 +218,8 @@ impl PostgreSqlConnector {
             .unarchived_entries(connection, batch_evidence, probe.read_at)
             .await?;
         let mut replay_progress = None;
-        if self.expected_standbys().is_some() {
+        // The store counts each call of `domicile.replayed` as an erasure, and then rewrites tables.
+        if self.expected_standbys().is_some() && !self.writes_opt_outs {
             // Use the LSN of the latest erasure, or the LSN at the time of the probe if that of any
             // erasure is unknown.
             let target_lsn = batch

@@ -16,6 +16,7 @@ use super::clear_columns::ClearedColumn;
 use super::rules::{MatchColumn, ResolvedRule};
 use super::statements::quote_ident;
 use super::table_joins::TableJoin;
+use domicile_ledger::resolution::MAX_ACCOUNTS;
 
 /// The built-in equality operator, independent of the search path.
 const EQ: &str = "OPERATOR(pg_catalog.=)";
@@ -578,6 +579,53 @@ pub fn dry_run_sql(rules: &[ResolvedRule], layout: &ParameterLayout<'_>) -> Stri
         ));
     }
     builder.finish(&selects.join(" UNION ALL "))
+}
+
+/// Returns the query for the number of rows that `rule`, the rule at `index`, selects for each
+/// batch position.
+#[must_use]
+pub fn count_by_subject_sql(
+    rules: &[ResolvedRule],
+    layout: &ParameterLayout<'_>,
+    index: usize,
+    rule: &ResolvedRule,
+) -> String {
+    let mut builder = StatementBuilder::new(rules, layout);
+    let selection = builder.select_rows(index, rule);
+    builder.finish(&format!(
+        "SELECT {}, pg_catalog.count(DISTINCT (t.tableoid, t.ctid)) FROM {} AS t, {} WHERE {} GROUP BY 1",
+        selection.position,
+        qualified_table(rule),
+        selection.from,
+        selection.where_clause()
+    ))
+}
+
+/// Returns the query for the distinct values of `columns` in a rule's rows, as a batch position and
+/// a text array. The limit per subject leaves room for rows whose values are all empty.
+#[must_use]
+pub fn account_lookup_sql<'c>(
+    rule: &ResolvedRule,
+    layout: &ParameterLayout<'_>,
+    columns: impl Iterator<Item = &'c String>,
+) -> String {
+    let selection = StatementBuilder::new(std::slice::from_ref(rule), layout).select_rows(0, rule);
+    let values = columns.map(|c| {
+        format!(
+            "t.{}::pg_catalog.text COLLATE pg_catalog.\"C\"",
+            quote_ident(c)
+        )
+    });
+    format!(
+        "SELECT n, v FROM (SELECT n, v, pg_catalog.row_number() OVER (PARTITION BY n ORDER BY v) AS r \
+         FROM (SELECT DISTINCT {} AS n, ARRAY[{}] AS v FROM {} AS t, {} WHERE {}) AS a) AS a WHERE r OPERATOR(pg_catalog.<=) {}",
+        selection.position,
+        Vec::from_iter(values).join(", "),
+        qualified_table(rule),
+        selection.from,
+        selection.where_clause(),
+        2 * MAX_ACCOUNTS
+    )
 }
 
 /// Returns the statement that probes by all rules of the layout. It selects the batch positions of

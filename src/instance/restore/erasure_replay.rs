@@ -27,6 +27,7 @@ use tracing::{info, warn};
 use uuid::Uuid;
 
 use super::download::{fetch, fetch_optional};
+use super::opt_out_replay::replay_opt_outs;
 use super::recovery::RecoveredPostgres;
 use super::schema::{
     RenameCandidate, RestoredTables, apply_renames, find_rename_candidates, missing_references,
@@ -219,17 +220,29 @@ impl ErasureReplay<'_> {
         if pending.is_empty() {
             return Ok(ReplaySummary::default());
         }
-        let mut subjects = self.decrypt_entries(pending.values())?;
+        let (mut subjects, mut opt_outs) = self.decrypt_entries(pending.values())?;
         let tables = read_tables(client).await?;
         let schemas = group_by_schema(&tables);
-        for (rules, _) in subjects.values_mut() {
+        for (rules, _) in subjects.values_mut().chain(opt_outs.values_mut()) {
             *rules = expand_rules(rules, &schemas).rules;
         }
         let request = &expand_request(self.request, &schemas);
         let replay = ErasureReplay { request, ..*self };
         replay.check_schema(&subjects, &tables)?;
+        replay.check_schema(&opt_outs, &tables)?;
         if !self.is_restore_test {
             replay.check_rename_candidates(&subjects, &tables).await?;
+        }
+        // Opt-outs come first, so that the erasures also cover any rows that their triggers copy.
+        for (rules, subjects) in opt_outs.into_values() {
+            let rules = prune_rules(rules, &tables);
+            replay_opt_outs(
+                &mut self.connector(&[]),
+                rules,
+                &subjects,
+                &request.absent_tables,
+            )
+            .await?;
         }
         let mut summary = ReplaySummary::default();
         for (rules, subjects) in subjects.into_values() {
@@ -260,23 +273,29 @@ impl ErasureReplay<'_> {
             .with_context(|| format!("failed to connect to database {}", self.database))
     }
 
+    /// Returns the erasures and the opt-outs.
     fn decrypt_entries<'r>(
         &self,
         ciphertext: impl Iterator<Item = &'r Vec<u8>>,
-    ) -> anyhow::Result<SubjectsByRules> {
-        let mut groups = SubjectsByRules::new();
+    ) -> anyhow::Result<(SubjectsByRules, SubjectsByRules)> {
+        let (mut erasures, mut opt_outs) = (SubjectsByRules::new(), SubjectsByRules::new());
         for ciphertext in ciphertext {
             let entry = ErasureJournalEntry::decrypt(self.keys, ciphertext)
                 .map_err(|reason| anyhow!("an erasure journal entry {reason:#}; restore with all keys of the source store's Secret \
                      STORE-backup-keys"))?;
             let rules = serde_json::to_string(&entry.rules).unwrap_or_default();
+            let groups = if entry.opt_out {
+                &mut opt_outs
+            } else {
+                &mut erasures
+            };
             let group = groups.entry(rules).or_insert_with(|| {
                 let rules = apply_renames(entry.rules, &self.request.renamed);
                 (rules, BTreeSet::new())
             });
             group.1.extend(entry.subjects);
         }
-        Ok(groups)
+        Ok((erasures, opt_outs))
     }
 
     /// Verifies that every table and column in the rules exists in the backup, or that the user has

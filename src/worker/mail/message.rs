@@ -34,7 +34,10 @@ impl Composer<'_> {
             .subject(format!("{} ({id})", self.templates.subject()))
             .message_id(Some(format!("<{id}.{letter}@{domain}>")))
             .date(notice.claimed_at.into())
-            .raw_header(HeaderValue::new(auto_submitted, "auto-generated".to_owned()))
+            .raw_header(HeaderValue::new(
+                auto_submitted,
+                "auto-generated".to_owned(),
+            ))
             .singlepart(SinglePart::plain(self.render_text(notice)?))
             .map_err(|_| NoticeFailure::NoAddress)
     }
@@ -45,20 +48,24 @@ impl Composer<'_> {
             return Err(NoticeFailure::TooLate);
         }
         // Opt-outs are not verified, so their response must not reveal who is a customer.
-        if (request.kind, request.state) == (PrivacyRequestKind::OptOut, RequestState::NobodyFound) {
+        if (request.kind, request.state) == (PrivacyRequestKind::OptOut, RequestState::NobodyFound)
+        {
             request.state = RequestState::Closed;
         }
         let draft = available_drafts(&request, notice.claimed_at)
             .into_iter()
             .find(|draft| draft.letter.notice_name() == notice.letter.notice_name())
             .ok_or(NoticeFailure::Incomplete)?;
-        let custom = self.templates.render(self.language, &draft.template_names, &draft.placeholders);
+        let custom =
+            self.templates
+                .render(self.language, &draft.template_names, &draft.placeholders);
         let omits = |name: &&str| match (&custom, draft.placeholders.get(name)) {
             (Some(text), Some(Some(PlaceholderValue::Text(value)))) => !text.contains(value.trim()),
             _ => false,
         };
         let is_misleading = REQUIRED_PLACEHOLDERS.iter().any(omits);
-        let text = custom.unwrap_or_else(|| format!("{}\n{}", draft.text, self.templates.signature()));
+        let text =
+            custom.unwrap_or_else(|| format!("{}\n{}", draft.text, self.templates.signature()));
         if is_misleading || text.is_empty() || text.contains(REASON_PLACEHOLDER) {
             return Err(NoticeFailure::Incomplete);
         }
@@ -78,7 +85,10 @@ mod tests {
             "id": "019b2f0e-6c3a-7d10-8a55-2f7f6a1f3c11", "kind": "deletion", "regimes": ["eu-gdpr"], "channel": "api",
             "state": "closed", "received_at": "2026-12-01T10:00:00Z", "answer_by": "2026-12-31T22:59:59Z", "steps": [],
         });
-        request.as_object_mut().unwrap().extend(overrides.as_object().unwrap().clone());
+        request
+            .as_object_mut()
+            .unwrap()
+            .extend(overrides.as_object().unwrap().clone());
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("answer-deletion.de"), template).unwrap();
         let composer = Composer {
@@ -98,20 +108,39 @@ mod tests {
     fn custom_template_must_mention_retained_data() {
         let outcome = json!({"outcome": "excepted", "section": "Art. 17(3)(b)"});
         let request = json!({"steps": [{"target": "a", "regions": [], "state": "done", "attempts": 1, "failures": 0, "outcome": outcome}]});
-        assert_eq!(render(Letter::Answer, "Gelöscht.", &json!({})).unwrap(), "Gelöscht.");
-        assert_eq!(render(Letter::Answer, "Gelöscht.", &request), Err(NoticeFailure::Incomplete));
-        assert!(render(Letter::Answer, "Außer: {kept}", &request).unwrap().contains("Art. 17"));
+        assert_eq!(
+            render(Letter::Answer, "Gelöscht.", &json!({})).unwrap(),
+            "Gelöscht."
+        );
+        assert_eq!(
+            render(Letter::Answer, "Gelöscht.", &request),
+            Err(NoticeFailure::Incomplete)
+        );
+        assert!(
+            render(Letter::Answer, "Außer: {kept}", &request)
+                .unwrap()
+                .contains("Art. 17")
+        );
     }
 
     #[test]
     fn opt_out_response_does_not_reveal_a_match() {
-        let text = |state| render(Letter::Answer, "", &json!({"kind": "opt-out", "state": state}));
+        let text = |state| {
+            render(
+                Letter::Answer,
+                "",
+                &json!({"kind": "opt-out", "state": state}),
+            )
+        };
         assert_eq!(text("closed").unwrap(), text("nobody-found").unwrap());
     }
 
     #[test]
     fn extension_is_not_announced_after_the_deadline() {
         let request = json!({"state": "open", "extended_to": "2027-03-01T21:59:59Z"});
-        assert_eq!(render(Letter::Extension, "", &request), Err(NoticeFailure::TooLate));
+        assert_eq!(
+            render(Letter::Extension, "", &request),
+            Err(NoticeFailure::TooLate)
+        );
     }
 }

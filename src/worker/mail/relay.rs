@@ -41,7 +41,10 @@ pub struct SendError {
 
 impl From<NoticeFailure> for SendError {
     fn from(failure: NoticeFailure) -> Self {
-        Self { failure, reply_code: None }
+        Self {
+            failure,
+            reply_code: None,
+        }
     }
 }
 
@@ -57,7 +60,8 @@ impl Relay {
     pub fn load(dir: &Path, sender_domain: &str) -> anyhow::Result<Self> {
         let read = |name: &str| read_bounded(&dir.join(name), MAX_FILE_BYTES);
         let url = read("url").ok().flatten();
-        let url = url.context("failed to read spec.mail.urlFrom; check that the Secret has this key")?;
+        let url =
+            url.context("failed to read spec.mail.urlFrom; check that the Secret has this key")?;
         let url = parse_url(&String::from_utf8_lossy(&url)).context(
             "the Secret in spec.mail.urlFrom must hold smtp://USER:PASSWORD@HOST:PORT or smtps://USER:PASSWORD@HOST:PORT, with special \
              characters percent-encoded, and without a path or query",
@@ -67,7 +71,9 @@ impl Relay {
         let invalid_ca = "failed to load the PEM certificates in spec.mail.caFrom";
         if let Some(pem) = read("ca.crt").context(invalid_ca)?.or_else(extended_bundle) {
             let roots = Certificate::from_pem(&pem).context(invalid_ca)?;
-            tls = tls.certificate_store(CertificateStore::None).add_root_certificate(roots);
+            tls = tls
+                .certificate_store(CertificateStore::None)
+                .add_root_certificate(roots);
         }
         Ok(Self {
             url,
@@ -85,7 +91,11 @@ impl Relay {
                 anyhow!("timed out after {CONNECT_TIMEOUT:?} connecting to the SMTP relay; check the scheme and port in spec.mail.urlFrom")
             })??,
         };
-        let result = timeout(SEND_TIMEOUT, submit(self.connection.insert(connection), message)).await;
+        let result = timeout(
+            SEND_TIMEOUT,
+            submit(self.connection.insert(connection), message),
+        )
+        .await;
         let result = result.unwrap_or_else(|_| Err(NoticeFailure::Relay.into()));
         if result.is_err() {
             self.disconnect().await;
@@ -120,7 +130,8 @@ impl Relay {
         let (host, tls, id) = (self.tls.domain(), self.tls.clone(), &self.client_id);
         if self.url.scheme() == "smtps" {
             let address = (host, self.url.port().unwrap_or(465));
-            let connection = AsyncSmtpConnection::connect_tokio1(address, None, id, Some(tls), None);
+            let connection =
+                AsyncSmtpConnection::connect_tokio1(address, None, id, Some(tls), None);
             return connection.await.map_err(|error| redact(&error));
         }
         let stream = TcpStream::connect((host, self.url.port().unwrap_or(587))).await?;
@@ -128,7 +139,10 @@ impl Relay {
         stream.set_nodelay(true)?;
         let connection = AsyncSmtpConnection::connect_with_transport(Box::new(stream), id).await;
         let mut connection = connection.map_err(|error| redact(&error))?;
-        connection.starttls(tls, id).await.map_err(|error| redact(&error))?;
+        connection
+            .starttls(tls, id)
+            .await
+            .map_err(|error| redact(&error))?;
         Ok(connection)
     }
 }
@@ -155,8 +169,14 @@ async fn submit(connection: &mut AsyncSmtpConnection, message: &Message) -> Resu
     let sender = Mail::new(message.envelope().from().cloned(), Vec::new());
     expect_reply(connection.command(sender).await, 2)?;
     for address in message.envelope().to() {
-        let reply = connection.command(Rcpt::new(address.clone(), Vec::new())).await;
-        let text = reply.as_ref().err().and_then(|e| e.source()).map(ToString::to_string);
+        let reply = connection
+            .command(Rcpt::new(address.clone(), Vec::new()))
+            .await;
+        let text = reply
+            .as_ref()
+            .err()
+            .and_then(|e| e.source())
+            .map(ToString::to_string);
         expect_reply(reply, 2).map_err(|error| match error.reply_code {
             Some(code) if is_bounce(code, &text.unwrap_or_default()) => SendError {
                 failure: NoticeFailure::Bounced,
@@ -171,26 +191,38 @@ async fn submit(connection: &mut AsyncSmtpConnection, message: &Message) -> Resu
 
 /// Fails unless the first digit of the reply code is `class`.
 fn expect_reply(reply: Result<Response, SmtpError>, class: u16) -> Result<(), SendError> {
-    let reply_code = reply.map_or_else(|e| e.status(), |r| Some(r.code())).map(u16::from);
+    let reply_code = reply
+        .map_or_else(|e| e.status(), |r| Some(r.code()))
+        .map(u16::from);
     let failure = match reply_code {
         Some(code) if code / 100 == class => return Ok(()),
         Some(400..500) => NoticeFailure::Deferred,
         _ => NoticeFailure::Relay,
     };
-    Err(SendError { failure, reply_code })
+    Err(SendError {
+        failure,
+        reply_code,
+    })
 }
 
 /// Returns whether a reply to `RCPT TO` permanently rejects the recipient. Relays also postpone
 /// their objections to the sender and the client until that command.
 fn is_bounce(code: u16, text: &str) -> bool {
     let text = text.to_ascii_lowercase();
-    let mut words = text.split_whitespace().filter(|word| !word.contains('@')).peekable();
+    let mut words = text
+        .split_whitespace()
+        .filter(|word| !word.contains('@'))
+        .peekable();
     // The enhanced status codes of RFC 3463.
     let blames_recipient = match words.peek().copied().unwrap_or_default() {
         "5.1.1" | "5.1.2" | "5.1.3" | "5.1.6" | "5.1.10" => true,
         "5.1.7" | "5.1.8" => false,
         status if status.starts_with("5.7.") => false,
-        _ => !words.any(|word| ["sender", "relay", "auth", "helo"].iter().any(|w| word.starts_with(w))),
+        _ => !words.any(|word| {
+            ["sender", "relay", "auth", "helo"]
+                .iter()
+                .any(|w| word.starts_with(w))
+        }),
     };
     code >= 500 && code != 530 && blames_recipient
 }
@@ -218,7 +250,12 @@ mod tests {
     #[test]
     fn url_has_no_options() {
         assert!(parse_url("smtps://user:p%2Fw@mail.example\n").is_some());
-        for url in ["smtp://mail.example?tls=none", "https://mail.example", "smtp://user:12/34@mail.example", "smtp:"] {
+        for url in [
+            "smtp://mail.example?tls=none",
+            "https://mail.example",
+            "smtp://user:12/34@mail.example",
+            "smtp:",
+        ] {
             assert_eq!(parse_url(url), None, "{url}");
         }
     }

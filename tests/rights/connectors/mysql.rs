@@ -92,7 +92,11 @@ pub fn target(name: &str, erase: Vec<TableErasure>) -> Target {
         residue_days: None,
         withhold: Vec::new(),
         login: Default::default(),
-        system: System::MySql { erase },
+        system: System::MySql {
+            erase,
+            opt_out: Vec::new(),
+            retain: Vec::new(),
+        },
     }
 }
 

@@ -104,7 +104,12 @@ pub fn target(name: &str, store: Option<StoreDatabase>, erase: Vec<TableErasure>
         residue_days: None,
         withhold: Vec::new(),
         login: Default::default(),
-        system: System::PostgreSql { store, erase },
+        system: System::PostgreSql {
+            store,
+            erase,
+            opt_out: Vec::new(),
+            retain: Vec::new(),
+        },
     }
 }
 

@@ -69,7 +69,7 @@ async fn assert_erases_only_eva(
     subject: &[(&str, &str)],
 ) {
     let connector = build_connector(fixture, &draft.rules());
-    let findings = connector.check_drift("app", &[]).await.unwrap();
+    let findings = connector.check_drift("app", &[], &[]).await.unwrap();
     assert!(
         findings.iter().all(|f| f.severity != Severity::Blocking),
         "{findings:#?}"
@@ -282,7 +282,7 @@ async fn list_drift(
     accepted: &[AcceptedOmission],
 ) -> Vec<String> {
     let findings = build_connector(fixture, rules)
-        .check_drift("app", accepted)
+        .check_drift("app", &[], accepted)
         .await
         .unwrap();
     let drift = findings.iter().filter(|f| f.severity != Severity::Advice);

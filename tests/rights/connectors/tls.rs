@@ -114,8 +114,14 @@ fn system_config(kind: &str, port: u16) -> System {
         "PostgreSQL" => System::PostgreSql {
             store: None,
             erase: table(),
+            opt_out: Vec::new(),
+            retain: Vec::new(),
         },
-        "MySQL" => System::MySql { erase: table() },
+        "MySQL" => System::MySql {
+            erase: table(),
+            opt_out: Vec::new(),
+            retain: Vec::new(),
+        },
         "MongoDB" => {
             let rule = serde_json::json!({"collection": "a", "where": {"id": "id"}});
             let rule: CollectionErasure = serde_json::from_value(rule).unwrap();
@@ -155,6 +161,9 @@ fn system_config(kind: &str, port: u16) -> System {
             erase_url: endpoint.clone(),
             probe_url: endpoint,
             export_url: None,
+            resolve_url: None,
+            opt_out_url: None,
+            correct_url: None,
             identifiers: vec!["id".into()],
             timeout_seconds: 60,
         }),
