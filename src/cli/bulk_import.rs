@@ -177,7 +177,12 @@ pub fn import_context(workflow: &RightsWorkflow, now: Timestamp) -> WorkflowCont
     let targets = &workflow.spec.targets;
     let requirements = targets.iter().filter_map(|target| {
         let system = target.system::<()>(None, targets)?;
-        Some((target.name.clone(), system.requirements()))
+        Some((
+            target.name.clone(),
+            system
+                .requirements()
+                .with_resolution(workflow.spec.resolve.as_ref()),
+        ))
     });
     WorkflowContext {
         identifiers: workflow.spec.identifiers.clone(),

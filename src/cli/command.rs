@@ -9,7 +9,8 @@ use std::process::ExitCode;
 
 use super::{
     attest, backups, blocked, bulk_import, crds, desk, discover, drill, drill_report, explain,
-    lost_keys, promote_and_fence, psql, report, requests, rotate_ca, shared_secret, slow, status,
+    legal_holds, lost_keys, promote_and_fence, psql, report, requests, rotate_ca, shared_secret,
+    slow, status, subject_lookup,
 };
 
 /// A subcommand for users. The `domicile` binary also runs the desk server under the name `desk`,
@@ -35,6 +36,11 @@ pub enum Command<DeskServerArgs: clap::Args = desk::NoDeskServer> {
     Discover(Box<discover::DiscoverCommand>),
     /// Summarize privacy requests by state, target and deadline, or show the evidence for one request. Prints no data subject identifiers.
     Requests(requests::RequestsCommand),
+    /// Show whether a data subject has opted out or was erased.
+    Lookup(subject_lookup::LookupCommand),
+    /// Place, list, review and release legal holds, which suspend the erasure of a data subject.
+    #[command(subcommand)]
+    Holds(legal_holds::HoldsCommand),
     /// Submit a privacy request for each row of a spreadsheet (CSV, TSV or workbook).
     ///
     /// Shows a preview and asks for confirmation first. Exits with status 3 if some rows were not submitted. With `-o json` there is no
@@ -95,6 +101,8 @@ impl<DeskServerArgs: clap::Args> Command<DeskServerArgs> {
             Self::Explain(command) => Box::pin(command.execute()).await?,
             Self::Discover(command) => return Box::pin(command.execute()).await,
             Self::Requests(command) => Box::pin(command.execute()).await?,
+            Self::Lookup(command) => Box::pin(command.execute()).await?,
+            Self::Holds(command) => Box::pin(command.execute()).await?,
             Self::File(command) => return Box::pin(command.execute()).await,
             Self::Desk { command, .. } => Box::pin(command.execute()).await?,
             Self::Backups(command) => Box::pin(command.execute()).await?,
@@ -151,6 +159,9 @@ mod tests {
             "blocked books",
             "requests",
             "requests w 019b2f0e-6c3a-7d10-8a55-2f7f6a1f3c11 --as-account a",
+            "lookup w --identifier email --as-account a",
+            "holds place w --identifier email --basis other --reference 7 --as-account a",
+            "holds review w 019b2f0e-6c3a-7d10-8a55-2f7f6a1f3c11 --as-account a",
             "verify a.json",
             "file a.csv -w w",
         ] {

@@ -4,11 +4,9 @@
 //!
 //! - `database`: connects to a store (a replicated PostgreSQL cluster) or to a URL
 //! - `manifests`: finds a database's targets in a manifest file
-//! - `identifiers`: reads the data subject of a dry run
 //! - `render`: formats the results
 
 mod database;
-mod identifiers;
 mod manifests;
 mod render;
 
@@ -21,6 +19,7 @@ use self::database::DatabaseArgs;
 use self::manifests::DeclaredTarget;
 use super::errors::format_error;
 use super::explain::read_manifests;
+use super::identifier_args::read_identifiers;
 use super::output::print_text;
 use super::terminal_text::TerminalText;
 use domicile_erasure::{Subject, discovery};
@@ -101,7 +100,9 @@ impl DiscoverCommand {
         let mut status = ExitCode::SUCCESS;
         for target in &targets {
             let findings = database.inspect(&target.postgresql.erase, async |connector| {
-                connector.check_drift(&target.name, &target.accepted).await
+                connector
+                    .check_drift(&target.name, &target.postgresql.retain, &target.accepted)
+                    .await
             });
             let findings = findings
                 .await
@@ -120,7 +121,12 @@ impl DiscoverCommand {
             "standard input cannot supply both the manifests and an identifier; pass a file to --dry-run"
         );
         let targets = self.read_targets(path)?;
-        let identifiers = &identifiers::read_identifiers(&self.identifier, &targets)?;
+        let rules = targets.iter().flat_map(|target| &target.postgresql.erase);
+        let names = rules
+            .flat_map(|rule| rule.columns.values())
+            .map(String::as_str)
+            .collect();
+        let identifiers = &read_identifiers(&self.identifier, &names, "the rules use")?;
         let database = self.database.locate().await?;
         let mut status = ExitCode::SUCCESS;
         for target in &targets {

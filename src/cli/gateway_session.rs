@@ -95,13 +95,7 @@ impl GatewaySession {
     /// message.
     pub async fn call(&self, method: Method, path: &str) -> anyhow::Result<Response> {
         let response = self.send(self.build_request(method, path)).await?;
-        if response.status().is_success() {
-            return Ok(response);
-        }
-        let status = response.status();
-        let problem: Value = response.json().await.unwrap_or_default();
-        let detail = problem["detail"].as_str().unwrap_or("no reason given");
-        bail!("the gateway rejected the request ({status}): {detail}");
+        require_success(response).await
     }
 
     /// Posts a JSON body. Unlike [`Self::call`], this also returns non-2xx responses.
@@ -123,6 +117,17 @@ impl GatewaySession {
         let response = request.send().await.map_err(|e| e.without_url());
         response.context("failed to reach the gateway")
     }
+}
+
+/// Converts a non-2xx response to an error with the gateway's message.
+pub(super) async fn require_success(response: Response) -> anyhow::Result<Response> {
+    if response.status().is_success() {
+        return Ok(response);
+    }
+    let status = response.status();
+    let problem: Value = response.json().await.unwrap_or_default();
+    let detail = problem["detail"].as_str().unwrap_or("no reason given");
+    bail!("the gateway rejected the request ({status}): {detail}");
 }
 
 /// Returns the PEM certificate of the CA that signs the certificates of a workflow's gateway and

@@ -88,22 +88,48 @@ impl HoldsCommand {
             Self::Show(args) | Self::Release(args) | Self::Review { args, .. } => &args.common,
         };
         let (client, namespace) = common.cluster.connect().await?;
-        let session = GatewaySession::open(&client, &namespace, &common.workflow, &common.account, &common.cluster).await?;
+        let session = GatewaySession::open(
+            &client,
+            &namespace,
+            &common.workflow,
+            &common.account,
+            &common.cluster,
+        )
+        .await?;
         let response = match &self {
             Self::List(_) => return print_list(&session, &common.output).await,
             Self::Place(args) => {
-                let identifiers = read_workflow_identifiers(&client, &namespace, &common.workflow, &args.identifier).await?;
+                let identifiers = read_workflow_identifiers(
+                    &client,
+                    &namespace,
+                    &common.workflow,
+                    &args.identifier,
+                )
+                .await?;
                 let body = json!({
                     "identifiers": identifiers, "basis": args.basis, "reference": args.reference, "targets": args.target,
                     "reviewBy": args.review_by, "incomplete": args.incomplete,
                 });
                 session.post("/v1/holds", &body).await?
             }
-            Self::Show(args) => session.call(Method::GET, &format!("/v1/holds/{}", args.id)).await?,
-            Self::Review { args, review_by } => {
-                session.post(&format!("/v1/holds/{}/review", args.id), &json!({ "reviewBy": review_by })).await?
+            Self::Show(args) => {
+                session
+                    .call(Method::GET, &format!("/v1/holds/{}", args.id))
+                    .await?
             }
-            Self::Release(args) => session.call(Method::POST, &format!("/v1/holds/{}/release", args.id)).await?,
+            Self::Review { args, review_by } => {
+                session
+                    .post(
+                        &format!("/v1/holds/{}/review", args.id),
+                        &json!({ "reviewBy": review_by }),
+                    )
+                    .await?
+            }
+            Self::Release(args) => {
+                session
+                    .call(Method::POST, &format!("/v1/holds/{}/release", args.id))
+                    .await?
+            }
         };
         let hold: LegalHold = parse_response(response).await?;
         match common.output.format {
@@ -114,7 +140,11 @@ impl HoldsCommand {
 }
 
 async fn parse_response<T: DeserializeOwned>(response: Response) -> anyhow::Result<T> {
-    require_success(response).await?.json().await.context("failed to parse the gateway's response")
+    require_success(response)
+        .await?
+        .json()
+        .await
+        .context("failed to parse the gateway's response")
 }
 
 async fn print_list(session: &GatewaySession, output: &OutputArgs) -> anyhow::Result<()> {
@@ -127,12 +157,16 @@ async fn print_list(session: &GatewaySession, output: &OutputArgs) -> anyhow::Re
     match output.format {
         OutputFormat::Text if holds.is_empty() => print_text("No active legal holds.\n"),
         OutputFormat::Text => print_text(&render(&holds)),
-        OutputFormat::Json => print_json(&HoldPage { items: holds, next: None }),
+        OutputFormat::Json => print_json(&HoldPage {
+            items: holds,
+            next: None,
+        }),
     }
 }
 
 fn render(holds: &[LegalHold]) -> String {
-    let mut rows = vec![["HOLD", "STATUS", "BASIS", "REVIEW BY", "TARGETS", "CASE"].map(str::to_owned)];
+    let mut rows =
+        vec![["HOLD", "STATUS", "BASIS", "REVIEW BY", "TARGETS", "CASE"].map(str::to_owned)];
     let mut erasures = vec![["REQUEST", "TARGET", "ERASURE"].map(str::to_owned)];
     for hold in holds {
         let status = match hold.released_at {
@@ -145,8 +179,20 @@ fn render(holds: &[LegalHold]) -> String {
             excluded => format!("all except {}", excluded.join(", ")),
         };
         let reference = hold.reference.clone().unwrap_or_default();
-        rows.push([hold.id.to_string(), status.to_owned(), hold.basis.clone(), hold.review_by.to_string(), targets, reference]);
-        erasures.extend(hold.erasures.iter().flatten().map(|e| [e.request.to_string(), e.target.clone(), e.status.clone()]));
+        rows.push([
+            hold.id.to_string(),
+            status.to_owned(),
+            hold.basis.clone(),
+            hold.review_by.to_string(),
+            targets,
+            reference,
+        ]);
+        erasures.extend(
+            hold.erasures
+                .iter()
+                .flatten()
+                .map(|e| [e.request.to_string(), e.target.clone(), e.status.clone()]),
+        );
     }
     match erasures.len() {
         1 => format_table(&rows),

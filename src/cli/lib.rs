@@ -5,6 +5,7 @@
 //!
 //! - `cluster`: connects to the Kubernetes cluster
 //! - `lookup`: fetches the resource that a command names
+//! - `identifier_args`: reads the identifiers of a data subject
 //! - `annotations`: requests an action by annotating a resource
 //! - `watch`: waits until a resource meets a condition
 //! - `availability`: checks for a serving primary
@@ -40,6 +41,7 @@ pub mod explain_policy;
 pub mod explain_region;
 pub mod explain_workflow;
 pub mod gateway_session;
+pub mod legal_holds;
 pub mod lost_keys;
 pub mod output;
 pub mod postgres_query;
@@ -53,6 +55,7 @@ pub mod shared_secret;
 pub mod slow;
 pub mod sql_redaction;
 pub mod status;
+pub mod subject_lookup;
 pub mod topology;
 
 mod annotations;
@@ -61,6 +64,7 @@ mod availability;
 mod cluster;
 mod command;
 mod durations;
+mod identifier_args;
 mod lookup;
 mod pod_proxy;
 mod port_forward;

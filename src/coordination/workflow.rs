@@ -97,7 +97,9 @@ impl MergedWorkflow {
     /// for it, the first by name applies.
     #[must_use]
     pub fn resolution(&self) -> Option<&Resolution> {
-        self.targets.values().find_map(|t| t.current.resolution.as_ref())
+        self.targets
+            .values()
+            .find_map(|t| t.current.resolution.as_ref())
     }
 
     /// Returns `None` if no cluster has declared the workflow.

@@ -4,6 +4,7 @@
 //! Events that this release does not recognize are still shown.
 
 use domicile_ledger::actions::AuditEvent;
+pub use domicile_ledger::assignment::display_name;
 use jiff::Timestamp;
 use serde_json::Value;
 
@@ -20,14 +21,6 @@ const USER_PREFIX: &str = "user/";
 
 /// Stands for the user in entries that earlier releases wrote without one.
 pub const UNKNOWN_USER: &str = "An unknown user";
-
-/// Strips the prefixes that distinguish users from certificates (`user/`) and desk users from other
-/// users (`desk:`).
-#[must_use]
-pub fn display_name(actor: &str) -> &str {
-    let actor = actor.strip_prefix(USER_PREFIX).unwrap_or(actor);
-    actor.strip_prefix("desk:").unwrap_or(actor)
-}
 
 /// Returns whether `user` submitted the request and therefore cannot approve it. Returns false if
 /// the submission allows self-approval. The audit log stores a submission as the action `file`.
@@ -60,13 +53,27 @@ pub fn describe_action(event: &AuditEvent) -> String {
     let text = match &*event.action {
         "file" => "submitted the request",
         "approve" => "approved the request",
+        "appeal" => "recorded an appeal",
         "refuse" => "denied the request",
         "withdraw" => "recorded that the requester withdrew the request",
         "extend" => "extended the response deadline",
+        "announce-extension" => "queued the extension notice",
+        "email-failed" => "failed to email a letter",
         "retry" => "retried the request",
         "close" if detail("outcome") == Some("refused") => "denied the request",
         "close" => "closed the request",
         "supersede" => "marked the request as replaced",
+        "assign" if detail("assignee").is_some() => "assigned the request",
+        "assign" => "removed the assignee",
+        "select-accounts" => "selected the accounts of the data subject",
+        "opt-in" => "recorded that the data subject opted back in",
+        "place-hold" => "placed a legal hold",
+        "review-hold" => "reviewed and kept a legal hold",
+        "release-hold" => "released a legal hold",
+        "except" => "recorded an exception",
+        "note" => "added a note",
+        "correct" => "entered the corrected values",
+        "attest" => "completed a manual task",
         "permit" => "reset the lookup limit of another user",
         "fetch" => "downloaded the export",
         "look" if event.details.get("found").is_some() => "searched for a data subject",
@@ -111,16 +118,28 @@ fn describe_detail(action: &str, key: &str, value: &Value) -> Option<(String, St
         ("close", "outcome", "nobody-found") => ("Outcome", "No match".to_owned()),
         ("file", "selfApproval", "true") => ("Two-person approval", "Not required".to_owned()),
         ("refuse", "reason", code) => ("Reason", ui_text::capitalize(denial_reason_label(code))),
-        ("refuse", "section", section) => ("Legal provision", section.to_owned()),
-        ("extend", "reason", code) => ("Reason", ui_text::extension_reason_label(code)),
-        ("extend", "to", at) => (
+        ("except", "targets", targets) => ("Systems", targets.to_owned()),
+        ("refuse" | "except", "section", section) => ("Legal provision", section.to_owned()),
+        ("extend" | "announce-extension", "reason", code) => {
+            ("Reason", ui_text::extension_reason_label(code))
+        }
+        ("extend" | "announce-extension", "to", at) => (
             "New deadline",
             at.parse().map_or_else(|_| at.to_owned(), format_timestamp),
+        ),
+        ("attest", "target", target) => ("System", target.to_owned()),
+        ("attest", "result", code) => ("Result", ui_text::humanize_name(code)),
+        ("opt-in", "purposes", _) => (
+            "Purposes",
+            serde_json::from_value::<Vec<_>>(value.clone()).map_or_else(
+                |_| text.clone(),
+                |purposes| ui_text::purposes_label(&purposes),
+            ),
         ),
         ("permit", "user", user) => ("User", display_name(user).to_owned()),
         ("look", "found", _) => ("Requests found", format_references(value)),
         ("retire", "target", target) => ("System", target.to_owned()),
-        ("retire", "reason", code) => ("Reason", ui_text::humanize_name(code)),
+        ("retire" | "except", "reason", code) => ("Reason", ui_text::humanize_name(code)),
         ("retire", "requests", count) => ("Requests affected", count.to_owned()),
         (_, _, other) => return Some((ui_text::humanize_name(key), other.to_owned())),
     };

@@ -146,6 +146,11 @@ fn extended_due_date(details: &RequestDetails, now: Timestamp) -> Option<String>
 /// - a completed step, unless its evidence shows that no data was found
 fn has_erased_nothing(view: &RequestView) -> bool {
     let untouched = |step: &StepView| match step.state {
+        _ if step.is_resolution() => true,
+        _ if step.is_unresolved() => step
+            .evidence
+            .as_ref()
+            .is_some_and(|e| !e.0.contains_key("erased")),
         StepState::Leased => false,
         StepState::Done => {
             let found = step.evidence.as_ref().map(|e| e.0.get(Evidence::FOUND));

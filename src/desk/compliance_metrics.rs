@@ -7,7 +7,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use domicile_ledger::compliance_metrics::{Disposition, RequestTally};
+use domicile_ledger::appeals::APPEALS_GROUP;
+use domicile_ledger::compliance_metrics::{Disposition, LimitScope, RequestTally};
 use domicile_ledger::model::PrivacyRequestKind;
 
 use crate::legacy_text::Labels;
@@ -58,16 +59,33 @@ pub fn build_reports(tallies: &[RequestTally], labels: Labels) -> Vec<MetricsRep
     {
         laws.entry(&tally.law).or_default().0.push(tally);
     }
+    let appeals = laws.remove_entry(APPEALS_GROUP);
     if laws.len() == 2 {
         laws.remove("");
     }
-    let reports = laws.iter().map(|(law, requests)| MetricsReport {
-        title: match *law {
-            "" => "All requests".to_owned(),
-            law => ui_text::law_title(law),
-        },
-        rows: requests.rows(labels),
-    });
+    let reports = laws
+        .into_iter()
+        .chain(appeals)
+        .flat_map(|(law, LawTallies(mut requests))| {
+            let title = match law {
+                APPEALS_GROUP => "Appeals".to_owned(),
+                "" => "All requests".to_owned(),
+                law => ui_text::law_title(law),
+            };
+            // 11 CCR 7102(a)(1) counts requests to limit apart from opt-outs.
+            let limits =
+                Vec::from_iter(requests.iter().copied().filter(|t| t.limit_scope.is_some()));
+            let limits = (!limits.is_empty()).then(|| MetricsReport {
+                title: format!("{title}: requests to limit"),
+                rows: LawTallies(limits).rows(labels),
+            });
+            requests.retain(|t| t.limit_scope != Some(LimitScope::Only));
+            std::iter::once(MetricsReport {
+                title,
+                rows: LawTallies(requests).rows(labels),
+            })
+            .chain(limits)
+        });
     reports.collect()
 }
 
@@ -242,6 +260,7 @@ mod tests {
             days: Some(days),
             late: false,
             requests,
+            limit_scope: None,
         }
     }
 

@@ -11,7 +11,9 @@ pub fn describe_unsent(view: &RequestView) -> Vec<String> {
 
 /// Returns whether a worker is expected to send the request's latest letter, so that staff need not.
 pub fn is_queued(view: &RequestView) -> bool {
-    view.notices.last().is_some_and(|n| n.state == NoticeState::Queued)
+    view.notices
+        .last()
+        .is_some_and(|n| n.state == NoticeState::Queued)
 }
 
 fn describe(notice: &NoticeView) -> Option<String> {
@@ -27,7 +29,10 @@ fn describe(notice: &NoticeView) -> Option<String> {
             "has been queued for more than four hours",
             "Ask the workflow administrator to check the email settings, or send the letter yourself and mark it as sent.",
         ),
-        NoticeState::Failed => ("was not sent", "Send the letter yourself, then mark it as sent."),
+        NoticeState::Failed => (
+            "was not sent",
+            "Send the letter yourself, then mark it as sent.",
+        ),
     };
     let cause = match (notice.failure, notice.reply_code) {
         (Some(failure), Some(code)) => format!(": {failure} (code {code})"),

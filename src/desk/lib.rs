@@ -11,10 +11,9 @@
 //! - [`metrics`]: Prometheus metrics and health probes
 //! - [`pages`]: routes and handlers
 //! - `available_actions`: the actions that a user can take on a request
-//! - `letters`: letters to data subjects
 //! - `compliance_metrics`, `register`: the yearly reports; `legacy_text`: the default terms of
 //!   their CSV files
-//! - `ui_text`, `dates`, `evidence`, `audit_events`: text formatting
+//! - `ui_text`, `email_status`, `evidence`, `audit_events`: text formatting
 //!
 //! The desk is stateless apart from a cached task list, so any number of replicas can run. It never
 //! connects to a target (a system from which data is erased or exported). It shows a page only to
@@ -33,9 +32,10 @@ pub mod user;
 mod audit_events;
 mod available_actions;
 mod compliance_metrics;
-mod dates;
+mod email_status;
 mod evidence;
 mod legacy_text;
-mod letters;
 mod register;
 mod ui_text;
+
+use domicile_letters::{self as letters, dates};

@@ -10,6 +10,10 @@
 //! - `action_notices`: the pages for an action that was rejected or not confirmed
 //! - `form_values`: the encoding of hidden form fields and enum values
 //! - `closing_checks`: checks before an action records a delivery or a replacement
+//! - `accounts`: the selection among the accounts that identity resolution found
+//! - `casework`: the assignee, notes and corrected values of a request
+//! - `manual_tasks`: the tasks of a system without an API; `task_upload`: their export files
+//! - `legal_holds`: suspended erasures; `exceptions`: the denial of a deletion at some targets
 //! - `letters`: letters to the data subject
 //! - `submit`: the new-request form; `import`: spreadsheet import
 //! - `subject_data`: a data subject's identifiers and export
@@ -25,18 +29,23 @@
 
 pub mod notice;
 
+mod accounts;
 mod action_notices;
 mod actions;
 mod assets;
 mod audit_log;
 mod bulk_actions;
+mod casework;
 mod closing_checks;
 mod compliance_metrics;
+mod exceptions;
 mod form_values;
 mod import;
+mod legal_holds;
 mod letters;
 mod lists;
 mod lookup_limits;
+mod manual_tasks;
 mod overview;
 mod reference;
 mod refusals;
@@ -46,6 +55,7 @@ mod steps;
 mod subject_data;
 mod subject_search;
 mod submit;
+mod task_upload;
 mod tasks;
 
 use std::fmt;
@@ -102,6 +112,7 @@ enum Tab {
     Open,
     /// Closed requests.
     Ended,
+    Holds,
     /// Compliance metrics and the request register.
     Figures,
     /// The audit log.
@@ -133,6 +144,24 @@ pub fn router(desk: Arc<Desk>) -> Router {
         .route(
             "/find/reference",
             get(reference::matches_page).post(reference::search),
+        )
+        .route(
+            "/tasks/{target}",
+            get(manual_tasks::page).post(manual_tasks::page),
+        )
+        .route("/tasks/{target}/complete", post(manual_tasks::complete))
+        .route("/tasks/{target}/files/{id}", post(task_upload::upload))
+        .route("/requests/{id}/accounts", post(accounts::select))
+        .route("/requests/{id}/casework", post(casework::update))
+        .route("/requests/{id}/exceptions", post(exceptions::record))
+        .route("/holds", get(legal_holds::list_page))
+        .route(
+            "/holds/new",
+            get(legal_holds::form_page).post(legal_holds::place),
+        )
+        .route(
+            "/holds/{id}",
+            get(legal_holds::hold_page).post(legal_holds::update),
         )
         .route("/overview", get(overview::page))
         .route("/file", get(submit::page).post(submit::submit_request))

@@ -36,7 +36,10 @@ pub fn register_row(
         request.id.to_string(),
         context.receipt_date().to_string(),
         labels.channel(request.channel).to_owned(),
-        labels.kind(request.kind),
+        match request.appeal_of {
+            Some(original) => format!("appeal of {original}"),
+            None => labels.kind(request.kind),
+        },
         laws.join("; "),
         context
             .local_date(request.deadline, request.deadline)

@@ -8,6 +8,7 @@
 
 use std::collections::BTreeMap;
 
+use domicile_api::rights_targets::OptOutPurpose;
 use domicile_api::rights_workflow::Regime;
 use domicile_ledger::StepState;
 use domicile_ledger::compliance_metrics::Disposition;
@@ -75,6 +76,19 @@ pub fn channel_label(channel: Channel) -> &'static str {
         Channel::Agent => "Authorized agent",
         Channel::Registry => "Government registry (DROP)",
     }
+}
+
+#[must_use]
+pub fn purposes_label(purposes: &[OptOutPurpose]) -> String {
+    let labels = purposes.iter().map(|purpose| match purpose {
+        OptOutPurpose::Sale => "Sale",
+        OptOutPurpose::Advertising => "Sharing and targeted advertising",
+        OptOutPurpose::Profiling => "Profiling",
+        OptOutPurpose::Sensitive => "Sensitive information (request to limit)",
+        OptOutPurpose::Marketing => "Direct marketing",
+        OptOutPurpose::Processing => "All processing (objection or restriction)",
+    });
+    Vec::from_iter(labels).join(", ")
 }
 
 #[must_use]
@@ -288,13 +302,25 @@ pub fn task_instructions(task: TaskKind, kind: PrivacyRequestKind, targets: &[St
     }
 }
 
+pub const SELECT_ACCOUNTS: &str = "An account that matches this request may belong to another person, because the address is shared or \
+    may have a new owner. Show the data subject, verify the requester's identity, and select the requester's accounts.";
+
+/// The instructions for a correction in a workflow with targets that take corrections.
+pub const ENTER_CORRECTION: &str = "Decide which changes to accept. Make them in the systems that do not receive corrections from this \
+    workflow, then enter the accepted values below.";
+
 /// Shown to the submitter of a request that needs two-person approval.
 pub const NEEDS_OTHER_APPROVER: &str = "You submitted this request, so another user must approve it. The response deadline keeps running.";
+
+pub const NEEDS_OTHER_REVIEWER: &str = "You decided the original request, so another user must decide this appeal. The response deadline keeps running.";
+
+pub const DECIDE_APPEAL: &str = "Review the original decision, and verify the appellant's identity. Approve to carry out the request, or deny to uphold the decision.";
 
 /// Returns a one-line description of the task, for the task list.
 #[must_use]
 pub fn task_summary(entry: &RequestRow) -> String {
     match entry.task {
+        Some(_) if entry.unsent_email => "An email to the data subject was not sent".to_owned(),
         Some(TaskKind::Approve) => "Approve or deny the request".to_owned(),
         Some(TaskKind::ReviewNoMatch) => "No system holds matching data".to_owned(),
         Some(TaskKind::ExecuteManually) => "Apply the change in your systems".to_owned(),
@@ -363,6 +389,10 @@ pub fn describe_blocker(target: Option<&str>, reason: &str) -> BlockerText {
         ),
         "rules-leave-out" => (
             "all systems are processed, but some personal data is not covered by the workflow's rules".to_owned(),
+            CONTACT_WORKFLOW_ADMIN,
+        ),
+        "hold-key-lost" => (
+            format!("deletions in {target} are paused because the key of a legal hold was lost"),
             CONTACT_WORKFLOW_ADMIN,
         ),
         "protocol" => (format!("{target} returned an unexpected response"), CONTACT_TARGET_ADMIN),

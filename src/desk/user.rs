@@ -41,7 +41,7 @@ pub struct Permissions {
     pub identify: bool,
     /// Approve and deny requests.
     pub approve: bool,
-    /// Place requests on hold.
+    /// Place, view and release legal holds.
     pub hold: bool,
     /// Download exports.
     pub fetch: bool,

@@ -9,14 +9,28 @@
 //! - `submit`: submits new requests, singly or in bulk
 //! - `read`: gets, lists and counts requests
 //! - `actions`: acts on a request, for example approves, closes or extends it
-//! - `refuse`: denies a request
+//! - `accounts`: selects among the accounts that identity resolution found
+//! - `casework`: the assignee, notes and corrected values of a request
+//! - `manual_tasks`: lists and completes the tasks of systems without an API
+//! - `lookups`, `opt_ins`: read and update the suppression list
+//! - `legal_holds`: places, lists and releases legal holds
+//! - `refuse`, `exceptions`: deny a request in whole or in part
+//! - `appeal`: submits an appeal against the decision on a request
 //! - `archive`: downloads the export ZIP of an access request
 //! - `audit_log`: downloads the audit log
 //! - `targets`: cancels the work for a system that was removed from the workflow
 
+mod accounts;
 mod actions;
+mod appeal;
 pub mod archive;
 mod audit_log;
+mod casework;
+mod exceptions;
+pub mod legal_holds;
+pub mod lookups;
+mod manual_tasks;
+mod opt_ins;
 pub mod read;
 mod refuse;
 mod submit;
@@ -72,6 +86,8 @@ pub struct Gateway {
     pub settings: GatewaySettings,
     pub authenticator: Authenticator,
     pub limiter: RequestLimiter,
+    /// Keeps lookups, which can come with every page view, from crowding out submissions.
+    pub lookup_limiter: RequestLimiter,
     pub group_commit: GroupCommit,
     pub metrics: Arc<Metrics>,
     pub counts_cache: read::CountsCache,
@@ -92,6 +108,18 @@ impl Gateway {
         peer: Option<&Peer>,
         verb: Verb,
     ) -> Result<Caller, Problem> {
+        let caller = self.authorize(headers, peer, verb).await?;
+        self.limiter
+            .check_rate(&caller, std::num::NonZeroU32::MIN)?;
+        Ok(caller)
+    }
+
+    async fn authorize(
+        &self,
+        headers: &HeaderMap,
+        peer: Option<&Peer>,
+        verb: Verb,
+    ) -> Result<Caller, Problem> {
         // Unreachable: the server attaches a `Peer` to every request.
         let peer = peer.ok_or_else(|| {
             Problem::new(
@@ -99,10 +127,7 @@ impl Gateway {
                 "failed to determine the client address of the connection",
             )
         })?;
-        let caller = self.authenticator.authorize(headers, peer, verb).await?;
-        self.limiter
-            .check_rate(&caller, std::num::NonZeroU32::MIN)?;
-        Ok(caller)
+        self.authenticator.authorize(headers, peer, verb).await
     }
 
     /// Authorizes and rate-limits a submission through [`Self::admit`] with the verb `create`. Also
@@ -139,7 +164,7 @@ where
     result.await.map_err(|e| ledger_problem(&e))
 }
 
-fn ledger_problem(e: &LedgerError) -> Problem {
+pub(crate) fn ledger_problem(e: &LedgerError) -> Problem {
     match e {
         LedgerError::Unavailable(_) => ledger_unavailable(),
         LedgerError::ResourceExhausted(resource) => ledger_full(resource),
@@ -253,6 +278,8 @@ fn single_header<'a>(headers: &'a HeaderMap, name: &str) -> Result<Option<&'a st
     modifiers(&SecuritySchemes),
     tags(
         (name = "requests", description = "Privacy requests from data subjects"),
+        (name = "opt-outs", description = "The list of data subjects who have opted out or were erased"),
+        (name = "holds", description = "Legal holds, which suspend the erasure of a data subject"),
         (name = "targets", description = "Systems in which personal data is erased or exported"),
     ),
 )]
@@ -291,11 +318,26 @@ fn api_routes() -> OpenApiRouter<SharedGateway> {
         .routes(routes!(actions::withdraw))
         .routes(routes!(actions::approve))
         .routes(routes!(refuse::refuse))
+        .routes(routes!(appeal::appeal))
         .routes(routes!(actions::extend))
         .routes(routes!(actions::retry))
         .routes(routes!(actions::close))
         .routes(routes!(actions::supersede))
         .routes(routes!(actions::record_response))
+        .routes(routes!(accounts::select))
+        .routes(routes!(casework::assign))
+        .routes(routes!(casework::add_note))
+        .routes(routes!(casework::correct))
+        .routes(routes!(casework::reveal))
+        .routes(routes!(manual_tasks::list, manual_tasks::complete))
+        .routes(routes!(manual_tasks::upload))
+        .routes(routes!(lookups::look_up))
+        .routes(routes!(opt_ins::record))
+        .routes(routes!(exceptions::record))
+        .routes(routes!(legal_holds::place, legal_holds::list))
+        .routes(routes!(legal_holds::get_hold))
+        .routes(routes!(legal_holds::review))
+        .routes(routes!(legal_holds::release))
         .routes(routes!(targets::retire))
         .routes(routes!(read::counts))
         .routes(routes!(audit_log::fetch))
@@ -407,7 +449,7 @@ mod tests {
         let doc = openapi_json();
         assert!(doc["openapi"].as_str().unwrap().starts_with("3.1"), "{doc}");
         let paths = doc["paths"].as_object().unwrap();
-        assert_eq!(paths.len(), 15, "{:?}", paths.keys());
+        assert_eq!(paths.len(), 30, "{:?}", paths.keys());
         for (path, methods) in paths {
             for (method, operation) in methods.as_object().unwrap() {
                 let security = operation["security"].to_string();
@@ -439,6 +481,7 @@ mod tests {
         let doc = openapi_json();
         for (schema, fields) in [
             ("NewRequest", validate::NEW_REQUEST_FIELDS),
+            ("NewHold", legal_holds::NEW_HOLD_FIELDS),
             ("BulkItem", api_types::BULK_ITEM_FIELDS),
             ("Conclusion", api_types::CONCLUSION_FIELDS),
             ("Extension", api_types::EXTENSION_FIELDS),

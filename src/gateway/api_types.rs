@@ -5,12 +5,14 @@
 //! rules select the data subject's data in it, and an omission is data that no rule covers. The doc
 //! comments of `ToSchema` types are published in the OpenAPI document.
 //!
-//! Field names are a stable public interface, independent of the ledger's types. Responses never
+//! Field names are a stable public interface, independent of the ledger's types. These responses never
 //! contain a data subject's identifier or a hash of one.
 //!
 //! The child module `counts` defines the statistics of `GET /v1/counts`.
 
 mod counts;
+pub mod legal_holds;
+mod notices;
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -24,8 +26,11 @@ pub use counts::{
     FinishedCounts, KindCounts, RequestCounts, RuleFindingSummary, StateCounts, TargetCounts,
 };
 use domicile_ledger::model::{self, Evidence, FinalOutcome, RequestState, Submission};
+use domicile_ledger::operations::{TargetCapabilities, WaitingFor};
+use domicile_ledger::workflow_file::Target;
 use domicile_ledger::{self, RequestSummary, RequestView, StepState, StepView};
 use domicile_rules::deadlines::RequestDeadlines;
+pub use notices::Notice;
 
 /// A privacy request, with its deadlines and its progress in each target.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
@@ -54,6 +59,19 @@ pub struct Request {
     /// - `expired`: the export archive was not downloaded in time.
     #[schema(example = "open")]
     pub state: String,
+    /// Why steps have not started: `resolution` (the data subject's account is being looked up), `approval` or `hold` (a legal hold
+    /// covers an erasure). The deadline keeps running. The response to a new submission does not report a hold.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(required = false)]
+    pub waiting_for: Option<String>,
+    /// The purposes of an opt-out.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schema(required = false)]
+    pub purposes: Vec<String>,
+    /// `gpc` if an opt-out came from a Global Privacy Control signal.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(required = false)]
+    pub source: Option<String>,
     /// The privacy laws (regimes) that apply to the request.
     pub regimes: Vec<String>,
     /// The channel through which the request was received: `api`, `operator`, `agent` or `registry`.
@@ -89,13 +107,33 @@ pub struct Request {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(required = false)]
     pub decision: Option<Decision>,
+    /// The letters that Domicile sends by email. Omitted in the response to a new submission, and if you send the letters yourself.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schema(required = false)]
+    pub notices: Vec<Notice>,
+    /// If this request is an appeal, the ID of the original request.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(required = false)]
+    pub appeal_of: Option<Uuid>,
+    /// The ID of the appeal against the decision on this request.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(required = false)]
+    pub appealed_in: Option<Uuid>,
+    /// The staff member to whom the unfinished request is assigned.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(required = false)]
+    pub assignee: Option<String>,
+    /// The number of staff notes. Omitted if there are none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(required = false)]
+    pub note_count: Option<u32>,
     /// Present if the request is complete in every target but cannot finish because the workflow's rules do not cover some data. The
     /// `detail` field identifies the uncovered data and explains what to do.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(required = false)]
     pub held_up: Option<HeldUp>,
-    /// One step per target. Omitted in the response to a new submission, and for corrections and opt-outs, which are carried out
-    /// manually.
+    /// Any identity resolution, and then one step for each target that can carry out the request. Omitted in the response to a new
+    /// submission.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schema(required = false)]
     pub steps: Vec<Step>,
@@ -135,10 +173,18 @@ pub struct Step {
     pub target: String,
     /// The regions whose workers may process this step.
     pub regions: Vec<String>,
+    /// `resolve` (identity resolution), `opt-out` or `correct`. Omitted for erasures and exports.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(required = false)]
+    pub operation: Option<String>,
+    /// True for a manual target, whose steps are completed by staff.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[schema(required = false)]
+    pub manual: bool,
     /// The step state:
     ///
-    /// - `parked`: the request awaits approval.
-    /// - `ready`: the step is waiting for a worker.
+    /// - `parked`: the step cannot start yet. See the request's `waitingFor`. A correction also waits for its values.
+    /// - `ready`: the step is waiting for a worker, or for staff at a manual target.
     /// - `leased`: a worker is processing the step.
     /// - `waiting`: the step failed and will be retried.
     /// - `settling`: the data was erased and verified as absent, and a second verification is pending.
@@ -173,9 +219,12 @@ pub struct Step {
     ///
     /// - `absent`: the data is gone from every replica and snapshot that the connector knows of.
     /// - `bounded`: queries no longer return the data. Residual copies in files, replicas or backups are gone by the time in `until`.
-    /// - `excepted`: reserved for data that is retained under the legal exemption in `section`.
+    /// - `excepted`: the data is retained under the legal exemption in `section`.
     /// - `retired`: a user canceled the step, because the target was removed from the workflow or a new request superseded the step.
+    ///   Domicile also retires a step if identity resolution found no identifier for the target, or if the opt-out rule was removed.
     /// - `exported`: the data was exported for the data subject. Nothing was erased.
+    /// - `applied`: the target carried out the opt-out, correction or identity resolution.
+    /// - `attested`: a staff member reported the step as complete. Domicile did not verify that.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(required = false, example = "absent")]
     pub outcome: Option<String>,
@@ -324,13 +373,32 @@ impl From<domicile_ledger::FailureSummary> for HeldUp {
 impl Request {
     /// Builds the response for a submission that has just been committed.
     #[must_use]
-    pub fn from_submission(submission: &Submission, deadlines: &RequestDeadlines) -> Self {
+    pub fn from_submission(
+        submission: &Submission,
+        deadlines: &RequestDeadlines,
+        targets: &[Target],
+    ) -> Self {
+        let has_opt_out_step = |target| {
+            TargetCapabilities::new(target, None).carries_out(&submission.options.purposes)
+        };
+        let waiting_for = if submission.options.resolve_at.is_some() {
+            Some(WaitingFor::Resolution)
+        } else {
+            submission.needs_approval.then_some(WaitingFor::Approval)
+        };
+        let needs_staff = match submission.kind {
+            model::PrivacyRequestKind::OptOut => !targets.iter().any(has_opt_out_step),
+            kind => kind.is_manual(),
+        };
         Self {
+            waiting_for: waiting_for.map(wire_name),
+            purposes: submission.options.purposes.iter().map(wire_name).collect(),
+            source: submission.options.source.map(wire_name),
             id: submission.id,
             kind: wire_name(submission.kind),
             state: wire_name(if submission.needs_approval {
                 RequestState::AwaitingApproval
-            } else if submission.kind.is_manual() {
+            } else if needs_staff {
                 RequestState::InReview
             } else {
                 RequestState::Open
@@ -345,6 +413,11 @@ impl Request {
             fetch_by: None,
             closed_at: None,
             decision: None,
+            notices: Vec::new(),
+            appeal_of: submission.options.appeal_of,
+            appealed_in: None,
+            assignee: None,
+            note_count: None,
             held_up: None,
             steps: Vec::new(),
         }
@@ -359,6 +432,9 @@ impl From<RequestView> for Request {
             id: view.id,
             kind: wire_name(view.kind),
             state: wire_name(view.state),
+            waiting_for: view.waiting_for.map(wire_name),
+            purposes: view.purposes.iter().map(wire_name).collect(),
+            source: view.source.map(wire_name),
             regimes: view.regimes,
             channel: wire_name(view.channel),
             received_at: view.received_at,
@@ -368,6 +444,11 @@ impl From<RequestView> for Request {
             extension_reason: view.extension_reason,
             fetch_by: view.fetch_by,
             closed_at: view.closed_at,
+            appeal_of: view.appeal.original,
+            appealed_in: view.appeal.appealed_in,
+            notices: view.notices.into_iter().map(Notice::from).collect(),
+            assignee: view.assignee,
+            note_count: Some(view.note_count).filter(|count| *count > 0),
             decision: view.decision.map(|d| Decision {
                 by: d.by,
                 at: d.at,
@@ -398,6 +479,8 @@ impl From<StepView> for Step {
             Some(FinalOutcome::Excepted { section }) => (Some("excepted"), None, Some(section)),
             Some(FinalOutcome::Retired) => (Some("retired"), None, None),
             Some(FinalOutcome::Exported) => (Some("exported"), None, None),
+            Some(FinalOutcome::Applied) => (Some("applied"), None, None),
+            Some(FinalOutcome::Attested) => (Some("attested"), None, None),
         };
         // A leased step also has a due time, but that is the expiry of its lease, not a retry.
         let is_waiting = step.state == StepState::Waiting && !step.retired;
@@ -409,6 +492,8 @@ impl From<StepView> for Step {
         Self {
             target: step.target,
             regions: step.regions,
+            operation: step.operation.map(wire_name),
+            manual: step.manual,
             state: state.to_owned(),
             attempts: step.attempts,
             failures: step.failures,
@@ -502,9 +587,11 @@ pub struct ItemResult {
 #[serde(rename_all = "camelCase")]
 #[schema(as = Extension)]
 pub struct Extension {
-    /// When the data subject was notified of the extension and its reason.
-    #[schema(value_type = String, format = DateTime)]
-    pub notice_sent_at: Timestamp,
+    /// When the data subject was notified of the extension and its reason. Omit it to have Domicile email the notice, which requires a
+    /// request with `notices` and a reason other than `other`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>, format = DateTime, required = false)]
+    pub notice_sent_at: Option<Timestamp>,
     /// The reason for the extension: `complexity`, `number-of-requests` or `other`.
     #[schema(example = "complexity")]
     pub reason: String,

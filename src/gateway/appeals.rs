@@ -33,10 +33,21 @@ pub async fn prepare_appeal(
     // All callers share this key, so a request has at most one appeal that was not abandoned.
     let key = format!("appeal {} {}", original.id, original.appeal.abandoned);
     let key = Some(scoped_idempotency_key("", &key));
-    let mut prepared = prepare_submission(inherit_fields(original, body, workflow), mode, key, workflow, keyring)?;
-    let PreparedSubmission { submission, deadlines, encrypted } = &mut prepared;
-    *deadlines = compute_appeal_deadlines(&submission.regimes, submission.kind, submission.received_at)
-        .map_err(|e| Problem::new(ProblemKind::UnknownRegime, e.to_string()))?;
+    let mut prepared = prepare_submission(
+        inherit_fields(original, body, workflow),
+        mode,
+        key,
+        workflow,
+        keyring,
+    )?;
+    let PreparedSubmission {
+        submission,
+        deadlines,
+        encrypted,
+    } = &mut prepared;
+    *deadlines =
+        compute_appeal_deadlines(&submission.regimes, submission.kind, submission.received_at)
+            .map_err(|e| Problem::new(ProblemKind::UnknownRegime, e.to_string()))?;
     // This approval decides the appeal, so laws that forbid identity verification do not rule it out.
     submission.needs_approval = true;
     submission.options.appeal_of = Some(original.id);
@@ -48,7 +59,9 @@ pub async fn prepare_appeal(
     // A second appeal is never stored, and its response should not confirm a guessed identifier.
     let shares_identifier = || ledger.shares_identifier(original.id, &prepared.encrypted);
     if original.appeal.appealed_in.is_none()
-        && !retry_while_unavailable(LEDGER_TIMEOUT, shares_identifier).await.map_err(|e| ledger_problem(&e))?
+        && !retry_while_unavailable(LEDGER_TIMEOUT, shares_identifier)
+            .await
+            .map_err(|e| ledger_problem(&e))?
     {
         return Err(Problem::from_faults(vec![Fault::new(
             ProblemKind::InvalidIdentifier,
@@ -62,7 +75,9 @@ pub async fn prepare_appeal(
 /// Returns the body of a submission with the kind, purposes and laws of `original`. If the workflow
 /// no longer has any of those laws, its current ones apply.
 fn inherit_fields(original: &RequestView, body: &Value, workflow: &Workflow) -> Value {
-    let own = APPEAL_FIELDS.iter().filter_map(|name| Some((*name, body.get(name)?.clone())));
+    let own = APPEAL_FIELDS
+        .iter()
+        .filter_map(|name| Some((*name, body.get(name)?.clone())));
     let mut submission: Value = own.collect();
     submission["kind"] = json!(original.kind);
     let mut regimes: Vec<String> = workflow.regimes.iter().map(wire_name).collect();

@@ -42,12 +42,16 @@ pub enum Verb {
     /// Download an export. This is a separate verb because users who manage requests do not need to
     /// see the exported data.
     Fetch,
+    /// Ask whether a data subject has opted out or was erased, which reveals who made a request.
+    Lookup,
     /// Download the audit log.
     Audit,
-    /// See a data subject's identifiers at the desk. A caller with this verb is staff.
+    /// See a data subject's identifiers and a request's notes. A caller with this verb is staff.
     Identify,
     /// Approve and refuse. Only staff need it.
     Approve,
+    /// Place, read and release legal holds.
+    Hold,
 }
 
 impl Verb {
@@ -60,9 +64,11 @@ impl Verb {
             Verb::List => "list",
             Verb::Update => "update",
             Verb::Fetch => "fetch",
+            Verb::Lookup => "lookup",
             Verb::Audit => "audit",
             Verb::Identify => "identify",
             Verb::Approve => "approve",
+            Verb::Hold => "hold",
         }
     }
 }

@@ -20,6 +20,7 @@
 
 pub mod api;
 pub mod api_types;
+pub mod appeals;
 pub mod archive;
 pub mod archive_stream;
 pub mod audit_log_stream;
@@ -132,6 +133,9 @@ pub struct Args {
     /// Maximum burst of requests per client.
     #[arg(long, env = "DOMICILE_GATEWAY_BURST", default_value = "10000")]
     pub burst: NonZeroU32,
+    /// Maximum identifier values per second that a client can look up.
+    #[arg(long, env = "DOMICILE_GATEWAY_LOOKUP_RATE", default_value = "100000")]
+    pub lookup_rate: NonZeroU32,
     /// Maximum number of concurrent HTTP requests.
     #[arg(long, env = "DOMICILE_GATEWAY_IN_FLIGHT", default_value = "1024")]
     pub in_flight: usize,
@@ -155,6 +159,17 @@ pub struct Args {
     /// Seconds to keep serving after readiness starts to fail at shutdown, so that load balancers can stop routing to this gateway.
     #[arg(long, env = "DOMICILE_GATEWAY_LEAVE_SECONDS", default_value = "5")]
     pub leave_seconds: u64,
+}
+
+impl Args {
+    fn lookup_limits(&self) -> limits::LimiterConfig {
+        limits::LimiterConfig {
+            max_in_flight: self.in_flight.div_ceil(2),
+            max_total_body_bytes: (self.bodies_mib << 20) / 4,
+            rate: self.lookup_rate,
+            burst: self.lookup_rate.max(api::lookups::MAX_VALUES),
+        }
+    }
 }
 
 /// The addresses that the server has bound.
@@ -225,6 +240,7 @@ pub async fn run_with(
             rate: args.rate,
             burst: args.burst,
         }),
+        lookup_limiter: limits::RequestLimiter::new(args.lookup_limits()),
         group_commit,
         metrics: metrics.clone(),
         counts_cache: api::read::CountsCache::default(),
@@ -308,9 +324,13 @@ async fn run_maintenance_loop(
         let result = backlog::read_counts(&ledger).await;
         let elapsed = started_at.elapsed();
         gateway.limiter.evict_idle();
+        gateway.lookup_limiter.evict_idle();
         gateway.authenticator.evict_idle();
         let delay = match result {
             Ok(counts) => {
+                if let Err(error) = ledger.register_hash_key(&gateway.settings.keyring()).await {
+                    warn!(%error, "failed to register the hash key for lookups");
+                }
                 if counts_tx.borrow().is_none() {
                     info!("connected to the ledger");
                 }

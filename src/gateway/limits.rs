@@ -10,7 +10,7 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::body::Body;
+use axum::body::{Body, Bytes};
 use axum::extract::Request;
 use axum::http::{HeaderMap, header};
 use governor::clock::{Clock as _, DefaultClock};
@@ -24,9 +24,9 @@ use super::bulk_queue::{BulkPermit, BulkQueue};
 use super::problem::{Problem, ProblemKind};
 use super::strict_json;
 
-/// Maximum body size of every endpoint except bulk submission.
+/// Maximum body size of every endpoint except bulk submission and file upload.
 pub const MAX_BODY_BYTES: usize = 256 << 10;
-/// Maximum body size of a bulk submission.
+/// Maximum body size of a bulk submission or a file upload.
 pub const MAX_BULK_BODY_BYTES: usize = 4 << 20;
 pub const BODY_READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// The number of body bytes that one semaphore permit represents.
@@ -147,8 +147,25 @@ impl RequestLimiter {
         request: Request,
         max_bytes: usize,
     ) -> Result<(Value, OwnedSemaphorePermit), Problem> {
+        require_json_content_type(request.headers())?;
+        let (bytes, permit) = self.read_body(request, max_bytes).await?;
+        let is_small = bytes.len() <= MAX_INLINE_PARSE_BYTES;
+        let parse = move || -> Result<_, Problem> { Ok((strict_json::parse(&bytes)?, permit)) };
+        if is_small {
+            return parse();
+        }
+        tokio::task::spawn_blocking(parse).await.map_err(|_| {
+            Problem::new(ProblemKind::Internal, "failed to parse the request body because of an internal error; no changes were made")
+        })?
+    }
+
+    /// Like [`Self::read_json`], for a body of any content type.
+    pub async fn read_body(
+        &self,
+        request: Request,
+        max_bytes: usize,
+    ) -> Result<(Bytes, OwnedSemaphorePermit), Problem> {
         let (parts, body) = request.into_parts();
-        require_json_content_type(&parts.headers)?;
         let too_large = || {
             Problem::new(
                 ProblemKind::TooLarge,
@@ -193,14 +210,7 @@ impl RequestLimiter {
                 ));
             }
         };
-        let is_small = bytes.len() <= MAX_INLINE_PARSE_BYTES;
-        let parse = move || -> Result<_, Problem> { Ok((strict_json::parse(&bytes)?, permit)) };
-        if is_small {
-            return parse();
-        }
-        tokio::task::spawn_blocking(parse).await.map_err(|_| {
-            Problem::new(ProblemKind::Internal, "failed to parse the request body because of an internal error; no changes were made")
-        })?
+        Ok((bytes, permit))
     }
 
     /// Returns 413 if a request to an endpoint that takes no body declares a large one, so that the

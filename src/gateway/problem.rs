@@ -63,6 +63,7 @@ problem_kinds! {
     UnknownRequest => 404, "unknown-request", "Privacy request not found";
     /// The name is not a valid target name.
     UnknownTarget => 404, "unknown-target", "Target not found";
+    UnknownHold => 404, "unknown-hold", "Legal hold not found";
     UnknownPath => 404, "unknown-path", "Path not found";
     MethodNotAllowed => 405, "method-not-allowed", "Method not allowed";
     BodyTimeout => 408, "too-slow", "Timed out reading the request";

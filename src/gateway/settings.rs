@@ -20,6 +20,7 @@ use tracing::{info, warn};
 use super::group_commit::SubmissionStore;
 use domicile_api::names::rights::Role;
 use domicile_ledger::encryption::Keyring;
+use domicile_ledger::suppression::SuppressionReader;
 use domicile_ledger::workflow_file::{self, Target, Workflow};
 use domicile_ledger::{EncryptedSubmission, Ledger, LedgerError, SubmitResult, WorkNotifier};
 
@@ -42,6 +43,7 @@ pub struct SettingsSources {
 struct LedgerHandle {
     ledger: Ledger,
     notifier: Arc<WorkNotifier>,
+    suppression_reader: Arc<SuppressionReader>,
 }
 
 /// A cloneable handle to the gateway's current settings.
@@ -116,6 +118,11 @@ impl GatewaySettings {
     }
 
     #[must_use]
+    pub fn suppression_reader(&self) -> Arc<SuppressionReader> {
+        self.ledger_handle.borrow().suppression_reader.clone()
+    }
+
+    #[must_use]
     pub fn keyring(&self) -> Arc<Keyring> {
         self.keyring.clone()
     }
@@ -165,7 +172,12 @@ fn connect_ledger(sources: &SettingsSources, workflow: &Workflow) -> anyhow::Res
         "domicile gateway",
     )?;
     let notifier = Arc::new(ledger.work_notifier());
-    Ok(LedgerHandle { ledger, notifier })
+    let suppression_reader = Arc::new(SuppressionReader::new(workflow, &sources.tls_dir)?);
+    Ok(LedgerHandle {
+        ledger,
+        notifier,
+        suppression_reader,
+    })
 }
 
 /// Rereads the configuration. Returns `None` if it is unchanged, and otherwise the new workflow,

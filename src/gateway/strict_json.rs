@@ -254,6 +254,36 @@ impl FieldReader {
         }
     }
 
+    /// Makes a required field optional: calls `take` only if the field is present and not null.
+    pub fn take_if_set<T>(
+        &mut self,
+        name: &str,
+        take: impl FnOnce(&mut Self) -> Option<T>,
+    ) -> Option<T> {
+        let value = self.take(name)?;
+        self.map.insert(name.to_owned(), value);
+        take(self)
+    }
+
+    /// Takes a required field of any type. `expected` describes the valid values.
+    pub fn take_typed<T: serde::de::DeserializeOwned>(
+        &mut self,
+        name: &str,
+        expected: &str,
+        faults: &mut Vec<Fault>,
+    ) -> Option<T> {
+        let Some(value) = self.take(name) else {
+            self.report_missing(name, &format!("specify {expected}"), faults);
+            return None;
+        };
+        let parsed = serde_json::from_value(value).ok();
+        if parsed.is_none() {
+            let detail = format!("invalid value for {name}: must be {expected}");
+            faults.push(Fault::new(ProblemKind::Invalid, self.pointer(name), detail));
+        }
+        parsed
+    }
+
     /// Takes an RFC 3339 timestamp.
     pub fn take_timestamp(&mut self, name: &str, faults: &mut Vec<Fault>) -> Option<Timestamp> {
         let text = self.take_string(name, faults)?;

@@ -9,6 +9,8 @@
 //! the request stays open until a user replaces it with a complete one.
 
 mod identifiers;
+mod opt_outs;
+mod recipient;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -21,11 +23,16 @@ use uuid::Uuid;
 
 use super::problem::{Fault, ProblemKind};
 use super::strict_json::{FieldReader, expect_string};
+use domicile_api::rights_targets::OptOutPurpose;
 use domicile_api::rights_workflow::{NoMatchAction, Regime};
-use domicile_ledger::model::{Channel, PrivacyRequestKind, SubjectMessage, Submission};
+use domicile_ledger::model::{
+    Channel, PrivacyRequestKind, SubjectMessage, Submission, SubmissionOptions,
+};
 use domicile_ledger::workflow_file::Workflow;
 use domicile_rules::deadlines::may_require_approval;
-use identifiers::{Values, parse_identifiers};
+use identifiers::parse_identifiers;
+pub use identifiers::{Values, parse_subject};
+pub use opt_outs::{parse_purposes, reject_partial_identifiers};
 
 /// Maximum age of `receivedAt`. It allows for postal delays, but an older date is probably a
 /// mistake.
@@ -42,10 +49,18 @@ pub const MAX_IDEMPOTENCY_KEY_LEN: usize = 255;
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 #[schema(as = NewRequest)]
 pub struct NewRequest {
-    /// The request kind: `deletion`, `access` (an export of the data subject's data), `correction` or `opt-out`. Domicile tracks
-    /// corrections and opt-outs and their deadlines, but you carry them out manually.
+    /// The request kind: `deletion`, `access` (an export of the data subject's data), `correction` or `opt-out`.
     #[schema(example = "deletion")]
     pub kind: String,
+    /// The uses of personal data that an opt-out stops: `sale`, `advertising`, `profiling`, `sensitive` (a request to limit), `marketing`
+    /// or, on its own, `processing`. Defaults to `sale` and `advertising`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(required = false, min_items = 1)]
+    pub purposes: Option<Vec<String>>,
+    /// `gpc` if an opt-out comes from a Global Privacy Control signal. A repeat then returns the original request, whatever its idempotency key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(required = false)]
+    pub source: Option<String>,
     /// The privacy laws (regimes) that apply to the request. Each must be configured in the workflow. Defaults to all regimes of the
     /// workflow.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -66,7 +81,7 @@ pub struct NewRequest {
     #[schema(value_type = Option<String>, format = DateTime, required = false)]
     pub received_at: Option<Timestamp>,
     /// Whether a user must approve the request (`POST /v1/requests/{id}/approve`) before it is processed. Legal deadlines keep running
-    /// while the request awaits approval. Defaults to false.
+    /// while the request awaits approval. Defaults to false, except for an opt-out with the purpose `processing`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(required = false)]
     pub needs_approval: Option<bool>,
@@ -74,6 +89,11 @@ pub struct NewRequest {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(required = false, max_length = 4000)]
     pub message: Option<String>,
+    /// The address to which Domicile emails the request's letters, such as an authorized agent's. Requires the workflow's `spec.mail`.
+    /// Defaults to the data subject's email address, unless there are several or `channel` is `agent` or `registry`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(required = false, max_length = 254)]
+    pub contact: Option<String>,
 }
 
 impl std::fmt::Debug for NewRequest {
@@ -110,12 +130,15 @@ impl SubmissionMode {
 /// The JSON field names of [`NewRequest`].
 pub const NEW_REQUEST_FIELDS: &[&str] = &[
     "kind",
+    "purposes",
+    "source",
     "regimes",
     "identifiers",
     "channel",
     "receivedAt",
     "needsApproval",
     "message",
+    "contact",
 ];
 
 /// Returns the serialized name of a unit enum variant.
@@ -145,6 +168,11 @@ pub fn parse_idempotency_key(text: &str) -> Result<String, IdempotencyKeyError> 
     is_valid.then(|| text.to_owned()).ok_or(IdempotencyKeyError)
 }
 
+/// Returns whether a request body reports a preference signal.
+pub(crate) fn is_signal(body: &Value) -> bool {
+    body.get("source").is_some_and(|source| source == "gpc")
+}
+
 /// Converts a request body to a submission, or returns all of its validation errors.
 pub fn validate_submission(
     body: Value,
@@ -154,6 +182,7 @@ pub fn validate_submission(
     id: Uuid,
 ) -> Result<Submission, Vec<Fault>> {
     let mut faults = Vec::new();
+    let is_signal = is_signal(&body);
     let Some(mut fields) = FieldReader::new(body, mode.pointer(), &mut faults) else {
         return Err(faults);
     };
@@ -162,11 +191,16 @@ pub fn validate_submission(
     let identifiers = parse_identifiers(&mut fields, workflow, kind, mode, &mut faults);
     let channel = parse_channel(&mut fields, &mut faults);
     let received_at = parse_received_at(&mut fields, now, &mut faults);
+    let options = opt_outs::parse_opt_out(&mut fields, kind, &mut faults);
+    // This purpose can lock an account. The laws that forbid verification do so for other purposes.
+    let stops_processing = options.purposes.contains(&OptOutPurpose::Processing);
     let needs_approval = fields
         .take_bool("needsApproval", &mut faults)
-        .unwrap_or(false);
-    if let (true, Some(kind)) = (needs_approval && !regimes.is_empty(), kind)
-        && !may_require_approval(&regimes, kind)
+        .unwrap_or(stops_processing);
+    if let (true, Some(kind)) = (
+        needs_approval && !stops_processing && !regimes.is_empty(),
+        kind,
+    ) && !may_require_approval(&regimes, kind)
     {
         faults.push(Fault::new(
             ProblemKind::ApprovalForbidden,
@@ -176,18 +210,31 @@ pub fn validate_submission(
         ));
     }
     let message = parse_message(&mut fields, &mut faults);
+    let recipient = recipient::parse_recipient(
+        &mut fields,
+        workflow,
+        identifiers.as_ref(),
+        channel,
+        is_signal,
+        &mut faults,
+    );
     fields.reject_unknown(NEW_REQUEST_FIELDS, &mut faults);
     match (kind, identifiers, faults.is_empty()) {
         (Some(kind), Some(identifiers), true) => Ok(Submission {
             id,
             kind,
             regimes,
-            identifiers,
             channel,
             received_at: received_at.unwrap_or(now),
             needs_approval,
             idempotency_key: None,
             review_if_no_match: needs_review_if_no_match(workflow, channel, mode),
+            options: SubmissionOptions {
+                recipient,
+                resolve_at: workflow.resolve_target_for(&identifiers),
+                ..options
+            },
+            identifiers,
             message,
         }),
         _ => Err(faults),

@@ -10,6 +10,10 @@ mod bulk;
 mod desk;
 mod discovery;
 mod erasure_latency;
+mod holds;
+mod lookup;
+mod notices;
+mod resolution;
 mod stack;
 mod systems;
 

@@ -1,13 +1,19 @@
 //! Tests the pages of the desk (the web console) against a real ledger.
 
+mod accounts;
 mod actions;
+mod appeals;
 mod audit_log;
 pub mod browser;
 mod bulk_import;
+mod casework;
 mod cli_proxy;
 mod compliance_metrics;
+mod emails;
 pub mod fixture;
+mod legal_holds;
 mod letters;
+mod opt_outs;
 mod overview;
 mod refusals;
 mod responses;

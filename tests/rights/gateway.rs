@@ -1,6 +1,8 @@
 //! Tests the gateway's API over TLS, against a ledger in a real PostgreSQL server.
 
+mod appeals;
 mod auth;
+mod casework;
 mod exports;
 mod failover;
 mod fake_api_server;
@@ -8,7 +10,9 @@ pub mod fixture;
 mod forward_compatibility;
 mod input;
 mod input_formats;
+mod legal_holds;
 mod load;
+mod opt_outs;
 mod resolution;
 mod spreadsheet;
 mod staff;

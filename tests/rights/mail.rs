@@ -25,7 +25,9 @@ fn request(overrides: &Value) -> Value {
 }
 
 async fn act(client: &mut GatewayClient, id: &str, action: &str, body: Value) -> Value {
-    let response = client.post(&format!("/v1/requests/{id}/{action}"), &body).await;
+    let response = client
+        .post(&format!("/v1/requests/{id}/{action}"), &body)
+        .await;
     assert_eq!(response.status, 200, "{response:?}");
     response.body
 }
@@ -134,15 +136,25 @@ async fn wrong_settings_keep_the_letter_queued() {
         fixture.set_sender("other@company.test");
         let (gateway, _worker) = fixture.start().await;
         let superuser = ledger.superuser().await;
-        gateway.client("forms-token").submit(None, &request(&json!({}))).await.id();
+        gateway
+            .client("forms-token")
+            .submit(None, &request(&json!({})))
+            .await
+            .id();
         let wait_for = async |condition: &str, log: &str| {
-            let is_met = async || advance_and_count(&superuser, condition).await == 1 && captured_logs().contains(log);
+            let is_met = async || {
+                advance_and_count(&superuser, condition).await == 1 && captured_logs().contains(log)
+            };
             wait_until(&format!("{condition}, and the log has: {log}"), is_met).await;
         };
         let retried = "state = 'queued' AND failure = 'relay'";
 
         // Postfix rejects the sender only in its reply to the recipient.
-        wait_for(&format!("{retried} AND reply_code = 554"), "failed to send a letter").await;
+        wait_for(
+            &format!("{retried} AND reply_code = 554"),
+            "failed to send a letter",
+        )
+        .await;
         fixture.set_url("smtp", "wrong-password", STARTTLS_PORT);
         fixture.set_sender(SENDER);
         wait_for(retried, "password in spec.mail.urlFrom): reply code 535").await;

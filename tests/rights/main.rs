@@ -17,6 +17,7 @@ mod desk;
 mod discovery_corpus;
 mod gateway;
 mod ledger;
+mod mail;
 
 use std::time::Duration;
 
@@ -56,6 +57,7 @@ fn init_test_process(user: Option<&User>) {
     log::init(level, is_safe_to_log);
     desk::browser::load_axe_script();
     if let Some(user) = user {
+        mail::relay::start_postfix_helper();
         volume::start_mount_helper(user.uid.as_raw(), user.gid.as_raw());
     }
 }

@@ -88,6 +88,8 @@ fn target_json(target: &TargetCounts) -> Value {
     json!({
         "target": target.target,
         "exports": target.exports,
+        "operation": target.operation,
+        "manual": target.manual,
         "pending": target.ready + target.waiting + target.parked,
         "running": target.leased,
         "settling": target.settling,
@@ -113,6 +115,9 @@ pub(super) fn request(request: &Request) -> Value {
         "id": request.id,
         "kind": request.kind,
         "state": request.state,
+        "purposes": request.purposes,
+        "source": request.source,
+        "waitingFor": request.waiting_for,
         "regimes": request.regimes,
         "receivedAt": request.received_at,
         "deadline": request.closed_at.is_none().then(|| request.extended_to.unwrap_or(request.answer_by)),
@@ -129,6 +134,8 @@ pub(super) fn request(request: &Request) -> Value {
 fn step_json(step: &Step) -> Value {
     json!({
         "target": step.target,
+        "operation": step.operation,
+        "manual": step.manual,
         "state": step.state,
         "outcome": step.outcome,
         "until": step.until,

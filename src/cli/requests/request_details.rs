@@ -19,6 +19,12 @@ pub fn render(request: &Request, now: Timestamp) -> String {
         "{}  {}, {}",
         request.id, request.kind, request.state
     ));
+    if !request.purposes.is_empty() {
+        out.push_line(format!("  purposes  {}", request.purposes.join(", ")));
+    }
+    if let Some(source) = &request.source {
+        out.push_line(format!("  source    {source}"));
+    }
     out.push_line(format!("  laws      {}", request.regimes.join(", ")));
     out.push_line(format!("  received  {}", format_time(request.received_at)));
     match request.closed_at {
@@ -27,6 +33,9 @@ pub fn render(request: &Request, now: Timestamp) -> String {
             let due = request.extended_to.unwrap_or(request.answer_by);
             out.push_line(format!("  due       {}", format_deadline(Some(due), now)));
         }
+    }
+    if let Some(assignee) = &request.assignee {
+        out.push_line(format!("  assignee  {assignee}"));
     }
     if let Some(at) = request.fetch_by {
         out.push_line(format!(
@@ -43,12 +52,23 @@ pub fn render(request: &Request, now: Timestamp) -> String {
             outcome.unwrap_or_default()
         ));
     }
+    if let Some(cause) = &request.waiting_for {
+        out.push_line(format!("  waiting   for {cause}"));
+    }
     if let Some(blocker) = &request.held_up {
         out.push_line(format!("  blocked   {}", blocker.detail));
     }
     for step in &request.steps {
         out.push_line("");
-        out.push_line(format!("  {:<18} {}", step.target, describe_step(step)));
+        let label = match step
+            .manual
+            .then_some("manual")
+            .or(step.operation.as_deref())
+        {
+            Some(note) => format!("{} ({note})", step.target),
+            None => step.target.clone(),
+        };
+        out.push_line(format!("  {label:<18} {}", describe_step(step)));
         for line in step.evidence.iter().flat_map(evidence::render) {
             out.push_line(format!("    {line}"));
         }

@@ -119,10 +119,16 @@ fn write_counts(out: &mut TerminalText, counts: &RequestCounts, now: Timestamp) 
     }
 }
 
-/// Returns the target's name, with a suffix for its export steps, which are counted separately.
+/// Returns the target's name, with a suffix for operations other than erasure, which are counted separately.
 fn target_label(target: &TargetCounts) -> String {
-    let exports = if target.exports { " (exports)" } else { "" };
-    format!("{}{exports}", target.target)
+    match target
+        .operation
+        .as_deref()
+        .or(target.exports.then_some("exports"))
+    {
+        Some(operation) => format!("{} ({operation})", target.target),
+        None => target.target.clone(),
+    }
 }
 
 /// Describes why a target is failing. Returns no lines for a healthy target.

@@ -50,6 +50,8 @@ pub(super) struct ActionForm {
     section: Option<String>,
     /// How a request is closed: `done` (fulfilled) or `nobody-found` (no data matched).
     outcome: Option<String>,
+    /// Present if Domicile should email the extension notice.
+    email: Option<String>,
     /// The letter to mark as sent.
     letter: Option<String>,
     /// The reference of the request that replaces this one.
@@ -243,10 +245,15 @@ async fn build_extension(
             Box::new(conflict(id, error))
         })?,
     };
-    Ok(RequestAction::Extend {
-        to: new_deadline,
-        reason: reason.to_owned(),
-    })
+    let (to, reason) = (new_deadline, reason.to_owned());
+    match form.email {
+        None => Ok(RequestAction::Extend { to, reason }),
+        Some(_) if reason == "other" => Err(Box::new(invalid_form(
+            id,
+            "The extension notice must state your reason. Send the notice yourself, then confirm it.",
+        ))),
+        Some(_) => Ok(RequestAction::AnnounceExtension { to, reason }),
+    }
 }
 
 /// Redirects to the next request with the same kind of task, or back to this request if there is
@@ -302,6 +309,7 @@ mod tests {
             reason: Some(reason.to_owned()),
             section: Some(section.to_owned()),
             outcome: None,
+            email: None,
             letter: None,
             replacement: None,
             confirmed: None,

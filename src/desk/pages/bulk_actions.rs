@@ -233,13 +233,14 @@ fn result_page(
     ));
     if totals.needs_other_approver > 0 {
         notice = notice.paragraph(format!(
-            "{} skipped: you cannot approve requests that you submitted. Another user must approve them.",
+            "{} skipped: you cannot approve requests that you submitted, or appeals against your decisions. Another user must approve them.",
             ui_text::request_count(totals.needs_other_approver)
         ));
     }
     if totals.skipped > 0 {
         notice = notice.paragraph(format!(
-            "{} skipped: already handled by another user, or no longer in need of this action.",
+            "{} skipped: already handled by another user, or no longer in need of this action. A request that awaits a selection of \
+             accounts must be approved on its own page.",
             ui_text::request_count(totals.skipped)
         ));
     }

@@ -42,7 +42,10 @@ impl CaseworkForms {
     pub(super) fn new(desk: &Desk, details: &RequestDetails, user: &User) -> Self {
         let view = &details.view;
         let is_open = !view.state.is_terminal();
-        let steps = view.steps.iter().filter(|step| is_open && step.is_open_task());
+        let steps = view
+            .steps
+            .iter()
+            .filter(|step| is_open && step.is_open_task());
         let tasks = steps.filter_map(|step| {
             let target = desk.workflow.manual_target(&step.target)?;
             Some((step.target.clone(), target.clone()))
@@ -63,7 +66,11 @@ impl CaseworkForms {
 }
 
 /// Returns a session in the name of `user`, whom the caller has authorized.
-pub(super) fn open_session(desk: &Desk, user: &User, back_url: &str) -> Result<Casework, Box<Response>> {
+pub(super) fn open_session(
+    desk: &Desk,
+    user: &User,
+    back_url: &str,
+) -> Result<Casework, Box<Response>> {
     Ok(Casework {
         ledger: desk.writer.clone(),
         keyring: load_keyring(desk, back_url)?,
@@ -113,10 +120,16 @@ pub(super) async fn update(
         ("assignee", assignee) => session.assign(id, Some(assignee)).await,
         ("note", text) => session.add_note(id, text).await,
         ("values", _) => match CorrectionValues::parse_lines(&value) {
-            Ok(values) => session.enter_correction(id, &values).await.map(|()| desk.notifier.notify()),
+            Ok(values) => session
+                .enter_correction(id, &values)
+                .await
+                .map(|()| desk.notifier.notify()),
             Err(error) => Err(error),
         },
-        _ => Err(CaseworkError::invalid("form", "reload the page and try again")),
+        _ => Err(CaseworkError::invalid(
+            "form",
+            "reload the page and try again",
+        )),
     };
     match result {
         Ok(()) => redirect(&back_url),

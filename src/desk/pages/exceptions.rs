@@ -20,8 +20,12 @@ pub(super) fn eligible_targets(view: &RequestView) -> Vec<String> {
     if view.kind != PrivacyRequestKind::Deletion || view.state.is_terminal() {
         return Vec::new();
     }
-    let erasures = view.steps.iter().filter(|step| !step.is_resolution() && !step.settling && !step.retired);
-    let pending = erasures.filter(|step| !matches!(step.state, StepState::Done | StepState::Leased));
+    let erasures = view
+        .steps
+        .iter()
+        .filter(|step| !step.is_resolution() && !step.settling && !step.retired);
+    let pending =
+        erasures.filter(|step| !matches!(step.state, StepState::Done | StepState::Leased));
     pending.map(|step| step.target.clone()).collect()
 }
 
@@ -44,11 +48,17 @@ pub(super) async fn record(
         Err(rejection) => return *rejection,
     };
     let exception = Exception {
-        targets: field_values(&fields, "target").into_iter().map(str::to_owned).collect(),
+        targets: field_values(&fields, "target")
+            .into_iter()
+            .map(str::to_owned)
+            .collect(),
         section: field_values(&fields, "provision").concat(),
         reason: field_values(&fields, "purpose").concat(),
     };
-    match session.record_exception(id, &exception, &desk.workflow).await {
+    match session
+        .record_exception(id, &exception, &desk.workflow)
+        .await
+    {
         Ok(()) => redirect(&back_url),
         Err(error) => error_page(&error, &back_url),
     }

@@ -32,6 +32,18 @@ pub(super) fn encode_task_position(task: TaskKind, details: &RequestDetails) -> 
     format!("{}.{}", to_wire_name(&task), encode_cursor(cursor))
 }
 
+/// Returns the trimmed, non-empty lines of all form fields with this name.
+pub(super) fn field_values<'a>(fields: &'a [(String, String)], name: &str) -> Vec<&'a str> {
+    let lines = fields
+        .iter()
+        .filter(|(field, _)| field == name)
+        .flat_map(|(_, value)| value.lines());
+    lines
+        .map(str::trim)
+        .filter(|line| !line.is_empty())
+        .collect()
+}
+
 /// Returns the name under which serde serializes a unit variant.
 pub(super) fn to_wire_name<T: Serialize>(value: &T) -> String {
     let value = serde_json::to_value(value).unwrap_or_default();

@@ -263,7 +263,14 @@ fn parser_context(workflow: &Workflow, now: Timestamp) -> WorkflowContext {
         identifiers: workflow.identifiers.clone(),
         regimes: workflow.regimes.clone(),
         requirements: targets
-            .map(|t| (t.name.clone(), t.system.requirements()))
+            .map(|t| {
+                (
+                    t.name.clone(),
+                    t.system
+                        .requirements()
+                        .with_resolution(workflow.resolve.as_ref()),
+                )
+            })
             .collect(),
         max_age_days: i64::try_from(MAX_RECEIPT_AGE.as_secs() / 86_400).unwrap_or_default(),
         now,

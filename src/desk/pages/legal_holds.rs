@@ -68,37 +68,74 @@ where
         Err(rejection) => return *rejection,
     };
     handle(session).await.unwrap_or_else(|error| match error {
-        CaseworkError::NotFound => Notice::new("Legal hold not found").link(LIST_URL, "Back").respond(StatusCode::NOT_FOUND),
+        CaseworkError::NotFound => Notice::new("Legal hold not found")
+            .link(LIST_URL, "Back")
+            .respond(StatusCode::NOT_FOUND),
         error => error_page(&error, LIST_URL),
     })
 }
 
 fn render(desk: &Desk, user: &User, title: &str, body: &impl Template) -> Response {
     // A case reference may name a person.
-    let page = Page { title, tab: Some(Tab::Holds), user, freshness: Freshness::now(), has_personal_data: true };
+    let page = Page {
+        title,
+        tab: Some(Tab::Holds),
+        user,
+        freshness: Freshness::now(),
+        has_personal_data: true,
+    };
     page.respond(desk, &HeaderMap::new(), body)
 }
 
 /// Handles `GET /holds`.
-pub(super) async fn list_page(State(desk): State<Arc<Desk>>, Extension(user): UserExtension, Query(params): Query<ListParams>) -> Response {
+pub(super) async fn list_page(
+    State(desk): State<Arc<Desk>>,
+    Extension(user): UserExtension,
+    Query(params): Query<ListParams>,
+) -> Response {
     let (desk, user) = (&*desk, &user);
     with_session(desk, user, |session| async move {
         let (holds, next) = session.list_holds(params.after).await?;
-        Ok(render(desk, user, "Legal holds", &ListPage { holds, next, today: today() }))
+        Ok(render(
+            desk,
+            user,
+            "Legal holds",
+            &ListPage {
+                holds,
+                next,
+                today: today(),
+            },
+        ))
     })
     .await
 }
 
 /// Handles `GET /holds/new`.
-pub(super) async fn form_page(State(desk): State<Arc<Desk>>, Extension(user): UserExtension) -> Response {
+pub(super) async fn form_page(
+    State(desk): State<Arc<Desk>>,
+    Extension(user): UserExtension,
+) -> Response {
     if !user.permissions.hold {
         return forbidden(&desk, &user, "hold");
     }
-    render(&desk, &user, "New legal hold", &FormPage { desk: &desk, idempotency_key: Uuid::now_v7(), today: today() })
+    render(
+        &desk,
+        &user,
+        "New legal hold",
+        &FormPage {
+            desk: &desk,
+            idempotency_key: Uuid::now_v7(),
+            today: today(),
+        },
+    )
 }
 
 /// Handles `POST /holds/new`.
-pub(super) async fn place(State(desk): State<Arc<Desk>>, Extension(user): UserExtension, Form(fields): Form<Vec<(String, String)>>) -> Response {
+pub(super) async fn place(
+    State(desk): State<Arc<Desk>>,
+    Extension(user): UserExtension,
+    Form(fields): Form<Vec<(String, String)>>,
+) -> Response {
     let field = |name| field_values(&fields, name).first().copied();
     let mut identifiers = Identifiers::default();
     for name in &desk.workflow.identifiers {
@@ -111,7 +148,8 @@ pub(super) async fn place(State(desk): State<Arc<Desk>>, Extension(user): UserEx
         "targets": field_values(&fields, "target"), "incomplete": field("incomplete").is_some(),
     });
     let workflow = &desk.workflow;
-    let hold = parse_hold(body, field("key"), workflow).map_err(|problem| CaseworkError::invalid("form", problem.detail));
+    let hold = parse_hold(body, field("key"), workflow)
+        .map_err(|problem| CaseworkError::invalid("form", problem.detail));
     with_session(&desk, &user, |session| async move {
         let id = session.place_hold(&hold?, workflow).await?;
         Ok(redirect(&format!("{LIST_URL}/{id}")))
@@ -120,11 +158,25 @@ pub(super) async fn place(State(desk): State<Arc<Desk>>, Extension(user): UserEx
 }
 
 /// Handles `GET /holds/{id}`.
-pub(super) async fn hold_page(State(desk): State<Arc<Desk>>, Extension(user): UserExtension, Path(id): Path<String>) -> Response {
+pub(super) async fn hold_page(
+    State(desk): State<Arc<Desk>>,
+    Extension(user): UserExtension,
+    Path(id): Path<String>,
+) -> Response {
     let (desk, user) = (&*desk, &user);
     with_session(desk, user, |session| async move {
-        let hold = session.get_hold(id.parse().map_err(|_| CaseworkError::NotFound)?).await?;
-        Ok(render(desk, user, "Legal hold", &HoldPage { hold, today: today() }))
+        let hold = session
+            .get_hold(id.parse().map_err(|_| CaseworkError::NotFound)?)
+            .await?;
+        Ok(render(
+            desk,
+            user,
+            "Legal hold",
+            &HoldPage {
+                hold,
+                today: today(),
+            },
+        ))
     })
     .await
 }
@@ -143,7 +195,12 @@ pub(super) async fn update(
         match (&*name, value.parse().ok()) {
             ("reviewBy", Some(date)) => session.review_hold(id, Some(date)).await?,
             ("release", _) => session.release_hold(id).await.map(|()| notifier.notify())?,
-            _ => return Err(CaseworkError::invalid("form", "enter the date of the next review, or confirm the release")),
+            _ => {
+                return Err(CaseworkError::invalid(
+                    "form",
+                    "enter the date of the next review, or confirm the release",
+                ));
+            }
         }
         Ok(redirect(&format!("{LIST_URL}/{id}")))
     })

@@ -26,6 +26,7 @@ use super::{
     FormOption, Freshness, PAGE_SIZE, Page, Tab, UserExtension, bad_request, decode_cursor,
     encode_cursor, forbidden, ledger_unavailable,
 };
+use crate::audit_events::display_name;
 use crate::compliance_metrics::REQUEST_KINDS;
 use crate::dates::{DueDate, format_timestamp};
 use crate::state::Desk;
@@ -70,6 +71,9 @@ struct ListParams {
     kind: String,
     #[serde(default)]
     due: String,
+    /// `me` lists only the requests that are assigned to the user.
+    #[serde(default)]
+    assignee: String,
     #[serde(default)]
     after: String,
 }
@@ -82,6 +86,7 @@ impl ListParams {
             ("state", &self.state),
             ("kind", &self.kind),
             ("due", &self.due),
+            ("assignee", &self.assignee),
         ] {
             if !value.is_empty() {
                 url.push_str(&format!("{name}={value}&"));
@@ -125,6 +130,7 @@ pub(super) struct ListRow {
     pub(super) closed: Option<ClosedAt>,
     pub(super) status: ui_text::Badge,
     pub(super) progress: String,
+    pub(super) assignee: Option<String>,
 }
 
 pub(super) struct ClosedAt {
@@ -148,6 +154,7 @@ impl ListRow {
             }),
             status: ui_text::status_badge(entry.state, entry.outcome.as_deref()),
             progress: describe_progress(entry),
+            assignee: entry.assignee.clone(),
         }
     }
 }
@@ -181,6 +188,7 @@ struct ListPage {
     is_first_page: bool,
     /// Whether this is the list of closed requests.
     closed: bool,
+    only_own: bool,
 }
 
 pub(super) async fn open_page(
@@ -194,8 +202,13 @@ pub(super) async fn open_page(
         return forbidden(&desk, &user, "list");
     }
     let now = Timestamp::now();
-    let Some((params, filter, after)) = parse_open_filter(&uri, now) else {
+    let Some((params, mut filter, after)) = parse_open_filter(&uri, now) else {
         return bad_request(path);
+    };
+    filter.assignee = match &*params.assignee {
+        "" => None,
+        "me" => Some(display_name(&user.name).to_owned()),
+        _ => return bad_request(path),
     };
     let result = match desk.reader.list_open(&filter, after, PAGE_SIZE + 1).await {
         Ok(result) => result,
@@ -218,6 +231,7 @@ pub(super) async fn open_page(
         rows: list_rows(&result.value, now),
         is_first_page: params.after.is_empty(),
         closed: false,
+        only_own: filter.assignee.is_some(),
     };
     let page = Page {
         title: "Open requests",
@@ -250,6 +264,7 @@ fn parse_open_filter(uri: &Uri, now: Timestamp) -> Option<(ListParams, OpenFilte
         states: state,
         kind,
         due_before,
+        assignee: None,
     };
     // The list is ordered by deadline, so starting it at the current time skips overdue requests.
     let start = (params.due == UPCOMING_FILTER).then_some(Cursor {
@@ -348,6 +363,7 @@ pub(super) async fn closed_page(
         rows: list_rows(&result.value.entries, now),
         is_first_page: before.is_none(),
         closed: true,
+        only_own: false,
     };
     let page = Page {
         title: "Closed requests",

@@ -105,14 +105,19 @@ pub(super) async fn page(
         request: ListRow::new(entry, now),
         needs_file: entry.kind == PrivacyRequestKind::Access,
         purposes: entry.purposes.join(", "),
-        revealed: files.get(&entry.id).map(|file| describe_task(&desk, target, file)),
+        revealed: files
+            .get(&entry.id)
+            .map(|file| describe_task(&desk, target, file)),
     });
     let body = ManualTasksPage {
         name: &name,
         target,
         permissions: user.permissions,
         rows: rows.collect(),
-        next_cursor: entries.last().filter(|_| has_more).map(|last| encode_cursor(last.cursor())),
+        next_cursor: entries
+            .last()
+            .filter(|_| has_more)
+            .map(|last| encode_cursor(last.cursor())),
     };
     let page = Page {
         title: &format!("Tasks in {name}"),
@@ -161,7 +166,10 @@ pub(super) async fn complete(
         }
     }
     let Some(result) = result else {
-        return error_page(&CaseworkError::invalid("result", "select a result"), &back_url);
+        return error_page(
+            &CaseworkError::invalid("result", "select a result"),
+            &back_url,
+        );
     };
     let session = match open_session(&desk, &user, &back_url) {
         Ok(session) => session,

@@ -59,7 +59,9 @@ impl From<&RegisterEntry> for SampleRow {
             id: request.id,
             short_reference: short_reference(request.id),
             received: format_date(deadline_context(request).receipt_date()),
-            kind: ui_text::kind_label(request.kind),
+            kind: request
+                .appeal_of
+                .map_or(ui_text::kind_label(request.kind), |_| "Appeal"),
             outcome: match &request.reason {
                 Some(reason) => ui_text::capitalize(&denial_label(Some(reason), &request.grounds)),
                 None => ui_text::capitalize(ui_text::disposition_label(request.disposition)),

@@ -14,13 +14,17 @@ use axum::extract::{Path, Query, State};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse as _, Response};
 use domicile_ledger::actions::{AuditEvent, Letter};
+use domicile_ledger::appeals::AppealLinks;
 use domicile_ledger::desk::{RequestDetails, TaskKind};
 use domicile_ledger::model::RequestState;
+use domicile_ledger::operations::WaitingFor;
 use domicile_ledger::{RequestView, StepState};
 use jiff::Timestamp;
 use serde::Deserialize;
 use uuid::Uuid;
 
+use super::casework::CaseworkForms;
+use super::exceptions::eligible_targets;
 use super::form_values::{encode_task_position, encode_version};
 use super::steps::StepRow;
 use super::subject_data::DataSubject;
@@ -31,6 +35,7 @@ use super::{
 use crate::audit_events;
 use crate::available_actions::AvailableActions;
 use crate::dates::{DeadlineContext, DisplayTime, DueDate, format_date};
+use crate::email_status;
 use crate::letters::{find_sent_event, is_resubmitted};
 use crate::state::Desk;
 use crate::ui_text;
@@ -80,15 +85,22 @@ struct RequestPage {
     id: Uuid,
     identifier_labels: ui_text::IdentifierLabels,
     heading: &'static str,
+    appeal: AppealLinks,
+    can_appeal: bool,
     status: ui_text::Badge,
     outcome_text: Option<&'static str>,
     due: DueDate,
     extension_reason: Option<String>,
     received: String,
     channel: &'static str,
+    /// Empty unless the request is an opt-out.
+    purposes: String,
     /// The deadline of a pending acknowledgment.
     acknowledgment: Option<DueDate>,
     acknowledged: Option<DisplayTime>,
+    /// Whether Domicile emails the request's letters.
+    is_mailed: bool,
+    unsent_emails: Vec<String>,
     export_expires: Option<DisplayTime>,
     closed_at: Option<DisplayTime>,
     /// Whether the request was closed after its deadline.
@@ -102,6 +114,10 @@ struct RequestPage {
     previous_action: Option<PreviousAction>,
     subject: SubjectDisplay,
     actions: AvailableActions,
+    casework: CaseworkForms,
+    can_select_accounts: bool,
+    on_legal_hold: bool,
+    exception_targets: Vec<String>,
     /// The encoded version of the request, by which a form from an outdated page is rejected.
     version: String,
     task_position: Option<String>,
@@ -254,7 +270,7 @@ async fn load_previous_action(desk: &Desk, id: Uuid, user: &User) -> Option<Prev
         id,
         short_reference: ui_text::short_reference(id),
         action: audit_events::describe_action(event),
-        response_pending: details.is_response_pending(),
+        response_pending: details.is_response_pending() && !email_status::is_queued(&details.view),
     })
 }
 
@@ -293,11 +309,29 @@ fn build_page(
     now: Timestamp,
 ) -> RequestPage {
     let response_pending = details.is_response_pending();
-    let task = pending_task(&details.view).or(response_pending.then_some(TaskKind::Respond));
+    let must_respond = response_pending && !email_status::is_queued(&details.view);
+    let task = pending_task(&details.view).or(must_respond.then_some(TaskKind::Respond));
+    let resolution = details.view.resolution();
     let needs_other_approver = task == Some(TaskKind::Approve)
+        && !resolution.approved
         && audit_events::is_submitted_by(&user.name, &details.history);
     let mut actions = AvailableActions::new(&details, task, user.permissions, now);
     actions.approve &= !needs_other_approver;
+    let can_select_accounts = actions.approve;
+    actions.approve &= !resolution.awaits_selection;
+    let decided_original = details
+        .view
+        .appeal
+        .original_deciders
+        .contains(&audit_events::actor_id(&user.name));
+    if decided_original {
+        (actions.approve, actions.refuse) = (false, false);
+        actions.close.retain(|close| close.outcome != "refused");
+    }
+    let casework = CaseworkForms::new(desk, &details, user);
+    if casework.awaits_values {
+        actions.close.retain(|close| close.outcome != "done");
+    }
     let version = encode_version(details.version());
     let task_position = task.map(|task| encode_task_position(task, &details));
     let RequestDetails {
@@ -319,7 +353,13 @@ fn build_page(
     RequestPage {
         identifier_labels: desk.identifier_labels.clone(),
         id: view.id,
+        on_legal_hold: view.waiting_for == Some(WaitingFor::Hold),
+        exception_targets: if user.permissions.approve && !decided_original { eligible_targets(&view) } else { Vec::new() },
+        is_mailed: !view.notices.is_empty(),
+        unsent_emails: email_status::describe_unsent(&view),
         heading: ui_text::request_heading(view.kind),
+        appeal: view.appeal.clone(),
+        can_appeal: user.permissions.create && view.is_appealable(),
         status: ui_text::status_badge(view.state, outcome.as_deref()),
         outcome_text: is_closed.then(|| match is_resubmitted(&view) {
             true => {
@@ -334,13 +374,22 @@ fn build_page(
             title: ui_text::task_label(task),
             instructions: if needs_other_approver {
                 ui_text::NEEDS_OTHER_APPROVER.to_owned()
+            } else if task == TaskKind::Approve && decided_original {
+                ui_text::NEEDS_OTHER_REVIEWER.to_owned()
+            } else if task == TaskKind::Approve && view.is_appeal() {
+                ui_text::DECIDE_APPEAL.to_owned()
+            } else if resolution.awaits_selection {
+                ui_text::SELECT_ACCOUNTS.to_owned()
+            } else if task == TaskKind::ExecuteManually && casework.awaits_values {
+                ui_text::ENTER_CORRECTION.to_owned()
             } else {
                 ui_text::task_instructions(task, view.kind, &targets_missing_identifier(&view))
             },
         }),
         hold_reason: hold_reason(&view),
         received: format_date(context.receipt_date()),
-        channel: ui_text::channel_label(view.channel),
+        channel: view.source.map_or(ui_text::channel_label(view.channel), |_| "Global Privacy Control signal"),
+        purposes: ui_text::purposes_label(&view.purposes),
         acknowledgment: view
             .acknowledge_by
             .filter(|_| !is_closed && acknowledged.is_none())
@@ -362,7 +411,7 @@ fn build_page(
         steps: view
             .steps
             .into_iter()
-            .map(|step| StepRow::new(step, is_closed, now))
+            .map(|step| StepRow::new(step, is_closed, view.waiting_for, now))
             .collect(),
         previous_action,
         subject: if user.permissions.identify && (!is_closed || response_pending) {
@@ -371,6 +420,8 @@ fn build_page(
             SubjectDisplay::Unavailable
         },
         actions,
+        casework,
+        can_select_accounts,
         version,
         task_position,
         invalid_section: None,

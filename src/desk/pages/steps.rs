@@ -2,7 +2,10 @@
 //! one privacy request at one target (a system from which data is erased or exported).
 
 use domicile_ledger::desk::PERSISTENT_FAILURE_THRESHOLD;
+use domicile_ledger::exceptions::RetainedTable;
+use domicile_ledger::manual_tasks::TaskResult;
 use domicile_ledger::model::{Acceptance, Evidence, FinalOutcome, Omission};
+use domicile_ledger::operations::{Operation, WaitingFor};
 use domicile_ledger::{StepState, StepView};
 use jiff::Timestamp;
 
@@ -16,6 +19,7 @@ pub(super) struct StepRow {
     pub(super) status: ui_text::Badge,
     /// The legal provision under which the target retains data.
     pub(super) exemption: Option<String>,
+    pub(super) retained: Vec<RetainedTable>,
     /// When the erased data that remains in the target's files, logs or backups will be gone.
     pub(super) residue_expires: Option<DisplayTime>,
     pub(super) evidence: EvidenceSummary,
@@ -37,7 +41,12 @@ pub(super) struct StepRow {
 impl StepRow {
     /// Formats a step for display. `step.settling` means that the erasure was verified once and
     /// awaits its second verification.
-    pub(super) fn new(step: StepView, request_closed: bool, now: Timestamp) -> Self {
+    pub(super) fn new(
+        step: StepView,
+        request_closed: bool,
+        waiting_for: Option<WaitingFor>,
+        now: Timestamp,
+    ) -> Self {
         let evidence = step
             .evidence
             .as_ref()
@@ -45,20 +54,55 @@ impl StepRow {
             .unwrap_or_default();
         let withheld = step.withheld().map(|(entry, _)| entry.to_owned()).collect();
         let possible_secrets = step.possible_secrets().map(str::to_owned).collect();
+        let retained = step.retained_tables();
         let nothing_found = step.evidence.as_ref().and_then(Evidence::found) == Some(false);
         let (tone, label) = match &step.outcome {
             None if request_closed && !step.settling => ("neutral", "Not processed"),
+            None if step.state == StepState::Parked
+                && waiting_for != Some(WaitingFor::Approval) =>
+            {
+                match waiting_for {
+                    Some(WaitingFor::Hold) => ("warning", "On legal hold"),
+                    Some(_) => ("info", "Waiting for the account lookup"),
+                    None => ("info", "Waiting for the corrected values"),
+                }
+            }
+            None if step.is_open_task() => ("warning", "Waiting for staff"),
             None => (
                 "info",
                 ui_text::step_status_label(step.state, step.settling, step.failures),
             ),
-            Some(FinalOutcome::Absent | FinalOutcome::Exported) if nothing_found => {
+            Some(_) if !retained.is_empty() => ("warning", "Retained in part"),
+            Some(FinalOutcome::Absent | FinalOutcome::Exported | FinalOutcome::Applied)
+                if nothing_found =>
+            {
                 ("neutral", "No match")
             }
             Some(FinalOutcome::Absent | FinalOutcome::Bounded { .. }) => ("success", "Deleted"),
             Some(FinalOutcome::Excepted { .. }) => ("warning", "Retained"),
-            Some(FinalOutcome::Retired) => ("neutral", "Closed manually"),
+            Some(FinalOutcome::Retired) if step.is_unresolved() => {
+                ("neutral", "No identifier to search by")
+            }
+            Some(FinalOutcome::Retired) => match step
+                .evidence
+                .as_ref()
+                .and_then(|e| e.0.get("reason")?.as_str())
+            {
+                Some("unresolved") => ("neutral", "Not searched: no account found"),
+                Some("rule-removed") => ("neutral", "No longer applies"),
+                _ => ("neutral", "Closed manually"),
+            },
+            Some(FinalOutcome::Applied) => match step.operation {
+                Some(Operation::Resolve) => ("success", "Account found"),
+                Some(Operation::Correct) => ("success", "Corrected"),
+                _ => ("success", "Opted out"),
+            },
             Some(FinalOutcome::Exported) => ("success", "Exported"),
+            Some(FinalOutcome::Attested) => match step.task_result() {
+                Some(TaskResult::Done) => ("success", "Done (not verified)"),
+                Some(TaskResult::NothingHeld) => ("neutral", "No data (not verified)"),
+                Some(TaskResult::Notified) | None => ("neutral", "Owner notified"),
+            },
         };
         let (residue_expires, exemption) = match &step.outcome {
             Some(FinalOutcome::Bounded {
@@ -85,6 +129,7 @@ impl StepRow {
                 None => ui_text::Badge { label, tone },
             },
             exemption,
+            retained,
             residue_expires: residue_expires.map(DisplayTime::from),
             read_at: evidence.read_at.map(DisplayTime::from),
             evidence,
@@ -97,7 +142,10 @@ impl StepRow {
             omissions: step.omissions.iter().map(describe_omission).collect(),
             withheld,
             possible_secrets,
-            target: step.target,
+            target: match step.operation {
+                Some(Operation::Resolve) => format!("{} (account lookup)", step.target),
+                _ => step.target,
+            },
         }
     }
 }

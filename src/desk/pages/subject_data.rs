@@ -14,6 +14,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use domicile_gateway::archive::ArchiveContents;
 use domicile_gateway::archive_stream::stream_archive;
+use domicile_ledger::case_files::CaseFile;
 use domicile_ledger::data_access::SubjectAccess;
 use domicile_ledger::encryption::{CryptoError, Keyring};
 use domicile_ledger::model::{Identifiers, SubjectMessage};
@@ -36,6 +37,8 @@ pub(super) struct DataSubject {
     pub(super) identifiers: Identifiers,
     /// The message that came with the request.
     pub(super) message: Option<SubjectMessage>,
+    /// The notes and corrected values that staff have added.
+    pub(super) case_file: CaseFile,
 }
 
 /// Returns the decrypted data subject of a request, or an error page.
@@ -66,6 +69,7 @@ pub(super) async fn reveal_subject(
         Ok(DataSubject {
             identifiers: keyring.decrypt_identifiers(id, epoch, key, &encrypted.ciphertext)?,
             message: message.transpose()?,
+            case_file: CaseFile::decrypt(&keyring, id, &encrypted)?,
         })
     };
     decrypt().map_err(|error| decryption_failed(id, &error))

@@ -21,10 +21,13 @@ use axum::extract::rejection::QueryRejection;
 use axum::extract::{Path, Query, RawForm, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
+use domicile_api::rights_targets::OptOutPurpose;
 use domicile_gateway::api::SUBMISSION_TIMEOUT;
+use domicile_gateway::appeals::prepare_appeal;
 use domicile_gateway::preparation::{
     PreparedSubmission, prepare_submission, scoped_idempotency_key,
 };
+use domicile_gateway::problem::ProblemKind;
 use domicile_gateway::validate::SubmissionMode;
 use domicile_ledger::desk::RequestDetails;
 use domicile_ledger::log_fields::RequestIds;
@@ -42,6 +45,7 @@ use self::duplicates::find_open_duplicate;
 use self::form::{FieldError, IDENTIFIER_FIELD_PREFIX, SubmissionForm};
 use super::form_values::to_wire_name;
 use super::notice::Notice;
+use super::request::load_request;
 use super::subject_data::load_keyring;
 use super::{
     FormOption, Freshness, Page, Tab, UserExtension, forbidden, ledger_unavailable,
@@ -75,7 +79,9 @@ struct SubmitPage<'a> {
     alert: Option<String>,
     errors: &'a [FieldError],
     idempotency_key: &'a str,
+    appeal_of: Option<Uuid>,
     kinds: Vec<FormOption>,
+    purposes: Vec<FormOption>,
     /// Empty if the workflow has only one law.
     laws: Vec<FormOption>,
     received: &'a str,
@@ -86,6 +92,8 @@ struct SubmitPage<'a> {
     incomplete: Option<bool>,
     message: &'a str,
     max_message_chars: usize,
+    /// `None` hides the field, because the workflow sends no email.
+    contact: Option<&'a str>,
 }
 
 impl SubmitPage<'_> {
@@ -102,6 +110,8 @@ pub(super) struct SubmitParams {
     /// The request to replace because it lacks an identifier.
     #[serde(rename = "again")]
     replaces: Option<Uuid>,
+    /// The request whose decision is appealed.
+    appeal: Option<Uuid>,
 }
 
 /// Shows the form: empty, or prefilled from the request that the new one replaces.
@@ -115,8 +125,14 @@ pub(super) async fn page(
         return rejection;
     }
     let mut form = SubmissionForm::new(new_idempotency_key());
-    let replaces = params.ok().and_then(|Query(params)| params.replaces);
-    if let Some(original_id) = replaces.filter(|_| user.permissions.get) {
+    let Query(params) = params.unwrap_or_default();
+    form.appeal_of = params.appeal;
+    if let Some(original_id) = params.appeal {
+        match load_request(&desk, &user, &original_id.to_string(), Timestamp::now()).await {
+            Ok((original, _)) => form.prefill_from(&original.view),
+            Err(rejection) => return *rejection,
+        }
+    } else if let Some(original_id) = params.replaces.filter(|_| user.permissions.get) {
         match desk.reader.get_request(original_id).await {
             Ok(result) => {
                 if let Some(details) = result.value {
@@ -165,7 +181,7 @@ pub(super) async fn submit_request(
             let page = render_form(&desk, &user, &headers, form, Some(alert), errors);
             (status, page).into_response()
         };
-    let prepared = match validate_and_encrypt(&desk, &user, &form) {
+    let prepared = match validate_and_encrypt(&desk, &user, &form).await {
         Ok(prepared) => prepared,
         Err(PrepareError::InvalidFields(errors)) => {
             let alert = "The request was not submitted. Correct the following:";
@@ -186,6 +202,13 @@ pub(super) async fn submit_request(
             *existing_id,
             find_open_duplicate(&desk, &user, &prepared.submission, *existing_id).await,
         ),
+        Ok([SubmitResult::Conflict(existing_id)]) if form.appeal_of.is_some() => {
+            let alert = format!(
+                "The request already has the appeal {}, so this one was not saved. To replace that appeal, withdraw it first.",
+                short_reference(*existing_id)
+            );
+            form_with_error(&form, StatusCode::CONFLICT, &alert, &[])
+        }
         Ok([SubmitResult::Conflict(existing_id)]) => {
             let alert = format!(
                 "You already submitted this form as request {}, with different values. That request is unchanged, and the new \
@@ -211,7 +234,7 @@ enum PrepareError {
     Rejected(Box<Response>),
 }
 
-fn validate_and_encrypt(
+async fn validate_and_encrypt(
     desk: &Desk,
     user: &User,
     form: &SubmissionForm,
@@ -228,11 +251,43 @@ fn validate_and_encrypt(
     } else {
         SubmissionMode::Single
     };
-    prepare_submission(request, mode, Some(key), &desk.workflow, &keyring).map_err(|problem| {
+    let mut prepared = if let Some(id) = form.appeal_of {
+        let loaded = load_request(desk, user, &id.to_string(), Timestamp::now()).await;
+        let original = loaded.map_err(PrepareError::Rejected)?.0.view;
+        prepare_appeal(
+            &desk.writer,
+            &original,
+            &request,
+            mode,
+            &desk.workflow,
+            &keyring,
+        )
+        .await
+    } else {
+        prepare_submission(request, mode, Some(key), &desk.workflow, &keyring)
+    };
+    // Appeals and restrictions of processing also await approval without the two-person rule.
+    if let Ok(PreparedSubmission {
+        submission,
+        encrypted,
+        ..
+    }) = &mut prepared
+        && submission.needs_approval
+        && !desk.requires_two_person_approval(submission.kind, &submission.regimes)
+    {
+        encrypted
+            .options
+            .insert("selfApproval".to_owned(), true.into());
+    }
+    prepared.map_err(|problem| {
         if problem.faults.is_empty() {
             let notice = Notice::new("The request was not submitted").paragraph(problem.detail);
             let notice = notice.link("/file", "Back");
-            PrepareError::Rejected(Box::new(notice.respond(StatusCode::SERVICE_UNAVAILABLE)))
+            let status = match problem.kind {
+                ProblemKind::WrongState => StatusCode::CONFLICT,
+                _ => StatusCode::SERVICE_UNAVAILABLE,
+            };
+            PrepareError::Rejected(Box::new(notice.respond(status)))
         } else {
             PrepareError::InvalidFields(problem.faults.iter().map(FieldError::from_fault).collect())
         }
@@ -268,6 +323,18 @@ fn redirect_to_receipt(id: Uuid, duplicate: Option<Uuid>) -> Response {
     (StatusCode::SEE_OTHER, [(header::LOCATION, location)]).into_response()
 }
 
+fn purpose_options(form: &SubmissionForm) -> Vec<FormOption> {
+    let options = OptOutPurpose::ALL.map(|purpose| {
+        let is_selected = form.purposes.iter().any(|name| name == purpose.as_str());
+        FormOption::new(
+            purpose.as_str(),
+            ui_text::purposes_label(&[purpose]),
+            is_selected,
+        )
+    });
+    options.into()
+}
+
 fn render_form(
     desk: &Desk,
     user: &User,
@@ -297,12 +364,15 @@ fn render_form(
         .regimes
         .iter()
         .filter(|_| desk.workflow.regimes.len() > 1);
-    let targets = &desk.workflow.targets;
+    let (targets, resolution) = (&desk.workflow.targets, desk.workflow.resolve.as_ref());
     let identifier_fields = desk.identifiers.iter().map(|identifier| {
         let name = format!("{IDENTIFIER_FIELD_PREFIX}{identifier}");
-        let requiring = targets
-            .iter()
-            .filter(|t| t.system.requirements().requires(identifier));
+        let requiring = targets.iter().filter(|t| {
+            t.system
+                .requirements()
+                .with_resolution(resolution)
+                .requires(identifier)
+        });
         let required_by: Vec<&str> = requiring.map(|t| t.name.as_str()).collect();
         IdentifierField {
             error: errors
@@ -320,7 +390,7 @@ fn render_form(
         }
     });
     let can_be_incomplete = targets.iter().any(|target| {
-        let requirements = target.system.requirements();
+        let requirements = target.system.requirements().with_resolution(resolution);
         let mut identifiers = desk.identifiers.iter();
         identifiers.any(|only| requirements.missing(|name| name == only).is_some())
     });
@@ -328,9 +398,11 @@ fn render_form(
         alert: alert.map(str::to_owned),
         errors,
         idempotency_key: &form.idempotency_key,
+        appeal_of: form.appeal_of,
         kinds: kinds
             .map(|kind| option(to_wire_name(&kind), ui_text::kind_label(kind), &form.kind))
             .into(),
+        purposes: purpose_options(form),
         laws: regimes
             .map(|law| option(to_wire_name(law), rules(*law).title, &form.law))
             .collect(),
@@ -346,11 +418,12 @@ fn render_form(
             .into(),
         identifiers: identifier_fields.collect(),
         incomplete: can_be_incomplete.then_some(form.incomplete),
+        contact: desk.workflow.mail.as_ref().map(|_| form.contact.as_str()),
         message: &form.message,
         max_message_chars: MAX_MESSAGE_CHARS,
     };
     let page = Page {
-        title: "New request",
+        title: form.appeal_of.map_or("New request", |_| "Record an appeal"),
         tab: Some(Tab::File),
         user,
         freshness: Freshness::now(),
@@ -407,7 +480,10 @@ pub(super) async fn receipt_page(
     let body = ReceiptPage {
         id,
         due: context.due_date(view.deadline(), Timestamp::now()),
-        acknowledge_by: view.acknowledge_by.map(DisplayTime::from),
+        acknowledge_by: view
+            .acknowledge_by
+            .filter(|_| view.notices.is_empty())
+            .map(DisplayTime::from),
         needs_approval: view.state == RequestState::AwaitingApproval,
         can_view_request: user.permissions.get,
         duplicate: params.ok().and_then(|Query(params)| params.duplicate),

@@ -44,12 +44,15 @@ pub(super) async fn upload(
     };
     // Uploads share the memory that is set aside for spreadsheet imports.
     let Ok(_permit) = timeout(PERMIT_TIMEOUT, desk.import_permits.acquire()).await else {
-        let error = CaseworkError::Conflict("the desk is processing another file; try again in a minute");
+        let error =
+            CaseworkError::Conflict("the desk is processing another file; try again in a minute");
         return error_page(&error, &back_url);
     };
     let result = match timeout(UPLOAD_TIMEOUT, read_file(request)).await {
         Ok(Ok((name, content))) => session.upload_export(id, &target, &name, &content).await,
-        Ok(Err(multer::Error::FieldSizeExceeded { .. } | multer::Error::StreamSizeExceeded { .. })) => {
+        Ok(Err(
+            multer::Error::FieldSizeExceeded { .. } | multer::Error::StreamSizeExceeded { .. },
+        )) => {
             let remedy = format!("the maximum size is {MAX_UPLOAD_MIB} MiB; compress the file");
             Err(CaseworkError::invalid("file", remedy))
         }
@@ -73,8 +76,12 @@ async fn read_file(request: Request) -> multer::Result<(String, Bytes)> {
         .per_field(MAX_UPLOAD_MIB << 20)
         .whole_stream((MAX_UPLOAD_MIB + 1) << 20);
     let body = request.into_body().into_data_stream();
-    let mut form = Multipart::with_constraints(body, boundary, Constraints::new().size_limit(sizes));
-    let field = form.next_field().await?.ok_or(multer::Error::IncompleteStream)?;
+    let mut form =
+        Multipart::with_constraints(body, boundary, Constraints::new().size_limit(sizes));
+    let field = form
+        .next_field()
+        .await?
+        .ok_or(multer::Error::IncompleteStream)?;
     let name = field.file_name().unwrap_or_default().to_owned();
     Ok((name, field.bytes().await?))
 }

@@ -153,6 +153,9 @@ impl BulkActionBar {
 struct TasksPage {
     blockers: Vec<BlockerRow>,
     filters: Vec<TaskFilter>,
+    /// The manual targets with open tasks, each with the number of requests.
+    manual_tasks: Vec<(String, String)>,
+    due_holds: u32,
     rows: Vec<TaskRow>,
     is_first_page: bool,
     next_url: Option<String>,
@@ -214,6 +217,16 @@ pub(super) async fn page(
             .blockers
             .iter()
             .map(|t| BlockerRow::new(t, &desk, now))
+            .collect(),
+        due_holds: if user.permissions.hold {
+            list.due_holds
+        } else {
+            0
+        },
+        manual_tasks: list
+            .manual_tasks
+            .iter()
+            .map(|(target, count)| (target.clone(), ui_text::request_count(*count)))
             .collect(),
         filters: task_filters(&list, selected_task),
         bulk: BulkActionBar::new(&list, selected_task, &user, freshness.as_of.unwrap_or(now))

@@ -45,7 +45,7 @@ async fn admit_action(
     Ok((caller, parse_request_id(id)?))
 }
 
-async fn get_request(gateway: &SharedGateway, id: Uuid) -> Result<RequestView, Problem> {
+pub(super) async fn get_request(gateway: &SharedGateway, id: Uuid) -> Result<RequestView, Problem> {
     let view = with_ledger(&gateway.settings, |ledger| async move {
         ledger.get_request(id).await
     });
@@ -100,7 +100,7 @@ pub async fn withdraw(
         (status = 403, description = "The caller is not authorized", body = ProblemDocument, content_type = "application/problem+json"),
         (status = 404, description = "The request does not exist", body = ProblemDocument, content_type = "application/problem+json"),
         (status = 409, description = "The request has already finished without being processed (for example, it was \
-            withdrawn), or the two-person rule requires a different user to approve it", body = ProblemDocument, content_type = "application/problem+json"),
+            withdrawn), it awaits a selection of accounts, or the two-person rule requires a different user to approve it", body = ProblemDocument, content_type = "application/problem+json"),
         (status = 429, description = "The rate limit was exceeded, or the gateway is overloaded", body = ProblemDocument, content_type = "application/problem+json"),
         (status = 503, description = "The ledger or the Kubernetes API server is unavailable", body = ProblemDocument, content_type = "application/problem+json"),
     ),
@@ -117,8 +117,14 @@ pub async fn approve(
     if action_outcome == ActionOutcome::Applied {
         gateway.settings.notify_workers();
     }
-    let conflict_detail =
-        "it finished without being processed and can no longer be approved. Submit a new request";
+    let awaits_selection = action_outcome == ActionOutcome::TooLate
+        && !get_request(&gateway, id).await?.state.is_terminal();
+    let conflict_detail = if awaits_selection {
+        "a matching account may belong to another person. Read the candidates with POST /v1/requests/{id}/reveal, and select the data \
+         subject's accounts with POST /v1/requests/{id}/accounts"
+    } else {
+        "it finished without being processed and can no longer be approved. Submit a new request"
+    };
     action_response(&gateway, id, action_outcome, conflict_detail).await
 }
 
@@ -216,6 +222,10 @@ pub async fn close(
         api_types::omission_blocker(&view).filter(|_| view.state == RequestState::InReview);
     let conflict_detail = match &blocker {
         Some(reason) => &reason.detail,
+        None if view.kind.is_manual() && view.state == RequestState::InReview => {
+            "the request cannot be closed before identity resolution has finished and every target has received it; for a correction, \
+             first submit the accepted values with POST /v1/requests/ID/correct"
+        }
         None => {
             "only a request in state ready or in-review can be closed manually; other requests finish automatically once every target is \
              complete. If a target was added or its rules changed during the review, the request has reopened so that the target can be \
@@ -295,13 +305,14 @@ pub async fn record_response(
 /// Extend a request's deadline.
 ///
 /// Extends the deadline by as much as the applicable laws permit. A deadline can be extended only once, and only if you notified the data
-/// subject of the extension within the period that the laws set. Pass the time of that notice in `noticeSentAt`.
+/// subject of the extension within the period that the laws set. Pass the time of that notice in `noticeSentAt`. If Domicile emails the
+/// request's letters, you can omit `noticeSentAt`. Domicile then sends the notice, and sets `extendedTo` once the relay has accepted it.
 #[utoipa::path(
     post, path = "/v1/requests/{id}/extend", tag = "requests", operation_id = "extendRequest",
     params(("id" = Uuid, Path, description = "The request ID")),
     request_body = api_types::Extension,
     responses(
-        (status = 200, description = "The deadline is extended", body = api_types::Request),
+        (status = 200, description = "The deadline is extended, or the extension notice is queued", body = api_types::Request),
         (status = 400, description = "The body is not valid JSON", body = ProblemDocument, content_type = "application/problem+json"),
         (status = 401, description = "The caller is not authenticated", body = ProblemDocument, content_type = "application/problem+json"),
         (status = 403, description = "The caller is not authorized", body = ProblemDocument, content_type = "application/problem+json"),
@@ -325,23 +336,30 @@ pub async fn extend(
         .await?;
     let id = parse_request_id(&id)?;
     let (body, _body_permit) = gateway.limiter.read_json(request, MAX_BODY_BYTES).await?;
-    let (notice_sent_at, reason) = parse_extension(body)?;
-    let view = get_request(&gateway, id).await?;
+    let view = get_request(&gateway, id).await;
+    let is_mailed = view.as_ref().is_ok_and(|view| !view.notices.is_empty());
+    // Without the request, it is unknown whether the body needs `noticeSentAt`.
+    let (notice_sent_at, reason) = parse_extension(body, is_mailed || view.is_err())?;
+    let view = view?;
     record_request_id(id);
     let conflict_detail =
         "it has finished, or its deadline was already extended (only one extension is allowed)";
     if view.state.is_terminal() {
         return action_response(&gateway, id, ActionOutcome::TooLate, conflict_detail).await;
     }
+    let now = Timestamp::now();
     let to = match view.extended_to {
         // Already extended. The ledger distinguishes a retry of the same call from a second
         // extension.
         Some(to) => to,
-        None => compute_extension(&view, notice_sent_at, Timestamp::now())?,
+        None => compute_extension(&view, notice_sent_at.unwrap_or(now), now)?,
     };
     let reason = reason.to_owned();
-    let action_outcome =
-        apply_action(&gateway, id, &caller, &RequestAction::Extend { to, reason }).await?;
+    let action = match notice_sent_at {
+        Some(_) => RequestAction::Extend { to, reason },
+        None => RequestAction::AnnounceExtension { to, reason },
+    };
+    let action_outcome = apply_action(&gateway, id, &caller, &action).await?;
     action_response(&gateway, id, action_outcome, conflict_detail).await
 }
 
@@ -360,13 +378,18 @@ fn parse_conclusion(body: serde_json::Value) -> Result<&'static str, Problem> {
 }
 
 /// Parses the body of an `extend` call and returns the time of the notice and the reason.
-fn parse_extension(body: serde_json::Value) -> Result<(Timestamp, &'static str), Problem> {
+fn parse_extension(
+    body: serde_json::Value,
+    is_mailed: bool,
+) -> Result<(Option<Timestamp>, &'static str), Problem> {
+    // The notice must state the reason, and Domicile has no text for `other`.
+    let can_announce = is_mailed && body.get("reason").is_none_or(|reason| reason != "other");
     let mut faults = Vec::new();
     let Some(mut fields) = FieldReader::new(body, String::new(), &mut faults) else {
         return Err(Problem::from_faults(faults));
     };
     let notice_sent_at = fields.take_timestamp("noticeSentAt", &mut faults);
-    if notice_sent_at.is_none() && faults.is_empty() {
+    if notice_sent_at.is_none() && !can_announce && faults.is_empty() {
         fields.report_missing(
             "noticeSentAt",
             "specify when the data subject was notified of the extension",
@@ -375,8 +398,8 @@ fn parse_extension(body: serde_json::Value) -> Result<(Timestamp, &'static str),
     }
     let reason = fields.take_enum("reason", EXTENSION_REASONS, &mut faults);
     fields.reject_unknown(EXTENSION_FIELDS, &mut faults);
-    match (notice_sent_at, reason) {
-        (Some(notice_sent_at), Some(reason)) if faults.is_empty() => Ok((notice_sent_at, reason)),
+    match reason {
+        Some(reason) if faults.is_empty() => Ok((notice_sent_at, reason)),
         _ => Err(Problem::from_faults(faults)),
     }
 }
@@ -411,6 +434,12 @@ pub(super) async fn action_response(
     }
     match action_outcome {
         ActionOutcome::NotFound => Err(request_not_found()),
+        ActionOutcome::SelfApprovalDenied if get_request(gateway, id).await?.is_appeal() => {
+            Err(Problem::new(
+                ProblemKind::WrongState,
+                "the appeal was not changed: you submitted it or decided the original request, so another user must decide it",
+            ))
+        }
         ActionOutcome::SelfApprovalDenied => Err(Problem::new(
             ProblemKind::WrongState,
             "the request was not changed: you submitted it, so another user must approve it",

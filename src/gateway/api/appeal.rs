@@ -69,33 +69,51 @@ pub async fn appeal(
     Path(id): Path<String>,
     request: HttpRequest,
 ) -> Result<Response, Problem> {
-    let caller = gateway.admit_submission(request.headers(), request.extensions().get()).await?;
+    let caller = gateway
+        .admit_submission(request.headers(), request.extensions().get())
+        .await?;
     let id = parse_request_id(&id)?;
     let (body, _body_permit) = gateway.limiter.read_json(request, MAX_BODY_BYTES).await?;
     reject_unknown_fields(body.clone())?;
     let original = get_request(&gateway, id).await?;
     let settings = &gateway.settings;
     let (ledger, workflow, keyring) = (settings.ledger(), settings.workflow(), settings.keyring());
-    let prepared = prepare_appeal(&ledger, &original, &body, SubmissionMode::Single, &workflow, &keyring).await?;
+    let prepared = prepare_appeal(
+        &ledger,
+        &original,
+        &body,
+        SubmissionMode::Single,
+        &workflow,
+        &keyring,
+    )
+    .await?;
     let appeal = &prepared.submission;
-    let two_person_rule = caller.staff.is_some() && workflow.requires_two_person_approval(appeal.kind, &appeal.regimes);
+    let two_person_rule = caller.staff.is_some()
+        && workflow.requires_two_person_approval(appeal.kind, &appeal.regimes);
     let self_approvable = (!two_person_rule).then_some(appeal.id);
     let (batch, targets, actor) = (&[prepared.encrypted], &workflow.targets, &caller.name);
     let results = with_ledger(settings, |ledger| async move {
-        ledger.submit_audited(batch, targets, actor, self_approvable.as_slice()).await
+        ledger
+            .submit_audited(batch, targets, actor, self_approvable.as_slice())
+            .await
     })
     .await?;
     log_accepted(batch, &results);
     let (status, id) = match results.first().ok_or_else(ledger_rejected)? {
         SubmitResult::Conflict(other) => {
-            let detail = format!("the request already has the appeal {other}: to replace that appeal, withdraw it first");
+            let detail = format!(
+                "the request already has the appeal {other}: to replace that appeal, withdraw it first"
+            );
             return Err(Problem::new(ProblemKind::WrongState, detail));
         }
         SubmitResult::Duplicate(other) if *other != appeal.id => (StatusCode::OK, *other),
         SubmitResult::Created | SubmitResult::Duplicate(_) => (StatusCode::CREATED, appeal.id),
     };
     settings.notify_workers();
-    Ok(response_with_location(status, get_request(&gateway, id).await?.into()))
+    Ok(response_with_location(
+        status,
+        get_request(&gateway, id).await?.into(),
+    ))
 }
 
 fn reject_unknown_fields(body: Value) -> Result<(), Problem> {
@@ -106,5 +124,9 @@ fn reject_unknown_fields(body: Value) -> Result<(), Problem> {
         }
         fields.reject_unknown(APPEAL_FIELDS, &mut faults);
     }
-    if faults.is_empty() { Ok(()) } else { Err(Problem::from_faults(faults)) }
+    if faults.is_empty() {
+        Ok(())
+    } else {
+        Err(Problem::from_faults(faults))
+    }
 }

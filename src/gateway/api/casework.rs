@@ -86,9 +86,11 @@ impl From<CaseworkError> for Problem {
     fn from(error: CaseworkError) -> Self {
         let detail = error.to_string();
         match error {
-            CaseworkError::Invalid { field, .. } => {
-                Self::from_faults(vec![Fault::new(ProblemKind::Invalid, format!("/{field}"), detail)])
-            }
+            CaseworkError::Invalid { field, .. } => Self::from_faults(vec![Fault::new(
+                ProblemKind::Invalid,
+                format!("/{field}"),
+                detail,
+            )]),
             CaseworkError::NotFound => request_not_found(),
             CaseworkError::Conflict(_) => Self::new(ProblemKind::WrongState, detail),
             CaseworkError::RateLimited => {
@@ -169,7 +171,13 @@ pub async fn assign(
     Path(id): Path<String>,
     request: HttpRequest,
 ) -> Result<Json<api_types::Request>, Problem> {
-    let casework = admit_casework(&gateway, request.headers(), request.extensions().get(), Verb::Update).await?;
+    let casework = admit_casework(
+        &gateway,
+        request.headers(),
+        request.extensions().get(),
+        Verb::Update,
+    )
+    .await?;
     let id = parse_request_id(&id)?;
     let (body, _body_permit) = gateway.limiter.read_json(request, MAX_BODY_BYTES).await?;
     let body = parse_body(body, &["assignee"], |fields, faults| {
@@ -208,7 +216,13 @@ pub async fn add_note(
     Path(id): Path<String>,
     request: HttpRequest,
 ) -> Result<Json<api_types::Request>, Problem> {
-    let casework = admit_casework(&gateway, request.headers(), request.extensions().get(), Verb::Update).await?;
+    let casework = admit_casework(
+        &gateway,
+        request.headers(),
+        request.extensions().get(),
+        Verb::Update,
+    )
+    .await?;
     let id = parse_request_id(&id)?;
     let (body, _body_permit) = gateway.limiter.read_json(request, MAX_BODY_BYTES).await?;
     let body = parse_body(body, &["text"], |fields, faults| {
@@ -246,14 +260,22 @@ pub async fn correct(
     Path(id): Path<String>,
     request: HttpRequest,
 ) -> Result<Json<api_types::Request>, Problem> {
-    let casework = admit_casework(&gateway, request.headers(), request.extensions().get(), Verb::Update).await?;
+    let casework = admit_casework(
+        &gateway,
+        request.headers(),
+        request.extensions().get(),
+        Verb::Update,
+    )
+    .await?;
     let id = parse_request_id(&id)?;
     let (body, _body_permit) = gateway.limiter.read_json(request, MAX_BODY_BYTES).await?;
     let body = parse_body(body, &["values"], |fields, faults| {
         let values = fields.take_typed("values", "an object whose values are strings", faults)?;
         Some(Correction { values })
     })?;
-    casework.enter_correction(id, &CorrectionValues(body.values)).await?;
+    casework
+        .enter_correction(id, &CorrectionValues(body.values))
+        .await?;
     gateway.settings.notify_workers();
     changed_request(&gateway, id).await
 }
@@ -280,7 +302,13 @@ pub async fn reveal(
     Path(id): Path<String>,
     request: HttpRequest,
 ) -> Result<Json<CaseFile>, Problem> {
-    let casework = admit_casework(&gateway, request.headers(), request.extensions().get(), Verb::Identify).await?;
+    let casework = admit_casework(
+        &gateway,
+        request.headers(),
+        request.extensions().get(),
+        Verb::Identify,
+    )
+    .await?;
     RequestLimiter::reject_large_body(&request)?;
     let id = parse_request_id(&id)?;
     let view = get_request(&gateway, id).await?;
@@ -291,7 +319,9 @@ pub async fn reveal(
     ))?;
     let workflow = gateway.settings.workflow();
     let tasks = view.steps.iter().filter_map(|step| {
-        let target = workflow.manual_target(&step.target).filter(|_| step.is_open_task())?;
+        let target = workflow
+            .manual_target(&step.target)
+            .filter(|_| step.is_open_task())?;
         Some((step.target.clone(), file.identifiers(&target.identifiers)))
     });
     let tasks = tasks.collect();

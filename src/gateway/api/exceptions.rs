@@ -45,17 +45,41 @@ pub struct NewException {
     ),
     security(("bearer" = []), ("mutualTLS" = [])),
 )]
-pub async fn record(State(gateway): State<SharedGateway>, Path(id): Path<String>, request: HttpRequest) -> Result<Json<api_types::Request>, Problem> {
-    let casework = admit_casework(&gateway, request.headers(), request.extensions().get(), Verb::Approve).await?;
+pub async fn record(
+    State(gateway): State<SharedGateway>,
+    Path(id): Path<String>,
+    request: HttpRequest,
+) -> Result<Json<api_types::Request>, Problem> {
+    let casework = admit_casework(
+        &gateway,
+        request.headers(),
+        request.extensions().get(),
+        Verb::Approve,
+    )
+    .await?;
     let id = parse_request_id(&id)?;
     let (body, _body_permit) = gateway.limiter.read_json(request, MAX_BODY_BYTES).await?;
-    let NewException { targets, section, reason } = parse_body(body, &["targets", "section", "reason"], |fields, faults| {
+    let NewException {
+        targets,
+        section,
+        reason,
+    } = parse_body(body, &["targets", "section", "reason"], |fields, faults| {
         Some(NewException {
             section: fields.take_string("section", faults).unwrap_or_default(),
             reason: fields.take_string("reason", faults).unwrap_or_default(),
             targets: fields.take_typed("targets", "a list of target names", faults)?,
         })
     })?;
-    casework.record_exception(id, &Exception { targets, section, reason }, &gateway.settings.workflow()).await?;
+    casework
+        .record_exception(
+            id,
+            &Exception {
+                targets,
+                section,
+                reason,
+            },
+            &gateway.settings.workflow(),
+        )
+        .await?;
     changed_request(&gateway, id).await
 }

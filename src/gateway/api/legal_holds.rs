@@ -19,19 +19,36 @@ use crate::problem::{Fault, Problem, ProblemDocument, ProblemKind};
 use crate::strict_json::FieldReader;
 use crate::validate::{parse_idempotency_key, parse_subject};
 
-pub(super) const NEW_HOLD_FIELDS: &[&str] = &["identifiers", "basis", "reference", "targets", "reviewBy", "incomplete"];
+pub(super) const NEW_HOLD_FIELDS: &[&str] = &[
+    "identifiers",
+    "basis",
+    "reference",
+    "targets",
+    "reviewBy",
+    "incomplete",
+];
 
 /// Parses a [`NewHold`], from the API or from the desk's form.
-pub fn parse_hold(body: Value, idempotency_key: Option<&str>, workflow: &Workflow) -> Result<HoldPlacement, Problem> {
+pub fn parse_hold(
+    body: Value,
+    idempotency_key: Option<&str>,
+    workflow: &Workflow,
+) -> Result<HoldPlacement, Problem> {
     let key = idempotency_key.map(parse_idempotency_key).transpose();
-    let idempotency_key = key.map_err(|error| Problem::new(ProblemKind::MalformedRequest, error.to_string()))?;
+    let idempotency_key =
+        key.map_err(|error| Problem::new(ProblemKind::MalformedRequest, error.to_string()))?;
     parse_body(body, NEW_HOLD_FIELDS, |fields, faults| {
-        let identifiers = fields.take_typed("identifiers", "the identifiers of the data subject", faults);
-        let identifiers = identifiers.and_then(|value| parse_subject(value, fields.pointer("identifiers"), workflow, faults));
+        let identifiers =
+            fields.take_typed("identifiers", "the identifiers of the data subject", faults);
+        let identifiers = identifiers.and_then(|value| {
+            parse_subject(value, fields.pointer("identifiers"), workflow, faults)
+        });
         let basis = fields.take_enum("basis", HOLD_BASES, faults);
         Some(HoldPlacement {
             reference: fields.take_string("reference", faults).unwrap_or_default(),
-            targets: fields.take_if_set("targets", |fields| fields.take_typed("targets", "a list of target names", faults)),
+            targets: fields.take_if_set("targets", |fields| {
+                fields.take_typed("targets", "a list of target names", faults)
+            }),
             review_by: take_review_date(fields, faults),
             incomplete: fields.take_bool("incomplete", faults).unwrap_or(false),
             idempotency_key,
@@ -42,18 +59,25 @@ pub fn parse_hold(body: Value, idempotency_key: Option<&str>, workflow: &Workflo
 }
 
 fn take_review_date(fields: &mut FieldReader, faults: &mut Vec<Fault>) -> Option<Date> {
-    fields.take_if_set("reviewBy", |fields| fields.take_typed("reviewBy", "a date, such as 2027-03-01", faults))
+    fields.take_if_set("reviewBy", |fields| {
+        fields.take_typed("reviewBy", "a date, such as 2027-03-01", faults)
+    })
 }
 
 fn hold_problem(error: CaseworkError) -> Problem {
     match error {
-        CaseworkError::NotFound => Problem::new(ProblemKind::UnknownHold, "this workflow has no legal hold with this ID"),
+        CaseworkError::NotFound => Problem::new(
+            ProblemKind::UnknownHold,
+            "this workflow has no legal hold with this ID",
+        ),
         other => other.into(),
     }
 }
 
 async fn read_hold(casework: &Casework, id: Uuid) -> Result<Json<LegalHold>, Problem> {
-    Ok(Json(casework.get_hold(id).await.map_err(hold_problem)?.into()))
+    Ok(Json(
+        casework.get_hold(id).await.map_err(hold_problem)?.into(),
+    ))
 }
 
 /// Place a legal hold.
@@ -74,12 +98,23 @@ async fn read_hold(casework: &Casework, id: Uuid) -> Result<Json<LegalHold>, Pro
     ),
     security(("bearer" = []), ("mutualTLS" = [])),
 )]
-pub(super) async fn place(State(gateway): State<SharedGateway>, request: HttpRequest) -> Result<(StatusCode, Json<LegalHold>), Problem> {
-    let casework = admit_casework(&gateway, request.headers(), request.extensions().get(), Verb::Hold).await?;
+pub(super) async fn place(
+    State(gateway): State<SharedGateway>,
+    request: HttpRequest,
+) -> Result<(StatusCode, Json<LegalHold>), Problem> {
+    let casework = admit_casework(
+        &gateway,
+        request.headers(),
+        request.extensions().get(),
+        Verb::Hold,
+    )
+    .await?;
     let key = single_header(request.headers(), "idempotency-key")?.map(str::to_owned);
     let (body, _body_permit) = gateway.limiter.read_json(request, MAX_BODY_BYTES).await?;
     let workflow = gateway.settings.workflow();
-    let id = casework.place_hold(&parse_hold(body, key.as_deref(), &workflow)?, &workflow).await?;
+    let id = casework
+        .place_hold(&parse_hold(body, key.as_deref(), &workflow)?, &workflow)
+        .await?;
     Ok((StatusCode::CREATED, read_hold(&casework, id).await?))
 }
 
@@ -97,15 +132,38 @@ pub(super) async fn place(State(gateway): State<SharedGateway>, request: HttpReq
     ),
     security(("bearer" = []), ("mutualTLS" = [])),
 )]
-pub(super) async fn list(State(gateway): State<SharedGateway>, request: HttpRequest) -> Result<Json<HoldPage>, Problem> {
-    let casework = admit_casework(&gateway, request.headers(), request.extensions().get(), Verb::Hold).await?;
+pub(super) async fn list(
+    State(gateway): State<SharedGateway>,
+    request: HttpRequest,
+) -> Result<Json<HoldPage>, Problem> {
+    let casework = admit_casework(
+        &gateway,
+        request.headers(),
+        request.extensions().get(),
+        Verb::Hold,
+    )
+    .await?;
     RequestLimiter::reject_large_body(&request)?;
-    let after = request.uri().query().filter(|query| !query.is_empty()).map(|query| {
-        let id = query.strip_prefix("after=").and_then(|id| Uuid::try_parse(id).ok());
-        id.ok_or_else(|| Problem::new(ProblemKind::MalformedRequest, "the only valid parameter is after: set it to the previous page's next"))
-    });
+    let after = request
+        .uri()
+        .query()
+        .filter(|query| !query.is_empty())
+        .map(|query| {
+            let id = query
+                .strip_prefix("after=")
+                .and_then(|id| Uuid::try_parse(id).ok());
+            id.ok_or_else(|| {
+                Problem::new(
+                    ProblemKind::MalformedRequest,
+                    "the only valid parameter is after: set it to the previous page's next",
+                )
+            })
+        });
     let (holds, next) = casework.list_holds(after.transpose()?).await?;
-    Ok(Json(HoldPage { items: holds.into_iter().map(LegalHold::from).collect(), next }))
+    Ok(Json(HoldPage {
+        items: holds.into_iter().map(LegalHold::from).collect(),
+        next,
+    }))
 }
 
 /// Get a legal hold and the erasures that it covers.
@@ -122,8 +180,18 @@ pub(super) async fn list(State(gateway): State<SharedGateway>, request: HttpRequ
     ),
     security(("bearer" = []), ("mutualTLS" = [])),
 )]
-pub(super) async fn get_hold(State(gateway): State<SharedGateway>, Path(id): Path<String>, request: HttpRequest) -> Result<Json<LegalHold>, Problem> {
-    let casework = admit_casework(&gateway, request.headers(), request.extensions().get(), Verb::Hold).await?;
+pub(super) async fn get_hold(
+    State(gateway): State<SharedGateway>,
+    Path(id): Path<String>,
+    request: HttpRequest,
+) -> Result<Json<LegalHold>, Problem> {
+    let casework = admit_casework(
+        &gateway,
+        request.headers(),
+        request.extensions().get(),
+        Verb::Hold,
+    )
+    .await?;
     let id = Uuid::try_parse(&id).map_err(|_| hold_problem(CaseworkError::NotFound))?;
     RequestLimiter::reject_large_body(&request)?;
     read_hold(&casework, id).await
@@ -146,12 +214,27 @@ pub(super) async fn get_hold(State(gateway): State<SharedGateway>, Path(id): Pat
     ),
     security(("bearer" = []), ("mutualTLS" = [])),
 )]
-pub(super) async fn review(State(gateway): State<SharedGateway>, Path(id): Path<String>, request: HttpRequest) -> Result<Json<LegalHold>, Problem> {
-    let casework = admit_casework(&gateway, request.headers(), request.extensions().get(), Verb::Hold).await?;
+pub(super) async fn review(
+    State(gateway): State<SharedGateway>,
+    Path(id): Path<String>,
+    request: HttpRequest,
+) -> Result<Json<LegalHold>, Problem> {
+    let casework = admit_casework(
+        &gateway,
+        request.headers(),
+        request.extensions().get(),
+        Verb::Hold,
+    )
+    .await?;
     let id = Uuid::try_parse(&id).map_err(|_| hold_problem(CaseworkError::NotFound))?;
     let (body, _body_permit) = gateway.limiter.read_json(request, MAX_BODY_BYTES).await?;
-    let review_by = parse_body(body, &["reviewBy"], |fields, faults| Some(take_review_date(fields, faults)))?;
-    casework.review_hold(id, review_by).await.map_err(hold_problem)?;
+    let review_by = parse_body(body, &["reviewBy"], |fields, faults| {
+        Some(take_review_date(fields, faults))
+    })?;
+    casework
+        .review_hold(id, review_by)
+        .await
+        .map_err(hold_problem)?;
     read_hold(&casework, id).await
 }
 
@@ -171,8 +254,18 @@ pub(super) async fn review(State(gateway): State<SharedGateway>, Path(id): Path<
     ),
     security(("bearer" = []), ("mutualTLS" = [])),
 )]
-pub(super) async fn release(State(gateway): State<SharedGateway>, Path(id): Path<String>, request: HttpRequest) -> Result<Json<LegalHold>, Problem> {
-    let casework = admit_casework(&gateway, request.headers(), request.extensions().get(), Verb::Hold).await?;
+pub(super) async fn release(
+    State(gateway): State<SharedGateway>,
+    Path(id): Path<String>,
+    request: HttpRequest,
+) -> Result<Json<LegalHold>, Problem> {
+    let casework = admit_casework(
+        &gateway,
+        request.headers(),
+        request.extensions().get(),
+        Verb::Hold,
+    )
+    .await?;
     let id = Uuid::try_parse(&id).map_err(|_| hold_problem(CaseworkError::NotFound))?;
     RequestLimiter::reject_large_body(&request)?;
     casework.release_hold(id).await.map_err(hold_problem)?;

@@ -21,7 +21,7 @@ use crate::auth::Verb;
 use crate::limits::MAX_BODY_BYTES;
 use crate::problem::{Fault, Problem, ProblemDocument, ProblemKind};
 use crate::strict_json::FieldReader;
-use crate::validate::{Values, parse_subject};
+use crate::validate::{Values, parse_subject, reject_partial_identifiers};
 
 const MAX_SUBJECTS: usize = 1_000;
 /// The maximum number of identifier values in one call.
@@ -140,6 +140,7 @@ fn parse_lookup(
             .enumerate()
             .map(parse)
             .collect::<Option<_>>()?;
+        reject_partial_identifiers(&subjects, &pointer, workflow, faults)?;
         if count_values(&subjects) <= MAX_VALUES.get() {
             return Some(Lookup { subjects });
         }

@@ -122,7 +122,9 @@ pub async fn list(
     }
     let name = name.as_str();
     let rows = with_ledger(&gateway.settings, |ledger| async move {
-        ledger.list_manual_tasks(name, params.after, params.limit).await
+        ledger
+            .list_manual_tasks(name, params.after, params.limit)
+            .await
     })
     .await?;
     let last = rows.last().filter(|_| rows.len() >= params.limit as usize);
@@ -166,7 +168,13 @@ pub async fn complete(
     Path(name): Path<String>,
     request: HttpRequest,
 ) -> Result<Json<CompletedTasks>, Problem> {
-    let casework = admit_casework(&gateway, request.headers(), request.extensions().get(), Verb::Update).await?;
+    let casework = admit_casework(
+        &gateway,
+        request.headers(),
+        request.extensions().get(),
+        Verb::Update,
+    )
+    .await?;
     find_target(&gateway, &name)?;
     let (body, _body_permit) = gateway.limiter.read_json(request, MAX_BODY_BYTES).await?;
     let body = parse_body(body, &["requests", "result"], |fields, faults| {
@@ -177,7 +185,9 @@ pub async fn complete(
             result: result?,
         })
     })?;
-    let skipped = casework.complete_tasks(&body.requests, &name, body.result).await?;
+    let skipped = casework
+        .complete_tasks(&body.requests, &name, body.result)
+        .await?;
     if skipped.len() == body.requests.len() {
         return Err(CaseworkError::Conflict(TASK_NOT_COMPLETED).into());
     }
@@ -214,15 +224,27 @@ pub async fn upload(
     Path((name, id)): Path<(String, String)>,
     request: HttpRequest,
 ) -> Result<Json<api_types::Request>, Problem> {
-    let casework = admit_casework(&gateway, request.headers(), request.extensions().get(), Verb::Update).await?;
+    let casework = admit_casework(
+        &gateway,
+        request.headers(),
+        request.extensions().get(),
+        Verb::Update,
+    )
+    .await?;
     find_target(&gateway, &name)?;
     let id = parse_request_id(&id)?;
     // The name can identify the data subject, so it is not part of the URL.
     let Some(file_name) = single_header(request.headers(), "File-Name")?.map(str::to_owned) else {
-        let detail = "the File-Name header is missing: send the name of the file, such as tickets.csv";
+        let detail =
+            "the File-Name header is missing: send the name of the file, such as tickets.csv";
         return Err(Problem::new(ProblemKind::MalformedRequest, detail));
     };
-    let (content, _body_permit) = gateway.limiter.read_body(request, MAX_BULK_BODY_BYTES).await?;
-    casework.upload_export(id, &name, &file_name, &content).await?;
+    let (content, _body_permit) = gateway
+        .limiter
+        .read_body(request, MAX_BULK_BODY_BYTES)
+        .await?;
+    casework
+        .upload_export(id, &name, &file_name, &content)
+        .await?;
     changed_request(&gateway, id).await
 }

@@ -16,7 +16,9 @@ use super::{SharedGateway, with_ledger};
 use crate::auth::Verb;
 use crate::limits::MAX_BODY_BYTES;
 use crate::problem::{Fault, Problem, ProblemDocument, ProblemKind};
-use crate::validate::{MAX_CLOCK_SKEW, Values, parse_purposes, parse_subject};
+use crate::validate::{
+    MAX_CLOCK_SKEW, Values, parse_purposes, parse_subject, reject_partial_identifiers,
+};
 
 const PENDING_RETRY_AFTER: Duration = Duration::from_secs(60);
 
@@ -71,6 +73,12 @@ pub async fn record(
             let identifiers = identifiers.and_then(|value| {
                 parse_subject(value, fields.pointer("identifiers"), &workflow, faults)
             });
+            reject_partial_identifiers(
+                identifiers.as_slice(),
+                &fields.pointer("identifiers"),
+                &workflow,
+                faults,
+            )?;
             let purposes = parse_purposes(fields, faults);
             let consented_at = fields.take_timestamp("consentedAt", faults);
             if consented_at.is_some_and(|at| {

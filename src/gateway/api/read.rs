@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use axum::Json;
 use axum::extract::{Path, Query, Request as HttpRequest, State};
+use axum::http::Uri;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use jiff::Timestamp;
@@ -14,6 +15,7 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
 use uuid::Uuid;
 
+use super::casework::CALLER_ALIAS;
 use super::{LEDGER_TIMEOUT, SharedGateway, parse_request_id, request_not_found, with_ledger};
 use crate::api_types::{self, Entry, Page, RequestCounts};
 use crate::auth::Verb;
@@ -77,6 +79,7 @@ pub async fn get_request(
              all unfinished requests"),
         ("due-before" = Option<String>, Query, description = "Return only requests whose deadline is before this RFC 3339 timestamp. \
              Cannot be combined with a finished state"),
+        ("assignee" = Option<String>, Query, description = "`me` returns only the unfinished requests that are assigned to the caller"),
         ("after" = Option<String>, Query, description = "The pagination cursor: the `next` value of the previous page"),
         ("limit" = Option<u32>, Query, description = "The page size, from 1 to 500. Defaults to 100"),
     ),
@@ -94,18 +97,22 @@ pub async fn list(
     State(gateway): State<SharedGateway>,
     request: HttpRequest,
 ) -> Result<Json<Page>, Problem> {
-    gateway
+    let caller = gateway
         .admit(request.headers(), request.extensions().get(), Verb::List)
         .await?;
     RequestLimiter::reject_large_body(&request)?;
-    let pairs = Query::<Vec<(String, String)>>::try_from_uri(request.uri()).map_err(|_| {
-        malformed_request("failed to parse the query string: use the format ?name=value&name=value")
-    })?;
-    let params = parse_list_params(pairs.0)?;
+    let params = parse_list_query(request.uri())?;
+    let actor: &str = &caller.name;
     let summaries = with_ledger(&gateway.settings, |ledger| async move {
-        ledger
-            .list_requests(&params.filter, params.after, params.limit)
-            .await
+        if params.assigned_to_caller {
+            ledger
+                .list_assigned(actor, &params.filter, params.after, params.limit)
+                .await
+        } else {
+            ledger
+                .list_requests(&params.filter, params.after, params.limit)
+                .await
+        }
     })
     .await?;
     let is_full_page = summaries.len() >= params.limit as usize;
@@ -161,20 +168,29 @@ pub async fn counts(
 
 /// The query parameters of `GET /v1/requests`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct ListParams {
-    filter: ListFilter,
-    after: Option<Cursor>,
-    limit: u32,
+pub(super) struct ListParams {
+    pub(super) filter: ListFilter,
+    pub(super) assigned_to_caller: bool,
+    pub(super) after: Option<Cursor>,
+    pub(super) limit: u32,
 }
 
 fn malformed_request(detail: &str) -> Problem {
     Problem::new(ProblemKind::MalformedRequest, detail)
 }
 
+pub(super) fn parse_list_query(uri: &Uri) -> Result<ListParams, Problem> {
+    let pairs = Query::<Vec<(String, String)>>::try_from_uri(uri).map_err(|_| {
+        malformed_request("failed to parse the query string: use the format ?name=value&name=value")
+    })?;
+    parse_list_params(pairs.0)
+}
+
 /// Parses and validates the query string's `(name, value)` pairs.
 fn parse_list_params(pairs: Vec<(String, String)>) -> Result<ListParams, Problem> {
     let mut params = ListParams {
         filter: ListFilter::default(),
+        assigned_to_caller: false,
         after: None,
         limit: DEFAULT_PAGE_SIZE,
     };
@@ -196,6 +212,8 @@ fn parse_list_params(pairs: Vec<(String, String)>) -> Result<ListParams, Problem
                 })?;
                 params.filter.due_before = Some(at);
             }
+            "assignee" if value == CALLER_ALIAS => params.assigned_to_caller = true,
+            "assignee" => return Err(malformed_request("the assignee parameter must be me")),
             "after" => {
                 let cursor = decode_cursor(&value)
                     .ok_or_else(|| malformed_request("the after parameter must be the value of the next field from the previous page"))?;
@@ -212,7 +230,7 @@ fn parse_list_params(pairs: Vec<(String, String)>) -> Result<ListParams, Problem
             }
             _ => {
                 return Err(malformed_request(
-                    "unknown query parameter; valid parameters are: state, due-before, after, limit",
+                    "unknown query parameter; valid parameters are: state, due-before, assignee, after, limit",
                 ));
             }
         }
@@ -232,7 +250,7 @@ fn parse_list_params(pairs: Vec<(String, String)>) -> Result<ListParams, Problem
 }
 
 /// Encodes a pagination cursor as an opaque string.
-fn encode_cursor(cursor: Cursor) -> String {
+pub(super) fn encode_cursor(cursor: Cursor) -> String {
     let mut bytes = cursor.at.as_microsecond().to_be_bytes().to_vec();
     bytes.extend(cursor.id.as_bytes());
     URL_SAFE_NO_PAD.encode(bytes)

@@ -55,6 +55,12 @@ fn prepare_for_caller(
     workflow: &Workflow,
     keyring: &Keyring,
 ) -> Result<PendingSubmission, Problem> {
+    // Encryption adds a signal's content to its key, so that a repeat creates no request.
+    let key = if validate::is_signal(&body) {
+        Some("signal")
+    } else {
+        key
+    };
     let key = key.map(|key| scoped_idempotency_key(&caller.name, key));
     let mut prepared = preparation::prepare_submission(body, mode, key, workflow, keyring)?;
     let two_person_rule = caller.staff.is_some()
@@ -209,13 +215,17 @@ pub async fn submit_request(
             metrics.record_submission(labels, SubmissionOutcome::Accepted);
             metrics.observe_accept_duration(started_at.elapsed());
             gateway.settings.notify_workers();
-            let request = api_types::Request::from_submission(&submission, &deadlines);
+            let request = api_types::Request::from_submission(
+                &submission,
+                &deadlines,
+                &gateway.settings.workflow().targets,
+            );
             Ok(response_with_location(StatusCode::CREATED, request))
         }
     }
 }
 
-fn response_with_location(status: StatusCode, request: api_types::Request) -> Response {
+pub(super) fn response_with_location(status: StatusCode, request: api_types::Request) -> Response {
     let location = format!("/v1/requests/{}", request.id);
     (status, [(header::LOCATION, location)], Json(request)).into_response()
 }

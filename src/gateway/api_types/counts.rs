@@ -180,7 +180,15 @@ pub struct TargetCounts {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[schema(required = false)]
     pub exports: bool,
-    /// The number of steps whose request awaits approval.
+    /// `resolve` (identity resolution), `opt-out` or `correct`. Omitted for erasures and exports.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(required = false)]
+    pub operation: Option<String>,
+    /// True for a manual target, whose steps are completed by staff.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[schema(required = false)]
+    pub manual: bool,
+    /// The number of steps that cannot start yet, for example because their request awaits approval.
     pub parked: u64,
     /// The number of steps that are waiting for a worker.
     pub ready: u64,
@@ -310,6 +318,10 @@ impl From<StepCount> for TargetCounts {
             target: count.target,
             regions: count.regions,
             exports: count.exports,
+            operation: count
+                .operation
+                .map(|operation| operation.as_str().to_owned()),
+            manual: count.manual,
             parked: count.parked,
             ready: count.ready,
             leased: count.leased,

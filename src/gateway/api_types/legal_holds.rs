@@ -104,7 +104,14 @@ impl From<HoldView> for LegalHold {
             released_at: hold.released_at,
             unmatchable: hold.unmatchable,
             erasures: hold.erasures.map(|erasures| {
-                erasures.into_iter().map(|e| CoveredErasure { request: e.request, target: e.target, status: e.status }).collect()
+                erasures
+                    .into_iter()
+                    .map(|e| CoveredErasure {
+                        request: e.request,
+                        target: e.target,
+                        status: e.status,
+                    })
+                    .collect()
             }),
         }
     }

@@ -20,6 +20,7 @@ fn submission(n: u128) -> EncryptedSubmission {
         received_at: Timestamp::UNIX_EPOCH,
         needs_approval: false,
         review_if_no_match: true,
+        options: Default::default(),
         acknowledge_by: None,
         answer_by: Timestamp::UNIX_EPOCH,
         subject_hash: [0; 32],

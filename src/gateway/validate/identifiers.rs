@@ -18,7 +18,7 @@ use crate::strict_json::{FieldReader, json_type_name};
 use domicile_ledger::combinations::check_combination_limit;
 use domicile_ledger::identifier_variants::trim;
 use domicile_ledger::model::{Identifiers, PrivacyRequestKind};
-use domicile_ledger::workflow_file::Workflow;
+use domicile_ledger::workflow_file::{Workflow, spec_kind};
 
 pub const MAX_VALUE_BYTES: usize = 512;
 pub const MAX_IDENTIFIERS: usize = 16;
@@ -49,7 +49,7 @@ pub enum OneValue {
 }
 
 /// Takes the `identifiers` field from a request and validates it. The identifiers that the targets
-/// require must be present, unless the request is executed manually or is submitted as incomplete.
+/// require must be present or resolvable, unless the request is submitted as incomplete.
 pub fn parse_identifiers(
     fields: &mut FieldReader,
     workflow: &Workflow,
@@ -58,12 +58,34 @@ pub fn parse_identifiers(
     faults: &mut Vec<Fault>,
 ) -> Option<Identifiers> {
     let pointer = fields.pointer("identifiers");
-    let valid_names = workflow.identifiers.join(", ");
     let Some(value) = fields.take("identifiers") else {
-        let hint = format!("identify the data subject by at least one of {valid_names}");
+        let hint = format!(
+            "identify the data subject by at least one of {}",
+            workflow.identifiers.join(", ")
+        );
         fields.report_missing("identifiers", &hint, faults);
         return None;
     };
+    let identifiers = parse_subject(value, pointer.clone(), workflow, faults)?;
+    let fault_count = faults.len();
+    let kind = kind.unwrap_or(PrivacyRequestKind::Deletion);
+    if mode != SubmissionMode::Incomplete {
+        check_required_identifiers(workflow, kind, &identifiers, &pointer, faults);
+    }
+    if !kind.is_manual() && faults.len() == fault_count {
+        check_target_combinations(workflow, &identifiers, &pointer, faults);
+    }
+    (faults.len() == fault_count).then_some(identifiers)
+}
+
+/// Validates the names and values of one data subject's identifiers.
+pub fn parse_subject(
+    value: Value,
+    pointer: String,
+    workflow: &Workflow,
+    faults: &mut Vec<Fault>,
+) -> Option<Identifiers> {
+    let valid_names = workflow.identifiers.join(", ");
     let supplied = FieldReader::new(value, pointer.clone(), faults)?.into_remaining();
     let fault_count = faults.len();
     if supplied.is_empty() || supplied.len() > MAX_IDENTIFIERS {
@@ -101,24 +123,13 @@ pub fn parse_identifiers(
             "a request can have at most {MAX_VALUES_PER_REQUEST} identifier values in total, but this one has {count}: submit a separate request \
              for each data subject"
         );
-        faults.push(Fault::new(
-            ProblemKind::InvalidIdentifier,
-            pointer.clone(),
-            detail,
-        ));
-    }
-    let uses_targets = !kind.is_some_and(PrivacyRequestKind::is_manual);
-    if uses_targets && mode != SubmissionMode::Incomplete && faults.len() == fault_count {
-        check_required_identifiers(workflow, &values_by_name, &pointer, faults);
+        faults.push(Fault::new(ProblemKind::InvalidIdentifier, pointer, detail));
     }
     let pairs = values_by_name.iter().flat_map(|(name, values)| {
         let values = values.iter();
         values.map(|value| (name.as_str(), value.as_str()))
     });
     let identifiers: Identifiers = pairs.collect();
-    if uses_targets && faults.len() == fault_count {
-        check_target_combinations(workflow, &identifiers, &pointer, faults);
-    }
     (faults.len() == fault_count).then_some(identifiers)
 }
 
@@ -201,19 +212,27 @@ fn value_error(value: &str) -> Option<String> {
 /// Records a fault for each target that requires an identifier that was not supplied.
 fn check_required_identifiers(
     workflow: &Workflow,
-    supplied: &BTreeMap<String, BTreeSet<String>>,
+    kind: PrivacyRequestKind,
+    supplied: &Identifiers,
     pointer: &str,
     faults: &mut Vec<Fault>,
 ) {
+    let resolution = workflow.resolve.as_ref();
+    let usable = resolution.filter(|r| r.columns.values().all(|name| supplied.has(name)));
+    let is_known =
+        |name: &String| supplied.has(name) || usable.is_some_and(|r| r.yields.contains_key(name));
     for target in &workflow.targets {
         // The common case. Grouping alternatives copies every rule and compares them pairwise,
         // which is too slow for each request.
         let used = target.system.required();
-        if used.iter().all(|name| supplied.contains_key(name)) {
+        if kind != PrivacyRequestKind::OptOut && used.iter().all(is_known) {
             continue;
         }
-        let requirements = target.system.requirements();
-        if let Some(missing) = requirements.missing(|name| supplied.contains_key(name)) {
+        let requirements = target
+            .system
+            .requirements_for(spec_kind(kind))
+            .with_resolution(resolution);
+        if let Some(missing) = requirements.missing(|name| supplied.has(name)) {
             let detail = format!(
                 "target {} cannot process the request without {}: provide every identifier that the target requires",
                 target.name, missing.description

@@ -26,11 +26,21 @@ pub(super) fn parse_recipient(
         };
     };
     let detail = match Recipient::parse(contact.trim()) {
-        _ if workflow.mail.is_none() => "the workflow sends no email: omit contact, or set spec.mail",
-        _ if !expects_response => "requests from a registry and Global Privacy Control signals get no email: omit contact",
-        None => "contact must be one ASCII email address of at most 254 characters without a name, such as person@example.com",
+        _ if workflow.mail.is_none() => {
+            "the workflow sends no email: omit contact, or set spec.mail"
+        }
+        _ if !expects_response => {
+            "requests from a registry and Global Privacy Control signals get no email: omit contact"
+        }
+        None => {
+            "contact must be one ASCII email address of at most 254 characters without a name, such as person@example.com"
+        }
         recipient => return recipient,
     };
-    faults.push(Fault::new(ProblemKind::Invalid, fields.pointer("contact"), detail));
+    faults.push(Fault::new(
+        ProblemKind::Invalid,
+        fields.pointer("contact"),
+        detail,
+    ));
     None
 }

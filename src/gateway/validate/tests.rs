@@ -47,6 +47,32 @@ fn applies_defaults_to_omitted_and_null_fields() {
 }
 
 #[test]
+fn suppression_list_rejects_identifier_that_is_unique_only_in_combination() {
+    let mut workflow = workflow();
+    let system = json!({"type": "PostgreSQL", "erase": [
+        {"table": "customer", "where": {"shop": "shop", "id": "customerId"}},
+        {"table": "guest", "where": {"shop": "shop", "email": "email"}},
+        {"table": "newsletter", "where": {"email": "email"}},
+    ]});
+    workflow.targets[0].system = serde_json::from_value(system).unwrap();
+    for (name, is_accepted) in [
+        ("shop", false),
+        ("customerId", false),
+        ("email", true),
+        ("phone", true),
+    ] {
+        let subjects = [serde_json::from_value(json!({ name: "1" })).unwrap()];
+        let mut faults = Vec::new();
+        let result = reject_partial_identifiers(&subjects, "", &workflow, &mut faults);
+        assert_eq!(
+            (result.is_some(), faults.is_empty()),
+            (is_accepted, is_accepted),
+            "{name}"
+        );
+    }
+}
+
+#[test]
 fn either_alternative_identifier_is_accepted() {
     let mut workflow = workflow();
     workflow.identifiers.push("phone".into());

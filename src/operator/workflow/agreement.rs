@@ -57,11 +57,20 @@ pub fn spec_digests(spec: &RightsWorkflowSpec) -> BTreeMap<String, String> {
         digests.extend((!value.is_null()).then(|| (path, digest(&value))));
     };
     add("spec.resolve".to_owned(), json!(spec.resolve));
-    add("spec.mail".to_owned(), json!(spec.mail.as_ref().map(Mail::from)));
+    add(
+        "spec.mail".to_owned(),
+        json!(spec.mail.as_ref().map(Mail::from)),
+    );
     for t in &spec.targets {
         let path = |field: &str| format!("spec.targets[{}].{field}", t.name);
-        add(path("manual.kinds"), json!(t.manual.as_ref().map(|m| &m.kinds)));
-        add(path("webhook.resolveURL"), json!(t.webhook.as_ref().map(|w| &w.resolve_url)));
+        add(
+            path("manual.kinds"),
+            json!(t.manual.as_ref().map(|m| &m.kinds)),
+        );
+        add(
+            path("webhook.resolveURL"),
+            json!(t.webhook.as_ref().map(|w| &w.resolve_url)),
+        );
     }
     digests
 }

@@ -13,6 +13,8 @@ use jiff::Timestamp;
 use kube::ResourceExt;
 use serde_json::json;
 use tokio_postgres::Client;
+use tokio_postgres::error::SqlState;
+use tokio_postgres::types::ToSql;
 
 use super::locality::Locality;
 use crate::common::context::{Context, format_error};
@@ -23,6 +25,8 @@ use domicile_coordination::keys::{KeySetId, KeyStatus};
 use domicile_coordination::workflow::{
     self as records, MergedWorkflow, RevisionBounds, WorkflowDeclaration,
 };
+use domicile_ledger::operations::TargetCapabilities;
+use domicile_ledger::workflow_file::Target;
 
 /// The last known state of the other clusters.
 #[derive(Clone, Debug, Default)]
@@ -113,21 +117,32 @@ pub async fn publish(
         json!(merged.accepted_omissions),
         !merged.undeclared.is_empty(),
     );
-    ledger
-        .query_one(
-            "SELECT observer.adopt($1, $2, $3, $4, $5, $6, $7)",
-            &[
-                &merged.revision,
-                &names,
-                &regions,
-                &digests,
-                &accepted,
-                &merged.has_desk,
-                &keep_others,
-            ],
-        )
-        .await?
-        .try_get(0)
+    // The ledger keeps the stored operations of a target that only a newer release can parse.
+    let definitions: Vec<Target> = targets()
+        .filter_map(|t| serde_json::from_value(t.definition.clone()).ok())
+        .collect();
+    let resolve_target = merged.resolution().map(|r| r.target.as_str());
+    let capabilities = json!(TargetCapabilities::by_name(&definitions, resolve_target));
+    let params: [&(dyn ToSql + Sync); 8] = [
+        &merged.revision,
+        &names,
+        &regions,
+        &digests,
+        &accepted,
+        &merged.has_desk,
+        &keep_others,
+        &capabilities,
+    ];
+    let sql = "SELECT revision, observer.adopt_operations($1, $8) FROM observer.adopt($1, $2, $3, $4, $5, $6, $7) revision";
+    let row = match ledger.query_one(sql, &params).await {
+        // The primary is in a cluster that still runs the previous release.
+        Err(error) if error.code() == Some(&SqlState::UNDEFINED_FUNCTION) => {
+            let sql = "SELECT observer.adopt($1, $2, $3, $4, $5, $6, $7)";
+            ledger.query_one(sql, &params[..7]).await?
+        }
+        row => row?,
+    };
+    row.try_get(0)
 }
 
 /// The condition under which a deleted workflow withdraws its declaration.

@@ -100,7 +100,8 @@ impl<'a> Locality<'a> {
             spec.targets.retain(|target| self.has_target(target));
             spec.workers.pools.retain(|pool| self.has_pool(pool));
             let pools = &spec.workers.pools;
-            spec.mail.take_if(|mail| pools.iter().all(|p| p.region != mail.region));
+            spec.mail
+                .take_if(|mail| pools.iter().all(|p| p.region != mail.region));
         }
         workflow
     }

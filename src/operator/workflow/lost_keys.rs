@@ -87,6 +87,8 @@ impl KeyLoss {
         }
         if matches!(self, Self::Total | Self::Partial { hash: true, .. }) {
             parts.push("the desk cannot find earlier requests by identifier".to_owned());
+            parts.push("lookups no longer report earlier opt-outs and erasures".to_owned());
+            parts.push("any legal hold suspends all erasures at its targets until it is re-hashed or replaced".to_owned());
         }
         if parts.is_empty() {
             parts.push("no request is affected".to_owned());

@@ -21,7 +21,9 @@ pub(super) fn check_rules(spec: &RightsWorkflowSpec) -> Vec<Problem> {
     let mut results = Vec::new();
     // Workers publish the target list and maintain the ledger, and start only for a target.
     if spec.targets.iter().all(|target| target.manual.is_some()) {
-        results.push(Err(anyhow::anyhow!("spec.targets has only Manual targets: add at least one of another type")));
+        results.push(Err(anyhow::anyhow!(
+            "spec.targets has only Manual targets: add at least one of another type"
+        )));
     }
     if let Some(resolution) = &spec.resolve {
         results.push(check_resolution(spec, resolution).context("spec.resolve"));
@@ -31,15 +33,27 @@ pub(super) fn check_rules(spec: &RightsWorkflowSpec) -> Vec<Problem> {
     }
     for target in &spec.targets {
         let Some(
-            System::PostgreSql { erase, opt_out, retain, .. }
-            | System::MySql { erase, opt_out, retain },
+            System::PostgreSql {
+                erase,
+                opt_out,
+                retain,
+                ..
+            }
+            | System::MySql {
+                erase,
+                opt_out,
+                retain,
+            },
         ) = target.system::<()>(None, &[])
         else {
             continue;
         };
-        let location = |list: &str, table: &str| format!("target {}, {list} rule for table {table}", target.name);
+        let location = |list: &str, table: &str| {
+            format!("target {}, {list} rule for table {table}", target.name)
+        };
         for rule in &opt_out {
-            results.push(check_opt_out(spec, rule).with_context(|| location("optOut", &rule.table)));
+            results
+                .push(check_opt_out(spec, rule).with_context(|| location("optOut", &rule.table)));
         }
         // Only the URL names MySQL's default database, so an unqualified name may be in any.
         let default_schema = target.postgresql.as_ref().map_or("", |_| "public");
@@ -52,7 +66,11 @@ pub(super) fn check_rules(spec: &RightsWorkflowSpec) -> Vec<Problem> {
         reason: reasons::INVALID,
         message: format!("{error:#}"),
     };
-    results.into_iter().filter_map(Result::err).map(to_problem).collect()
+    results
+        .into_iter()
+        .filter_map(Result::err)
+        .map(to_problem)
+        .collect()
 }
 
 fn check_declared<'a>(
@@ -78,7 +96,10 @@ fn check_column_names<'a>(names: impl IntoIterator<Item = &'a String>) -> anyhow
     Ok(())
 }
 
-fn check_conditions(columns: &BTreeMap<String, String>, compare: &[Comparison]) -> anyhow::Result<()> {
+fn check_conditions(
+    columns: &BTreeMap<String, String>,
+    compare: &[Comparison],
+) -> anyhow::Result<()> {
     for Comparison { column, .. } in compare {
         ensure!(
             columns.contains_key(column),
@@ -89,19 +110,36 @@ fn check_conditions(columns: &BTreeMap<String, String>, compare: &[Comparison]) 
 }
 
 fn check_resolution(spec: &RightsWorkflowSpec, resolution: &Resolution) -> anyhow::Result<()> {
-    let Resolution { target: name, table, columns, compare, yields } = resolution;
+    let Resolution {
+        target: name,
+        table,
+        columns,
+        compare,
+        yields,
+    } = resolution;
     let target = spec.targets.iter().find(|t| t.name == *name);
-    let target = target.with_context(|| format!("target {name} is not in spec.targets: correct the name"))?;
+    let target = target
+        .with_context(|| format!("target {name} is not in spec.targets: correct the name"))?;
     if let Some(webhook) = &target.webhook {
-        ensure!(webhook.resolve_url.is_some(), "target {name} cannot be queried: set its webhook.resolveURL");
-        ensure!(table.is_none() && compare.is_empty(), "target {name} is a webhook: remove table and compare");
+        ensure!(
+            webhook.resolve_url.is_some(),
+            "target {name} cannot be queried: set its webhook.resolveURL"
+        );
+        ensure!(
+            table.is_none() && compare.is_empty(),
+            "target {name} is a webhook: remove table and compare"
+        );
     } else if target.postgresql.is_some() || target.mysql.is_some() {
-        let table = table.as_ref().context("table is required for a SQL target: set it to the table of accounts")?;
+        let table = table
+            .as_ref()
+            .context("table is required for a SQL target: set it to the table of accounts")?;
         ensure!(
             SchemaPattern::split(table).is_none(),
             "an ID from one schema could name another data subject in the next: remove * from table"
         );
-        if let Some(System::PostgreSql { erase, .. } | System::MySql { erase, .. }) = target.system::<()>(None, &[]) {
+        if let Some(System::PostgreSql { erase, .. } | System::MySql { erase, .. }) =
+            target.system::<()>(None, &[])
+        {
             check_account_rules(resolution, table, &erase)?;
         }
     } else {
@@ -116,11 +154,23 @@ fn check_resolution(spec: &RightsWorkflowSpec, resolution: &Resolution) -> anyho
 
 /// A rule that finds accounts by the address would also erase an account that takes the address
 /// after the lookup.
-fn check_account_rules(resolution: &Resolution, table: &str, erase: &[TableErasure]) -> anyhow::Result<()> {
-    for rule in erase.iter().filter(|rule| split_or("public", &rule.table) == split_or("public", table)) {
+fn check_account_rules(
+    resolution: &Resolution,
+    table: &str,
+    erase: &[TableErasure],
+) -> anyhow::Result<()> {
+    for rule in erase
+        .iter()
+        .filter(|rule| split_or("public", &rule.table) == split_or("public", table))
+    {
         ensure!(
-            rule.columns.values().any(|name| resolution.yields.contains_key(name))
-                || !rule.columns.keys().any(|column| resolution.columns.contains_key(column)),
+            rule.columns
+                .values()
+                .any(|name| resolution.yields.contains_key(name))
+                || !rule
+                    .columns
+                    .keys()
+                    .any(|column| resolution.columns.contains_key(column)),
             "a rule for table {table} searches by a column in spec.resolve.where, so it could erase another person's account with the \
              same value: remove the rule, or search by an identifier in yields"
         );
@@ -131,7 +181,10 @@ fn check_account_rules(resolution: &Resolution, table: &str, erase: &[TableErasu
 fn check_mail(spec: &RightsWorkflowSpec, mail: &MailSpec) -> anyhow::Result<()> {
     // The autoscaler counts steps, so it would not start a worker for a queued letter.
     ensure!(
-        spec.workers.pools.iter().any(|p| p.region == mail.region && p.min > 0),
+        spec.workers
+            .pools
+            .iter()
+            .any(|p| p.region == mail.region && p.min > 0),
         "region {} needs a running worker to send mail: give it a pool in spec.workers.pools with min of at least 1",
         mail.region
     );
@@ -144,7 +197,10 @@ fn check_opt_out(spec: &RightsWorkflowSpec, rule: &OptOutRule) -> anyhow::Result
             !rule.columns.contains_key(column),
             "the column {column} is in both set and where, so the result could not be verified: remove it from set"
         );
-        ensure!(!value.contains("{random}"), "set does not support {{random}}: give the column {column} a constant value");
+        ensure!(
+            !value.contains("{random}"),
+            "set does not support {{random}}: give the column {column} a constant value"
+        );
     }
     check_column_names(rule.set.keys())?;
     check_conditions(&rule.columns, &rule.compare)?;
@@ -162,7 +218,10 @@ fn check_retention(
         let (a, b) = (split_or(default_schema, a), split_or(default_schema, b));
         a.1 == b.1 && (a.0 == b.0 || a.0.is_empty() || b.0.is_empty())
     };
-    ensure!(rule.to_table_rule().selects_rows(), "it would match every row: set where or follow");
+    ensure!(
+        rule.to_table_rule().selects_rows(),
+        "it would match every row: set where or follow"
+    );
     for parent in rule.follow.values() {
         ensure!(
             retain.iter().any(|r| is_same_table(&r.table, parent)),

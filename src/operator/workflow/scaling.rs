@@ -371,10 +371,16 @@ fn connections_per_worker(workflow: &RightsWorkflow) -> u32 {
             .and_then(|p| p.store_ref.as_ref());
         store.is_some_and(|store| store.name == *ledger)
     });
-    LEDGER_CONNECTIONS
-        + CONNECTIONS_PER_TARGET
-            * u32::try_from(colocated_targets.count())
-                .unwrap_or(u32::MAX / CONNECTIONS_PER_TARGET / 2)
+    let resolve_target = workflow.spec.resolve.as_ref().map(|r| &r.target);
+    let to_targets = colocated_targets.map(|target| {
+        let has_opt_outs = target.postgresql.iter().any(|p| !p.opt_out.is_empty());
+        // Opt-outs write and read back on connections of their own, and resolutions read on one.
+        CONNECTIONS_PER_TARGET
+            + 2 * u32::from(has_opt_outs)
+            + u32::from(resolve_target == Some(&target.name))
+    });
+    // A worker that resolves identities also sends notifications.
+    LEDGER_CONNECTIONS + u32::from(resolve_target.is_some()) + to_targets.sum::<u32>()
 }
 
 pub(super) fn is_paused(workflow: &RightsWorkflow) -> bool {

@@ -169,7 +169,9 @@ fn resolve_config(
         {
             let mut store_access = entry(access, &store.name);
             let resolution = spec.resolution_at(&target.name);
-            store_access.tables.extend(table_access(postgres, resolution));
+            store_access
+                .tables
+                .extend(table_access(postgres, resolution));
             access.insert(store.name.clone(), store_access);
         }
     }

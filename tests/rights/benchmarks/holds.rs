@@ -48,8 +48,15 @@ impl Races {
         let mut rng = StdRng::seed_from_u64(seed);
         loop {
             let target = &self.workflow.targets[rng.random_range(0..2)].name;
-            let (began, lease) = (Instant::now(), Duration::from_millis(rng.random_range(1..20)));
-            let steps = match self.worker.claim_erasures(target, REGION, "worker", 50, lease).await {
+            let (began, lease) = (
+                Instant::now(),
+                Duration::from_millis(rng.random_range(1..20)),
+            );
+            let steps = match self
+                .worker
+                .claim_erasures(target, REGION, "worker", 50, lease)
+                .await
+            {
                 Err(LedgerError::Unavailable(_)) => Vec::new(),
                 result => result.unwrap(),
             };
@@ -61,13 +68,23 @@ impl Races {
                 });
                 let result = match rng.random_range(0..3) {
                     0 => AttemptResult::Release,
-                    1 => AttemptResult::Retry { after: Duration::ZERO, reason: "timeout", detail: String::new() },
+                    1 => AttemptResult::Retry {
+                        after: Duration::ZERO,
+                        reason: "timeout",
+                        detail: String::new(),
+                    },
                     _ => continue,
                 };
-                results.push(FinishedStep { result, ..absent_result(step) });
+                results.push(FinishedStep {
+                    result,
+                    ..absent_result(step)
+                });
             }
             let result = self.worker.finish_steps(&results).await;
-            assert!(!matches!(result, Err(LedgerError::Rejected(_))), "{result:?}");
+            assert!(
+                !matches!(result, Err(LedgerError::Rejected(_))),
+                "{result:?}"
+            );
             tokio::task::yield_now().await;
         }
     }
@@ -78,7 +95,10 @@ impl Races {
             let prefix = ["c", "C-", " c "][rng.random_range(0..3)];
             Identifiers::from_iter([("customerId", &*format!("{prefix}{seed}"))])
         };
-        let submission = Submission { identifiers: spell(), ..new_deletion("") };
+        let submission = Submission {
+            identifiers: spell(),
+            ..new_deletion("")
+        };
         let hold = HoldPlacement {
             identifiers: spell(),
             basis: "litigation",
@@ -90,51 +110,102 @@ impl Races {
         let submit = async {
             tokio::time::sleep(delays[0]).await;
             let batch = [encrypt_submission(&self.staff.keyring, &submission, 30)];
-            retry_while_unavailable(RETRY_TIMEOUT, || self.staff.ledger.submit(&batch, &self.workflow.targets)).await.unwrap();
+            retry_while_unavailable(RETRY_TIMEOUT, || {
+                self.staff.ledger.submit(&batch, &self.workflow.targets)
+            })
+            .await
+            .unwrap();
         };
         let place = async {
             if rng.random_bool(0.5) {
-                self.claimed.subscribe().wait_for(|times| times.contains_key(&submission.id)).await.unwrap();
+                self.claimed
+                    .subscribe()
+                    .wait_for(|times| times.contains_key(&submission.id))
+                    .await
+                    .unwrap();
             }
             tokio::time::sleep(delays[1]).await;
             while let Err(error) = self.staff.place_hold(&hold, &self.workflow).await {
-                assert!(matches!(error, CaseworkError::Ledger(LedgerError::Unavailable(_))), "{error}");
+                assert!(
+                    matches!(error, CaseworkError::Ledger(LedgerError::Unavailable(_))),
+                    "{error}"
+                );
             }
-            self.acknowledged.send_modify(|times| times.extend([(submission.id, Instant::now())]));
+            self.acknowledged
+                .send_modify(|times| times.extend([(submission.id, Instant::now())]));
         };
         tokio::join!(Box::pin(submit), Box::pin(place));
     }
 
     fn count_violations(&self) -> usize {
         let acknowledged = self.acknowledged.borrow();
-        self.claimed.borrow().iter().filter(|(id, began)| **began > acknowledged[*id]).count()
+        self.claimed
+            .borrow()
+            .iter()
+            .filter(|(id, began)| **began > acknowledged[*id])
+            .count()
     }
 }
 
 /// Returns the numbers of requests that were claimed after their hold was acknowledged, and at all.
 async fn count_claims(failovers: usize, races_per_failover: usize) -> [usize; 2] {
     let fixture = GatewayFixture::new().await;
-    fixture.superuser().await.batch_execute("ALTER SYSTEM SET log_min_duration_statement = -1").await.unwrap();
+    fixture
+        .superuser()
+        .await
+        .batch_execute("ALTER SYSTEM SET log_min_duration_statement = -1")
+        .await
+        .unwrap();
     let mut pair = FailoverPair::start_synchronous(&fixture.postgres, &fixture.ca).await;
     let mut workflow = fixture.workflow();
     workflow.ledger.hosts = pair.hosts();
-    let [ledger, worker] = [Role::Gateway, Role::Worker]
-        .map(|r| Ledger::for_workflow(&workflow, r, &fixture.dir.path().join(role(WORKFLOW, r)), 8, "test").unwrap());
-    let staff = Casework { ledger, keyring: Keyring::load(&fixture.keys_dir()).unwrap(), actor: "ada".to_owned() };
-    let races = Races { workflow, staff, worker, claimed: EventTimes::default(), acknowledged: EventTimes::default() };
+    let [ledger, worker] = [Role::Gateway, Role::Worker].map(|r| {
+        Ledger::for_workflow(
+            &workflow,
+            r,
+            &fixture.dir.path().join(role(WORKFLOW, r)),
+            8,
+            "test",
+        )
+        .unwrap()
+    });
+    let staff = Casework {
+        ledger,
+        keyring: Keyring::load(&fixture.keys_dir()).unwrap(),
+        actor: "ada".to_owned(),
+    };
+    let races = Races {
+        workflow,
+        staff,
+        worker,
+        claimed: EventTimes::default(),
+        acknowledged: EventTimes::default(),
+    };
 
     let schedule = async {
         for first in (0..failovers).map(|round| round * races_per_failover) {
             let seeds = stream::iter(first..first + races_per_failover);
             let fail_over = async {
-                races.acknowledged.subscribe().wait_for(|times| times.len() >= first + races_per_failover / 2).await.unwrap();
+                races
+                    .acknowledged
+                    .subscribe()
+                    .wait_for(|times| times.len() >= first + races_per_failover / 2)
+                    .await
+                    .unwrap();
                 pair.fail_over().await;
             };
-            tokio::join!(seeds.for_each_concurrent(CONCURRENT_RACES, |seed| races.run_one(seed)), fail_over);
+            tokio::join!(
+                seeds.for_each_concurrent(CONCURRENT_RACES, |seed| races.run_one(seed)),
+                fail_over
+            );
         }
-        let client = connect(&pair.primary().superuser_config(&database(WORKFLOW))).await.unwrap();
+        let client = connect(&pair.primary().superuser_config(&database(WORKFLOW)))
+            .await
+            .unwrap();
         wait_until("every step is parked", async || {
-            let row = client.query_one("SELECT bool_and(state = 'parked') FROM ledger.step", &[]).await;
+            let row = client
+                .query_one("SELECT bool_and(state = 'parked') FROM ledger.step", &[])
+                .await;
             row.unwrap().get(0) || races.count_violations() > 0
         })
         .await;
@@ -160,8 +231,11 @@ async fn no_erasure_is_claimed_after_a_hold_across_a_failover() {
 #[ignore = "make bench-rights"]
 async fn claims_after_holds() {
     let [violations, contested] = count_claims(10, 1_000).await;
-    let results = [("holds/claimed-after", violations), ("holds/contested", contested)]
-        .map(|(name, count)| BenchResult::new(name, "requests", &[count as f64]).unwrap());
+    let results = [
+        ("holds/claimed-after", violations),
+        ("holds/contested", contested),
+    ]
+    .map(|(name, count)| BenchResult::new(name, "requests", &[count as f64]).unwrap());
     print!("\n{}", format_table(&results));
     write_results(&results);
     assert_eq!(violations, 0);

@@ -163,7 +163,8 @@ async fn run_failovers(failovers: u32, phase: Duration) -> LookupCounts {
     let mut run_phase = async || {
         let (start, sent_before) = (Instant::now(), counts.borrow().sent);
         // The first lookup may have started in the previous phase.
-        let is_over = |counts: &LookupCounts| counts.sent >= sent_before + 2 && start.elapsed() >= phase;
+        let is_over =
+            |counts: &LookupCounts| counts.sent >= sent_before + 2 && start.elapsed() >= phase;
         *counts.wait_for(is_over).await.unwrap()
     };
     for id in 0..failovers {

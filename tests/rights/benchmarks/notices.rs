@@ -21,8 +21,13 @@ const FAULTS: [[&str; 2]; 4] = [["-q", "."], ["-r", "rcpt"], ["-Q", "data"], ["-
 
 /// Waits until the number of notices that match the SQL `condition` satisfies `is_done`.
 async fn wait_for_count(pair: &FailoverPair<'_>, condition: &str, is_done: impl Fn(i64) -> bool) {
-    let client = connect(&pair.primary().superuser_config(&database(WORKFLOW))).await.unwrap();
-    wait_until(condition, async || is_done(advance_and_count(&client, condition).await)).await;
+    let client = connect(&pair.primary().superuser_config(&database(WORKFLOW)))
+        .await
+        .unwrap();
+    wait_until(condition, async || {
+        is_done(advance_and_count(&client, condition).await)
+    })
+    .await;
 }
 
 /// Returns the numbers of lost and of duplicate letters, or `None` without root.
@@ -43,10 +48,16 @@ async fn count_lost_and_duplicates(failovers: usize, batch_size: usize) -> Optio
             json!({"request": {"kind": "deletion", "identifiers": {"customerId": n, "email": format!("{n}@mail.test")}}})
         });
         let body = json!({"requests": Vec::from_iter(items)});
-        let response = gateway.client("forms-token").post("/v1/requests/bulk", &body).await;
+        let response = gateway
+            .client("forms-token")
+            .post("/v1/requests/bulk", &body)
+            .await;
         assert_eq!(response.body["accepted"], batch_size, "{response:?}");
         for result in response.body["results"].as_array().unwrap() {
-            expected.insert(format!("{}.receipt@company.test", result["id"].as_str().unwrap()));
+            expected.insert(format!(
+                "{}.receipt@company.test",
+                result["id"].as_str().unwrap()
+            ));
         }
         wait_for_count(&pair, "failure IS NOT NULL", |count| count > 0).await;
 
@@ -65,7 +76,10 @@ async fn count_lost_and_duplicates(failovers: usize, batch_size: usize) -> Optio
     let messages = fixture.relay.messages();
     let received: BTreeSet<String> = messages.iter().map(message_id).collect();
     assert!(received.is_subset(&expected));
-    Some([expected.len() - received.len(), messages.len() - received.len()])
+    Some([
+        expected.len() - received.len(),
+        messages.len() - received.len(),
+    ])
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -81,7 +95,9 @@ async fn letters_survive_a_disconnect_and_a_failover() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "make bench-rights"]
 async fn lost_letters() {
-    let [lost, duplicates] = count_lost_and_duplicates(10, 1_000).await.expect("Postfix needs root");
+    let [lost, duplicates] = count_lost_and_duplicates(10, 1_000)
+        .await
+        .expect("Postfix needs root");
     let results = [("notices/lost", lost), ("notices/duplicates", duplicates)]
         .map(|(name, count)| BenchResult::new(name, "letters", &[count as f64]).unwrap());
     print!("\n{}", format_table(&results));

@@ -57,6 +57,8 @@ impl BenchmarkStack {
                 tls: fixture.dir.path().join(role(WORKFLOW, Role::Worker)),
                 keys: fixture.keys_dir(),
                 targets: credentials.path().to_owned(),
+                mail: fixture.dir.path().join("mail"),
+                letters: fixture.dir.path().join("letters"),
                 listen: ([127, 0, 0, 1], 0).into(),
             },
             stop.clone(),

@@ -106,7 +106,11 @@ async fn shared_address_needs_selection_except_for_opt_out() {
         "{}",
         page.text
     );
-    assert!(page.text.contains("/refuse") && page.text.contains("/withdraw"), "{}", page.text);
+    assert!(
+        page.text.contains("/refuse") && page.text.contains("/withdraw"),
+        "{}",
+        page.text
+    );
     let page = fixture.submit_form(&page, &path, "").await;
     assert!(page.text.contains(&format!("{CANARY}-2")), "{}", page.text);
     for (fields, status) in [

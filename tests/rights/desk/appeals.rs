@@ -11,12 +11,21 @@ pub(super) fn assert_shows(page: &PageResponse, text: &str) {
 /// Returns the ID of the request whose receipt the response redirects to.
 pub(super) fn submitted_id(response: &PageResponse) -> String {
     assert_eq!(response.status, 303, "{response:?}");
-    response.headers["location"].to_str().unwrap().replace("/filed/", "")
+    response.headers["location"]
+        .to_str()
+        .unwrap()
+        .replace("/filed/", "")
 }
 
 async fn deny(fixture: &DeskFixture, id: &str) {
     let page = fixture.get(&format!("/requests/{id}")).await;
-    let response = fixture.submit_form(&page, &format!("/requests/{id}/refuse"), "reason=not-verifiable").await;
+    let response = fixture
+        .submit_form(
+            &page,
+            &format!("/requests/{id}/refuse"),
+            "reason=not-verifiable",
+        )
+        .await;
     assert_eq!(response.status, 303, "{response:?}");
 }
 
@@ -27,14 +36,27 @@ async fn appeal_is_decided_by_another_user_and_counted_separately() {
         fixture.set_user(team_lead("ada"));
         let fields = format!("channel=operator&who.email={CANARY}%40mail.example");
         let form = fixture.get("/file").await;
-        let original = submitted_id(&fixture.submit_form(&form, "/file", &format!("kind=correction&{fields}")).await);
+        let original = submitted_id(
+            &fixture
+                .submit_form(&form, "/file", &format!("kind=correction&{fields}"))
+                .await,
+        );
         deny(&fixture, &original).await;
 
         fixture.set_user(team_lead("ben"));
         let form_path = format!("/file?appeal={original}");
-        assert_shows(&fixture.get(&format!("/requests/{original}")).await, &form_path);
+        assert_shows(
+            &fixture.get(&format!("/requests/{original}")).await,
+            &form_path,
+        );
         let form = fixture.get(&form_path).await;
-        let form = fixture.submit_form(&form, "/file", "channel=operator&who.email=other%40mail.example").await;
+        let form = fixture
+            .submit_form(
+                &form,
+                "/file",
+                "channel=operator&who.email=other%40mail.example",
+            )
+            .await;
         assert_shows(&form, "belongs to the original request");
         let appeal = submitted_id(&fixture.submit_form(&form, "/file", &fields).await);
         let path = format!("/requests/{appeal}");
@@ -57,7 +79,10 @@ async fn appeal_is_decided_by_another_user_and_counted_separately() {
         assert!(!letter.text.contains("To appeal"));
 
         fixture.set_user(auditor());
-        assert_shows(&fixture.get("/register.csv").await, &format!("appeal of {original}"));
+        assert_shows(
+            &fixture.get("/register.csv").await,
+            &format!("appeal of {original}"),
+        );
         for metrics in [while_open, fixture.get("/figures.csv").await] {
             assert_shows(&metrics, "Appeals,received,0,0,1,");
             assert!(!metrics.text.contains("received,0,0,2"), "{}", metrics.text);

@@ -5,7 +5,12 @@
 //! checks are skipped. `DOMICILE_PICTURES` names a world-writable directory that receives a
 //! screenshot of each page at both widths.
 
+mod accounts;
+mod appeals;
+mod casework;
 pub mod driver;
+mod legal_holds;
+mod opt_outs;
 pub mod scenario;
 mod screenshots;
 mod sign_in;

@@ -13,10 +13,25 @@ use crate::with_timeout;
 
 /// Claims the only queued letter as a worker does, and records its acceptance or a bounce.
 async fn finish_letter(ledger: &LedgerFixture, state: NoticeState) {
-    assert_eq!(advance_and_count(&ledger.superuser, "state = 'queued'").await, 1);
-    let notice = ledger.worker.claim_notices(&ledger.keyring, 9).await.unwrap().remove(0);
+    assert_eq!(
+        advance_and_count(&ledger.superuser, "state = 'queued'").await,
+        1
+    );
+    let notice = ledger
+        .worker
+        .claim_notices(&ledger.keyring, 9)
+        .await
+        .unwrap()
+        .remove(0);
     assert_eq!(notice.recipient.unwrap().as_str(), "agent@agency.test");
-    assert!(ledger.worker.claim_notices(&ledger.keyring, 9).await.unwrap().is_empty());
+    assert!(
+        ledger
+            .worker
+            .claim_notices(&ledger.keyring, 9)
+            .await
+            .unwrap()
+            .is_empty()
+    );
     let result = NoticeResult {
         request: notice.request.id,
         letter: notice.letter,
@@ -48,7 +63,13 @@ async fn only_bounced_and_delayed_emails_are_tasks() {
         assert!(!has_task().await);
 
         // The automatic acknowledgment does not outdate the page.
-        let response = fixture.submit_form(&page, &format!("{path}/extend"), "reason=complexity&email=yes").await;
+        let response = fixture
+            .submit_form(
+                &page,
+                &format!("{path}/extend"),
+                "reason=complexity&email=yes",
+            )
+            .await;
         assert_eq!(response.status, 303, "{response:?}");
         finish_letter(ledger, NoticeState::Failed).await;
         assert!(has_task().await);
@@ -58,20 +79,40 @@ async fn only_bounced_and_delayed_emails_are_tasks() {
             ledger.finish_steps(&target.name, Some(true)).await;
         }
         assert!(!has_task().await);
-        ledger.superuser.batch_execute("UPDATE ledger.contact SET rotate_at = now()").await.unwrap();
+        ledger
+            .superuser
+            .batch_execute("UPDATE ledger.contact SET rotate_at = now()")
+            .await
+            .unwrap();
         assert_eq!(ledger.worker.rotate_contacts(&ledger.keyring).await, Ok(1));
         finish_letter(ledger, NoticeState::Failed).await;
         let tasks = fixture.get("/?what=respond").await;
-        assert!(tasks.text.contains("An email to the data subject was not sent"));
+        assert!(
+            tasks
+                .text
+                .contains("An email to the data subject was not sent")
+        );
         let page = fixture.get(&format!("{path}/letters")).await;
-        assert!(page.text.contains("The final response was not sent: the mail server rejected"));
-        fixture.submit_form(&page, &format!("{path}/letter"), "").await;
+        assert!(
+            page.text
+                .contains("The final response was not sent: the mail server rejected")
+        );
+        fixture
+            .submit_form(&page, &format!("{path}/letter"), "")
+            .await;
         assert!(!has_task().await);
 
         submission.id = uuid::Uuid::now_v7();
         let id = ledger.submit(&submission, &fixture.targets()).await;
-        ledger.gateway.apply_action(id, "ada", &RequestAction::Withdraw).await.unwrap();
-        assert_eq!(advance_and_count(&ledger.superuser, "state = 'queued'").await, 0);
+        ledger
+            .gateway
+            .apply_action(id, "ada", &RequestAction::Withdraw)
+            .await
+            .unwrap();
+        assert_eq!(
+            advance_and_count(&ledger.superuser, "state = 'queued'").await,
+            0
+        );
     })
     .await;
 }

@@ -54,12 +54,21 @@ async fn submit(client: &mut GatewayClient, kind: &str, needs_approval: bool) ->
 }
 
 async fn act(client: &mut GatewayClient, id: &str, action: &str, body: &Value) -> GatewayResponse {
-    client.post(&format!("/v1/requests/{id}/{action}"), body).await
+    client
+        .post(&format!("/v1/requests/{id}/{action}"), body)
+        .await
 }
 
-async fn complete(client: &mut GatewayClient, target: &str, ids: &[&str], result: &str) -> GatewayResponse {
+async fn complete(
+    client: &mut GatewayClient,
+    target: &str,
+    ids: &[&str],
+    result: &str,
+) -> GatewayResponse {
     let body = json!({"requests": ids, "result": result});
-    client.post(&format!("/v1/targets/{target}/tasks"), &body).await
+    client
+        .post(&format!("/v1/targets/{target}/tasks"), &body)
+        .await
 }
 
 async fn read(client: &mut GatewayClient, id: &str) -> Value {
@@ -72,32 +81,62 @@ async fn deletion_waits_for_every_task(ada: &mut GatewayClient) {
     let unapproved = submit(ada, "deletion", true).await;
     let page = ada.get(&format!("{TASKS}?limit=1")).await.body;
     assert_eq!(page["items"][0]["request"], first, "{page}");
-    let rest = ada.get(&format!("{TASKS}?after={}", page["next"].as_str().unwrap())).await.body;
+    let rest = ada
+        .get(&format!("{TASKS}?after={}", page["next"].as_str().unwrap()))
+        .await
+        .body;
     assert_eq!(rest["items"][0]["request"], second);
     assert_eq!(rest["items"][1], Value::Null);
 
     let revealed = act(ada, &first, "reveal", &json!({})).await.body;
-    assert_eq!(revealed["tasks"]["vendor"], json!({"email": format!("1@{CANARY}.example")}));
-    assert_eq!(act(ada, &unapproved, "reveal", &json!({})).await.body["tasks"], json!({}));
+    assert_eq!(
+        revealed["tasks"]["vendor"],
+        json!({"email": format!("1@{CANARY}.example")})
+    );
+    assert_eq!(
+        act(ada, &unapproved, "reveal", &json!({})).await.body["tasks"],
+        json!({})
+    );
 
-    assert_eq!(validation_error(&complete(ada, "vendor", &[&first], "absent").await).1, "/result");
-    assert_eq!(validation_error(&complete(ada, "vendor", &[], "done").await).1, "/requests");
+    assert_eq!(
+        validation_error(&complete(ada, "vendor", &[&first], "absent").await).1,
+        "/result"
+    );
+    assert_eq!(
+        validation_error(&complete(ada, "vendor", &[], "done").await).1,
+        "/requests"
+    );
     assert_eq!(complete(ada, "other", &[&first], "done").await.status, 404);
     for _ in 0..2 {
         let response = complete(ada, "vendor", &[&first, &second, &unapproved], "done").await;
         assert_eq!(response.body, json!({"skipped": [unapproved]}));
     }
-    assert_eq!(complete(ada, "vendor", &[&first], "nothing-held").await.status, 409);
+    assert_eq!(
+        complete(ada, "vendor", &[&first], "nothing-held")
+            .await
+            .status,
+        409
+    );
     assert_eq!(read(ada, &first).await["state"], "open");
     assert_eq!(act(ada, &first, "close", &json!({})).await.status, 409);
     assert_eq!(act(ada, &first, "withdraw", &json!({})).await.status, 409);
 
-    assert_eq!(complete(ada, "recipient", &[&first], "notified").await.status, 200);
+    assert_eq!(
+        complete(ada, "recipient", &[&first], "notified")
+            .await
+            .status,
+        200
+    );
     let closed = read(ada, &first).await;
     assert_eq!(closed["state"], "closed");
     assert_eq!(closed["steps"][0]["outcome"], "attested");
     assert_eq!(closed["steps"][0]["evidence"]["attestedBy"], "user/ada");
-    assert_eq!(act(ada, &first, "notes", &json!({"text": "late"})).await.status, 409);
+    assert_eq!(
+        act(ada, &first, "notes", &json!({"text": "late"}))
+            .await
+            .status,
+        409
+    );
 
     // A notification is no evidence that the identifiers are right.
     act(ada, &unapproved, "approve", &json!({})).await;
@@ -113,9 +152,17 @@ async fn uploaded_file_is_in_archive(ada: &mut GatewayClient) {
     }
     // Larger than one chunk.
     let content = CANARY.repeat(20_000);
-    for (body, status) in [("", 422), (&*content, 200), (&*content, 200), ("another file", 409)] {
-        let request = Request::post(format!("{TASKS}/{id}/file")).header("File-Name", format!("../{CANARY}.txt"));
-        let response = ada.send(request.body(Body::from(body.to_owned())).unwrap()).await;
+    for (body, status) in [
+        ("", 422),
+        (&*content, 200),
+        (&*content, 200),
+        ("another file", 409),
+    ] {
+        let request = Request::post(format!("{TASKS}/{id}/file"))
+            .header("File-Name", format!("../{CANARY}.txt"));
+        let response = ada
+            .send(request.body(Body::from(body.to_owned())).unwrap())
+            .await;
         assert_eq!(response.status, status, "{response:?}");
     }
     let archive = format!("/v1/requests/{id}/archive");
@@ -124,7 +171,10 @@ async fn uploaded_file_is_in_archive(ada: &mut GatewayClient) {
     let mut zip = zip::ZipArchive::new(Cursor::new(ada.get(&archive).await.bytes)).unwrap();
     let mut read_file = |name: &str| {
         let mut text = String::new();
-        zip.by_name(name).unwrap().read_to_string(&mut text).unwrap();
+        zip.by_name(name)
+            .unwrap()
+            .read_to_string(&mut text)
+            .unwrap();
         text
     };
     assert!(read_file(&format!("vendor/files/_{CANARY}.txt")) == content);
@@ -137,22 +187,42 @@ async fn new_values_reopen_correction_tasks(ada: &mut GatewayClient, forms: &mut
     assert_eq!(act(ada, &id, "correct", &mistyped).await.status, 409);
     act(ada, &id, "approve", &json!({})).await;
     assert_eq!(complete(ada, "vendor", &[&id], "done").await.status, 409);
-    assert_eq!(act(ada, &id, "close", &json!({"outcome": "done"})).await.status, 409);
-    for invalid in [json!({}), json!({CANARY: 1}), json!({"": "a"}), json!({"a": CANARY.repeat(50)})] {
+    assert_eq!(
+        act(ada, &id, "close", &json!({"outcome": "done"}))
+            .await
+            .status,
+        409
+    );
+    for invalid in [
+        json!({}),
+        json!({CANARY: 1}),
+        json!({"": "a"}),
+        json!({"a": CANARY.repeat(50)}),
+    ] {
         let response = act(ada, &id, "correct", &json!({"values": invalid})).await;
         assert_eq!(validation_error(&response).1, "/values");
         assert!(!response.text.contains(CANARY));
     }
-    assert_eq!(act(ada, &id, "correct", &mistyped).await.body["state"], "open");
+    assert_eq!(
+        act(ada, &id, "correct", &mistyped).await.body["state"],
+        "open"
+    );
     assert_eq!(complete(ada, "vendor", &[&id], "done").await.status, 200);
     assert_eq!(act(ada, &id, "correct", &mistyped).await.status, 200);
     assert!(!ada.get(TASKS).await.text.contains(&id));
 
     let values = json!({"lastName": CANARY});
     act(forms, &id, "correct", &json!({"values": values})).await;
-    assert_eq!(complete(ada, "vendor", &[&id], "done").await.status, 409, "she has not seen these values");
+    assert_eq!(
+        complete(ada, "vendor", &[&id], "done").await.status,
+        409,
+        "she has not seen these values"
+    );
     assert!(ada.get(TASKS).await.text.contains(&id));
-    assert_eq!(act(ada, &id, "reveal", &json!({})).await.body["correction"], values);
+    assert_eq!(
+        act(ada, &id, "reveal", &json!({})).await.body["correction"],
+        values
+    );
     for target in ["vendor", "recipient"] {
         complete(ada, target, &[&id], "done").await;
     }
@@ -162,17 +232,28 @@ async fn new_values_reopen_correction_tasks(ada: &mut GatewayClient, forms: &mut
 async fn assignee_and_notes_are_kept(ada: &mut GatewayClient, forms: &mut GatewayClient) -> String {
     let id = submit(ada, "deletion", false).await;
     for _ in 0..2 {
-        assert_eq!(act(ada, &id, "assign", &json!({"assignee": "me"})).await.body["assignee"], "ada");
+        assert_eq!(
+            act(ada, &id, "assign", &json!({"assignee": "me"}))
+                .await
+                .body["assignee"],
+            "ada"
+        );
     }
     let own = "/v1/requests?assignee=me";
     assert_eq!(ada.get(own).await.body["items"][0]["id"], id);
-    assert_eq!(ada.get(&format!("{own}&state=ready")).await.body["items"], json!([]));
+    assert_eq!(
+        ada.get(&format!("{own}&state=ready")).await.body["items"],
+        json!([])
+    );
     assert_eq!(forms.get(own).await.body["items"], json!([]));
     act(ada, &id, "assign", &json!({})).await;
     assert_eq!(ada.get(own).await.body["items"], json!([]));
 
     for (text, count) in [(CANARY, 1), (CANARY, 1), ("second", 2)] {
-        assert_eq!(act(ada, &id, "notes", &json!({"text": text})).await.body["noteCount"], count);
+        assert_eq!(
+            act(ada, &id, "notes", &json!({"text": text})).await.body["noteCount"],
+            count
+        );
     }
     let too_long = act(ada, &id, "notes", &json!({"text": "a".repeat(2_001)})).await;
     assert_eq!(validation_error(&too_long).1, "/text");

@@ -64,11 +64,15 @@ impl Scenario {
     }
 
     async fn release(&mut self, hold: &GatewayResponse) {
-        self.post(&format!("/v1/holds/{}/release", hold.id()), &json!({})).await;
+        self.post(&format!("/v1/holds/{}/release", hold.id()), &json!({}))
+            .await;
     }
 
     async fn claim(&self, target: &str) -> Vec<ClaimedStep> {
-        self.worker.claim_erasures(target, REGION, "worker", 100, Duration::from_secs(600)).await.unwrap()
+        self.worker
+            .claim_erasures(target, REGION, "worker", 100, Duration::from_secs(600))
+            .await
+            .unwrap()
     }
 
     async fn input_is_validated_and_calls_are_repeatable(&mut self) {
@@ -84,23 +88,57 @@ impl Scenario {
         ] {
             let mut body = hold_body(CANARY);
             body[field] = value;
-            assert_eq!(validation_error(&self.lead.post("/v1/holds", &body).await).1, pointer);
+            assert_eq!(
+                validation_error(&self.lead.post("/v1/holds", &body).await).1,
+                pointer
+            );
         }
         let place = |customer_id| post_request("/v1/holds", Some("key"), &hold_body(customer_id));
         let hold = self.lead.send(place(CANARY)).await;
         assert_eq!(self.lead.send(place(CANARY)).await.id(), hold.id());
         assert_eq!(self.lead.send(place("other")).await.status, 409);
         let date = json!(today() + 7.days());
-        self.post(&format!("/v1/holds/{}/review", hold.id()), &json!({"reviewBy": date})).await;
+        self.post(
+            &format!("/v1/holds/{}/review", hold.id()),
+            &json!({"reviewBy": date}),
+        )
+        .await;
         let listed = &self.lead.get("/v1/holds").await.body["items"][0];
-        assert_eq!((&listed["reference"], &listed["reviewBy"]), (&json!(CANARY), &date));
-        assert_eq!(self.lead.get(&format!("/v1/holds?after={}", hold.id())).await.body["items"], json!([]));
+        assert_eq!(
+            (&listed["reference"], &listed["reviewBy"]),
+            (&json!(CANARY), &date)
+        );
+        assert_eq!(
+            self.lead
+                .get(&format!("/v1/holds?after={}", hold.id()))
+                .await
+                .body["items"],
+            json!([])
+        );
         self.release(&hold).await;
         self.release(&hold).await;
-        assert_eq!(self.lead.send(place(CANARY)).await.status, 409, "the hold is not in effect");
-        assert_eq!(self.lead.get(&format!("/v1/holds/{}", uuid::Uuid::nil())).await.status, 404);
-        let actions = "SELECT string_agg(entry::jsonb ->> 'act', ' ' ORDER BY id) FROM ledger.record";
-        let actions: String = self.fixture.superuser().await.query_one(actions, &[]).await.unwrap().get(0);
+        assert_eq!(
+            self.lead.send(place(CANARY)).await.status,
+            409,
+            "the hold is not in effect"
+        );
+        assert_eq!(
+            self.lead
+                .get(&format!("/v1/holds/{}", uuid::Uuid::nil()))
+                .await
+                .status,
+            404
+        );
+        let actions =
+            "SELECT string_agg(entry::jsonb ->> 'act', ' ' ORDER BY id) FROM ledger.record";
+        let actions: String = self
+            .fixture
+            .superuser()
+            .await
+            .query_one(actions, &[])
+            .await
+            .unwrap()
+            .get(0);
         assert_eq!(actions, "place-hold review-hold release-hold");
     }
 
@@ -110,25 +148,57 @@ impl Scenario {
         let mut body = hold_body("1");
         body["targets"] = json!(["accounts"]);
         let accounts_only = self.post("/v1/holds", &body).await;
-        assert_eq!(accounts_only.body["erasures"], json!([{"request": id, "target": "accounts", "status": "pending"}]));
-        assert_eq!(self.lead.get(&format!("/v1/requests/{id}")).await.body["waitingFor"], "hold");
-        assert_eq!(self.lead.get("/v1/targets/vendor/tasks").await.body["items"], json!([]));
+        assert_eq!(
+            accounts_only.body["erasures"],
+            json!([{"request": id, "target": "accounts", "status": "pending"}])
+        );
+        assert_eq!(
+            self.lead.get(&format!("/v1/requests/{id}")).await.body["waitingFor"],
+            "hold"
+        );
+        assert_eq!(
+            self.lead.get("/v1/targets/vendor/tasks").await.body["items"],
+            json!([])
+        );
         assert!(self.claim("sessions").await.is_empty());
 
         self.release(&everywhere).await;
-        assert_eq!(self.lead.get("/v1/targets/vendor/tasks").await.body["items"][0]["request"], id);
-        assert_eq!([self.claim("accounts").await.len(), self.claim("sessions").await.len()], [0, 1]);
+        assert_eq!(
+            self.lead.get("/v1/targets/vendor/tasks").await.body["items"][0]["request"],
+            id
+        );
+        assert_eq!(
+            [
+                self.claim("accounts").await.len(),
+                self.claim("sessions").await.len()
+            ],
+            [0, 1]
+        );
         self.release(&accounts_only).await;
         assert_eq!(self.claim("accounts").await.len(), 1);
     }
 
     async fn other_spellings_match(&mut self) {
-        for (held, submitted) in [("Ada@Example.org", " ada@example.ORG"), ("AB-12", "a-b12"), ("4711", "004711"), ("+49 151 2345678", "(0151) 234-5678")] {
+        for (held, submitted) in [
+            ("Ada@Example.org", " ada@example.ORG"),
+            ("AB-12", "a-b12"),
+            ("4711", "004711"),
+            ("+49 151 2345678", "(0151) 234-5678"),
+        ] {
             self.submit(submitted).await;
             let hold = self.post("/v1/holds", &hold_body(held)).await;
             self.submit(submitted).await;
             let stranger = self.submit(&format!("{submitted}9")).await;
-            assert_eq!(Vec::from_iter(self.claim("accounts").await.iter().map(|c| c.step.request.to_string())), [stranger], "{held}");
+            assert_eq!(
+                Vec::from_iter(
+                    self.claim("accounts")
+                        .await
+                        .iter()
+                        .map(|c| c.step.request.to_string())
+                ),
+                [stranger],
+                "{held}"
+            );
             self.release(&hold).await;
             assert_eq!(self.claim("accounts").await.len(), 2, "{held}");
         }
@@ -137,10 +207,16 @@ impl Scenario {
     /// Posts while a transaction that has run `sql` is open, and commits it once the call waits.
     async fn post_during(&mut self, sql: &str, path: &str, body: &Value) -> GatewayResponse {
         let session = self.fixture.superuser().await;
-        session.batch_execute(&format!("BEGIN; {sql}")).await.unwrap();
+        session
+            .batch_execute(&format!("BEGIN; {sql}"))
+            .await
+            .unwrap();
         let commit = async {
             let is_blocked = "SELECT EXISTS (SELECT FROM pg_locks WHERE NOT granted)";
-            wait_until("the call waits", async || session.query_one(is_blocked, &[]).await.unwrap().get(0)).await;
+            wait_until("the call waits", async || {
+                session.query_one(is_blocked, &[]).await.unwrap().get(0)
+            })
+            .await;
             session.batch_execute("COMMIT").await.unwrap();
         };
         tokio::join!(self.post(path, body), commit).0
@@ -148,32 +224,69 @@ impl Scenario {
 
     async fn changes_wait_for_concurrent_transactions(&mut self) {
         let id = self.submit("2").await;
-        let hold = self.post_during("SELECT worker.claim('accounts', 'here', 'old', 1, 0)", "/v1/holds", &hold_body("2")).await;
+        let hold = self
+            .post_during(
+                "SELECT worker.claim('accounts', 'here', 'old', 1, 0)",
+                "/v1/holds",
+                &hold_body("2"),
+            )
+            .await;
         assert_eq!(hold.body["erasures"][0]["status"], "started");
-        assert!(self.claim("accounts").await.is_empty(), "the expired lease is not claimed again");
+        assert!(
+            self.claim("accounts").await.is_empty(),
+            "the expired lease is not claimed again"
+        );
         // Like a submission, this decides to park without locking any row of a visible request.
-        let park = format!("SELECT ledger.may_start(r, 'accounts') FROM ledger.request r WHERE id = '{id}'");
-        self.post_during(&park, &format!("/v1/holds/{}/release", hold.id()), &json!({})).await;
+        let park = format!(
+            "SELECT ledger.may_start(r, 'accounts') FROM ledger.request r WHERE id = '{id}'"
+        );
+        self.post_during(
+            &park,
+            &format!("/v1/holds/{}/release", hold.id()),
+            &json!({}),
+        )
+        .await;
         assert!(self.claim("accounts").await[0].prior_evidence.is_some());
 
         let late = json!({"targets": ["accounts", "sessions"], "section": "Art. 17(3)(e)", "reason": "other"});
-        assert_eq!(self.lead.post(&format!("/v1/requests/{id}/exceptions"), &late).await.status, 409);
+        assert_eq!(
+            self.lead
+                .post(&format!("/v1/requests/{id}/exceptions"), &late)
+                .await
+                .status,
+            409
+        );
     }
 
     async fn exception_closes_a_held_request(&mut self) {
         self.post("/v1/holds", &hold_body("3")).await;
         let path = format!("/v1/requests/{}/exceptions", self.submit("3").await);
         let body = json!({"targets": ["accounts", "sessions", "vendor"], "section": "Art. 17(3)(e)", "reason": "legal-claims"});
-        for (field, value) in [("targets", json!([CANARY])), ("section", json!(CANARY)), ("reason", json!(CANARY))] {
+        for (field, value) in [
+            ("targets", json!([CANARY])),
+            ("section", json!(CANARY)),
+            ("reason", json!(CANARY)),
+        ] {
             let mut invalid = body.clone();
             invalid[field] = value;
-            assert_eq!(validation_error(&self.lead.post(&path, &invalid).await).1, format!("/{field}"));
+            assert_eq!(
+                validation_error(&self.lead.post(&path, &invalid).await).1,
+                format!("/{field}")
+            );
         }
         for _ in 0..2 {
             let request = self.post(&path, &body).await.body;
-            assert_eq!([&request["state"], &request["steps"][0]["outcome"]], ["closed", "excepted"]);
+            assert_eq!(
+                [&request["state"], &request["steps"][0]["outcome"]],
+                ["closed", "excepted"]
+            );
         }
-        let suppressed = self.fixture.superuser().await.query("SELECT FROM ledger.suppression", &[]).await;
+        let suppressed = self
+            .fixture
+            .superuser()
+            .await
+            .query("SELECT FROM ledger.suppression", &[])
+            .await;
         assert_eq!(suppressed.unwrap().len(), 2);
     }
 
@@ -195,18 +308,40 @@ impl Scenario {
 
         let keyring = Keyring::load(&dir).unwrap();
         self.worker.rotate_hold_keys(&keyring, later).await.unwrap();
-        assert_eq!(self.claim("accounts").await.len(), 1, "only the other data subject");
+        assert_eq!(
+            self.claim("accounts").await.len(),
+            1,
+            "only the other data subject"
+        );
         assert_eq!(self.lead.get(&path).await.body["reference"], CANARY);
         self.release(&hold).await;
         let steps = self.claim("accounts").await;
         assert_eq!(steps.len(), 2);
         let step = steps.iter().find(|step| step.key_epoch == later).unwrap();
-        let identifiers = keyring.decrypt_identifiers(step.step.request, later, &step.wrapped_key, &step.ciphertext);
+        let identifiers = keyring.decrypt_identifiers(
+            step.step.request,
+            later,
+            &step.wrapped_key,
+            &step.ciphertext,
+        );
         assert_eq!(identifiers.unwrap().values("customerId"), ["4"]);
 
         let superuser = self.fixture.superuser().await;
-        superuser.batch_execute("SELECT ledger.end_requests(array_agg(id), 'withdrawn') FROM ledger.request").await.unwrap();
-        let epochs: Value = superuser.query_one("SELECT observer.census() -> 'epochs'", &[]).await.unwrap().get(0);
-        assert_eq!(epochs, json!([later]), "the remaining hold needs only the new key");
+        superuser
+            .batch_execute(
+                "SELECT ledger.end_requests(array_agg(id), 'withdrawn') FROM ledger.request",
+            )
+            .await
+            .unwrap();
+        let epochs: Value = superuser
+            .query_one("SELECT observer.census() -> 'epochs'", &[])
+            .await
+            .unwrap()
+            .get(0);
+        assert_eq!(
+            epochs,
+            json!([later]),
+            "the remaining hold needs only the new key"
+        );
     }
 }

@@ -32,7 +32,11 @@ async fn start() -> (GatewayFixture, RunningGateway, Ledger, GatewayClient) {
 
 /// Acts as a worker that claims the steps of `target` and reports `result` for each. Returns the
 /// number of steps.
-async fn finish_steps(worker: &Ledger, target: &str, result: impl Fn() -> AttemptResult) -> usize {
+pub(super) async fn finish_steps(
+    worker: &Ledger,
+    target: &str,
+    result: impl Fn() -> AttemptResult,
+) -> usize {
     let lease = Duration::from_secs(60);
     let claimed = worker
         .claim_erasures(target, "here", "w", 100, lease)

@@ -28,7 +28,11 @@ impl<'a> MailFixture<'a> {
             println!("skipped: Postfix needs root");
             return None;
         };
-        let mut fixture = Self { workflow, relay, ledger };
+        let mut fixture = Self {
+            workflow,
+            relay,
+            ledger,
+        };
         fixture.set_sender(SENDER);
         fixture.set_url("smtp", PASSWORD, STARTTLS_PORT);
         fixture.write("mail/ca.crt", &ledger.ca.pem);
@@ -66,7 +70,10 @@ impl<'a> MailFixture<'a> {
     }
 
     pub fn set_url(&self, scheme: &str, password: &str, port: u16) {
-        let url = format!("{scheme}://domicile:{password}@{}:{port}", self.relay.address);
+        let url = format!(
+            "{scheme}://domicile:{password}@{}:{port}",
+            self.relay.address
+        );
         self.write("mail/url", &url);
     }
 

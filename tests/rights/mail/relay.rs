@@ -24,7 +24,9 @@ static POSTFIX_HELPER: Mutex<Option<Child>> = Mutex::new(None);
 /// outlives an interrupted test and stops Postfix.
 pub fn start_postfix_helper() {
     let mut command = Command::new("sh");
-    command.args(["-c", include_str!("postfix.sh")]).process_group(0);
+    command
+        .args(["-c", include_str!("postfix.sh")])
+        .process_group(0);
     command.stdin(Stdio::piped()).stdout(Stdio::piped());
     *POSTFIX_HELPER.lock().unwrap() = Some(command.spawn().unwrap());
 }
@@ -43,7 +45,12 @@ impl TestRelay {
         POSTFIX_HELPER.lock().unwrap().as_ref()?;
         let address = subnet.address(1);
         ca.write_tls_secret(dir.path(), &address.to_string());
-        let mut relay = Self { address, sink: None, dir, _subnet: subnet };
+        let mut relay = Self {
+            address,
+            sink: None,
+            dir,
+            _subnet: subnet,
+        };
         relay.set_fault(None).await;
         relay.restart_postfix().await;
         Some(relay)
@@ -64,7 +71,9 @@ impl TestRelay {
         let mut command = tokio::process::Command::new("/usr/sbin/smtp-sink");
         command.current_dir(self.dir.path()).kill_on_drop(true);
         command.arg("-4").args(fault.unwrap_or(["-D", "messages"]));
-        command.arg(format!("{}:{SINK_PORT}", self.address)).arg("64");
+        command
+            .arg(format!("{}:{SINK_PORT}", self.address))
+            .arg("64");
         self.sink = Some(command.spawn().expect("smtp-sink: run make setup"));
         self.wait_for_port(SINK_PORT).await;
     }
@@ -85,7 +94,13 @@ impl TestRelay {
         let mut helper = POSTFIX_HELPER.lock().unwrap();
         let helper = helper.as_mut().unwrap();
         let input = helper.stdin.as_mut().unwrap();
-        writeln!(input, "{command} {} {}", self.address, self.dir.path().display()).unwrap();
+        writeln!(
+            input,
+            "{command} {} {}",
+            self.address,
+            self.dir.path().display()
+        )
+        .unwrap();
         let mut output = BufReader::new(helper.stdout.as_mut().unwrap());
         output.read_line(&mut String::new()).unwrap();
     }

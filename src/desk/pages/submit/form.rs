@@ -22,6 +22,7 @@ use jiff::civil::Date;
 use jiff::tz::TimeZone;
 use jiff::{Timestamp, ToSpan as _};
 use serde_json::Value;
+use uuid::Uuid;
 
 use crate::pages::form_values::{from_wire_name, to_wire_name};
 
@@ -33,11 +34,17 @@ pub(super) const IDENTIFIER_FIELD_PREFIX: &str = "who.";
 pub(super) struct SubmissionForm {
     /// Stays the same when the form is submitted again.
     pub(super) idempotency_key: String,
+    /// The request whose decision is appealed.
+    pub(super) appeal_of: Option<Uuid>,
     pub(super) kind: String,
+    /// Ignored unless the request is an opt-out.
+    pub(super) purposes: Vec<String>,
     pub(super) law: String,
     pub(super) received: String,
     /// How the request reached the organization. `operator` means by mail, by phone or in person.
     pub(super) channel: String,
+    /// The address to which the letters are emailed, or empty for the data subject's own.
+    pub(super) contact: String,
     pub(super) message: String,
     /// Values by identifier name. Multiple values are separated by line breaks.
     pub(super) identifiers: BTreeMap<String, String>,
@@ -92,9 +99,13 @@ impl SubmissionForm {
     /// from the original date. Copies no personal data.
     pub(super) fn prefill_from(&mut self, original: &RequestView) {
         self.kind = to_wire_name(&original.kind);
-        self.channel = to_wire_name(&original.channel);
-        self.received =
-            receipt_date(&original.regimes, original.kind, original.received_at).to_string();
+        self.purposes = original.purposes.iter().map(to_wire_name).collect();
+        // An appeal has its own date of receipt.
+        if self.appeal_of.is_none() {
+            self.channel = to_wire_name(&original.channel);
+            self.received =
+                receipt_date(&original.regimes, original.kind, original.received_at).to_string();
+        }
         if let [law] = original.regimes.as_slice() {
             self.law.clone_from(law);
         }
@@ -107,9 +118,13 @@ impl SubmissionForm {
             let value = value.into_owned();
             match &*name {
                 "key" => form.idempotency_key = value,
+                // A malformed ID must not turn an appeal into a request that needs no approval.
+                "appeal" => form.appeal_of = Some(value.parse().unwrap_or_default()),
                 "kind" => form.kind = value,
+                "purposes" => form.purposes.push(value),
                 "law" => form.law = value,
                 "received" => form.received = value,
+                "contact" => form.contact = value,
                 "channel" => form.channel = value,
                 "message" => form.message = value,
                 "incomplete" => form.incomplete = true,
@@ -168,6 +183,12 @@ impl SubmissionForm {
         let mut body = request.to_gateway_body(&self.channel, &workflow.regimes, now);
         if needs_approval(kind, &request.laws) {
             body["needsApproval"] = true.into();
+        }
+        if kind == PrivacyRequestKind::OptOut && !self.purposes.is_empty() {
+            body["purposes"] = self.purposes.clone().into();
+        }
+        if !self.contact.trim().is_empty() {
+            body["contact"] = self.contact.as_str().into();
         }
         Ok(body)
     }

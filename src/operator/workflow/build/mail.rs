@@ -11,7 +11,13 @@ type Volume = (&'static str, Value, &'static str);
 /// Returns the volume with the custom letter templates, if there are any. It is optional, so that
 /// the pod starts and reports a missing ConfigMap.
 pub(super) fn letters_volume(spec: &RightsWorkflowSpec) -> Option<Volume> {
-    let name = &spec.desk.as_ref()?.letters_from.as_ref()?.config_map_ref.name;
+    let name = &spec
+        .desk
+        .as_ref()?
+        .letters_from
+        .as_ref()?
+        .config_map_ref
+        .name;
     let source = json!({ "configMap": { "name": name, "optional": true } });
     Some(("letters", source, paths::LETTERS))
 }
@@ -25,7 +31,8 @@ pub(super) fn worker_volumes(spec: &RightsWorkflowSpec, region: &str) -> Vec<Vol
     let sources = mail.credentials().into_iter().map(|(file, key)| {
         json!({ "secret": { "name": key.name, "items": [{ "key": key.key, "path": file }], "optional": true } })
     });
-    let source = json!({ "projected": { "defaultMode": 0o440, "sources": Vec::from_iter(sources) } });
+    let source =
+        json!({ "projected": { "defaultMode": 0o440, "sources": Vec::from_iter(sources) } });
     let mut volumes = vec![("mail", source, paths::MAIL)];
     volumes.extend(letters_volume(spec));
     volumes

@@ -157,7 +157,8 @@ fn apply_merged(
         config.targets.push(entry);
     }
     let resolve = merged.resolution().filter(|resolution| {
-        config.resolve.as_ref() == Some(resolution) || config.remote_targets.contains(&resolution.target)
+        config.resolve.as_ref() == Some(resolution)
+            || config.remote_targets.contains(&resolution.target)
     });
     for identifier in &merged.identifiers {
         if !config.identifiers.contains(identifier) {

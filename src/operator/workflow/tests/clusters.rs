@@ -115,7 +115,12 @@ fn resolution_and_manual_targets_of_one_cluster_apply_in_all() {
     let mut world = World::settled();
     world.edit(&[WEST], super::operations::add_operations);
     let east = &world.clusters[EAST];
-    assert_condition(east, CLUSTERS_AGREE, reasons::CLUSTERS_DIFFER, "spec.mail, spec.resolve");
+    assert_condition(
+        east,
+        CLUSTERS_AGREE,
+        reasons::CLUSTERS_DIFFER,
+        "spec.mail, spec.resolve",
+    );
     let config = workflow_config(east);
     assert!(config.resolve.is_some() && config.targets[2].system.is_manual());
     assert_eq!(config.remote_targets, ["accounts", "sessions"]);
@@ -125,7 +130,10 @@ fn resolution_and_manual_targets_of_one_cluster_apply_in_all() {
         for kind in [READY, TARGETS_READY, CLUSTERS_AGREE] {
             assert_condition(cluster, kind, reasons::AS_SPECIFIED, "");
         }
-        assert_eq!(cluster.observed.locality().local_part().spec.mail.is_some(), n == EAST);
+        assert_eq!(
+            cluster.observed.locality().local_part().spec.mail.is_some(),
+            n == EAST
+        );
     }
 }
 

@@ -16,7 +16,8 @@ pub(super) fn add_operations(spec: &mut RightsWorkflowSpec) {
     all["resolve"] = json!({"target": "accounts", "table": "login", "where": {"name": "login"}, "yields": {"id": "id"}});
     all["mail"] = json!({"region": "us-east", "from": "a@b.example", "urlFrom": {"secretKeyRef": {"name": "relay", "key": "url"}}});
     let postgres = &mut all["targets"][0]["postgresql"];
-    postgres["optOut"] = json!([{"purposes": ["sale"], "table": "consent", "where": by_id, "set": {"sell": 0}}]);
+    postgres["optOut"] =
+        json!([{"purposes": ["sale"], "table": "consent", "where": by_id, "set": {"sell": 0}}]);
     postgres["retain"] = json!([{"table": "invoice", "where": by_id, "basis": "Art. 17(3)(b)"}]);
     let vendor = json!({"name": "vendor", "type": "Manual", "manual": {"kinds": ["deletion"], "identifiers": ["login"]}});
     all["targets"].as_array_mut().unwrap().push(vendor);
@@ -60,7 +61,10 @@ fn only_workers_of_the_mail_region_get_the_relay() {
     let shadow = build_shadow_workflow(&cluster.observed.workflow, &json!({})).unwrap();
     assert!(shadow["spec"]["mail"].is_null() && shadow["spec"]["resolve"].is_null());
 
-    cluster.observed.referenced_secrets.insert("relay".into(), None);
+    cluster
+        .observed
+        .referenced_secrets
+        .insert("relay".into(), None);
     cluster.settle();
     let (_, reason, message) = cluster.condition(READY);
     assert_eq!(reason, reasons::CREDENTIALS_MISSING);
@@ -70,28 +74,64 @@ fn only_workers_of_the_mail_region_get_the_relay() {
 #[test]
 fn reports_rules_that_cannot_work() {
     let valid = json!(cluster_with_operations().observed.workflow.spec);
-    let (opt_out, retain) = ("/targets/0/postgresql/optOut/0", "/targets/0/postgresql/retain/0");
+    let (opt_out, retain) = (
+        "/targets/0/postgresql/optOut/0",
+        "/targets/0/postgresql/retain/0",
+    );
     for (parent, field, value, expected) in [
         ("/resolve", "target", json!("other"), "not in spec.targets"),
         ("/resolve", "target", json!("sessions"), "cannot be queried"),
         ("/resolve", "table", Value::Null, "table is required"),
         ("/resolve", "table", json!("t_*.login"), "remove *"),
-        ("/resolve", "yields", json!({"login": "a"}), "both where and yields"),
-        ("/resolve", "yields", json!({"other": "a"}), "spec.identifiers"),
-        ("/targets/0/postgresql", "erase", json!([{"table": "login", "where": {"name": "login"}}]), "another person's account"),
-        ("/mail", "emailIdentifier", json!("other"), "spec.identifiers"),
+        (
+            "/resolve",
+            "yields",
+            json!({"login": "a"}),
+            "both where and yields",
+        ),
+        (
+            "/resolve",
+            "yields",
+            json!({"other": "a"}),
+            "spec.identifiers",
+        ),
+        (
+            "/targets/0/postgresql",
+            "erase",
+            json!([{"table": "login", "where": {"name": "login"}}]),
+            "another person's account",
+        ),
+        (
+            "/mail",
+            "emailIdentifier",
+            json!("other"),
+            "spec.identifiers",
+        ),
         ("/workers/pools/1", "min", json!(0), "min of at least 1"),
         (opt_out, "set", json!({"id": 1}), "both set and where"),
         (opt_out, "set", json!({"a": "{random}"}), "constant value"),
         (opt_out, "set", json!({"": 1}), "1 to 64 characters"),
-        (opt_out, "compare", json!([{"column": "a", "like": "Code"}]), "not listed in where"),
+        (
+            opt_out,
+            "compare",
+            json!([{"column": "a", "like": "Code"}]),
+            "not listed in where",
+        ),
         (retain, "where", json!({}), "every row"),
         (retain, "follow", json!({"a": "customer"}), "not retained"),
-        (retain, "table", json!("public.customer"), "deletes the same rows"),
+        (
+            retain,
+            "table",
+            json!("public.customer"),
+            "deletes the same rows",
+        ),
     ] {
         let mut spec = valid.clone();
         spec.pointer_mut(parent).unwrap()[field] = value;
         let problems = check_rules(&from_value(spec).unwrap());
-        assert!(matches!(&*problems, [p] if p.message.contains(expected)), "{expected}: {problems:?}");
+        assert!(
+            matches!(&*problems, [p] if p.message.contains(expected)),
+            "{expected}: {problems:?}"
+        );
     }
 }

@@ -11,7 +11,9 @@ async fn appeal_form_fits_viewport_and_is_accessible() {
         let fixture = BrowserFixture::with_user(team_lead("ada")).await;
         for width in [1440, 320] {
             fixture.browser.set_viewport_width(width).await;
-            fixture.navigate(&format!("/file?appeal={}", fixture.requests.completed)).await;
+            fixture
+                .navigate(&format!("/file?appeal={}", fixture.requests.completed))
+                .await;
             assert!(fixture.browser.title().await.contains("Record an appeal"));
             fixture.assert_accessible(&format!("appeal-{width}")).await;
         }

@@ -18,9 +18,20 @@ async fn casework_is_accessible_and_leaves_no_personal_data_in_browser() {
         let mut fixture = BrowserFixture::new().await;
         let (ledger, targets) = (&fixture.ledger, [manual_target("vendor")]);
         ledger.worker.publish_targets(2, &targets).await.unwrap();
-        let access = ledger.submit(&canary_submission(PrivacyRequestKind::Access), &targets).await;
-        let correction = ledger.submit(&canary_submission(PrivacyRequestKind::Correction), &targets).await;
-        fixture.server = DeskServer::start(named_desk(ledger, "w", &targets, &[Regime::EuGdpr], team_lead("ada"))).await;
+        let access = ledger
+            .submit(&canary_submission(PrivacyRequestKind::Access), &targets)
+            .await;
+        let correction = ledger
+            .submit(&canary_submission(PrivacyRequestKind::Correction), &targets)
+            .await;
+        fixture.server = DeskServer::start(named_desk(
+            ledger,
+            "w",
+            &targets,
+            &[Regime::EuGdpr],
+            team_lead("ada"),
+        ))
+        .await;
         let browser = &fixture.browser;
         let submit = async |form: &str, text: &str, expected: &str| {
             let script = format!(
@@ -44,7 +55,12 @@ async fn casework_is_accessible_and_leaves_no_personal_data_in_browser() {
 
         fixture.navigate(&format!("/requests/{correction}")).await;
         submit("correction-form", CANARY, "needs a colon").await;
-        submit("correction-form", &format!("city: {CANARY}"), "Manual task in vendor").await;
+        submit(
+            "correction-form",
+            &format!("city: {CANARY}"),
+            "Manual task in vendor",
+        )
+        .await;
         submit("note-form", CANARY, "and notes (1)").await;
         submit("person", "", CANARY).await;
         check("casework").await;

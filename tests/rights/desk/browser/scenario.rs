@@ -11,6 +11,7 @@ use domicile::ledger::export_format::{self, FrameTag};
 use domicile::ledger::model::{
     FinalOutcome, Identifiers, PrivacyRequestKind, SubjectMessage, Submission,
 };
+use domicile::ledger::notices::Recipient;
 use domicile::ledger::workflow_file::Target;
 use domicile::ledger::{AttemptResult, RequestAction};
 use domicile::rules::deadlines::compute_deadlines;
@@ -84,7 +85,7 @@ async fn submit(
     needs_approval: bool,
 ) -> Uuid {
     let received_at = Timestamp::now().checked_sub((24 * days).hours()).unwrap();
-    let submission = Submission {
+    let mut submission = Submission {
         kind,
         needs_approval,
         received_at: received_at.round(jiff::Unit::Millisecond).unwrap(),
@@ -96,6 +97,10 @@ async fn submit(
             .then(|| SubjectMessage(CORRECTION_MESSAGE.to_owned())),
         ..new_deletion("nobody@mail.example")
     };
+    // The pages of a correction also show the status of an email.
+    if kind == PrivacyRequestKind::Correction {
+        submission.options.recipient = Recipient::parse("agent@agency.test");
+    }
     let deadlines = compute_deadlines(&submission.regimes, kind, submission.received_at).unwrap();
     let encrypted = ledger
         .keyring
