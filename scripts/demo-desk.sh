@@ -12,13 +12,11 @@ leave_desk_open() {
   say
   say "Some requests need manual action, such as an approval, a correction or the delivery of an export."
   say "The privacy team handles them in the desk (the web console):"
-  kubectl create serviceaccount privacy-lead --namespace records --dry-run=client --output yaml | kubectl apply -f - >/dev/null
-  kubectl create rolebinding privacy-lead --clusterrole domicile-desk-lead --serviceaccount records:privacy-lead --namespace records \
-    --dry-run=client --output yaml | kubectl apply -f - >/dev/null
+  create_account privacy-lead domicile-desk-lead
   file_for_desk approve "{\"kind\": \"deletion\", \"needsApproval\": true, \"channel\": \"operator\", \"identifiers\": {\"customerId\": \"$((people - 1))\"}}"
   approve=$request
   file_for_desk correct "{\"kind\": \"correction\", \"identifiers\": {\"customerId\": \"$((people - 2))\"}, \"message\": \"I have moved. My new address is 12 Elm Street.\"}"
-  file_for_desk stop "{\"kind\": \"opt-out\", \"identifiers\": {\"customerId\": \"$((people - 3))\"}}"
+  file_for_desk stop "{\"kind\": \"opt-out\", \"purposes\": [\"marketing\"], \"identifiers\": {\"customerId\": \"$((people - 3))\"}}"
   file_for_desk no-match "{\"kind\": \"deletion\", \"identifiers\": {\"customerId\": \"$((people + 1))\"}}"
   await_state "$request" in-review
   file_for_desk copy "{\"kind\": \"access\", \"identifiers\": {\"customerId\": \"$((people - 4))\"}}"

@@ -35,14 +35,22 @@ desk() { # METHOD PATH [curl options]
     "https://consumers-gateway.records.svc:8443$2" --header 'Content-Type: application/json' "${@:3}"
 }
 id_of() { sed -n 's/.*"id": *"\([^"]*\)".*/\1/p' <<<"$1"; }
-# Waits until a request has the given state.
-await_state() { # REQUEST STATE
+# Waits until a top-level field of a request has the given value.
+await_field() { # REQUEST FIELD VALUE
   local response
   for _ in $(seq 900); do
     response=$(desk GET "/v1/requests/$1")
     # Match only the text before "steps", because each step has its own state field.
-    [[ ${response%%\"steps\"*} != *"\"state\":\"$2\""* ]] || return 0
+    [[ ${response%%\"steps\"*} != *"\"$2\":\"$3\""* ]] || return 0
     sleep 0.1
   done
-  die "timed out waiting for request $1 to reach state $2: $response"
+  die "timed out waiting for request $1 to have $2 $3: $response"
+}
+await_state() { await_field "$1" state "$2"; }
+
+# Creates a ServiceAccount that is bound to a ClusterRole in the namespace records.
+create_account() { # NAME ROLE
+  kubectl create serviceaccount "$1" --namespace records --dry-run=client --output yaml | kubectl apply -f - >/dev/null
+  kubectl create rolebinding "$1" --clusterrole "$2" --serviceaccount "records:$1" --namespace records \
+    --dry-run=client --output yaml | kubectl apply -f - >/dev/null
 }

@@ -1,5 +1,5 @@
-# The privacy request part of the demo, sourced by scripts/demo: one erasure across several systems, one access request, and a thousand
-# erasures during a failover.
+# The privacy request part of the demo, sourced by scripts/demo: one erasure across several systems, one access request, a thousand
+# erasures during a failover, an opt-out and a legal hold.
 # shellcheck shell=bash disable=SC2154 # The other parts of the demo assign these variables.
 
 people=5000 leaving=1000 letters=100
@@ -39,6 +39,7 @@ await_worker() {
 }
 
 source scripts/demo-gateway.sh
+source scripts/demo-opt-out-and-hold.sh
 trap 'kill -INT $drill_pid 2>/dev/null || true; stop_forwarding; rm -rf "$work"' EXIT
 
 # Add email messages and photos for the first customer, who is erased, and for one customer who is kept.
@@ -98,24 +99,19 @@ kept() {
 
 connect_to_gateway
 say
-say "Customer 1 requests erasure:"
-say "\$ curl --request POST https://consumers-gateway.records.svc:8443/v1/requests --data '{\"kind\": \"deletion\", \"identifiers\": {\"customerId\": \"1\"}}'"
 say "Before the erasure, the other systems hold: $(kept)"
-answer=$(desk POST /v1/requests --header 'Idempotency-Key: demo-1-'"$begin" --data '{"kind": "deletion", "identifiers": {"customerId": "1"}}')
-say "$answer"
-request=$(id_of "$answer")
+say "Customer 1 requests erasure, and gives only an email address:"
+submit_by_email deletion 1
 await_state "$request" closed
 say
-say "The operator started a worker, which erased the customer from every target and recorded this evidence:"
+say "The operator started a worker, which found the account, erased the customer from every target and recorded this evidence:"
 say "\$ kubectl domicile requests consumers $request --as-account front-desk -n records"
 kubectl domicile requests consumers "$request" --as-account front-desk --namespace records
 say "After the erasure, only another customer's data remains: $(kept)"
 [[ $(kept) == "2 mails${photos:+, 1 photos}${search:+, 1 documents}" ]] || die "customer 1 was not erased from every system, or another customer's data was erased"
 say
 say "Customer $people submits an access request, and the privacy officer downloads the export:"
-kubectl create serviceaccount officer --namespace records --dry-run=client --output yaml | kubectl apply -f - >/dev/null
-kubectl create rolebinding officer-fetches --clusterrole domicile-archives --serviceaccount records:officer --namespace records \
-  --dry-run=client --output yaml | kubectl apply -f - >/dev/null
+create_account officer domicile-archives
 answer=$(desk POST /v1/requests --header 'Idempotency-Key: demo-copy-'"$begin" \
   --data "{\"kind\": \"access\", \"identifiers\": {\"customerId\": \"$people\"}}")
 request=$(id_of "$answer")
@@ -170,6 +166,9 @@ for _ in $(seq 60); do
   sleep 0.5
 done
 say "$shown"
+
+show_opt_out $((people - 5))
+show_legal_hold $((people - 6))
 
 begin_drill
 say

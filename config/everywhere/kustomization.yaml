@@ -1,7 +1,7 @@
 # kubectl apply -k config/everywhere
 #
 # Installs config/samples and adds a message queue (NATS) and an object store (MinIO) as erasure targets. OpenSearch is commented out
-# because of its size.
+# because of its size. Also adds identity resolution and an opt-out rule.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:
@@ -10,6 +10,7 @@ resources:
 - photos.yaml
 # - search.yaml
 patches:
+- {path: resolve-and-opt-out.yaml, target: {kind: RightsWorkflow, name: consumers}}
 - {path: mails-target.yaml, target: {kind: RightsWorkflow, name: consumers}}
 - {path: photos-target.yaml, target: {kind: RightsWorkflow, name: consumers}}
 # - {path: search-target.yaml, target: {kind: RightsWorkflow, name: consumers}}
