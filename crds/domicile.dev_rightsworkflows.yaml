@@ -61,9 +61,9 @@ spec:
         description: >-
           RightsWorkflow receives privacy requests from data subjects and tracks their
           deadlines. It executes erasure and access requests in every system that holds the
-          subject's data, and closes them only with evidence of completion. Corrections and
-          opt-outs are only tracked. Requests are stored in a ledger database in a
-          PrivacyDataStore, never in this object.
+          subject's data, and closes them only with evidence of completion. It applies
+          opt-outs and corrections in the systems that are configured for them. Requests are
+          stored in a ledger database in a PrivacyDataStore, never in this object.
         properties:
           spec:
             description: "Desired state of the workflow: the systems that hold personal data, the rules for finding a data subject in each, and the components that process requests."
@@ -784,6 +784,106 @@ spec:
                 x-kubernetes-validations:
                 - message: "spec.ledgerRef cannot be changed, because the workflow's requests are stored there: create a new RightsWorkflow, and delete this one after its requests are closed"
                   rule: self == oldSelf
+              mail:
+                description: >-
+                  SMTP relay through which workers send acknowledgments and responses to data
+                  subjects. If unset, Domicile sends no mail.
+                properties:
+                  caFrom:
+                    description: >-
+                      Reference to the Secret that holds the PEM-encoded CA certificate for verifying
+                      the relay. If unset, the public root CAs are trusted.
+                    properties:
+                      secretKeyRef:
+                        description: Reference to a key of a Secret in the same namespace.
+                        properties:
+                          key:
+                            description: Key in the Secret under which the value is stored.
+                            maxLength: 253
+                            minLength: 1
+                            pattern: ^[-._a-zA-Z0-9]+$
+                            type: string
+                          name:
+                            description: Name of the Secret.
+                            maxLength: 253
+                            minLength: 1
+                            pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
+                            type: string
+                        required:
+                        - key
+                        - name
+                        type: object
+                    required:
+                    - secretKeyRef
+                    type: object
+                  emailIdentifier:
+                    description: >-
+                      Name of the identifier, from `spec.identifiers`, that holds the data subject's
+                      email address. Defaults to `email`.
+                    maxLength: 32
+                    minLength: 1
+                    pattern: ^[a-z][A-Za-z0-9]*$
+                    type: string
+                  from:
+                    description: >-
+                      Sender of the mail, as `privacy@example.com` or `Example Privacy
+                      <privacy@example.com>`. Replies go to this address.
+                    maxLength: 320
+                    minLength: 3
+                    type: string
+                    x-kubernetes-validations:
+                    - message: "invalid sender: use one ASCII address, as in privacy@example.com or Example Privacy <privacy@example.com>"
+                      rule: >-
+                        self.matches('^([^<>@[:cntrl:]]*<[!-;=?A-~]+@[-.A-Za-z0-9]+>|[!-;=?A-~]+@[-.A-Za-z0-9]+)$')
+                    - message: "the value contains an invalid character (U+FFFD), which means that the manifest is not encoded in UTF-8: save it as UTF-8 (not \"ANSI\") and apply it again"
+                      rule: "!self.contains('\\uFFFD')"
+                  language:
+                    description: >-
+                      Language tag of the letter templates in `spec.desk.lettersFrom` to use, such as
+                      `de`. Defaults to `en`.
+                    maxLength: 35
+                    minLength: 2
+                    pattern: ^[a-z]{2,3}(-[A-Za-z0-9]+)*$
+                    type: string
+                  region:
+                    description: >-
+                      Name of the Region whose workers send the mail. It needs a pool in
+                      `spec.workers.pools` with `min` of at least 1. Only these workers mount the relay's
+                      credentials.
+                    maxLength: 63
+                    minLength: 1
+                    pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                    type: string
+                  urlFrom:
+                    description: "Reference to the Secret that holds the relay's URL: `smtp://USER:PASSWORD@HOST` for STARTTLS (port 587 by default), or `smtps://` for implicit TLS (port 465). Workers never send mail without verified TLS."
+                    properties:
+                      secretKeyRef:
+                        description: Reference to a key of a Secret in the same namespace.
+                        properties:
+                          key:
+                            description: Key in the Secret under which the value is stored.
+                            maxLength: 253
+                            minLength: 1
+                            pattern: ^[-._a-zA-Z0-9]+$
+                            type: string
+                          name:
+                            description: Name of the Secret.
+                            maxLength: 253
+                            minLength: 1
+                            pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
+                            type: string
+                        required:
+                        - key
+                        - name
+                        type: object
+                    required:
+                    - secretKeyRef
+                    type: object
+                required:
+                - from
+                - region
+                - urlFrom
+                type: object
               nobodyFound:
                 default:
                   lists: Close
@@ -894,6 +994,101 @@ spec:
                     type: string
                 required:
                 - name
+                type: object
+              resolve:
+                description: "Identity resolution: a query that finds the identifiers that the targets need, such as a customer ID, from one that the data subject knows, such as an email address. If unset, each privacy request must carry all identifiers that the targets need."
+                properties:
+                  compare:
+                    description: >-
+                      Comparison modes for the columns in `where`, as in an erasure rule. Use
+                      `AnyCase` for email addresses. Must be unset for a Webhook target.
+                    items:
+                      description: Comparison mode for one column in `where`.
+                      properties:
+                        column:
+                          description: Name of the column, which must be listed in `where`.
+                          maxLength: 64
+                          minLength: 1
+                          pattern: ^[ -~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]+$
+                          type: string
+                        countryCode:
+                          description: >-
+                            Country calling code to assume for phone numbers in national format. For
+                            example, with `"49"`, 0151 234 matches +49 151 234. Only for the mode `Telephone`. If
+                            unset, a number in national format does not match one in international format.
+                          maxLength: 3
+                          minLength: 1
+                          pattern: ^[1-9][0-9]{0,2}$
+                          type: string
+                        like:
+                          description: >-
+                            How the column is compared with the identifier. `Exact` compares character by
+                            character. `Text` trims whitespace from the identifier and treats equivalent
+                            Unicode forms (NFC and NFD) as equal. `AnyCase`, for email addresses, works like
+                            `Text` but also ignores letter case and trims the column value. `Code`, for customer
+                            or card numbers, works like `AnyCase` but also ignores spaces and hyphens within
+                            the value. `Telephone` compares only the digits of phone numbers.
+                          enum:
+                          - Exact
+                          - Text
+                          - AnyCase
+                          - Code
+                          - Telephone
+                          type: string
+                      required:
+                      - column
+                      - like
+                      type: object
+                      x-kubernetes-validations:
+                      - message: "countryCode applies only to the comparison mode Telephone: remove countryCode, or set 'like' to Telephone"
+                        rule: "!has(self.countryCode) || self.like == 'Telephone'"
+                    maxItems: 4
+                    type: array
+                    x-kubernetes-list-map-keys:
+                    - column
+                    x-kubernetes-list-type: map
+                  table:
+                    description: >-
+                      Name of the table that lists the accounts, such as `customer` or
+                      `shop.customer`. Required for a PostgreSQL or MySQL target, and must be unset for a Webhook
+                      target.
+                    maxLength: 140
+                    minLength: 1
+                    pattern: >-
+                      ^([ !#-\-/-~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]+|"([
+                      !#-~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]|"")+")([.]([ !#-\-/-~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]+|"([
+                      !#-~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]|"")+"))?$
+                    type: string
+                  target:
+                    description: "Name of the target to query: a PostgreSQL or MySQL target, or a Webhook target with `resolveURL`."
+                    maxLength: 63
+                    minLength: 1
+                    pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                    type: string
+                  where:
+                    additionalProperties:
+                      maxLength: 32
+                      minLength: 1
+                      pattern: ^[a-z][A-Za-z0-9]*$
+                      type: string
+                    description: "Map from column name to the identifier to search by, such as `{email: email}`. For a Webhook target, the keys are the field names that the service receives."
+                    maxProperties: 4
+                    minProperties: 1
+                    type: object
+                  yields:
+                    additionalProperties:
+                      maxLength: 64
+                      minLength: 1
+                      pattern: ^[ -~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]+$
+                      type: string
+                    description: "Map from identifier name to the column that holds its value, such as `{customerId: id}`. For a Webhook target, the values are the field names that the service returns. Privacy requests may omit these identifiers."
+                    maxProperties: 8
+                    minProperties: 1
+                    type: object
+                required:
+                - target
+                - where
+                - yields
                 type: object
               retention:
                 default:
@@ -1684,6 +1879,62 @@ spec:
                       x-kubernetes-validations:
                       - message: "a Kafka target uses one SASL mechanism: set only one of sasl, oauth and awsIam"
                         rule: "[has(self.sasl), has(self.oauth), has(self.awsIam)].filter(set, set).size() <= 1"
+                    manual:
+                      description: >-
+                        Settings for a vendor or system without an API, whose tasks staff complete.
+                        Required for type `Manual`.
+                      properties:
+                        identifiers:
+                          description: >-
+                            Names of the identifiers, from `spec.identifiers`, that staff need to find a
+                            data subject in this system.
+                          items:
+                            maxLength: 32
+                            minLength: 1
+                            pattern: ^[a-z][A-Za-z0-9]*$
+                            type: string
+                          maxItems: 16
+                          minItems: 1
+                          type: array
+                          x-kubernetes-list-type: set
+                        instructions:
+                          description: >-
+                            Instructions that are shown with each task, as plain text. Do not include
+                            credentials or personal data.
+                          maxLength: 2000
+                          minLength: 1
+                          type: string
+                          x-kubernetes-validations:
+                          - message: "the value contains an invalid character (U+FFFD), which means that the manifest is not encoded in UTF-8: save it as UTF-8 (not \"ANSI\") and apply it again"
+                            rule: "!self.contains('\\uFFFD')"
+                        kinds:
+                          description: Kinds of privacy requests that create a task for this target.
+                          items:
+                            description: Kind of privacy request.
+                            enum:
+                            - deletion
+                            - access
+                            - correction
+                            - opt-out
+                            type: string
+                          maxItems: 4
+                          minItems: 1
+                          type: array
+                          x-kubernetes-list-type: set
+                        owner:
+                          description: >-
+                            Team or mailbox that is responsible for the tasks, such as
+                            `support-ops@example.com`.
+                          maxLength: 254
+                          minLength: 1
+                          type: string
+                          x-kubernetes-validations:
+                          - message: "the value contains an invalid character (U+FFFD), which means that the manifest is not encoded in UTF-8: save it as UTF-8 (not \"ANSI\") and apply it again"
+                            rule: "!self.contains('\\uFFFD')"
+                      required:
+                      - identifiers
+                      - kinds
+                      type: object
                     mongodb:
                       description: >-
                         Connection settings and erasure rules for a MongoDB database. Required for type
@@ -2185,6 +2436,227 @@ spec:
                               rule: "!has(self.compare) || (has(self.where) && self.compare.all(c, c.column in self.where))"
                           maxItems: 64
                           minItems: 1
+                          type: array
+                          x-kubernetes-list-type: atomic
+                        optOut:
+                          description: >-
+                            Rules that record an opt-out in a data subject's rows. If unset, opt-outs skip
+                            this target.
+                          items:
+                            description: A rule that records an opt-out in a data subject's rows of one table.
+                            properties:
+                              compare:
+                                description: Comparison modes for the columns in `where`, as in an erasure rule.
+                                items:
+                                  description: Comparison mode for one column in `where`.
+                                  properties:
+                                    column:
+                                      description: Name of the column, which must be listed in `where`.
+                                      maxLength: 64
+                                      minLength: 1
+                                      pattern: ^[ -~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]+$
+                                      type: string
+                                    countryCode:
+                                      description: >-
+                                        Country calling code to assume for phone numbers in national format. For
+                                        example, with `"49"`, 0151 234 matches +49 151 234. Only for the mode `Telephone`. If
+                                        unset, a number in national format does not match one in international format.
+                                      maxLength: 3
+                                      minLength: 1
+                                      pattern: ^[1-9][0-9]{0,2}$
+                                      type: string
+                                    like:
+                                      description: >-
+                                        How the column is compared with the identifier. `Exact` compares character by
+                                        character. `Text` trims whitespace from the identifier and treats equivalent
+                                        Unicode forms (NFC and NFD) as equal. `AnyCase`, for email addresses, works like
+                                        `Text` but also ignores letter case and trims the column value. `Code`, for customer
+                                        or card numbers, works like `AnyCase` but also ignores spaces and hyphens within
+                                        the value. `Telephone` compares only the digits of phone numbers.
+                                      enum:
+                                      - Exact
+                                      - Text
+                                      - AnyCase
+                                      - Code
+                                      - Telephone
+                                      type: string
+                                  required:
+                                  - column
+                                  - like
+                                  type: object
+                                  x-kubernetes-validations:
+                                  - message: "countryCode applies only to the comparison mode Telephone: remove countryCode, or set 'like' to Telephone"
+                                    rule: "!has(self.countryCode) || self.like == 'Telephone'"
+                                maxItems: 4
+                                type: array
+                                x-kubernetes-list-map-keys:
+                                - column
+                                x-kubernetes-list-type: map
+                              purposes:
+                                description: The rule applies to an opt-out that has at least one of these purposes.
+                                items:
+                                  description: A use of personal data that a data subject can opt out of.
+                                  enum:
+                                  - sale
+                                  - advertising
+                                  - profiling
+                                  - sensitive
+                                  - marketing
+                                  - processing
+                                  type: string
+                                maxItems: 6
+                                minItems: 1
+                                type: array
+                                x-kubernetes-list-type: set
+                              set:
+                                additionalProperties:
+                                  maxLength: 64
+                                  x-kubernetes-int-or-string: true
+                                description: "Map from column name to the constant value that the rule writes, such as `{do_not_sell: \"true\"}`. It must not include a column of `where`."
+                                maxProperties: 4
+                                minProperties: 1
+                                type: object
+                              table:
+                                description: Name of the table, written as in an erasure rule.
+                                maxLength: 140
+                                minLength: 1
+                                pattern: >-
+                                  ^([ !#-\-/-~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]+|"([
+                                  !#-~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]|"")+")([.]([ !#-\-/-~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]+|"([
+                                  !#-~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]|"")+"))?$
+                                type: string
+                              where:
+                                additionalProperties:
+                                  maxLength: 32
+                                  minLength: 1
+                                  pattern: ^[a-z][A-Za-z0-9]*$
+                                  type: string
+                                description: "Map from column name to identifier name, such as `{id: customerId}`. The rule selects the rows in which every listed column equals the data subject's identifier."
+                                maxProperties: 4
+                                minProperties: 1
+                                type: object
+                            required:
+                            - purposes
+                            - set
+                            - table
+                            - where
+                            type: object
+                          maxItems: 16
+                          type: array
+                          x-kubernetes-list-type: atomic
+                        retain:
+                          description: >-
+                            Rules for rows that a legal exception exempts from erasure, such as invoices.
+                            Access requests export these rows, and the evidence of an erasure names their
+                            tables and the legal basis.
+                          items:
+                            description: A rule that selects a data subject's rows that are exported but not erased.
+                            properties:
+                              basis:
+                                description: >-
+                                  Legal basis for keeping the rows, such as `Civ. Code 1798.105(d)(8)`. It
+                                  appears in the evidence and in the response to the data subject. Do not include
+                                  personal data.
+                                maxLength: 200
+                                minLength: 1
+                                type: string
+                                x-kubernetes-validations:
+                                - message: "the value contains an invalid character (U+FFFD), which means that the manifest is not encoded in UTF-8: save it as UTF-8 (not \"ANSI\") and apply it again"
+                                  rule: "!self.contains('\\uFFFD')"
+                              compare:
+                                description: Comparison modes for the columns in `where`, as in an erasure rule.
+                                items:
+                                  description: Comparison mode for one column in `where`.
+                                  properties:
+                                    column:
+                                      description: Name of the column, which must be listed in `where`.
+                                      maxLength: 64
+                                      minLength: 1
+                                      pattern: ^[ -~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]+$
+                                      type: string
+                                    countryCode:
+                                      description: >-
+                                        Country calling code to assume for phone numbers in national format. For
+                                        example, with `"49"`, 0151 234 matches +49 151 234. Only for the mode `Telephone`. If
+                                        unset, a number in national format does not match one in international format.
+                                      maxLength: 3
+                                      minLength: 1
+                                      pattern: ^[1-9][0-9]{0,2}$
+                                      type: string
+                                    like:
+                                      description: >-
+                                        How the column is compared with the identifier. `Exact` compares character by
+                                        character. `Text` trims whitespace from the identifier and treats equivalent
+                                        Unicode forms (NFC and NFD) as equal. `AnyCase`, for email addresses, works like
+                                        `Text` but also ignores letter case and trims the column value. `Code`, for customer
+                                        or card numbers, works like `AnyCase` but also ignores spaces and hyphens within
+                                        the value. `Telephone` compares only the digits of phone numbers.
+                                      enum:
+                                      - Exact
+                                      - Text
+                                      - AnyCase
+                                      - Code
+                                      - Telephone
+                                      type: string
+                                  required:
+                                  - column
+                                  - like
+                                  type: object
+                                  x-kubernetes-validations:
+                                  - message: "countryCode applies only to the comparison mode Telephone: remove countryCode, or set 'like' to Telephone"
+                                    rule: "!has(self.countryCode) || self.like == 'Telephone'"
+                                maxItems: 4
+                                type: array
+                                x-kubernetes-list-map-keys:
+                                - column
+                                x-kubernetes-list-type: map
+                              follow:
+                                additionalProperties:
+                                  maxLength: 140
+                                  minLength: 1
+                                  pattern: >-
+                                    ^([ !#-\-/-~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]+|"([
+                                    !#-~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]|"")+")([.]([ !#-\-/-~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]+|"([
+                                    !#-~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]|"")+"))?$
+                                  type: string
+                                description: "Selects the child rows of retained rows, as in `{invoice_id: invoice}`. The parent table must also be listed in `retain`."
+                                maxProperties: 4
+                                minProperties: 1
+                                type: object
+                              only:
+                                additionalProperties:
+                                  maxLength: 64
+                                  x-kubernetes-int-or-string: true
+                                description: >-
+                                  Map from column name to a constant value. The rule selects only rows that have
+                                  all these values.
+                                maxProperties: 4
+                                minProperties: 1
+                                type: object
+                              table:
+                                description: Name of the table, written as in an erasure rule.
+                                maxLength: 140
+                                minLength: 1
+                                pattern: >-
+                                  ^([ !#-\-/-~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]+|"([
+                                  !#-~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]|"")+")([.]([ !#-\-/-~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]+|"([
+                                  !#-~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]|"")+"))?$
+                                type: string
+                              where:
+                                additionalProperties:
+                                  maxLength: 32
+                                  minLength: 1
+                                  pattern: ^[a-z][A-Za-z0-9]*$
+                                  type: string
+                                description: "Map from column name to identifier name, such as `{customer_id: customerId}`. At least one of `where` and `follow` is required."
+                                maxProperties: 4
+                                minProperties: 1
+                                type: object
+                            required:
+                            - basis
+                            - table
+                            type: object
+                          maxItems: 16
                           type: array
                           x-kubernetes-list-type: atomic
                         urlFrom:
@@ -2894,6 +3366,227 @@ spec:
                           minItems: 1
                           type: array
                           x-kubernetes-list-type: atomic
+                        optOut:
+                          description: >-
+                            Rules that record an opt-out in a data subject's rows. If unset, opt-outs skip
+                            this target.
+                          items:
+                            description: A rule that records an opt-out in a data subject's rows of one table.
+                            properties:
+                              compare:
+                                description: Comparison modes for the columns in `where`, as in an erasure rule.
+                                items:
+                                  description: Comparison mode for one column in `where`.
+                                  properties:
+                                    column:
+                                      description: Name of the column, which must be listed in `where`.
+                                      maxLength: 64
+                                      minLength: 1
+                                      pattern: ^[ -~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]+$
+                                      type: string
+                                    countryCode:
+                                      description: >-
+                                        Country calling code to assume for phone numbers in national format. For
+                                        example, with `"49"`, 0151 234 matches +49 151 234. Only for the mode `Telephone`. If
+                                        unset, a number in national format does not match one in international format.
+                                      maxLength: 3
+                                      minLength: 1
+                                      pattern: ^[1-9][0-9]{0,2}$
+                                      type: string
+                                    like:
+                                      description: >-
+                                        How the column is compared with the identifier. `Exact` compares character by
+                                        character. `Text` trims whitespace from the identifier and treats equivalent
+                                        Unicode forms (NFC and NFD) as equal. `AnyCase`, for email addresses, works like
+                                        `Text` but also ignores letter case and trims the column value. `Code`, for customer
+                                        or card numbers, works like `AnyCase` but also ignores spaces and hyphens within
+                                        the value. `Telephone` compares only the digits of phone numbers.
+                                      enum:
+                                      - Exact
+                                      - Text
+                                      - AnyCase
+                                      - Code
+                                      - Telephone
+                                      type: string
+                                  required:
+                                  - column
+                                  - like
+                                  type: object
+                                  x-kubernetes-validations:
+                                  - message: "countryCode applies only to the comparison mode Telephone: remove countryCode, or set 'like' to Telephone"
+                                    rule: "!has(self.countryCode) || self.like == 'Telephone'"
+                                maxItems: 4
+                                type: array
+                                x-kubernetes-list-map-keys:
+                                - column
+                                x-kubernetes-list-type: map
+                              purposes:
+                                description: The rule applies to an opt-out that has at least one of these purposes.
+                                items:
+                                  description: A use of personal data that a data subject can opt out of.
+                                  enum:
+                                  - sale
+                                  - advertising
+                                  - profiling
+                                  - sensitive
+                                  - marketing
+                                  - processing
+                                  type: string
+                                maxItems: 6
+                                minItems: 1
+                                type: array
+                                x-kubernetes-list-type: set
+                              set:
+                                additionalProperties:
+                                  maxLength: 64
+                                  x-kubernetes-int-or-string: true
+                                description: "Map from column name to the constant value that the rule writes, such as `{do_not_sell: \"true\"}`. It must not include a column of `where`."
+                                maxProperties: 4
+                                minProperties: 1
+                                type: object
+                              table:
+                                description: Name of the table, written as in an erasure rule.
+                                maxLength: 140
+                                minLength: 1
+                                pattern: >-
+                                  ^([ !#-\-/-~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]+|"([
+                                  !#-~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]|"")+")([.]([ !#-\-/-~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]+|"([
+                                  !#-~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]|"")+"))?$
+                                type: string
+                              where:
+                                additionalProperties:
+                                  maxLength: 32
+                                  minLength: 1
+                                  pattern: ^[a-z][A-Za-z0-9]*$
+                                  type: string
+                                description: "Map from column name to identifier name, such as `{id: customerId}`. The rule selects the rows in which every listed column equals the data subject's identifier."
+                                maxProperties: 4
+                                minProperties: 1
+                                type: object
+                            required:
+                            - purposes
+                            - set
+                            - table
+                            - where
+                            type: object
+                          maxItems: 16
+                          type: array
+                          x-kubernetes-list-type: atomic
+                        retain:
+                          description: >-
+                            Rules for rows that a legal exception exempts from erasure, such as invoices.
+                            Access requests export these rows, and the evidence of an erasure names their
+                            tables and the legal basis.
+                          items:
+                            description: A rule that selects a data subject's rows that are exported but not erased.
+                            properties:
+                              basis:
+                                description: >-
+                                  Legal basis for keeping the rows, such as `Civ. Code 1798.105(d)(8)`. It
+                                  appears in the evidence and in the response to the data subject. Do not include
+                                  personal data.
+                                maxLength: 200
+                                minLength: 1
+                                type: string
+                                x-kubernetes-validations:
+                                - message: "the value contains an invalid character (U+FFFD), which means that the manifest is not encoded in UTF-8: save it as UTF-8 (not \"ANSI\") and apply it again"
+                                  rule: "!self.contains('\\uFFFD')"
+                              compare:
+                                description: Comparison modes for the columns in `where`, as in an erasure rule.
+                                items:
+                                  description: Comparison mode for one column in `where`.
+                                  properties:
+                                    column:
+                                      description: Name of the column, which must be listed in `where`.
+                                      maxLength: 64
+                                      minLength: 1
+                                      pattern: ^[ -~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]+$
+                                      type: string
+                                    countryCode:
+                                      description: >-
+                                        Country calling code to assume for phone numbers in national format. For
+                                        example, with `"49"`, 0151 234 matches +49 151 234. Only for the mode `Telephone`. If
+                                        unset, a number in national format does not match one in international format.
+                                      maxLength: 3
+                                      minLength: 1
+                                      pattern: ^[1-9][0-9]{0,2}$
+                                      type: string
+                                    like:
+                                      description: >-
+                                        How the column is compared with the identifier. `Exact` compares character by
+                                        character. `Text` trims whitespace from the identifier and treats equivalent
+                                        Unicode forms (NFC and NFD) as equal. `AnyCase`, for email addresses, works like
+                                        `Text` but also ignores letter case and trims the column value. `Code`, for customer
+                                        or card numbers, works like `AnyCase` but also ignores spaces and hyphens within
+                                        the value. `Telephone` compares only the digits of phone numbers.
+                                      enum:
+                                      - Exact
+                                      - Text
+                                      - AnyCase
+                                      - Code
+                                      - Telephone
+                                      type: string
+                                  required:
+                                  - column
+                                  - like
+                                  type: object
+                                  x-kubernetes-validations:
+                                  - message: "countryCode applies only to the comparison mode Telephone: remove countryCode, or set 'like' to Telephone"
+                                    rule: "!has(self.countryCode) || self.like == 'Telephone'"
+                                maxItems: 4
+                                type: array
+                                x-kubernetes-list-map-keys:
+                                - column
+                                x-kubernetes-list-type: map
+                              follow:
+                                additionalProperties:
+                                  maxLength: 140
+                                  minLength: 1
+                                  pattern: >-
+                                    ^([ !#-\-/-~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]+|"([
+                                    !#-~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]|"")+")([.]([ !#-\-/-~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]+|"([
+                                    !#-~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]|"")+"))?$
+                                  type: string
+                                description: "Selects the child rows of retained rows, as in `{invoice_id: invoice}`. The parent table must also be listed in `retain`."
+                                maxProperties: 4
+                                minProperties: 1
+                                type: object
+                              only:
+                                additionalProperties:
+                                  maxLength: 64
+                                  x-kubernetes-int-or-string: true
+                                description: >-
+                                  Map from column name to a constant value. The rule selects only rows that have
+                                  all these values.
+                                maxProperties: 4
+                                minProperties: 1
+                                type: object
+                              table:
+                                description: Name of the table, written as in an erasure rule.
+                                maxLength: 140
+                                minLength: 1
+                                pattern: >-
+                                  ^([ !#-\-/-~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]+|"([
+                                  !#-~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]|"")+")([.]([ !#-\-/-~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]+|"([
+                                  !#-~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]|"")+"))?$
+                                type: string
+                              where:
+                                additionalProperties:
+                                  maxLength: 32
+                                  minLength: 1
+                                  pattern: ^[a-z][A-Za-z0-9]*$
+                                  type: string
+                                description: "Map from column name to identifier name, such as `{customer_id: customerId}`. At least one of `where` and `follow` is required."
+                                maxProperties: 4
+                                minProperties: 1
+                                type: object
+                            required:
+                            - basis
+                            - table
+                            type: object
+                          maxItems: 16
+                          type: array
+                          x-kubernetes-list-type: atomic
                         storeRef:
                           description: >-
                             Reference to the PrivacyDataStore, in the same namespace, to erase from. The
@@ -3037,8 +3730,8 @@ spec:
                     region:
                       description: >-
                         Name of the Region in which the target system is located. Only workers in that
-                        region access it. Must be unset if the target is a store (`postgresql.storeRef`).
-                        Required for all other targets.
+                        region access it. Must be unset if the target is a store (`postgresql.storeRef`)
+                        or has type `Manual`. Required for all other targets.
                       maxLength: 63
                       minLength: 1
                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
@@ -3275,6 +3968,7 @@ spec:
                       - MongoDB
                       - GCS
                       - AzureBlob
+                      - Manual
                       type: string
                     webhook:
                       description: >-
@@ -3308,6 +4002,16 @@ spec:
                           required:
                           - secretKeyRef
                           type: object
+                        correctURL:
+                          description: >-
+                            HTTPS URL to which workers POST the corrected values that staff have accepted.
+                            If unset, corrections skip this target.
+                          maxLength: 1024
+                          pattern: ^https://[^\s/@?#]+(/[^\s?#]*)?$
+                          type: string
+                          x-kubernetes-validations:
+                          - message: "the value contains an invalid character (U+FFFD), which means that the manifest is not encoded in UTF-8: save it as UTF-8 (not \"ANSI\") and apply it again"
+                            rule: "!self.contains('\\uFFFD')"
                         eraseURL:
                           description: >-
                             HTTPS URL to which workers POST erasure requests. Identifiers are sent in the
@@ -3341,10 +4045,30 @@ spec:
                           minItems: 1
                           type: array
                           x-kubernetes-list-type: set
+                        optOutURL:
+                          description: >-
+                            HTTPS URL to which workers POST opt-outs, with their purposes. If unset,
+                            opt-outs skip this target.
+                          maxLength: 1024
+                          pattern: ^https://[^\s/@?#]+(/[^\s?#]*)?$
+                          type: string
+                          x-kubernetes-validations:
+                          - message: "the value contains an invalid character (U+FFFD), which means that the manifest is not encoded in UTF-8: save it as UTF-8 (not \"ANSI\") and apply it again"
+                            rule: "!self.contains('\\uFFFD')"
                         probeURL:
                           description: >-
                             HTTPS URL that workers call (POST) to verify an erasure. A privacy request does
                             not complete until this endpoint confirms that the data subject's data is gone.
+                          maxLength: 1024
+                          pattern: ^https://[^\s/@?#]+(/[^\s?#]*)?$
+                          type: string
+                          x-kubernetes-validations:
+                          - message: "the value contains an invalid character (U+FFFD), which means that the manifest is not encoded in UTF-8: save it as UTF-8 (not \"ANSI\") and apply it again"
+                            rule: "!self.contains('\\uFFFD')"
+                        resolveURL:
+                          description: >-
+                            HTTPS URL that workers call (POST) to find a data subject's accounts. Required
+                            if `spec.resolve` names this target.
                           maxLength: 1024
                           pattern: ^https://[^\s/@?#]+(/[^\s?#]*)?$
                           type: string
@@ -3429,8 +4153,16 @@ spec:
                     rule: >-
                       has(self.gcs) == (self.type == 'GCS') && has(self.azureBlob) == (self.type ==
                       'AzureBlob')
+                  - message: the field manual is required for type Manual, and must be unset for other types
+                    rule: has(self.manual) == (self.type == 'Manual')
+                  - message: "no worker accesses a Manual target: remove region, cluster, settleSeconds, residueDays and withhold"
+                    rule: >-
+                      self.type != 'Manual' || !(has(self.region) || has(self.cluster) ||
+                      has(self.settleSeconds) || has(self.residueDays) || has(self.withhold))
                   - messageExpression: "'target ' + self.name + (has(self.region) ? ' takes its regions from its store: remove region, or use urlFrom instead of storeRef' : ' needs a region, because only workers in that region may access it: set region to the Region where the system runs')"
-                    rule: has(self.region) != (has(self.postgresql) && has(self.postgresql.storeRef))
+                    rule: >-
+                      self.type == 'Manual' || has(self.region) != (has(self.postgresql) &&
+                      has(self.postgresql.storeRef))
                 maxItems: 64
                 minItems: 1
                 type: array

@@ -2602,19 +2602,21 @@ spec:
                         requests.
                       type: boolean
                     tables:
-                      description: Tables in the application database that the workflow's workers erase from.
+                      description: >-
+                        Tables in the application database that the workflow's workers read or erase
+                        from.
                       items:
                         description: Privileges that a workflow's workers need on one table.
                         properties:
                           clearColumns:
                             description: >-
                               Columns that workers overwrite when a rule clears a row's personal data instead
-                              of deleting the row.
+                              of deleting the row, or records an opt-out.
                             items:
                               maxLength: 64
                               minLength: 1
                               type: string
-                            maxItems: 64
+                            maxItems: 128
                             type: array
                             x-kubernetes-list-type: atomic
                           delete:

@@ -29,6 +29,8 @@ nameReference:
   - {kind: RightsWorkflow, path: spec/desk/certificateFrom/secretRef/name}
   - {kind: RightsWorkflow, path: spec/desk/signIn/caFrom/secretKeyRef/name}
   - {kind: RightsWorkflow, path: spec/desk/signIn/clientSecretFrom/secretKeyRef/name}
+  - {kind: RightsWorkflow, path: spec/mail/caFrom/secretKeyRef/name}
+  - {kind: RightsWorkflow, path: spec/mail/urlFrom/secretKeyRef/name}
   - {kind: RightsWorkflow, path: spec/targets/azureBlob/caFrom/secretKeyRef/name}
   - {kind: RightsWorkflow, path: spec/targets/azureBlob/servicePrincipal/clientSecretFrom/secretKeyRef/name}
   - {kind: RightsWorkflow, path: spec/targets/gcs/caFrom/secretKeyRef/name}
@@ -106,5 +108,6 @@ nameReference:
   - {kind: PrivacyDataStore, path: spec/clusters/placement/region}
   - {kind: PrivacyDataStore, path: spec/placement/region}
   - {kind: ResidencyPolicy, path: spec/permits/regions}
+  - {kind: RightsWorkflow, path: spec/mail/region}
   - {kind: RightsWorkflow, path: spec/targets/region}
   - {kind: RightsWorkflow, path: spec/workers/pools/region}

@@ -187,7 +187,10 @@ const ALLOWED_BOOLEANS: [(&str, &str); 25] = [
 
 /// Enums whose values are defined elsewhere and are therefore not PascalCase, each with the reason.
 const EXTERNAL_ENUMS: [(&str, &str); 4] = [
-    (".manual.kinds[]", "kinds of requests, as in the gateway's API"),
+    (
+        ".manual.kinds[]",
+        "kinds of requests, as in the gateway's API",
+    ),
     (".optOut[].purposes[]", "purposes, as in the gateway's API"),
     (
         "RightsWorkflow.spec.desk.secondPerson[]",

@@ -44,6 +44,16 @@
   annotations:
     summary: A desk user in namespace {{ $labels.namespace }} reached the limit of 500 data subject lookups per hour, and further lookups were blocked
     runbook: docs/monitoring.md#rightsmanylooks
+- alert: RightsMailFailing
+  expr: >-
+    sum by (namespace) (increase(rights_notices_total{outcome="retry"}[20m])) > 0
+    unless sum by (namespace) (increase(rights_notices_total{outcome="accepted"}[20m])) > 0
+  for: 25m
+  labels:
+    severity: warning
+  annotations:
+    summary: The workers in namespace {{ $labels.namespace }} cannot send email to data subjects
+    runbook: docs/monitoring.md#rightsmailfailing
 - alert: RightsTargetDown
   expr: max by (namespace, sink) (rights_breaker_state) > 0
   for: 5m

@@ -54,7 +54,12 @@ fn target_requires_exactly_the_block_of_its_type() {
 #[test]
 fn manual_target_has_no_region() {
     let mut target = json!({"name": "vendor", "type": "Manual"});
-    assert_rejected(RIGHTS_WORKFLOW, "/spec/targets/1", &target, "manual is required");
+    assert_rejected(
+        RIGHTS_WORKFLOW,
+        "/spec/targets/1",
+        &target,
+        "manual is required",
+    );
     target["manual"] = json!({"kinds": ["opt-out"], "identifiers": ["customerId"]});
     assert_accepted(RIGHTS_WORKFLOW, "/spec/targets/1", &target);
     target["region"] = json!("us-west");
@@ -64,10 +69,17 @@ fn manual_target_has_no_region() {
 #[test]
 fn mail_has_exactly_one_sender() {
     let mail = |from: &str| json!({"region": "us-west", "from": from, "urlFrom": {"secretKeyRef": {"name": "smtp", "key": "url"}}});
-    for from in ["privacy@example.com", "Müller Privacy <privacy@example.com>"] {
+    for from in [
+        "privacy@example.com",
+        "Müller Privacy <privacy@example.com>",
+    ] {
         assert_accepted(RIGHTS_WORKFLOW, "/spec/mail", &mail(from));
     }
-    for from in ["privacy", "a@example.com, b@example.com", "A\r\nBcc: <a@example.com>"] {
+    for from in [
+        "privacy",
+        "a@example.com, b@example.com",
+        "A\r\nBcc: <a@example.com>",
+    ] {
         assert_rejected(RIGHTS_WORKFLOW, "/spec/mail", &mail(from), "invalid sender");
     }
 }
