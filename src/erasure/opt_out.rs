@@ -146,7 +146,7 @@ impl SqlOptOuts {
             });
             match delay {
                 Some(delay) if started_at.elapsed() < self.durability_timeout => {
-                    tokio::time::sleep(delay).await
+                    tokio::time::sleep(delay).await;
                 }
                 _ => return Ok(results),
             }

@@ -204,12 +204,12 @@ impl<'a> TableNames<'a> {
         let all = || schema.tables.iter();
         // An application may put one prefix, such as `wp_`, before all of its tables.
         let prefix = subject
-            .words()
+            .name_words()
             .into_iter()
             .next()
             .filter(|word| *word != subject_noun);
-        let unprefixed =
-            all().filter_map(|t| Some((t, t.words().strip_prefix(prefix.as_slice())?.concat())));
+        let unprefixed = all()
+            .filter_map(|t| Some((t, t.name_words().strip_prefix(prefix.as_slice())?.concat())));
         let abbreviated =
             all().filter_map(|t| Some((t, t.id_column().and(t.column_prefix())?.to_owned())));
         let subjects = all()
@@ -219,7 +219,7 @@ impl<'a> TableNames<'a> {
         let names = abbreviated
             .chain(unprefixed)
             .chain(subjects)
-            .chain(all().map(|t| (t, t.words().concat())));
+            .chain(all().map(|t| (t, t.name_words().concat())));
         let tables = names
             .map(|(t, name)| ((t.schema.as_str(), name), t))
             .collect();

@@ -44,7 +44,7 @@ impl<'a> Ownership<'a> {
     pub fn names_parent(link: &Link<'_>) -> bool {
         let role = link.role();
         role == link.parent.noun()
-            || role == link.parent.words().concat()
+            || role == link.parent.name_words().concat()
             || (role.is_empty() && link.column.unique)
             || link
                 .parent
@@ -58,7 +58,7 @@ impl<'a> Ownership<'a> {
 
     /// Returns whether the rows appear to be other people, or to be used by several people.
     fn is_shared(&self, link: &Link<'_>) -> bool {
-        let (child, words) = (link.child, link.child.words());
+        let (child, words) = (link.child, link.child.name_words());
         // The rows of `user_groups` are memberships, not groups.
         let is_group =
             SHARED_TABLES.contains(child.noun().as_str()) && !words.contains(&link.parent.noun());
@@ -129,7 +129,7 @@ impl<'a> Ownership<'a> {
         let is_direct = link.parent.oid == self.subject.oid;
         let leads_to_other = |other: &&Link<'_>| {
             if is_direct {
-                // A comment belongs to its author, whatever it is about and whoever edited it.
+                // A comment belongs to its author, regardless of its topic and its editor.
                 let is_incidental = other.role().ends_with("by")
                     && Self::names_parent(link)
                     && !other.is_mandatory();

@@ -380,7 +380,7 @@ impl<'a> Planner<'a> {
             .iter()
             .filter(|table| self.owned.contains_key(&table.oid));
         let owned: BTreeMap<Vec<String>, &Table> =
-            owned.map(|table| (table.words(), table)).collect();
+            owned.map(|table| (table.name_words(), table)).collect();
         for table in self
             .schema
             .tables
@@ -395,7 +395,7 @@ impl<'a> Planner<'a> {
                 "is named like a record of people or their activity".into()
             } else if self.links.incoming(table.oid).is_empty()
                 && let Some(original) = table
-                    .words()
+                    .name_words()
                     .split_last()
                     .and_then(|(_, stem)| owned.get(stem))
             {
@@ -455,6 +455,9 @@ impl<'a> Planner<'a> {
 /// Returns whether the child rows appear to add information about the owner of their parent.
 fn adds_content(link: &Link<'_>) -> bool {
     is_role(&link.column.referent().0)
-        || link.child.words().starts_with(&link.parent.words())
+        || link
+            .child
+            .name_words()
+            .starts_with(&link.parent.name_words())
         || link.child.columns.iter().any(Column::is_content)
 }

@@ -111,7 +111,7 @@ pub fn is_role(words: &[String]) -> bool {
 
 impl Table {
     /// Returns the words of the name, in the singular.
-    pub(super) fn words(&self) -> Vec<String> {
+    pub(super) fn name_words(&self) -> Vec<String> {
         split_words(&self.bare_name)
             .iter()
             .map(|word| singularize(word))
@@ -120,7 +120,7 @@ impl Table {
 
     /// Returns what one row is: `user` for `auth_users`.
     pub(super) fn noun(&self) -> String {
-        self.words().pop().unwrap_or_default()
+        self.name_words().pop().unwrap_or_default()
     }
 
     /// Returns the abbreviation with which every column starts, such as `rev` in `revision`.
@@ -135,13 +135,13 @@ impl Table {
     /// Returns whether each row appears to be a person, unlike the rows of `team_users`.
     pub(super) fn holds_people(&self) -> bool {
         let noun = self.noun();
-        (PEOPLE_TABLES.contains(noun.as_str()) && self.words().len() == 1)
+        (PEOPLE_TABLES.contains(noun.as_str()) && self.name_words().len() == 1)
             || ((PEOPLE_TABLES.contains(noun.as_str()) || noun == "member")
                 && self.columns.iter().any(Column::is_profile))
     }
 
     pub(super) fn records_activity(&self) -> bool {
-        contains_term(&self.words(), &ACTIVITY_TABLES)
+        contains_term(&self.name_words(), &ACTIVITY_TABLES)
             && self.columns.iter().any(|c| c.class() == TypeClass::Text)
     }
 
@@ -155,14 +155,14 @@ impl Table {
 
 impl Column {
     /// Returns the words of the name, without numbering such as that of `address2`.
-    fn words(&self) -> Vec<String> {
+    fn name_words(&self) -> Vec<String> {
         split_words(&self.name.replace(|c: char| c.is_ascii_digit(), "_"))
     }
 
     /// Returns the words that name what the column refers to, and whether the name marks a key:
     /// `user` for `user_id`, `userid` and `id_user`.
     pub(super) fn referent(&self) -> (Vec<String>, bool) {
-        let mut words = self.words();
+        let mut words = self.name_words();
         let count = words.len();
         words.retain(|word| !["id", "ids", "uuid", "guid", "fk", "pk"].contains(&word.as_str()));
         let mut is_key = words.len() < count;
@@ -181,7 +181,7 @@ impl Column {
 
     /// Returns whether the column appears to hold personal data, in any table.
     pub(super) fn is_personal(&self) -> bool {
-        let words = self.words();
+        let words = self.name_words();
         let has = |terms: &Terms| {
             ends_with_term(&words, terms)
                 || (contains_term(&words, terms) && !ends_with_term(&words, &METADATA))
@@ -198,11 +198,11 @@ impl Column {
     /// Returns whether the column appears to hold personal data, given that its row is about a person.
     pub(super) fn is_profile(&self) -> bool {
         self.is_personal()
-            || (self.class() != TypeClass::Boolean && ends_with_term(&self.words(), &PROFILE))
+            || (self.class() != TypeClass::Boolean && ends_with_term(&self.name_words(), &PROFILE))
     }
 
     pub(super) fn is_email(&self) -> bool {
-        let name = self.words().concat();
+        let name = self.name_words().concat();
         self.class() == TypeClass::Text && (name.ends_with("mail") || name.ends_with("mailaddress"))
     }
 
@@ -224,6 +224,6 @@ impl Column {
 
     fn is_text_named(&self, terms: &Terms) -> bool {
         (self.class() == TypeClass::Text || self.type_name == "bytea")
-            && ends_with_term(&self.words(), terms)
+            && ends_with_term(&self.name_words(), terms)
     }
 }

@@ -90,7 +90,8 @@ impl OptOutWriter for PostgreSqlConnector {
                             return Err(ConnectorError::for_batch(refused_error(message)));
                         }
                         result => {
-                            result.map_err(|error| ConnectorError::from_postgres(&error, action))?
+                            result
+                                .map_err(|error| ConnectorError::from_postgres(&error, action))?;
                         }
                     }
                 }

@@ -81,7 +81,7 @@ pub(super) fn parse_opt_out(
             ProblemKind::Invalid,
             fields.pointer(name),
             detail,
-        ))
+        ));
     };
     if kind != Some(PrivacyRequestKind::OptOut) {
         for (name, is_set) in [

@@ -30,11 +30,11 @@ enum Case {
     /// Both accounts are the requester's.
     TwoOwn,
     Shared,
-    /// A stranger takes the address between the lookup and the approval.
+    /// A third party takes the address between the lookup and the approval.
     Recycled,
     /// The same, for a requester without an account.
     RecycledGuest,
-    /// A stranger takes the address while the workers are down for two days.
+    /// A third party takes the address while the workers are down for two days.
     RecycledEarly,
 }
 
@@ -64,9 +64,9 @@ struct Scenario {
 
 impl Scenario {
     async fn start(addresses: usize, kills: Option<u32>) -> Self {
-        let schema = "CREATE TABLE customer (id int PRIMARY KEY, email text, is_stranger boolean); CREATE INDEX ON customer (email);
-            CREATE TABLE newsletter (email text PRIMARY KEY, is_stranger boolean);
-            CREATE TABLE cart (id int PRIMARY KEY, is_stranger boolean);
+        let schema = "CREATE TABLE customer (id int PRIMARY KEY, email text, is_third_party boolean); CREATE INDEX ON customer (email);
+            CREATE TABLE newsletter (email text PRIMARY KEY, is_third_party boolean);
+            CREATE TABLE cart (id int PRIMARY KEY, is_third_party boolean);
             CREATE ROLE plain LOGIN PASSWORD 'secret'; GRANT SELECT, DELETE ON customer, newsletter, cart TO plain";
         let (app, fixture) = tokio::join!(postgres_with_schema(schema), GatewayFixture::new());
         if kills.is_some() {
@@ -182,10 +182,10 @@ impl Scenario {
         self.app.server.execute(&format!("{view}; {sql}")).await;
     }
 
-    async fn add_accounts(&self, cases: &[Case], id: &str, is_stranger: bool) {
+    async fn add_accounts(&self, cases: &[Case], id: &str, is_third_party: bool) {
         let sql = format!(
-            "INSERT INTO customer SELECT {id}, email, {is_stranger} FROM a; INSERT INTO cart SELECT {id}, {is_stranger} FROM a;
-             UPDATE newsletter SET is_stranger = {is_stranger} WHERE email IN (SELECT email FROM a)"
+            "INSERT INTO customer SELECT {id}, email, {is_third_party} FROM a; INSERT INTO cart SELECT {id}, {is_third_party} FROM a;
+             UPDATE newsletter SET is_third_party = {is_third_party} WHERE email IN (SELECT email FROM a)"
         );
         self.for_cases(cases, &sql).await;
     }
@@ -284,7 +284,7 @@ impl Scenario {
         );
     }
 
-    /// Returns the number of strangers' rows that were erased, and of requesters' rows that remain.
+    /// Returns the number of third parties' rows that were erased, and of requesters' rows that remain.
     async fn run(&mut self) -> (u32, u32) {
         self.for_cases(&CASES, "INSERT INTO newsletter SELECT email, false FROM a")
             .await;
@@ -329,7 +329,7 @@ impl Scenario {
         })
         .await;
 
-        // The only account that these requests now match is the stranger's.
+        // The only account that these requests now match is the third party's.
         let mut remaining = self.submit(&[Case::Shared]).await;
         remaining.extend(
             requests
@@ -350,11 +350,11 @@ impl Scenario {
             0
         );
         assert!(!self.worker_log().contains(CANARY));
-        // Four cases have a stranger, with a row in each of the three tables.
-        let strangers = u32::try_from(self.addresses / CASES.len() * 4 * 3).unwrap();
+        // Four cases have a third party, with a row in each of the three tables.
+        let third_party_rows = u32::try_from(self.addresses / CASES.len() * 4 * 3).unwrap();
         (
-            strangers - self.count_rows("is_stranger").await,
-            self.count_rows("NOT is_stranger").await,
+            third_party_rows - self.count_rows("is_third_party").await,
+            self.count_rows("NOT is_third_party").await,
         )
     }
 }
