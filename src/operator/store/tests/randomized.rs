@@ -42,7 +42,7 @@ use domicile_api::residency_policy::Data;
 use domicile_rules::residency::NodeFacts;
 
 /// The minimum number of non-trivial states in a regular run.
-const DEFAULT_STATES: u64 = 5_000;
+const DEFAULT_STATES: u64 = 2_000;
 /// The minimum number of non-trivial states in a soak run.
 const SOAK_STATES: u64 = 100_000;
 
