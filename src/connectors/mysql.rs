@@ -172,36 +172,36 @@ impl MySqlConnector {
         Ok((result.map_err(ConnectorError::for_batch)?, false))
     }
 
-    /// Caches the connection if it is still usable, rolling back first if there was an error.
-    /// Returns whether to retry the operation at once.
+    /// Runs `operation` on the connection in the cache `slot`. The operation returns the connection,
+    /// which is cached again if it is still usable, after a rollback if the operation failed.
     ///
-    /// A retry is due if a reused connection was lost, for example by a server restart. There is no
-    /// retry after a timeout, or if the erasure may have been applied: the second attempt would
-    /// find no rows, and report that there never were any.
-    async fn release_connection(
+    /// Repeats the operation if a reused connection was stale, for example after a server restart.
+    /// An erasure that may have been applied is not repeated, because the retry would find nothing
+    /// and report that there never was any data.
+    async fn with_connection<T, F>(
         &self,
-        slot: &mut Option<MySqlConnection>,
-        mut connection: MySqlConnection,
-        reused: bool,
-        error: Option<&ConnectorError>,
-    ) -> bool {
-        let Some(error) = error else {
-            *slot = Some(connection);
-            return false;
-        };
-        if error.connection_broken {
-            return reused
-                && error.failure.reason != FailureReason::Timeout
-                && !error.failure.maybe_applied;
+        slot: &Mutex<Option<MySqlConnection>>,
+        client_name: &str,
+        operation: impl Fn(MySqlConnection) -> F,
+    ) -> Result<T, ConnectorError>
+    where
+        F: Future<Output = (Result<T, ConnectorError>, MySqlConnection)>,
+    {
+        let mut slot = slot.lock().await;
+        loop {
+            let (connection, reused) = self.acquire_connection(&mut slot, client_name).await?;
+            let (result, mut connection) = Box::pin(operation(connection)).await;
+            let is_usable = match result.as_ref().err() {
+                None => true,
+                Some(error) if reused && error.allows_reconnect() => continue,
+                Some(error) if error.connection_broken => false,
+                Some(_) => {
+                    connection.execute("ROLLBACK", "roll back the transaction").await.is_ok()
+                }
+            };
+            *slot = is_usable.then_some(connection);
+            return result;
         }
-        if connection
-            .execute("ROLLBACK", "roll back the transaction")
-            .await
-            .is_ok()
-        {
-            *slot = Some(connection);
-        }
-        false
     }
 
     /// Reads the catalog and resolves the rules for an erasure or a probe.

@@ -9,11 +9,10 @@ use futures::future::BoxFuture;
 use crate::{
     Connector, ExportWriter, FailureReason, Presence, Residue, Subject, SubjectResults, TargetError,
 };
-use domicile_api::rights_targets::{OptOutPurpose, Resolution, RetainRule, TableErasure};
+use domicile_api::rights_targets::{RetainRule, TableErasure};
 use domicile_erasure::export::TableColumns;
 use domicile_erasure::retention::{RetentionRules, SqlReader};
-use domicile_ledger::corrections::CorrectionValues;
-use domicile_ledger::model::{Evidence, Finding, Identifiers, Severity};
+use domicile_ledger::model::{Evidence, Finding, Severity};
 
 /// Wraps `eraser` if there are `retain` rules. `build_reader` creates a connector to the same
 /// database that is used only to read.
@@ -29,8 +28,8 @@ pub fn apply_retention<R: SqlReader + 'static>(
     let retained = Vec::from_iter(retain.iter().map(RetainRule::to_table_rule));
     Box::new(RetainingConnector {
         eraser,
-        all_rows: Box::new(build_reader(&[erase, &retained].concat())),
-        retained_rows: Box::new(build_reader(&retained)),
+        all_rows: build_reader(&[erase, &retained].concat()),
+        retained_rows: build_reader(&retained),
         rules: RetentionRules {
             erase: erase.to_vec(),
             retain: retain.to_vec(),
@@ -38,27 +37,24 @@ pub fn apply_retention<R: SqlReader + 'static>(
     })
 }
 
-struct RetainingConnector {
+struct RetainingConnector<R> {
     eraser: Box<dyn Connector>,
-    all_rows: Box<dyn SqlReader>,
-    retained_rows: Box<dyn SqlReader>,
+    all_rows: R,
+    retained_rows: R,
     rules: RetentionRules,
 }
 
-impl Connector for RetainingConnector {
+impl<R: SqlReader> Connector for RetainingConnector<R> {
     fn erase<'a>(
         &'a self,
         subjects: &'a [Subject<'a>],
     ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>> {
         async move {
-            if let Some(conflict) = self
-                .rules
-                .find_conflict(&self.all_rows.read_foreign_keys().await?)
-            {
+            // Count first, because the erasure may clear the column that leads to the rows.
+            let (foreign_keys, counts) = self.retained_rows.read_retention(&self.all_rows, subjects).await?;
+            if let Some(conflict) = self.rules.find_conflict(&foreign_keys) {
                 return Err(TargetError::new(FailureReason::Refused, conflict));
             }
-            // Count first, because the erasure may clear the column that leads to the rows.
-            let counts = self.retained_rows.count_rows(subjects).await?;
             let mut results = self.eraser.erase(subjects).await?;
             for (index, result) in results.iter_mut().enumerate() {
                 let retained = self.rules.to_evidence(&counts, index);
@@ -97,39 +93,15 @@ impl Connector for RetainingConnector {
         self.all_rows.table_columns(tables)
     }
 
-    fn opt_out<'a>(
-        &'a self,
-        subjects: &'a [Subject<'a>],
-        purposes: &'a [OptOutPurpose],
-    ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>> {
-        self.eraser.opt_out(subjects, purposes)
-    }
-
-    fn correct<'a>(
-        &'a self,
-        subjects: &'a [Subject<'a>],
-        values: &'a [CorrectionValues],
-    ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>> {
-        self.eraser.correct(subjects, values)
-    }
-
-    fn resolve<'a>(
-        &'a self,
-        resolution: &'a Resolution,
-        subjects: &'a [Subject<'a>],
-    ) -> BoxFuture<'a, Result<SubjectResults<Vec<Identifiers>>, TargetError>> {
-        self.eraser.resolve(resolution, subjects)
+    fn inner(&self) -> Option<&dyn Connector> {
+        Some(&*self.eraser)
     }
 
     fn check(&self) -> BoxFuture<'_, Result<Vec<Finding>, TargetError>> {
         async move {
             let mut findings = self.eraser.check().await?;
-            let foreign_keys = async {
-                self.retained_rows.count_rows(&[]).await?;
-                self.all_rows.read_foreign_keys().await
-            };
-            match foreign_keys.await {
-                Ok(foreign_keys) => self.rules.revise_findings(&foreign_keys, &mut findings),
+            match self.retained_rows.read_retention(&self.all_rows, &[]).await {
+                Ok((foreign_keys, _)) => self.rules.revise_findings(&foreign_keys, &mut findings),
                 Err(error)
                     if matches!(
                         error.reason,

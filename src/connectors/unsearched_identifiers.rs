@@ -12,10 +12,8 @@ use serde_json::json;
 
 use crate::{Connector, ExportWriter, Presence, Residue, Subject, SubjectResults, TargetError};
 use domicile_api::rights_targets::IdentifierRequirements;
-use domicile_api::rights_targets::OptOutPurpose;
-use domicile_ledger::corrections::CorrectionValues;
-use domicile_ledger::model::{Evidence, Finding, Identifiers};
-use domicile_ledger::workflow_file::{Resolution, System, Target};
+use domicile_ledger::model::{Evidence, Finding};
+use domicile_ledger::workflow_file::{System, Target};
 
 /// Wraps `inner` if the target can be searched without one of its identifiers: it has alternative
 /// rules, or is a SQL database, where identity resolution can waive an identifier.
@@ -92,28 +90,8 @@ impl Connector for UnsearchedReporter {
         .boxed()
     }
 
-    fn opt_out<'a>(
-        &'a self,
-        subjects: &'a [Subject<'a>],
-        purposes: &'a [OptOutPurpose],
-    ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>> {
-        self.inner.opt_out(subjects, purposes)
-    }
-
-    fn correct<'a>(
-        &'a self,
-        subjects: &'a [Subject<'a>],
-        values: &'a [CorrectionValues],
-    ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>> {
-        self.inner.correct(subjects, values)
-    }
-
-    fn resolve<'a>(
-        &'a self,
-        resolution: &'a Resolution,
-        subjects: &'a [Subject<'a>],
-    ) -> BoxFuture<'a, Result<SubjectResults<Vec<Identifiers>>, TargetError>> {
-        self.inner.resolve(resolution, subjects)
+    fn inner(&self) -> Option<&dyn Connector> {
+        Some(&*self.inner)
     }
 
     fn check(&self) -> BoxFuture<'_, Result<Vec<Finding>, TargetError>> {

@@ -21,13 +21,11 @@ use serde_json::{Value, json};
 use self::redaction::{Redactor, covers};
 use self::secrets::{SecretScanner, unwithheld_secrets};
 use self::selectors::{Layout, Selector, cursors, resolve, table_names};
-use domicile_api::rights_targets::OptOutPurpose;
 use domicile_erasure::export::{ExportWriter, TableColumns};
 use domicile_erasure::{Connector, Presence, Residue, Subject, SubjectResults};
-use domicile_ledger::corrections::CorrectionValues;
 use domicile_ledger::export_omissions::WITHHOLD_ALL;
-use domicile_ledger::model::{Evidence, Finding, Identifiers, Severity};
-use domicile_ledger::workflow_file::{Resolution, Target};
+use domicile_ledger::model::{Evidence, Finding, Severity};
+use domicile_ledger::workflow_file::Target;
 use domicile_shared::target_error::TargetError;
 
 /// A connector whose exports are filtered.
@@ -138,28 +136,8 @@ impl Connector for WithholdingConnector {
         self.inner.table_columns(tables)
     }
 
-    fn opt_out<'a>(
-        &'a self,
-        subjects: &'a [Subject<'a>],
-        purposes: &'a [OptOutPurpose],
-    ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>> {
-        self.inner.opt_out(subjects, purposes)
-    }
-
-    fn correct<'a>(
-        &'a self,
-        subjects: &'a [Subject<'a>],
-        values: &'a [CorrectionValues],
-    ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>> {
-        self.inner.correct(subjects, values)
-    }
-
-    fn resolve<'a>(
-        &'a self,
-        resolution: &'a Resolution,
-        subjects: &'a [Subject<'a>],
-    ) -> BoxFuture<'a, Result<SubjectResults<Vec<Identifiers>>, TargetError>> {
-        self.inner.resolve(resolution, subjects)
+    fn inner(&self) -> Option<&dyn Connector> {
+        Some(&*self.inner)
     }
 
     fn check(&self) -> BoxFuture<'_, Result<Vec<Finding>, TargetError>> {

@@ -11,7 +11,7 @@ use crate::identifiers::{check_sql_requirements, optional_values};
 use domicile_api::rights_targets::IdentifierRequirements;
 use domicile_ledger::combinations::check_combination_limit;
 use domicile_ledger::model::Evidence;
-use domicile_shared::target_error::TargetError;
+use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// A data subject in a batch.
 #[derive(Clone, Copy)]
@@ -51,6 +51,12 @@ impl ConnectorError {
             affects_all: false,
             connection_broken: false,
         }
+    }
+
+    /// Returns whether the connection was lost, and the operation can be repeated on a new one.
+    #[must_use]
+    pub fn allows_reconnect(&self) -> bool {
+        self.connection_broken && self.failure.reason != FailureReason::Timeout && !self.failure.maybe_applied
     }
 
     /// Marks the error as one after which the erasure may have been applied.
@@ -222,7 +228,6 @@ impl<'p> BatchBisection<'p> {
 mod tests {
     use super::*;
     use domicile_ledger::model::Identifiers;
-    use domicile_shared::target_error::FailureReason;
 
     #[test]
     fn subject_without_result_gets_an_error() {

@@ -126,33 +126,48 @@ pub trait Connector: Send + Sync {
         writer: &'a mut dyn ExportWriter,
     ) -> BoxFuture<'a, Result<Evidence, TargetError>>;
 
+    /// Returns the connector that this one wraps. Resolutions, opt-outs and corrections are
+    /// forwarded to it by default.
+    fn inner(&self) -> Option<&dyn Connector> {
+        None
+    }
+
     /// Looks up the accounts that match each subject on the primary, and returns the identifiers
     /// that each account yields.
     fn resolve<'a>(
         &'a self,
-        _resolution: &'a Resolution,
-        _subjects: &'a [Subject<'a>],
+        resolution: &'a Resolution,
+        subjects: &'a [Subject<'a>],
     ) -> BoxFuture<'a, Result<SubjectResults<Vec<Identifiers>>, TargetError>> {
-        unsupported("this type of target cannot look up accounts: correct spec.resolve.target")
+        match self.inner() {
+            Some(inner) => inner.resolve(resolution, subjects),
+            None => unsupported("this type of target cannot look up accounts: correct spec.resolve.target"),
+        }
     }
 
     /// Applies an opt-out from `purposes`. A successful result means that the change is durable and
     /// was read back.
     fn opt_out<'a>(
         &'a self,
-        _subjects: &'a [Subject<'a>],
-        _purposes: &'a [OptOutPurpose],
+        subjects: &'a [Subject<'a>],
+        purposes: &'a [OptOutPurpose],
     ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>> {
-        unsupported("this type of target cannot apply opt-outs")
+        match self.inner() {
+            Some(inner) => inner.opt_out(subjects, purposes),
+            None => unsupported("this type of target cannot apply opt-outs"),
+        }
     }
 
     /// Applies corrections. `values` has one element for each subject.
     fn correct<'a>(
         &'a self,
-        _subjects: &'a [Subject<'a>],
-        _values: &'a [CorrectionValues],
+        subjects: &'a [Subject<'a>],
+        values: &'a [CorrectionValues],
     ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>> {
-        unsupported("this type of target cannot apply corrections")
+        match self.inner() {
+            Some(inner) => inner.correct(subjects, values),
+            None => unsupported("this type of target cannot apply corrections"),
+        }
     }
 
     /// Reads the columns of the exported tables, and of the tables with these names in any schema.

@@ -71,6 +71,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use futures::{FutureExt as _, join};
 use tokio::sync::Mutex;
+use tokio_postgres::Row;
 use tokio_postgres::config::SslMode;
 use tokio_postgres::types::Type;
 
@@ -96,7 +97,7 @@ use domicile_api::rights_targets::{
 use domicile_ledger::model::{Evidence, Finding, Identifiers};
 use domicile_ledger::workflow_file::{Resolution, System, Target};
 use domicile_shared::postgres::{ConnectError, LoginTokens, PgConnector, Session, StoreDatabase};
-use domicile_shared::target_error::{FailureReason, TargetError};
+use domicile_shared::target_error::TargetError;
 
 /// The connector for one PostgreSQL database.
 pub struct PostgreSqlConnector {
@@ -409,37 +410,37 @@ impl PostgreSqlConnector {
         }
     }
 
-    /// Returns the connection to the cache `slot` if it is still usable, after a rollback if the
-    /// operation failed.
+    /// Runs `operation` on the connection in the cache `slot`. The operation returns the connection,
+    /// which is cached again if it is still usable, after a rollback if the operation failed.
     ///
-    /// Returns whether to retry immediately, which is the case if a reused connection was stale,
-    /// for example after a server restart. All operations are idempotent. An erasure that may have
-    /// been applied is not retried, because the retry would find nothing and report that there
-    /// never was any data.
-    async fn release_connection(
+    /// Repeats the operation if a reused connection was stale, for example after a server restart.
+    /// An erasure that may have been applied is not repeated, because the retry would find nothing
+    /// and report that there never was any data.
+    async fn with_connection<T, F>(
         &self,
-        slot: &mut Option<TargetConnection>,
-        connection: TargetConnection,
-        reused: bool,
-        error: Option<&ConnectorError>,
-    ) -> bool {
-        let Some(error) = error else {
-            *slot = Some(connection);
-            return false;
-        };
-        if error.connection_broken {
-            return reused
-                && error.failure.reason != FailureReason::Timeout
-                && !error.failure.maybe_applied;
+        slot: &Mutex<Option<TargetConnection>>,
+        client_name: &str,
+        operation: impl Fn(TargetConnection) -> F,
+    ) -> Result<T, ConnectorError>
+    where
+        F: Future<Output = (Result<T, ConnectorError>, TargetConnection)>,
+    {
+        let mut slot = slot.lock().await;
+        loop {
+            let (connection, reused) = self.acquire_connection(&mut slot, client_name).await?;
+            let (result, connection) = Box::pin(operation(connection)).await;
+            let is_usable = match result.as_ref().err() {
+                None => true,
+                Some(error) if reused && error.allows_reconnect() => continue,
+                Some(error) if error.connection_broken => false,
+                Some(_) => {
+                    let rollback = connection.session.client.batch_execute("ROLLBACK");
+self.await_query(rollback, "roll back the transaction").await.is_ok()
+                }
+            };
+            *slot = is_usable.then_some(connection);
+            return result;
         }
-        let rollback = self.await_query(
-            connection.session.client.batch_execute("ROLLBACK"),
-            "roll back the transaction",
-        );
-        if rollback.await.is_ok() {
-            *slot = Some(connection);
-        }
-        false
     }
 
     /// Awaits a query under the response timeout, and classifies its error.
@@ -462,61 +463,26 @@ impl PostgreSqlConnector {
     ) -> Result<TransactionContext, ConnectorError> {
         let expansion = Box::pin(self.expand_patterns(connection)).await?;
         let listed = expansion.as_ref().map_or(&self.rules, |e| &e.rules);
-        let (schemas, tables) = split_tables(listed);
-        let columns: BTreeSet<&str> = listed
-            .iter()
-            .flat_map(|r| {
-                let matched = r.columns.keys().chain(r.only.keys());
-                matched.chain(r.follow.keys()).chain(&r.clear_columns)
-            })
-            .map(String::as_str)
-            .collect();
-        let columns = Vec::from_iter(columns);
-        let params: [Parameter<'_>; 3] = [
-            (&schemas, Type::TEXT_ARRAY),
-            (&tables, Type::TEXT_ARRAY),
-            (&columns, Type::TEXT_ARRAY),
-        ];
         let constraints = async {
             match keys::needs_key_constraints(listed) {
-                true => connection
-                    .query_one(keys::CONSTRAINTS_VERSION_SQL, &[])
-                    .await?
-                    .try_get::<_, Option<String>>(0),
+                true => keys::read_constraints_version(connection).await.map(Some),
                 false => Ok(None),
             }
         };
-        let (begin_result, initial, tables, columns, constraints) = self
-            .await_query(
-                // Boxed because the joined future is large.
-                Box::pin(async {
-                    // Pipelined in this order.
-                    Ok(join!(
-                        connection.session.client.batch_execute(begin_sql),
-                        connection.query_one(initial, &[]),
-                        connection.query(catalog::TABLES_SQL, &params[..2]),
-                        connection.query(catalog::COLUMNS_SQL, &params),
-                        constraints,
-                    ))
-                }),
-                "read the table definitions",
-            )
-            .await?;
-        let action = "read the table definitions";
-        let to_error = |e| ConnectorError::from_postgres(&e, action);
-        begin_result.map_err(to_error)?;
-        let initial_row = initial.map_err(to_error)?;
-        let initial = initial_row.try_get(0).map_err(to_error)?;
-        let journal_recipient = match initial_row.len() {
-            1 => None,
-            _ => initial_row.try_get(1).map_err(to_error)?,
-        };
-        let (tables, columns) = (tables.map_err(to_error)?, columns.map_err(to_error)?);
-        let mut catalog = Catalog::from_rows(&tables, &columns).map_err(to_error)?;
-        if let Some(version) = constraints.map_err(to_error)? {
-            // Renaming a schema can add a tenant without changing any constraint.
-            let oids: u64 = catalog.tables.values().map(|t| u64::from(t.oid)).sum();
-            let version = format!("{version} {oids}");
+        // Boxed because the joined future is large.
+        let queries = Box::pin(async {
+            // Pipelined in this order.
+            let (begun, constraints) = join!(begin_and_read_catalog(connection, begin_sql, initial, listed), constraints);
+            let (row, catalog) = begun?;
+            let journal_recipient = match row.len() {
+                1 => None,
+                _ => row.try_get(1)?,
+            };
+            Ok((row.try_get(0)?, journal_recipient, catalog, constraints?))
+        });
+        let (initial, journal_recipient, mut catalog, constraints) = self.await_query(queries, "read the table definitions").await?;
+        if let Some(version) = constraints {
+            let version = keys::cache_version(&version, &catalog);
             catalog.keys = self.join_keys(connection, listed, version).await?;
         }
         if self.is_inspection() {
@@ -536,6 +502,11 @@ impl PostgreSqlConnector {
             initial_value: initial,
             journal_recipient,
         })
+    }
+
+    /// Returns the SQL that starts a read-only transaction with the lock and response timeouts.
+    fn begin_read_only_sql(&self) -> String {
+        statements::begin_read_only_sql(self.limits.lock.as_millis(), server_timeout_ms(self.limits.response))
     }
 
     /// Returns the timeout for a statement that erases or reads all tables: one response timeout
@@ -569,6 +540,40 @@ impl PostgreSqlConnector {
     ) -> (Vec<BatchItem<'a>>, PendingResults<T>) {
         validate_subjects(subjects, &self.requirements, &self.rule_identifiers)
     }
+}
+
+/// Starts a transaction, and returns the result of the query `initial` and the definitions of the
+/// tables that `listed` names, without their keys.
+async fn begin_and_read_catalog(
+    connection: &TargetConnection,
+    begin_sql: &str,
+    initial: &'static str,
+    listed: &[TableErasure],
+) -> Result<(Row, Catalog), tokio_postgres::Error> {
+        let (schemas, tables) = split_tables(listed);
+        let columns: BTreeSet<&str> = listed
+            .iter()
+            .flat_map(|r| {
+                let matched = r.columns.keys().chain(r.only.keys());
+                matched.chain(r.follow.keys()).chain(&r.clear_columns)
+            })
+            .map(String::as_str)
+            .collect();
+        let columns = Vec::from_iter(columns);
+        let params: [Parameter<'_>; 3] = [
+            (&schemas, Type::TEXT_ARRAY),
+            (&tables, Type::TEXT_ARRAY),
+            (&columns, Type::TEXT_ARRAY),
+        ];
+    // Pipelined in this order.
+    let (begun, initial, tables, columns) = join!(
+        connection.session.client.batch_execute(begin_sql),
+        connection.query_one(initial, &[]),
+        connection.query(catalog::TABLES_SQL, &params[..2]),
+        connection.query(catalog::COLUMNS_SQL, &params),
+    );
+    begun?;
+    Ok((initial?, Catalog::from_rows(&tables?, &columns?)?))
 }
 
 fn timeout_for_tables(limits: &ConnectorLimits, tables: u32) -> Duration {

@@ -35,7 +35,7 @@ pub fn lookup_rules(resolution: &Resolution) -> [TableErasure; 2] {
 
 /// The distinct accounts that a lookup has found for each data subject, in sorted order.
 pub struct AccountMatches<'a> {
-    pub resolution: &'a Resolution,
+    resolution: &'a Resolution,
     pub results: SubjectResults<Vec<Identifiers>>,
 }
 

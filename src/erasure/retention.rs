@@ -16,15 +16,14 @@ use domicile_shared::target_error::TargetError;
 
 /// The reads that `retain` rules need from a SQL connector.
 pub trait SqlReader: Connector {
-    /// Counts the rows that each rule selects for each subject. Omits counts of zero, and subjects
-    /// with invalid identifiers.
-    fn count_rows<'a>(
+    /// Reads the current foreign keys that refer to the tables of `all_rows`, directly or
+    /// indirectly, and counts the rows that each of this connector's rules selects for each subject.
+    /// Omits counts of zero, and subjects with invalid identifiers.
+    fn read_retention<'a>(
         &'a self,
+        all_rows: &'a Self,
         subjects: &'a [Subject<'a>],
-    ) -> BoxFuture<'a, Result<Vec<RowCount>, TargetError>>;
-
-    /// Reads the foreign keys that refer to the rules' tables, directly or indirectly.
-    fn read_foreign_keys(&self) -> BoxFuture<'_, Result<ForeignKeys, TargetError>>;
+    ) -> BoxFuture<'a, Result<(ForeignKeys, Vec<RowCount>), TargetError>>;
 }
 
 /// The number of rows that one rule selects for one data subject.

@@ -61,25 +61,11 @@ impl MySqlConnector {
         let mut bisection =
             BatchBisection::new(&valid_subjects, results, MAX_BATCH_SIZE, &self.limits);
         while let Some((batch, lock_timeout)) = bisection.next_batch() {
-            let mut slot = self.erase_connection.lock().await;
-            let result = loop {
-                let acquired = self
-                    .acquire_connection(&mut slot, "domicile-rights-eraser")
-                    .await;
-                let (mut connection, reused) = match acquired {
-                    Ok(acquired) => acquired,
-                    Err(error) => break Err(error),
-                };
-                let result = Box::pin(self.erase_batch(&mut connection, batch, lock_timeout)).await;
-                let error = result.as_ref().err();
-                if !self
-                    .release_connection(&mut slot, connection, reused, error)
-                    .await
-                {
-                    break result;
-                }
-            };
-            drop(slot);
+let result = self
+            .with_connection(&self.erase_connection, "domicile-rights-eraser", |mut connection| async move {
+                let result = self.erase_batch(&mut connection, batch, lock_timeout).await;
+                (result, connection)
+            }).await;
             bisection.record_result(batch, result)?;
         }
         Ok(bisection.into_results())

@@ -35,21 +35,12 @@ impl MySqlConnector {
     ) -> Result<SubjectResults<Presence>, TargetError> {
         let (valid_subjects, mut results) = self.partition_subjects(subjects);
         for batch in valid_subjects.chunks(MAX_BATCH_SIZE) {
-            let mut slot = self.probe_connection.lock().await;
-            let (variables, binlog, has_rows) = loop {
-                let acquired = self
-                    .acquire_connection(&mut slot, "domicile-rights-prober")
-                    .await;
-                let (mut connection, reused) = acquired.map_err(|f| f.failure)?;
-                let result = Box::pin(self.probe_batch(&mut connection, batch)).await;
-                let error = result.as_ref().err();
-                if !self
-                    .release_connection(&mut slot, connection, reused, error)
-                    .await
-                {
-                    break result.map_err(|f| f.failure)?;
-                }
-            };
+let result = self
+            .with_connection(&self.probe_connection, "domicile-rights-prober", |mut connection| async move {
+                let result = self.probe_batch(&mut connection, batch).await;
+                (result, connection)
+            }).await;
+let (variables, binlog, has_rows) = result.map_err(|error| error.failure)?;
             let now = Timestamp::now();
             for (subject, has_rows) in batch.iter().zip(has_rows) {
                 let presence = if has_rows {

@@ -11,7 +11,7 @@ use super::row_query::{SearchCriteria, rule_queries};
 use super::rules::{qualified_name, resolve_rules};
 use super::{MAX_BATCH_SIZE, MySqlConnector, quote_identifier};
 use domicile_api::rights_targets::Resolution;
-use domicile_erasure::bisection::{BatchItem, ConnectorError};
+use domicile_erasure::bisection::ConnectorError;
 use domicile_erasure::connector::{Subject, SubjectResults};
 use domicile_erasure::resolution::{AccountMatches, lookup_rules};
 use domicile_ledger::model::Identifiers;
@@ -23,42 +23,31 @@ impl MySqlConnector {
         resolution: &Resolution,
         subjects: &[Subject<'_>],
     ) -> Result<SubjectResults<Vec<Identifiers>>, TargetError> {
-        let mut slot = self.probe_connection.lock().await;
-        loop {
-            let (mut matches, batch) = AccountMatches::new(resolution, subjects);
-            let acquired = self
-                .acquire_connection(&mut slot, "domicile-rights-resolver")
-                .await;
-            let (mut connection, reused) = acquired.map_err(|error| error.failure)?;
-            let result = Box::pin(self.query_accounts(&mut connection, &batch, &mut matches)).await;
-            if !self
-                .release_connection(&mut slot, connection, reused, result.as_ref().err())
-                .await
-            {
-                return result
-                    .map(|()| matches.results)
-                    .map_err(|error| error.failure);
-            }
-        }
+self
+            .with_connection(&self.probe_connection, "domicile-rights-resolver", |mut connection| async move {
+                let result = self.query_accounts(&mut connection, resolution, subjects).await;
+                (result, connection)
+            }).await.map_err(|error| error.failure)
     }
 
     async fn query_accounts(
         &self,
         connection: &mut MySqlConnection,
-        subjects: &[BatchItem<'_>],
-        matches: &mut AccountMatches<'_>,
-    ) -> Result<(), ConnectorError> {
+        resolution: &Resolution,
+        subjects: &[Subject<'_>],
+    ) -> Result<SubjectResults<Vec<Identifiers>>, ConnectorError> {
+        let (mut matches, items) = AccountMatches::new(resolution, subjects);
         let variables = connection.server_variables().await?;
         variables
             .ensure_primary()
             .map_err(ConnectorError::for_batch)?;
-        let rules = lookup_rules(matches.resolution);
+        let rules = lookup_rules(resolution);
         let table = qualified_name(&rules[0].table, &connection.database);
         let foreign_keys = self.foreign_keys(connection, FOREIGN_KEYS_MAX_AGE).await?;
         let catalog = connection.read_catalog(&[table], &foreign_keys).await?;
         let rules = resolve_rules(&rules, &catalog, &connection.database)
             .map_err(ConnectorError::for_batch)?;
-        let yielded = Vec::from_iter(matches.resolution.yields.values().filter_map(|name| {
+        let yielded = Vec::from_iter(resolution.yields.values().filter_map(|name| {
             rules
                 .last()?
                 .columns
@@ -71,7 +60,7 @@ impl MySqlConnector {
                 .kind
                 .select_expression(&format!("t0.{}", quote_identifier(&column.name)))
         }));
-        for batch in subjects.chunks(MAX_BATCH_SIZE) {
+        for batch in items.chunks(MAX_BATCH_SIZE) {
             let criteria = SearchCriteria::new(&rules, batch);
             for query in rule_queries(&rules, &criteria, 0) {
                 let (sql, parameters) = query.to_sql(&expressions, &[]);
@@ -102,7 +91,7 @@ impl MySqlConnector {
                     .await?;
             }
         }
-        Ok(())
+        Ok(matches.results)
     }
 }
 

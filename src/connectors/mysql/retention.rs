@@ -8,6 +8,7 @@ use futures::TryFutureExt as _;
 use futures::future::BoxFuture;
 use mysql_async::Row;
 
+use super::connection::MySqlConnection;
 use super::row_query::{SearchCriteria, row_key_string, rule_queries};
 use super::{MAX_BATCH_SIZE, MySqlConnector, quote_identifier};
 use domicile_erasure::bisection::ConnectorError;
@@ -15,17 +16,29 @@ use domicile_erasure::connector::Subject;
 use domicile_erasure::retention::{ForeignKeys, RowCount, SqlReader};
 use domicile_shared::target_error::{FailureReason, TargetError};
 
-const PROGRAM_NAME: &str = "domicile-rights-retention";
-
 impl SqlReader for MySqlConnector {
-    fn count_rows<'a>(
+    fn read_retention<'a>(
         &'a self,
+        all_rows: &'a Self,
         subjects: &'a [Subject<'a>],
-    ) -> BoxFuture<'a, Result<Vec<RowCount>, TargetError>> {
-        let count = async move {
+    ) -> BoxFuture<'a, Result<(ForeignKeys, Vec<RowCount>), TargetError>> {
+        let read = move |mut connection: MySqlConnection| async move {
+            let queries = async {
+                let keys = all_rows.read_retention_keys(&mut connection).await?;
+                Ok((keys, self.count_retained_rows(&mut connection, subjects).await?))
+            };
+            (queries.await, connection)
+        };
+        self.with_connection(&self.probe_connection, "domicile-rights-retention", read)
+            .map_err(|error| error.failure)
+            .boxed()
+    }
+}
+
+impl MySqlConnector {
+    async fn count_retained_rows(&self, connection: &mut MySqlConnection, subjects: &[Subject<'_>]) -> Result<Vec<RowCount>, ConnectorError> {
             let (items, _) = self.partition_subjects::<()>(subjects);
-            let (mut connection, _) = self.acquire_connection(&mut None, PROGRAM_NAME).await?;
-            let (rules, _) = self.load_rules(&mut connection).await?;
+            let (rules, _) = self.load_rules(connection).await?;
             let mut counts = Vec::new();
             for batch in items.chunks(MAX_BATCH_SIZE) {
                 let criteria = SearchCriteria::new(&rules, batch);
@@ -72,14 +85,11 @@ impl SqlReader for MySqlConnector {
                 }
             }
             Ok(counts)
-        };
-        count.map_err(|error: ConnectorError| error.failure).boxed()
     }
 
-    fn read_foreign_keys(&self) -> BoxFuture<'_, Result<ForeignKeys, TargetError>> {
-        let read = async move {
-            let (mut connection, _) = self.acquire_connection(&mut None, PROGRAM_NAME).await?;
-            if let Some(grant) = self.missing_catalog_grant(&mut connection).await? {
+    /// Bypasses the cache: MySQL has no cheap check for a new key, which could delete retained rows.
+    async fn read_retention_keys(&self, connection: &mut MySqlConnection) -> Result<ForeignKeys, ConnectorError> {
+            if let Some(grant) = self.missing_catalog_grant(connection).await? {
                 let detail = format!(
                     "retain requires that the database user can see all foreign keys, to check that none deletes retained rows: {grant}"
                 );
@@ -89,13 +99,11 @@ impl SqlReader for MySqlConnector {
                 )));
             }
             let (_, catalog) = self
-                .resolve_with_catalog(&mut connection, Duration::ZERO, Vec::new())
+                .resolve_with_catalog(connection, Duration::ZERO, Vec::new())
                 .await?;
             Ok(ForeignKeys {
                 keys: catalog.keys,
                 default_schema: connection.database.clone(),
             })
-        };
-        read.map_err(|error| error.failure).boxed()
     }
 }

@@ -45,7 +45,7 @@ use super::catalog::{split_table_name, split_tables};
 use super::connection::{Parameter, TargetConnection};
 use super::error::ConnectorError;
 use super::rules::missing_table_error;
-use super::{PostgreSqlConnector, server_timeout_ms, statements, table_joins};
+use super::{PostgreSqlConnector, statements, table_joins};
 use crate::coverage;
 use crate::polymorphic_columns::normalize_name;
 use domicile_api::names::DECLARED_MARK;
@@ -70,10 +70,7 @@ impl PostgreSqlConnector {
         &self,
         connection: &TargetConnection,
     ) -> Result<Vec<Finding>, ConnectorError> {
-        let begin_sql = statements::begin_read_only_sql(
-            self.limits.lock.as_millis(),
-            server_timeout_ms(self.limits.response),
-        );
+        let begin_sql = self.begin_read_only_sql();
         let mut all_findings = Vec::new();
         // Report an error that would fail every erasure as a finding.
         match self

@@ -265,20 +265,14 @@ impl PostgreSqlConnector {
         batch: &[BatchItem<'_>],
         lock_timeout_ms: u128,
     ) -> Result<Vec<Evidence>, ConnectorError> {
-        let mut slot = self.erase_connection.lock().await;
         let (mut retried_reversed, mut retried_missed) = (false, false);
         loop {
             let was_reversed = self.reverse_order.load(Ordering::Relaxed);
-            let (connection, reused) = self
-                .acquire_connection(&mut slot, "domicile-rights-eraser")
-                .await?;
-            let result = self.erase_batch(&connection, batch, lock_timeout_ms).await;
-            if self
-                .release_connection(&mut slot, connection, reused, result.as_ref().err())
-                .await
-            {
-                continue;
-            }
+let result = self
+            .with_connection(&self.erase_connection, "domicile-rights-eraser", |connection| async move {
+                let result = self.erase_batch(&connection, batch, lock_timeout_ms).await;
+                (result, connection)
+            }).await;
             // A trigger conflicted with the statement, which the reverse table order may avoid.
             if !retried_reversed && self.reverse_order.load(Ordering::Relaxed) != was_reversed {
                 retried_reversed = true;

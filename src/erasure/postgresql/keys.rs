@@ -6,11 +6,12 @@ use std::collections::BTreeSet;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
+use futures::try_join;
 use tokio_postgres::Row;
 use tokio_postgres::types::Type;
 
 use super::PostgreSqlConnector;
-use super::catalog::{DEFAULT_SCHEMA, split_table_name, split_tables};
+use super::catalog::{Catalog, DEFAULT_SCHEMA, TABLES_SQL, split_table_name, split_tables};
 use super::connection::{Parameter, TargetConnection};
 use super::error::ConnectorError;
 use crate::rule_graph::{KeyConstraint, OnDelete, ReadAccess, clears_only_matched_columns};
@@ -70,7 +71,7 @@ const KEYS_SQL: &str = "WITH RECURSIVE listed AS ( \
      ORDER BY 1, 4, 5";
 
 /// Selects a fingerprint that changes whenever a constraint is added or dropped.
-pub const CONSTRAINTS_VERSION_SQL: &str = "SELECT pg_catalog.concat(pg_catalog.count(*), ' ', \
+const CONSTRAINTS_VERSION_SQL: &str = "SELECT pg_catalog.concat(pg_catalog.count(*), ' ', \
      pg_catalog.sum(k.oid::pg_catalog.int8)) FROM pg_catalog.pg_constraint AS k";
 
 /// Limits how long a renamed column or a new sequence goes unnoticed. Neither changes the result of
@@ -105,6 +106,18 @@ impl KeyCache {
             });
         }
     }
+}
+
+pub async fn read_constraints_version(connection: &TargetConnection) -> Result<String, tokio_postgres::Error> {
+    connection.query_one(CONSTRAINTS_VERSION_SQL, &[]).await?.try_get(0)
+}
+
+/// Adds the listed tables to the version of the constraints, because renaming a table or a schema
+/// changes no constraint.
+#[must_use]
+pub fn cache_version(constraints: &str, catalog: &Catalog) -> String {
+    let oids: u64 = catalog.tables.values().map(|t| u64::from(t.oid)).sum();
+    format!("{constraints} {oids}")
 }
 
 /// Returns whether the rules imply a join that must be checked against the keys.
@@ -166,7 +179,7 @@ fn key_from_row(row: &Row) -> Result<KeyConstraint, tokio_postgres::Error> {
 
 impl PostgreSqlConnector {
     /// Returns the keys against which the joins of `rules` are resolved. `version` is the result of
-    /// [`CONSTRAINTS_VERSION_SQL`].
+    /// [`cache_version`].
     pub(super) async fn join_keys(
         &self,
         connection: &TargetConnection,
@@ -193,6 +206,28 @@ impl PostgreSqlConnector {
         rules: &[TableErasure],
     ) -> Result<Vec<KeyConstraint>, ConnectorError> {
         self.read_keys(connection, rules, true).await
+    }
+
+    /// Like [`Self::descendant_keys`], but reuses the last result while no constraint has changed.
+    pub(super) async fn cached_descendant_keys(
+        &self,
+        connection: &TargetConnection,
+        rules: &[TableErasure],
+    ) -> Result<Vec<KeyConstraint>, ConnectorError> {
+        let (schemas, tables) = split_tables(rules);
+        let parameters: [Parameter<'_>; 2] = [(&schemas, Type::TEXT_ARRAY), (&tables, Type::TEXT_ARRAY)];
+        let queries = Box::pin(async {
+            let (constraints, tables) = try_join!(read_constraints_version(connection), connection.query(TABLES_SQL, &parameters))?;
+            // The suffix distinguishes these keys from the fewer ones that `join_keys` caches.
+            Ok(cache_version(&constraints, &Catalog::from_rows(&tables, &[])?) + " descendants")
+        });
+        let version = self.await_query(queries, "read the foreign keys").await?;
+        if let Some(keys) = self.key_cache.get(&version) {
+            return Ok(keys);
+        }
+        let keys = self.descendant_keys(connection, rules).await?;
+        self.key_cache.set(version, &keys);
+        Ok(keys)
     }
 
     pub(super) async fn read_keys(

@@ -8,7 +8,7 @@ use futures::{FutureExt as _, TryFutureExt as _};
 use super::error::ConnectorError;
 use super::keys::KeyCache;
 use super::rules::refused_error;
-use super::{PostgreSqlConnector, server_timeout_ms, statements, with_timeout};
+use super::{PostgreSqlConnector, statements, with_timeout};
 use crate::connector::{Presence, Subject, SubjectResults};
 use crate::opt_out::{OptOutWriter, SqlOptOuts, list_rule_identifiers};
 use domicile_api::rights_targets::{IdentifierRequirements, TableErasure};
@@ -60,10 +60,7 @@ impl OptOutWriter for PostgreSqlConnector {
                 .await
                 .map_err(ConnectorError::for_batch)?;
             let client = &connection.session.client;
-            let begin_sql = statements::begin_read_only_sql(
-                self.limits.lock.as_millis(),
-                server_timeout_ms(self.limits.response),
-            );
+            let begin_sql = self.begin_read_only_sql();
             let transaction = self
                 .begin(&connection, &begin_sql, statements::NO_OP_SQL)
                 .await?;

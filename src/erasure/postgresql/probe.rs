@@ -246,22 +246,11 @@ impl PostgreSqlConnector {
     ) -> Result<SubjectResults<Presence>, TargetError> {
         let (items, mut results) = self.validate_batch(subjects);
         for batch in items.chunks(MAX_BATCH_SIZE) {
-            let mut slot = self.probe_connection.lock().await;
-            let result = loop {
-                let (connection, reused) = self
-                    .acquire_connection(&mut slot, "domicile-rights-prober")
-                    .await
-                    .map_err(|f| f.failure)?;
-                let result = self
-                    .probe_with_replication_status(&connection, batch, erased)
-                    .await;
-                if !self
-                    .release_connection(&mut slot, connection, reused, result.as_ref().err())
-                    .await
-                {
-                    break result;
-                }
-            };
+let result = self
+            .with_connection(&self.probe_connection, "domicile-rights-prober", |connection| async move {
+                let result = self.probe_with_replication_status(&connection, batch, erased).await;
+                (result, connection)
+            }).await;
             let (probe, replay_progress, unarchived) = result.map_err(|f| f.failure)?;
             for (item, is_present) in batch.iter().zip(&probe.present) {
                 let presence = if *is_present {

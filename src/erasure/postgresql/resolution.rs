@@ -1,17 +1,12 @@
 //! Looks up the accounts of data subjects (`spec.resolve`) on the PostgreSQL primary, with the same
 //! comparisons as an erasure.
 
-use futures::join;
-use tokio_postgres::types::Type;
-
-use super::catalog::{self, Catalog, split_tables};
-use super::connection::{Parameter, TargetConnection};
+use super::connection::TargetConnection;
 use super::error::ConnectorError;
 use super::parameters::BatchParameters;
 use super::queries::{ParameterLayout, account_lookup_sql};
 use super::rules::{ResolvedRule, refused_error, resolve_rules};
-use super::{PostgreSqlConnector, server_timeout_ms, statements};
-use crate::bisection::BatchItem;
+use super::{PostgreSqlConnector, begin_and_read_catalog, statements};
 use crate::connector::{Subject, SubjectResults};
 use crate::resolution::{AccountMatches, lookup_rules};
 use domicile_api::rights_targets::Resolution;
@@ -26,35 +21,24 @@ impl PostgreSqlConnector {
         resolution: &Resolution,
         subjects: &[Subject<'_>],
     ) -> Result<SubjectResults<Vec<Identifiers>>, TargetError> {
-        let mut slot = self.probe_connection.lock().await;
-        loop {
-            let (mut matches, batch) = AccountMatches::new(resolution, subjects);
-            let acquired = self
-                .acquire_connection(&mut slot, "domicile-rights-resolver")
-                .await;
-            let (connection, reused) = acquired.map_err(|error| error.failure)?;
-            let result = Box::pin(self.query_accounts(&connection, &batch, &mut matches)).await;
-            if !self
-                .release_connection(&mut slot, connection, reused, result.as_ref().err())
-                .await
-            {
-                return result
-                    .map(|()| matches.results)
-                    .map_err(|error| error.failure);
-            }
-        }
+self
+            .with_connection(&self.probe_connection, "domicile-rights-resolver", |connection| async move {
+                let result = self.query_accounts(&connection, resolution, subjects).await;
+                (result, connection)
+            }).await.map_err(|error| error.failure)
     }
 
     async fn query_accounts(
         &self,
         connection: &TargetConnection,
-        batch: &[BatchItem<'_>],
-        matches: &mut AccountMatches<'_>,
-    ) -> Result<(), ConnectorError> {
-        let rule = self.begin_lookup(connection, matches.resolution).await?;
+        resolution: &Resolution,
+        subjects: &[Subject<'_>],
+    ) -> Result<SubjectResults<Vec<Identifiers>>, ConnectorError> {
+        let (mut matches, batch) = AccountMatches::new(resolution, subjects);
+        let rule = self.begin_lookup(connection, resolution).await?;
         let layout = ParameterLayout::new(std::slice::from_ref(&rule));
-        let sql = account_lookup_sql(&rule, &layout, matches.resolution.yields.values());
-        let parameters = BatchParameters::new(&layout, batch);
+        let sql = account_lookup_sql(&rule, &layout, resolution.yields.values());
+        let parameters = BatchParameters::new(&layout, &batch);
         let client = &connection.session.client;
         let query = async {
             for row in client.query_typed(&sql, &parameters.parameters()).await? {
@@ -65,7 +49,8 @@ impl PostgreSqlConnector {
             }
             client.batch_execute("COMMIT").await
         };
-        self.await_query(query, ACTION).await
+        self.await_query(query, ACTION).await?;
+        Ok(matches.results)
     }
 
     /// Starts a read-only transaction, and resolves the lookup against the catalog.
@@ -75,29 +60,10 @@ impl PostgreSqlConnector {
         resolution: &Resolution,
     ) -> Result<ResolvedRule, ConnectorError> {
         let rules = lookup_rules(resolution);
-        let (schemas, tables) = split_tables(&rules);
-        let columns = Vec::from_iter(resolution.columns.keys().chain(resolution.yields.values()));
-        let params: [Parameter<'_>; 3] = [
-            (&schemas, Type::TEXT_ARRAY),
-            (&tables, Type::TEXT_ARRAY),
-            (&columns, Type::TEXT_ARRAY),
-        ];
-        let begin_sql = statements::begin_read_only_sql(
-            self.limits.lock.as_millis(),
-            server_timeout_ms(self.limits.response),
-        );
+        let begin_sql = self.begin_read_only_sql();
         let queries = Box::pin(async {
-            let (begun, is_standby, tables, columns) = join!(
-                connection.session.client.batch_execute(&begin_sql),
-                connection.query_one(statements::IS_STANDBY_SQL, &[]),
-                connection.query(catalog::TABLES_SQL, &params[..2]),
-                connection.query(catalog::COLUMNS_SQL, &params),
-            );
-            begun?;
-            Ok((
-                is_standby?.try_get::<_, String>(0)? != "false",
-                Catalog::from_rows(&tables?, &columns?)?,
-            ))
+            let (row, catalog) = begin_and_read_catalog(connection, &begin_sql, statements::IS_STANDBY_SQL, &rules).await?;
+            Ok((row.try_get::<_, String>(0)? != "false", catalog))
         });
         let (is_standby, mut catalog) = self.await_query(queries, ACTION).await?;
         // A standby or a materialized view may still show the previous owner of an address.

@@ -5,33 +5,40 @@ use futures::TryFutureExt as _;
 use futures::future::BoxFuture;
 
 use super::catalog::DEFAULT_SCHEMA;
+use super::connection::TargetConnection;
 use super::error::ConnectorError;
 use super::parameters::BatchParameters;
 use super::queries::{ParameterLayout, count_by_subject_sql};
-use super::{PostgreSqlConnector, server_timeout_ms, statements};
+use super::{PostgreSqlConnector, statements};
 use crate::connector::Subject;
 use crate::retention::{ForeignKeys, RowCount, SqlReader};
 use domicile_shared::target_error::TargetError;
 
-const APPLICATION_NAME: &str = "domicile-rights-retention";
-
 impl SqlReader for PostgreSqlConnector {
-    fn count_rows<'a>(
+    fn read_retention<'a>(
         &'a self,
+        all_rows: &'a Self,
         subjects: &'a [Subject<'a>],
-    ) -> BoxFuture<'a, Result<Vec<RowCount>, TargetError>> {
-        let count = async move {
+    ) -> BoxFuture<'a, Result<(ForeignKeys, Vec<RowCount>), TargetError>> {
+        let read = move |connection: TargetConnection| async move {
+            let queries = async {
+                let keys = all_rows.read_retention_keys(&connection).await?;
+                Ok((keys, self.count_retained_rows(&connection, subjects).await?))
+            };
+            (queries.await, connection)
+        };
+        self.with_connection(&self.probe_connection, "domicile-rights-retention", read)
+            .map_err(|error| error.failure)
+            .boxed()
+    }
+}
+
+impl PostgreSqlConnector {
+    async fn count_retained_rows(&self, connection: &TargetConnection, subjects: &[Subject<'_>]) -> Result<Vec<RowCount>, ConnectorError> {
             let (batch, _) = self.validate_batch::<()>(subjects);
-            let connection = self
-                .connect(APPLICATION_NAME)
-                .await
-                .map_err(ConnectorError::for_batch)?;
-            let begin_sql = statements::begin_read_only_sql(
-                self.limits.lock.as_millis(),
-                server_timeout_ms(self.limits.response),
-            );
+let begin_sql = self.begin_read_only_sql();
             let transaction = self
-                .begin(&connection, &begin_sql, statements::NO_OP_SQL)
+                .begin(connection, &begin_sql, statements::NO_OP_SQL)
                 .await?;
             let listed = transaction
                 .expansion
@@ -61,23 +68,15 @@ impl SqlReader for PostgreSqlConnector {
             self.await_query(client.batch_execute("COMMIT"), "count the retained rows")
                 .await?;
             Ok(counts)
-        };
-        count.map_err(|error: ConnectorError| error.failure).boxed()
     }
 
-    fn read_foreign_keys(&self) -> BoxFuture<'_, Result<ForeignKeys, TargetError>> {
-        let read = async move {
-            let connection = self
-                .connect(APPLICATION_NAME)
-                .await
-                .map_err(ConnectorError::for_batch)?;
-            let expansion = self.expand_patterns(&connection).await?;
+    
+    async fn read_retention_keys(&self, connection: &TargetConnection) -> Result<ForeignKeys, ConnectorError> {
+            let expansion = self.expand_patterns(connection).await?;
             let listed = expansion.as_ref().map_or(&self.rules, |e| &e.rules);
             Ok(ForeignKeys {
-                keys: self.descendant_keys(&connection, listed).await?,
+                keys: self.cached_descendant_keys(connection, listed).await?,
                 default_schema: DEFAULT_SCHEMA.to_owned(),
             })
-        };
-        read.map_err(|error: ConnectorError| error.failure).boxed()
     }
 }

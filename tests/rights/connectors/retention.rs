@@ -16,6 +16,7 @@ const SCHEMA: &str = "CREATE TABLE customer (id int PRIMARY KEY); \
     CREATE TABLE receipt (id int PRIMARY KEY, buyer int, cart_id int, FOREIGN KEY (cart_id) REFERENCES cart (id) ON DELETE CASCADE); \
     INSERT INTO customer VALUES (1), (2), (3); INSERT INTO invoice VALUES (1, 1), (2, 1), (3, 3); INSERT INTO item VALUES (1, 2), (2, 3)";
 const COUNTS_SQL: &str = "SELECT CONCAT((SELECT count(*) FROM customer), (SELECT count(*) FROM invoice), (SELECT count(*) FROM item))";
+const ADD_CASCADE_SQL: &str = "ALTER TABLE invoice ADD payer int, ADD FOREIGN KEY (payer) REFERENCES customer (id) ON DELETE CASCADE";
 
 fn with_rules(mut target: Target, rules: Value) -> Target {
     if let System::PostgreSql { erase, retain, .. } | System::MySql { erase, retain, .. } =
@@ -35,7 +36,7 @@ async fn problems(connector: &dyn Connector) -> String {
         .collect()
 }
 
-async fn assert_retention(build: impl Fn(Value) -> Box<dyn Connector>) {
+async fn assert_retention(build: impl Fn(Value) -> Box<dyn Connector>, add_cascade: impl Future) {
     let invoice =
         json!({"table": "invoice", "where": {"customer_id": "customerId"}, "basis": "tax"});
     let item = json!({"table": "item", "follow": {"invoice_id": "invoice"}, "basis": "audit"});
@@ -74,6 +75,11 @@ async fn assert_retention(build: impl Fn(Value) -> Box<dyn Connector>) {
         json!([{"table": "invoice", "rows": 2, "basis": "tax"}, {"table": "item", "rows": 1, "basis": "audit"}])
     );
     assert_absent(&*connector, &subjects, &erased).await;
+
+    // No cache may hide a new foreign key from the next batch.
+    add_cascade.await;
+    let error = erase(&*connector, &subjects).await.unwrap_err();
+    assert!(error.detail.contains("foreign key on payer"), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -92,7 +98,7 @@ async fn postgresql_exports_and_names_retained_rows_without_erasing_them() {
     );
     assert_retention(|rules| {
         fixture.connector_for_target(&with_rules(target.clone(), rules), TEST_LIMITS)
-    })
+    }, fixture.server.execute(ADD_CASCADE_SQL))
     .await;
     assert_eq!(fixture.server.query_value(COUNTS_SQL).await, "132");
 }
@@ -102,7 +108,7 @@ async fn mariadb_exports_and_names_retained_rows_without_erasing_them() {
     let fixture = MariaDbFixture::with_schema(&[], SCHEMA).await;
     assert_retention(|rules| {
         fixture.connector_for_target(&with_rules(mysql::target("shop", Vec::new()), rules))
-    })
+    }, fixture.server.execute(ADD_CASCADE_SQL))
     .await;
     assert_eq!(fixture.server.query_column(COUNTS_SQL).await, ["132"]);
 }
