@@ -33,7 +33,9 @@ pub fn max_connections(parameters: &BTreeMap<String, String>) -> u64 {
 ///
 /// Only rights workflows and rewinding standbys may use these connections, so an application that
 /// leaks connections cannot block privacy requests. 18 is enough for two gateways, the operator,
-/// and a worker that erases and exports at the same time.
+/// and a worker that erases and exports at the same time. Lookups, opt-outs and resolutions can
+/// need more (see docs/stores.md), but a higher value would take connections from the applications
+/// of existing stores.
 #[must_use]
 pub fn reserved_connections(max_connections: u64) -> u64 {
     (max_connections.saturating_sub(SUPERUSER_CONNECTIONS) / 5).min(18)

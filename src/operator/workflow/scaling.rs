@@ -362,7 +362,7 @@ impl WorkflowScaler {
 }
 
 /// Returns the maximum number of connections from one worker to the ledger's store.
-fn connections_per_worker(workflow: &RightsWorkflow) -> u32 {
+pub(super) fn connections_per_worker(workflow: &RightsWorkflow) -> u32 {
     let ledger = &workflow.spec.ledger_ref.name;
     let colocated_targets = workflow.spec.targets.iter().filter(|target| {
         let store = target
@@ -374,9 +374,12 @@ fn connections_per_worker(workflow: &RightsWorkflow) -> u32 {
     let resolve_target = workflow.spec.resolve.as_ref().map(|r| &r.target);
     let to_targets = colocated_targets.map(|target| {
         let has_opt_outs = target.postgresql.iter().any(|p| !p.opt_out.is_empty());
-        // Opt-outs write and read back on connections of their own, and resolutions read on one.
+        let has_retention = target.postgresql.iter().any(|p| !p.retain.is_empty());
+        // Opt-outs write and read back on connections of their own. Resolutions and the counts of
+        // retained rows each read on one.
         CONNECTIONS_PER_TARGET
             + 2 * u32::from(has_opt_outs)
+            + u32::from(has_retention)
             + u32::from(resolve_target == Some(&target.name))
     });
     // A worker that resolves identities also sends notifications.
