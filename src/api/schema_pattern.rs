@@ -47,6 +47,17 @@ impl<'a> SchemaPattern<'a> {
             .and_then(|middle| parts.try_fold(middle, |rest, part| Some(rest.split_once(part)?.1)));
         unmatched.is_some()
     }
+
+    /// Returns whether a schema name can match both patterns. Only their ends can conflict, because
+    /// a wildcard matches the middle of the other pattern.
+    #[must_use]
+    pub fn overlaps(self, other: Self) -> bool {
+        let is_literal = |(a, b): &(char, char)| *a != WILDCARD && *b != WILDCARD;
+        let (a, b) = (self.0.chars(), other.0.chars());
+        let prefixes = a.clone().zip(b.clone()).take_while(is_literal);
+        let suffixes = a.rev().zip(b.rev()).take_while(is_literal);
+        prefixes.chain(suffixes).all(|(a, b)| a == b)
+    }
 }
 
 /// Returns `SCHEMA.REST`, where `rest` is the text after the dot, such as a table name. The schema

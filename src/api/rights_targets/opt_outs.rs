@@ -90,8 +90,8 @@ pub struct OptOutRule {
     #[x_kube(merge_strategy = ListMerge::Map(vec!["column".into()]))]
     pub compare: Vec<Comparison>,
 
-    /// Map from column name to the constant value that the rule writes, such as `{do_not_sell: "true"}`. It must not include a column of
-    /// `where`.
+    /// Map from column name to the constant value that the rule writes, such as `{do_not_sell: "true"}`. It must not include a column by
+    /// which any rule, or `spec.resolve`, selects rows.
     #[serde(deserialize_with = "text::int_or_string_map")]
     #[schemars(schema_with = "only_schema")]
     pub set: BTreeMap<String, String>,

@@ -2,19 +2,21 @@
 //! and the `optOut` and `retain` rules. As CEL rules, these checks would exceed the API server's
 //! cost limit for the CRD. This module is pure.
 
+mod sql_rules;
+
 use std::collections::BTreeMap;
 
 use anyhow::{Context as _, bail, ensure};
 
+use self::sql_rules::SqlRules;
 use crate::common::effective_policy::Problem;
 use domicile_api::RightsWorkflowSpec;
 use domicile_api::conditions::reasons;
 use domicile_api::rights_mail::MailSpec;
 use domicile_api::rights_targets::{
-    Comparison, OptOutRule, Resolution, RetainRule, System, TableErasure,
+    Comparison, OptOutRule, Resolution, RetainRule, TableErasure,
 };
 use domicile_api::schema_pattern::SchemaPattern;
-use domicile_api::table_name::split_or;
 
 /// Returns the first problem of each rule.
 pub(super) fn check_rules(spec: &RightsWorkflowSpec) -> Vec<Problem> {
@@ -32,33 +34,18 @@ pub(super) fn check_rules(spec: &RightsWorkflowSpec) -> Vec<Problem> {
         results.push(check_mail(spec, mail).context("spec.mail"));
     }
     for target in &spec.targets {
-        let Some(
-            System::PostgreSql {
-                erase,
-                opt_out,
-                retain,
-                ..
-            }
-            | System::MySql {
-                erase,
-                opt_out,
-                retain,
-            },
-        ) = target.system::<()>(None, &[])
-        else {
+        let Some(sql) = SqlRules::from_target(target) else {
             continue;
         };
         let location = |list: &str, table: &str| {
             format!("target {}, {list} rule for table {table}", target.name)
         };
-        for rule in &opt_out {
-            results
-                .push(check_opt_out(spec, rule).with_context(|| location("optOut", &rule.table)));
+        for rule in sql.opt_out {
+            let result = check_opt_out(spec, &sql, rule);
+            results.push(result.with_context(|| location("optOut", &rule.table)));
         }
-        // Only the URL names MySQL's default database, so an unqualified name may be in any.
-        let default_schema = target.postgresql.as_ref().map_or("", |_| "public");
-        for rule in &retain {
-            let result = check_retention(rule, &retain, &erase, default_schema);
+        for rule in sql.retain {
+            let result = check_retention(&sql, rule);
             results.push(result.with_context(|| location("retain", &rule.table)));
         }
     }
@@ -129,7 +116,7 @@ fn check_resolution(spec: &RightsWorkflowSpec, resolution: &Resolution) -> anyho
             table.is_none() && compare.is_empty(),
             "target {name} is a webhook: remove table and compare"
         );
-    } else if target.postgresql.is_some() || target.mysql.is_some() {
+    } else if let Some(sql) = SqlRules::from_target(target) {
         let table = table
             .as_ref()
             .context("table is required for a SQL target: set it to the table of accounts")?;
@@ -137,11 +124,7 @@ fn check_resolution(spec: &RightsWorkflowSpec, resolution: &Resolution) -> anyho
             SchemaPattern::split(table).is_none(),
             "an ID from one schema could name another data subject in the next: remove * from table"
         );
-        if let Some(System::PostgreSql { erase, .. } | System::MySql { erase, .. }) =
-            target.system::<()>(None, &[])
-        {
-            check_account_rules(resolution, table, &erase)?;
-        }
+        check_account_rules(resolution, table, &sql)?;
     } else {
         bail!("target {name} cannot be queried: name a PostgreSQL, MySQL or Webhook target");
     }
@@ -157,11 +140,11 @@ fn check_resolution(spec: &RightsWorkflowSpec, resolution: &Resolution) -> anyho
 fn check_account_rules(
     resolution: &Resolution,
     table: &str,
-    erase: &[TableErasure],
+    sql: &SqlRules<'_>,
 ) -> anyhow::Result<()> {
-    for rule in erase
+    for rule in sql.erase
         .iter()
-        .filter(|rule| split_or("public", &rule.table) == split_or("public", table))
+        .filter(|rule| sql.tables_overlap(&rule.table, table))
     {
         ensure!(
             rule.columns
@@ -191,12 +174,18 @@ fn check_mail(spec: &RightsWorkflowSpec, mail: &MailSpec) -> anyhow::Result<()> 
     check_declared(spec, &mail.email_identifier)
 }
 
-fn check_opt_out(spec: &RightsWorkflowSpec, rule: &OptOutRule) -> anyhow::Result<()> {
+fn check_opt_out(spec: &RightsWorkflowSpec, sql: &SqlRules<'_>, rule: &OptOutRule) -> anyhow::Result<()> {
     for (column, value) in &rule.set {
         ensure!(
             !rule.columns.contains_key(column),
             "the column {column} is in both set and where, so the result could not be verified: remove it from set"
         );
+        if let Some(dependent) = sql.find_rule_using(spec, &rule.table, column) {
+            bail!(
+                "set overwrites the column {column}, which {dependent} needs to find the data subject's rows in later requests: record \
+                 the opt-out in another column"
+            );
+        }
         ensure!(
             !value.contains("{random}"),
             "set does not support {{random}}: give the column {column} a constant value"
@@ -208,34 +197,25 @@ fn check_opt_out(spec: &RightsWorkflowSpec, rule: &OptOutRule) -> anyhow::Result
 }
 
 /// The rule's identifiers are checked together with those of the erasure rules.
-fn check_retention(
-    rule: &RetainRule,
-    retain: &[RetainRule],
-    erase: &[TableErasure],
-    default_schema: &str,
-) -> anyhow::Result<()> {
-    let is_same_table = |a: &str, b: &str| {
-        let (a, b) = (split_or(default_schema, a), split_or(default_schema, b));
-        a.1 == b.1 && (a.0 == b.0 || a.0.is_empty() || b.0.is_empty())
-    };
+fn check_retention(sql: &SqlRules<'_>, rule: &RetainRule) -> anyhow::Result<()> {
     ensure!(
         rule.to_table_rule().selects_rows(),
         "it would match every row: set where or follow"
     );
     for parent in rule.follow.values() {
         ensure!(
-            retain.iter().any(|r| is_same_table(&r.table, parent)),
+            sql.retain.iter().any(|r| sql.tables_overlap(&r.table, parent)),
             "follow refers to table {parent}, which is not retained: add a rule for it under retain, or use where"
         );
     }
     let deletes_retained_rows = |other: &TableErasure| {
         let mut constants = other.only.iter();
-        is_same_table(&other.table, &rule.table)
+        sql.tables_overlap(&other.table, &rule.table)
             && other.clear_columns.is_empty()
             && constants.all(|(column, value)| rule.only.get(column).is_none_or(|v| v == value))
     };
     ensure!(
-        !erase.iter().any(deletes_retained_rows),
+        !sql.erase.iter().any(deletes_retained_rows),
         "a rule under erase deletes the same rows: remove one of the rules, or give them different values in only"
     );
     check_column_names(rule.only.keys().chain(rule.follow.keys()))?;

@@ -5,6 +5,7 @@ use serde_json::{Value, from_value, json};
 use super::{ChildKind, FakeCluster, sample_cluster, workflow_config};
 use crate::drills::shadow_workflow::build_shadow_workflow;
 use crate::workflow::rule_checks::check_rules;
+use crate::workflow::scaling::connections_per_worker;
 use domicile_api::RightsWorkflowSpec;
 use domicile_api::conditions::{READY, reasons};
 use domicile_api::names::rights as names;
@@ -117,6 +118,7 @@ fn reports_rules_that_cannot_work() {
             json!([{"column": "a", "like": "Code"}]),
             "not listed in where",
         ),
+        (retain, "table", json!("*.customer"), "deletes the same rows"),
         (retain, "where", json!({}), "every row"),
         (retain, "follow", json!({"a": "customer"}), "not retained"),
         (
@@ -134,4 +136,46 @@ fn reports_rules_that_cannot_work() {
             "{expected}: {problems:?}"
         );
     }
+}
+
+#[test]
+fn opt_out_may_not_overwrite_a_column_that_selects_rows() {
+    let mut spec = json!(cluster_with_operations().observed.workflow.spec);
+    let mut second = spec["targets"][0].clone();
+    second["name"] = json!("second");
+    second["postgresql"]["erase"] = json!([
+        {"table": "t_*.note", "follow": {"author": "customer"}, "only": {"kind": "user"}},
+        {"table": "address", "referencedBy": {"address_id": "customer"}},
+        {"table": "subscriber", "where": {"email": "login"}},
+    ]);
+    spec["targets"].as_array_mut().unwrap().push(second);
+    for (table, column, dependent) in [
+        ("public.subscriber", "email", Some("subscriber in target second")),
+        ("*.subscriber", "email", Some("table subscriber")),
+        ("t_1.note", "author", Some("table t_*.note")),
+        ("*_eu.note", "kind", Some("table t_*.note")),
+        ("customer", "address_id", Some("table address")),
+        ("invoice", "id", Some("the retain rule")),
+        ("consent", "id", Some("the optOut rule")),
+        ("login", "name", Some("spec.resolve")),
+        ("login", "id", Some("spec.resolve")),
+        ("u_*.note", "kind", None),
+        ("other.subscriber", "email", None),
+        ("address", "address_id", None),
+    ] {
+        spec["targets"][0]["postgresql"]["optOut"] =
+            json!([{"purposes": ["sale"], "table": table, "where": {"key": "id"}, "set": {column: 0}}]);
+        let problems = check_rules(&from_value(spec.clone()).unwrap());
+        let is_expected = match dependent {
+            Some(text) => matches!(&*problems, [p] if p.message.contains(text)),
+            None => problems.is_empty(),
+        };
+        assert!(is_expected, "{table}.{column}: {problems:?}");
+    }
+}
+
+#[test]
+fn autoscaler_counts_the_connections_of_each_operation() {
+    let count = |cluster: FakeCluster| connections_per_worker(&cluster.observed.workflow);
+    assert_eq!([sample_cluster(), cluster_with_operations()].map(count), [10, 15]);
 }
