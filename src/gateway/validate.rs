@@ -9,6 +9,7 @@
 //! the request stays open until a user replaces it with a complete one.
 
 mod identifiers;
+mod lookup_keys;
 mod opt_outs;
 mod recipient;
 
@@ -32,7 +33,8 @@ use domicile_ledger::workflow_file::Workflow;
 use domicile_rules::deadlines::may_require_approval;
 use identifiers::parse_identifiers;
 pub use identifiers::{Values, parse_subject};
-pub use opt_outs::{parse_purposes, reject_partial_identifiers};
+pub use lookup_keys::LookupKeyParser;
+pub use opt_outs::parse_purposes;
 
 /// Maximum age of `receivedAt`. It allows for postal delays, but an older date is probably a
 /// mistake.

@@ -20,7 +20,7 @@ use crate::model::Identifiers;
 use crate::pool::Query;
 use crate::standby_reads::{LedgerReader, MAX_FRESH_AGE, OwnedParams, select_with_lsn};
 use crate::workflow_file::Workflow;
-use crate::{KeyedHash, Ledger, LedgerError};
+use crate::{Ledger, LedgerError};
 
 const CONNECTIONS_PER_INSTANCE: usize = 4;
 
@@ -45,6 +45,10 @@ const REGISTER_KEY_QUERY: Query = Query {
     types: &[Type::BYTEA],
     timeout: Duration::from_secs(2),
 };
+
+/// One value for each of the identifiers that select a data subject together, such as an email
+/// address, or a tenant and an ID. A key matches the requests that have all of its values.
+pub type LookupKey = Identifiers;
 
 /// The entries for all identifiers of one data subject, combined.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -97,14 +101,14 @@ impl SuppressionReader {
     pub async fn look_up(
         &self,
         keyring: &Keyring,
-        subjects: &[Identifiers],
+        subjects: &[Vec<LookupKey>],
     ) -> Result<SuppressionSnapshot, LedgerError> {
         self.lsn_tracker.get_or_init(|| {
             let reader = self.reader.clone();
             JoinSet::from_iter([async move { reader.track_primary_lsn().await }])
         });
         let fingerprint = keyring.hash_key_fingerprint().to_vec();
-        let (owners, hashes): (Vec<usize>, Vec<KeyedHash>) = subjects
+        let (owners, hashes): (Vec<usize>, Vec<Vec<u8>>) = subjects
             .iter()
             .enumerate()
             .flat_map(|(index, subject)| {
@@ -113,7 +117,6 @@ impl SuppressionReader {
                     .map(move |hash| (index, hash))
             })
             .unzip();
-        let hashes = Vec::from_iter(hashes.into_iter().map(Vec::from));
         let params: OwnedParams = vec![Box::new(hashes), Box::new(fingerprint)];
         let result = self.reader.query(&LOOKUP_QUERY, params).await?;
         // Read the clock before the age, so that a delay in between can only make `as_of` earlier.
@@ -145,14 +148,20 @@ impl SuppressionReader {
     }
 }
 
-/// Hashes each value in its normalized form, and also as written, which earlier releases stored.
-fn hash_spellings(keyring: &Keyring, identifiers: &Identifiers) -> Vec<KeyedHash> {
+/// Hashes each key in its normalized form, and also as written, which earlier releases stored. The
+/// hashes of a key's values are concatenated.
+fn hash_spellings(keyring: &Keyring, keys: &[LookupKey]) -> Vec<Vec<u8>> {
     let mut hashes = Vec::new();
-    for (name, value) in identifiers.iter() {
-        let normalized = normalize(value);
-        hashes.push(keyring.hash(name, &normalized));
-        if normalized != value {
-            hashes.push(keyring.hash(name, value));
+    for key in keys {
+        let (mut normalized_hashes, mut differs) = (Vec::new(), false);
+        for (name, value) in key.iter() {
+            let normalized = normalize(value);
+            normalized_hashes.extend(keyring.hash(name, &normalized));
+            differs |= normalized != value;
+        }
+        hashes.push(normalized_hashes);
+        if differs {
+            hashes.push(key.iter().flat_map(|(name, value)| keyring.hash(name, value)).collect());
         }
     }
     hashes
@@ -161,7 +170,7 @@ fn hash_spellings(keyring: &Keyring, identifiers: &Identifiers) -> Vec<KeyedHash
 /// A data subject's consent to purposes that they had opted out of.
 #[derive(Clone, Debug)]
 pub struct Consent {
-    pub identifiers: Identifiers,
+    pub keys: Vec<LookupKey>,
     pub purposes: Vec<OptOutPurpose>,
     pub given_at: Timestamp,
 }
@@ -185,12 +194,11 @@ impl Ledger {
         consent: &Consent,
         actor: &str,
     ) -> Result<OptInOutcome, LedgerError> {
-        let hashes = hash_spellings(keyring, &consent.identifiers);
-        let search_hashes = Vec::from_iter(hashes.iter().map(|hash| hash.split_at(16).0));
+        let hashes = hash_spellings(keyring, &consent.keys);
         let purposes = Vec::from_iter(consent.purposes.iter().map(|purpose| purpose.as_str()));
         let fingerprint = keyring.hash_key_fingerprint().to_vec();
         let params: [&(dyn ToSql + Sync); 5] = [
-            &search_hashes,
+            &hashes,
             &purposes,
             &consent.given_at,
             &actor,

@@ -8,23 +8,23 @@ use std::time::Duration;
 use axum::Json;
 use axum::extract::{Request as HttpRequest, State};
 use domicile_api::rights_targets::OptOutPurpose;
-use domicile_ledger::model::Identifiers;
+use domicile_ledger::suppression::LookupKey;
 use domicile_ledger::workflow_file::Workflow;
 use domicile_ledger::{LedgerError, retry_while_unavailable};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::casework::parse_body;
 use super::{SharedGateway, UNAVAILABLE_RETRY_AFTER, ledger_problem};
 use crate::auth::Verb;
 use crate::limits::MAX_BODY_BYTES;
-use crate::problem::{Fault, Problem, ProblemDocument, ProblemKind};
-use crate::strict_json::FieldReader;
-use crate::validate::{Values, parse_subject, reject_partial_identifiers};
+use crate::problem::{Fault, Problem, ProblemKind};
+use crate::strict_json::{FieldReader, parse_body};
+use crate::validate::{LookupKeyParser, Values};
 
 const MAX_SUBJECTS: usize = 1_000;
-/// The maximum number of identifier values in one call.
+/// The maximum number of identifier values in one call. Each combination of the values of a
+/// composite identifier counts as one.
 pub const MAX_VALUES: NonZeroU32 = NonZeroU32::new(4_000).unwrap();
 /// How long a lookup retries if no instance is current. Standbys cover the first seconds of a
 /// failover, and this covers the rest.
@@ -35,7 +35,7 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(3);
 pub struct Lookup {
     /// The identifiers of 1 to 1,000 data subjects, with at most 4,000 values in total. Case and whitespace are ignored.
     #[schema(value_type = Vec<BTreeMap<String, Values>>, example = json!([{"email": "person@example.com"}]))]
-    subjects: Vec<Identifiers>,
+    subjects: Vec<Vec<LookupKey>>,
 }
 
 /// The result of a lookup.
@@ -72,13 +72,11 @@ pub struct LookupResult {
     request_body = Lookup,
     responses(
         (status = 200, description = "One result for each data subject", body = LookupResponse),
-        (status = 401, description = "The caller is not authenticated", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 403, description = "The caller is not authorized (requires the RBAC verb `lookup`)", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 422, description = "The body failed validation", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 429, description = "The rate limit for lookups was exceeded, or the gateway is overloaded", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 503, description = "No current result is available, or the Kubernetes API server is unavailable", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 403, description = "The caller is not authorized (requires the RBAC verb `lookup`)"),
+        (status = 422, description = "The body failed validation"),
+        (status = 429, description = "The rate limit for lookups was exceeded, or the gateway is overloaded"),
+        (status = 503, description = "No current result is available, or the Kubernetes API server is unavailable"),
     ),
-    security(("bearer" = []), ("mutualTLS" = [])),
 )]
 pub async fn look_up(
     State(gateway): State<SharedGateway>,
@@ -132,30 +130,31 @@ fn parse_lookup(
 ) -> Option<Lookup> {
     let pointer = fields.pointer("subjects");
     let items = fields.take_array("subjects", faults).unwrap_or_default();
-    if (1..=MAX_SUBJECTS).contains(&items.len()) {
-        let parse =
-            |(index, item)| parse_subject(item, format!("{pointer}/{index}"), workflow, faults);
-        let subjects: Vec<Identifiers> = items
-            .into_iter()
-            .enumerate()
-            .map(parse)
-            .collect::<Option<_>>()?;
-        reject_partial_identifiers(&subjects, &pointer, workflow, faults)?;
-        if count_values(&subjects) <= MAX_VALUES.get() {
-            return Some(Lookup { subjects });
+    let (parser, item_count) = (LookupKeyParser::new(workflow), items.len());
+    let (mut subjects, mut key_count) = (Vec::new(), 0);
+    for (index, item) in items.into_iter().take(MAX_SUBJECTS).enumerate() {
+        let keys = parser.parse(item, format!("{pointer}/{index}"), faults)?;
+        key_count += keys.len();
+        // Stop early, because a small body can have very many combinations.
+        if key_count > MAX_VALUES.get() as usize {
+            break;
         }
+        subjects.push(keys);
+    }
+    if item_count > 0 && subjects.len() == item_count {
+        return Some(Lookup { subjects });
     }
     let detail = format!(
-        "subjects must list 1 to {MAX_SUBJECTS} data subjects with at most {MAX_VALUES} identifier values in total: split a longer list"
+        "subjects must list 1 to {MAX_SUBJECTS} data subjects with at most {MAX_VALUES} identifier values or combinations in total: split a longer list"
     );
     faults.push(Fault::new(ProblemKind::Invalid, pointer, detail));
     None
 }
 
-fn count_values(subjects: &[Identifiers]) -> u32 {
+fn count_values(subjects: &[Vec<LookupKey>]) -> u32 {
     subjects
         .iter()
-        .flat_map(Identifiers::iter)
+        .flatten()
         .count()
         .try_into()
         .unwrap_or(u32::MAX)

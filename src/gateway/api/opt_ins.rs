@@ -6,18 +6,17 @@ use std::time::Duration;
 use axum::extract::{Request as HttpRequest, State};
 use axum::http::StatusCode;
 use domicile_api::rights_targets::OptOutPurpose;
-use domicile_ledger::model::Identifiers;
-use domicile_ledger::suppression::{Consent, OptInOutcome};
+use domicile_ledger::suppression::{Consent, LookupKey, OptInOutcome};
 use jiff::Timestamp;
 use utoipa::ToSchema;
 
-use super::casework::parse_body;
 use super::{SharedGateway, with_ledger};
 use crate::auth::Verb;
 use crate::limits::MAX_BODY_BYTES;
-use crate::problem::{Fault, Problem, ProblemDocument, ProblemKind};
+use crate::problem::{Fault, Problem, ProblemKind};
+use crate::strict_json::parse_body;
 use crate::validate::{
-    MAX_CLOCK_SKEW, Values, parse_purposes, parse_subject, reject_partial_identifiers,
+    LookupKeyParser, MAX_CLOCK_SKEW, Values, parse_purposes,
 };
 
 const PENDING_RETRY_AFTER: Duration = Duration::from_secs(60);
@@ -26,9 +25,9 @@ const PENDING_RETRY_AFTER: Duration = Duration::from_secs(60);
 #[derive(ToSchema)]
 #[schema(rename_all = "camelCase")]
 pub struct OptIn {
-    /// All identifiers that belong to this data subject alone.
+    /// All identifiers of the data subject. Send the parts of a composite identifier, such as a tenant and an ID, together.
     #[schema(value_type = BTreeMap<String, Values>, example = json!({"customerId": 4711}))]
-    identifiers: Identifiers,
+    identifiers: Vec<LookupKey>,
     /// The purposes to which the data subject has consented.
     #[schema(value_type = Vec<String>, example = json!(["sale"]), min_items = 1)]
     purposes: Vec<OptOutPurpose>,
@@ -45,14 +44,10 @@ pub struct OptIn {
     request_body = OptIn,
     responses(
         (status = 204, description = "None of the purposes is suppressed for these identifiers any more"),
-        (status = 401, description = "The caller is not authenticated", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 403, description = "The caller is not authorized (requires the RBAC verb `update`)", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 409, description = "An opt-out is newer than the consent or, if the response has `Retry-After`, is still open", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 422, description = "The body failed validation", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 429, description = "The rate limit was exceeded, or the gateway is overloaded", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 503, description = "The ledger or the Kubernetes API server is unavailable", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 403, description = "The caller is not authorized (requires the RBAC verb `update`)"),
+        (status = 409, description = "An opt-out is newer than the consent or, if the response has `Retry-After`, is still open"),
+        (status = 422, description = "The body failed validation"),
     ),
-    security(("bearer" = []), ("mutualTLS" = [])),
 )]
 pub async fn record(
     State(gateway): State<SharedGateway>,
@@ -71,14 +66,8 @@ pub async fn record(
             let identifiers =
                 fields.take_typed("identifiers", "the identifiers of the data subject", faults);
             let identifiers = identifiers.and_then(|value| {
-                parse_subject(value, fields.pointer("identifiers"), &workflow, faults)
+                LookupKeyParser::new(&workflow).parse(value, fields.pointer("identifiers"), faults)
             });
-            reject_partial_identifiers(
-                identifiers.as_slice(),
-                &fields.pointer("identifiers"),
-                &workflow,
-                faults,
-            )?;
             let purposes = parse_purposes(fields, faults);
             let consented_at = fields.take_timestamp("consentedAt", faults);
             if consented_at.is_some_and(|at| {
@@ -100,7 +89,7 @@ pub async fn record(
         },
     )?;
     let consent = &Consent {
-        identifiers: body.identifiers,
+        keys: body.identifiers,
         purposes: body.purposes,
         given_at: body
             .consented_at

@@ -1,49 +1,12 @@
-//! Validates the fields that only opt-outs, opt-ins and lookups have.
+//! Validates the fields that only opt-outs and opt-ins have.
 
 use std::collections::BTreeSet;
 
 use domicile_api::rights_targets::OptOutPurpose;
-use domicile_ledger::model::{Identifiers, OptOutSource, PrivacyRequestKind, SubmissionOptions};
-use domicile_ledger::workflow_file::{System, Workflow};
+use domicile_ledger::model::{OptOutSource, PrivacyRequestKind, SubmissionOptions};
 
 use crate::problem::{Fault, ProblemKind};
 use crate::strict_json::FieldReader;
-
-/// Rejects an identifier that the workflow's rules use only together with another, such as a tenant
-/// ID. The suppression list matches each identifier by itself, so it would match other people.
-pub fn reject_partial_identifiers(
-    subjects: &[Identifiers],
-    pointer: &str,
-    workflow: &Workflow,
-    faults: &mut Vec<Fault>,
-) -> Option<()> {
-    let systems = workflow.targets.iter().map(|target| &target.system);
-    // These do not declare how they combine their identifiers.
-    let systems =
-        systems.filter(|system| !matches!(system, System::Webhook(_) | System::Manual(_)));
-    let mut rules: Vec<Vec<String>> = systems.clone().flat_map(System::needs).collect();
-    let conditions = systems
-        .flat_map(System::opt_out_rules)
-        .map(|rule| &rule.columns);
-    let conditions = conditions.chain(
-        workflow
-            .resolve
-            .iter()
-            .map(|resolution| &resolution.columns),
-    );
-    rules.extend(conditions.map(|columns| columns.values().cloned().collect()));
-    let is_partial = |name: &&String| !rules.iter().any(|rule| rule == std::slice::from_ref(*name));
-    let mut partial = rules.iter().flatten().filter(is_partial);
-    let Some(name) = partial.find(|name| subjects.iter().any(|subject| subject.has(name))) else {
-        return Some(());
-    };
-    let detail = format!(
-        "the workflow's rules use {name} only together with another identifier, so it could match other data subjects here: send only \
-         identifiers that are unique by themselves"
-    );
-    faults.push(Fault::new(ProblemKind::InvalidIdentifier, pointer, detail));
-    None
-}
 
 /// Takes the required field `purposes`, and returns its values sorted and without duplicates.
 pub fn parse_purposes(

@@ -47,28 +47,30 @@ fn applies_defaults_to_omitted_and_null_fields() {
 }
 
 #[test]
-fn suppression_list_rejects_identifier_that_is_unique_only_in_combination() {
+fn lookup_keys_combine_identifiers_that_are_not_unique_by_themselves() {
     let mut workflow = workflow();
     let system = json!({"type": "PostgreSQL", "erase": [
         {"table": "customer", "where": {"shop": "shop", "id": "customerId"}},
+        {"table": "orders", "where": {"shop": "shop"}, "follow": {"buyer": "customer"}},
         {"table": "guest", "where": {"shop": "shop", "email": "email"}},
         {"table": "newsletter", "where": {"email": "email"}},
     ]});
     workflow.targets[0].system = serde_json::from_value(system).unwrap();
-    for (name, is_accepted) in [
-        ("shop", false),
-        ("customerId", false),
-        ("email", true),
-        ("phone", true),
+    workflow.identifiers.extend(["shop".into(), "phone".into()]);
+    let parser = LookupKeyParser::new(&workflow);
+    for (subject, expected) in [
+        (json!({"shop": "a"}), Value::Null),
+        (json!({"customerId": "1", "email": "e"}), Value::Null),
+        (json!({"phone": "p"}), json!([{"phone": "p"}])),
+        (json!({"shop": "a", "email": "e"}), json!([{"email": "e"}])),
+        (
+            json!({"shop": "a", "customerId": [1, 2]}),
+            json!([{"shop": "a", "customerId": "1"}, {"shop": "a", "customerId": "2"}]),
+        ),
     ] {
-        let subjects = [serde_json::from_value(json!({ name: "1" })).unwrap()];
         let mut faults = Vec::new();
-        let result = reject_partial_identifiers(&subjects, "", &workflow, &mut faults);
-        assert_eq!(
-            (result.is_some(), faults.is_empty()),
-            (is_accepted, is_accepted),
-            "{name}"
-        );
+        assert_eq!(json!(parser.parse(subject, String::new(), &mut faults)), expected);
+        assert_eq!(faults.len(), usize::from(expected.is_null()));
     }
 }
 

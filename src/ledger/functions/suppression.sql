@@ -1,22 +1,31 @@
 -- Maintains and reads the suppression list.
+--
+-- A lookup key is the 32-byte hash of one identifier, or the concatenated hashes of a composite
+-- identifier, such as a tenant and an ID. A composite key matches the requests that have an entry
+-- for each part, and has the status of any of these entries. An entry without a status is therefore
+-- kept as long as another entry of its request has one.
 
 -- Lists the known identifiers of those requests that are opt-outs. Called again when a request is
 -- approved or gains identifiers. An appeal, and the purpose `processing`, take effect only on
--- approval.
+-- approval. `processing` can lock an account, so it also waits for the lookup, and is never listed
+-- for an address that another account has.
 CREATE OR REPLACE FUNCTION ledger.suppress(request_ids uuid[]) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET jit = off
 SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off SET enable_mergejoin = off AS $$
 BEGIN
     INSERT INTO ledger.suppression AS s (hash, request, since, shared, purposes)
     SELECT m.person, r.id, r.received_at,
-           (SELECT count(*) > 0 FROM ledger.step p WHERE p.request = r.id AND p.evidence @@ '$.accounts > 1'), r.purposes
+           (SELECT count(*) > 0 FROM ledger.step p WHERE p.request = r.id AND p.evidence @@ '$.accounts > 1'),
+           CASE WHEN 'processing' = ANY (r.purposes) AND (m.shared OR ledger.has_pending_step(r.id, 'resolve'))
+                THEN array_remove(r.purposes, 'processing') ELSE r.purposes END
     -- OFFSET 0 keeps the planner from choosing an index on the kind or the state.
     FROM (SELECT q.id, q.state, q.received_at, ledger.purposes_of(q.kind, q.purposes) AS purposes
           FROM ledger.request q WHERE q.id = ANY (request_ids) OFFSET 0) r
-    CROSS JOIN LATERAL (SELECT DISTINCT n.person FROM ledger.mention n WHERE n.request = r.id) m
+    CROSS JOIN LATERAL (SELECT n.person, bool_or(n.shared) AS shared FROM ledger.mention n WHERE n.request = r.id GROUP BY 1) m
     WHERE r.purposes IS NOT NULL AND (r.state <> 'awaiting-approval'
         OR 'processing' <> ALL (r.purposes) AND (SELECT count(*) = 0 FROM ledger.appeal a WHERE a.request = r.id))
-    ON CONFLICT (hash, request) DO UPDATE SET shared = true WHERE excluded.shared AND NOT s.shared;
+    ON CONFLICT (hash, request) DO UPDATE SET shared = s.shared OR excluded.shared, purposes = excluded.purposes
+    WHERE excluded.shared AND NOT s.shared OR s.purposes <> excluded.purposes;
 END
 $$;
 
@@ -30,8 +39,9 @@ DECLARE
 BEGIN
     IF retaining <> '{}' THEN
         INSERT INTO ledger.suppression (hash, request, since, purposes)
-        SELECT m.person, m.request, now(), '{sale,advertising,profiling,sensitive,marketing,processing}'
-        FROM ledger.mention m WHERE m.request = ANY (retaining) AND NOT m.shared
+        SELECT m.person, m.request, now(),
+               CASE WHEN m.shared THEN '{}' ELSE '{sale,advertising,profiling,sensitive,marketing,processing}'::text[] END
+        FROM ledger.mention m WHERE m.request = ANY (retaining)
         ON CONFLICT DO NOTHING;
     END IF;
 END
@@ -42,10 +52,11 @@ $$;
 CREATE OR REPLACE FUNCTION ledger.preserve_erasures(request_ids uuid[]) RETURNS void
 LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     INSERT INTO ledger.suppression (hash, request, since, erased, purposes)
-    SELECT DISTINCT m.person, c.id, c.closed_at, true, '{}'::text[]
+    SELECT m.person, c.id, c.closed_at, NOT bool_or(m.shared), '{}'::text[]
     FROM ledger.closed c JOIN ledger.mention m ON m.request = c.id
-    WHERE c.id = ANY (request_ids) AND c.kind = 'deletion' AND c.state IN ('closed', 'nobody-found') AND NOT m.shared
-    ON CONFLICT (hash, request) DO UPDATE SET erased = true
+    WHERE c.id = ANY (request_ids) AND c.kind = 'deletion' AND c.state IN ('closed', 'nobody-found')
+    GROUP BY 1, 2, 3
+    ON CONFLICT (hash, request) DO UPDATE SET erased = excluded.erased
 $$;
 
 -- Removes purposes (all, if null) from the entries of a closed request. If the request matched
@@ -60,27 +71,86 @@ BEGIN
     IF NOT FOUND THEN
         RETURN false;
     END IF;
-    DELETE FROM ledger.suppression s WHERE s.request = request_id AND s.purposes = '{}' AND NOT s.erased;
+    DELETE FROM ledger.suppression s WHERE s.request = request_id
+        AND NOT EXISTS (SELECT FROM ledger.suppression o WHERE o.request = request_id AND (o.purposes <> '{}' OR o.erased));
     -- Repeats of a signal share an idempotency key. The next one must opt the data subject out again.
     UPDATE ledger.closed c SET idempotency = NULL WHERE c.id = request_id AND c.source IS NOT NULL;
     RETURN true;
 END
 $$;
 
+-- Returns the entries of the requests that match a composite key. Matching when reading, instead of
+-- storing a combined hash, also finds the requests from before the rules combined the identifiers.
+CREATE OR REPLACE FUNCTION ledger.match_composite_key(lookup_key bytea)
+RETURNS TABLE (request uuid, since timestamptz, purposes text[], erased_at timestamptz)
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp
+SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off SET plan_cache_mode = force_generic_plan AS $$
+DECLARE
+    parts bytea[] := ARRAY(SELECT substring(lookup_key FROM i FOR 32) FROM generate_series(1, length(lookup_key), 32) i);
+    rarest bytea;
+    part bytea;
+    max_rows bigint := 4;
+    listed uuid[];
+    mentioned uuid[];
+    erased_ids uuid[];
+BEGIN
+    -- A tenant can have millions of entries, so start from a part that has few.
+    WHILE rarest IS NULL LOOP
+        SELECT p INTO rarest FROM unnest(parts) p
+        WHERE NOT EXISTS (SELECT FROM ledger.suppression s WHERE s.hash = substring(p FOR 16)
+                          UNION ALL SELECT FROM ledger.mention m WHERE m.person = substring(p FOR 16)
+                          UNION ALL SELECT FROM ledger.erased e WHERE e.hash = p OFFSET max_rows);
+        max_rows := max_rows * 4;
+    END LOOP;
+    SELECT ARRAY(SELECT s.request FROM ledger.suppression s WHERE s.hash = substring(rarest FOR 16)),
+           ARRAY(SELECT m.request FROM ledger.mention m WHERE m.person = substring(rarest FOR 16)),
+           ARRAY(SELECT e.request FROM ledger.erased e WHERE e.hash = rarest) INTO listed, mentioned, erased_ids;
+    -- OFFSET 0 keeps the planner from reading all entries of the other parts.
+    FOREACH part IN ARRAY array_remove(parts, rarest) LOOP
+        SELECT ARRAY(SELECT r FROM unnest(listed) r WHERE EXISTS (
+                   SELECT FROM ledger.suppression s WHERE s.hash = substring(part FOR 16) AND s.request = r OFFSET 0)),
+               ARRAY(SELECT m.request FROM (SELECT n.request, n.person FROM ledger.mention n WHERE n.request = ANY (mentioned) OFFSET 0) m
+                     WHERE m.person = substring(part FOR 16)),
+               ARRAY(SELECT r FROM unnest(erased_ids) r WHERE EXISTS (
+                   SELECT FROM ledger.erased e
+                   WHERE e.hash = part AND e.name = (SELECT n.name FROM ledger.erased n WHERE n.hash = part LIMIT 1) AND e.request = r OFFSET 0))
+        INTO listed, mentioned, erased_ids;
+    END LOOP;
+    IF listed || mentioned || erased_ids = '{}' THEN
+        RETURN;
+    END IF;
+    parts := ARRAY(SELECT substring(p FOR 16) FROM unnest(parts) p);
+    RETURN QUERY
+        SELECT s.request, s.since, s.purposes, CASE WHEN s.erased THEN s.since END
+        FROM (SELECT * FROM ledger.suppression n WHERE n.request = ANY (listed) OFFSET 0) s WHERE s.hash = ANY (parts)
+        UNION ALL
+        SELECT m.request, NULL, '{}', (SELECT CASE WHEN c.kind = 'deletion' AND c.state IN ('closed', 'nobody-found') THEN c.closed_at END
+                                       FROM ledger.closed c WHERE c.id = ANY (ARRAY[m.request]))
+        FROM (SELECT * FROM ledger.mention n WHERE n.request = ANY (mentioned) OFFSET 0) m WHERE m.person = ANY (parts) AND NOT m.shared
+        UNION ALL
+        SELECT e.request, NULL, '{}', e.erased_at FROM ledger.erased e WHERE e.hash = rarest AND e.request = ANY (erased_ids);
+END
+$$;
+
 -- Records a data subject's consent. Each request that it overrides gets an audit entry. Returns:
---   lifted   none of the purposes is suppressed for these hashes any more
+--   lifted   none of the purposes is suppressed for these keys any more
 --   newer    nothing changed, because an opt-out was received after the consent
 --   pending  nothing changed, because an opt-out is open, and its steps could undo the consent
-CREATE OR REPLACE FUNCTION gateway.opt_in(search_hashes bytea[], lifted text[], consented_at timestamptz, actor text) RETURNS text
-LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET enable_seqscan = off AS $$
+CREATE OR REPLACE FUNCTION gateway.opt_in(lookup_keys bytea[], lifted text[], consented_at timestamptz, actor text) RETURNS text
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
 DECLARE
+    search_hashes bytea[] := ARRAY(SELECT substring(k FROM i FOR 16) FROM unnest(lookup_keys) k, generate_series(1, length(k), 32) i);
     request_ids uuid[];
     request_id uuid;
     latest timestamptz;
 BEGIN
     PERFORM ledger.durably();
     SELECT coalesce(array_agg(DISTINCT s.request ORDER BY s.request), '{}'), max(s.since) INTO request_ids, latest
-    FROM ledger.suppression s WHERE s.hash = ANY (search_hashes) AND s.purposes && lifted;
+    FROM (SELECT n.request, n.since, n.purposes FROM ledger.suppression n
+          WHERE n.hash = ANY (ARRAY(SELECT substring(k FOR 16) FROM unnest(lookup_keys) k WHERE length(k) <= 32))
+          UNION ALL
+          SELECT c.request, c.since, c.purposes FROM unnest(lookup_keys) k, ledger.match_composite_key(k) c WHERE length(k) > 32) s
+    WHERE s.purposes && lifted;
     IF latest > consented_at THEN
         RETURN 'newer';
     ELSIF EXISTS (SELECT FROM ledger.request r WHERE r.id = ANY (request_ids)) THEN
@@ -110,7 +180,7 @@ BEGIN
 END
 $$;
 
--- Returns the entries for the 32-byte `hashes`, each as [0-based position, purposes, time of
+-- Returns the entries for the lookup keys in `hashes`, each as [0-based position, purposes, time of
 -- erasure], or null if the hashes are not under the registered key. Also runs on standbys.
 --
 -- The function is volatile so that it takes its snapshot after the caller has read the replay
@@ -133,7 +203,11 @@ BEGIN
                 -- Erasures whose records an earlier release has purged.
                 SELECT '{}', e.erased_at FROM ledger.erased e WHERE e.hash = h.hash
                 OFFSET 0) x
-            WHERE x.purposes <> '{}' OR x.erased_at IS NOT NULL))
+            WHERE length(h.hash) = 32 AND (x.purposes <> '{}' OR x.erased_at IS NOT NULL)
+            UNION ALL
+            SELECT jsonb_build_array(h.number - 1, x.purposes, x.erased_at)
+            FROM unnest(hashes) WITH ORDINALITY AS h (hash, number), ledger.match_composite_key(h.hash) x
+            WHERE length(h.hash) > 32 AND (x.purposes <> '{}' OR x.erased_at IS NOT NULL)))
         FROM ledger.suppression_state t WHERE t.singleton AND t.key_fingerprint = fingerprint);
 END
 $$;

@@ -81,7 +81,7 @@ impl GatewayFixture {
         connect(&config).await.unwrap()
     }
 
-    fn path(&self, name: &str) -> PathBuf {
+    pub fn path(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
     }
 

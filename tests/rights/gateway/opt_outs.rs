@@ -2,6 +2,7 @@
 
 mod gpc_example;
 mod standby;
+mod tenants;
 
 use domicile::ledger::AttemptResult;
 use domicile::ledger::model::{Evidence, FinalOutcome};
@@ -141,6 +142,7 @@ async fn lookup_follows_opt_outs_opt_ins_and_erasures() {
             assert_eq!(site.0.post("/v1/lookups", &batch).await.status, expected);
         }
         site.opt_out("ada", &["sale"]).await;
+        tenants::check_composite_identifiers(&fixture).await;
     })
     .await;
 }
