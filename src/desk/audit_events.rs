@@ -58,6 +58,7 @@ pub fn describe_action(event: &AuditEvent) -> String {
         "withdraw" => "recorded that the requester withdrew the request",
         "extend" => "extended the response deadline",
         "announce-extension" => "queued the extension notice",
+        "bounce" => "reported that an email bounced",
         "email-failed" => "failed to email a letter",
         "retry" => "retried the request",
         "close" if detail("outcome") == Some("refused") => "denied the request",
@@ -71,6 +72,7 @@ pub fn describe_action(event: &AuditEvent) -> String {
         "review-hold" => "reviewed and kept a legal hold",
         "release-hold" => "released a legal hold",
         "except" => "recorded an exception",
+        "confirm-targets" => "confirmed the deletion in new or renamed systems",
         "note" => "added a note",
         "correct" => "entered the corrected values",
         "attest" => "completed a manual task",
@@ -118,7 +120,7 @@ fn describe_detail(action: &str, key: &str, value: &Value) -> Option<(String, St
         ("close", "outcome", "nobody-found") => ("Outcome", "No match".to_owned()),
         ("file", "selfApproval", "true") => ("Two-person approval", "Not required".to_owned()),
         ("refuse", "reason", code) => ("Reason", ui_text::capitalize(denial_reason_label(code))),
-        ("except", "targets", targets) => ("Systems", targets.to_owned()),
+        ("except" | "confirm-targets", "targets", targets) => ("Systems", targets.to_owned()),
         ("refuse" | "except", "section", section) => ("Legal provision", section.to_owned()),
         ("extend" | "announce-extension", "reason", code) => {
             ("Reason", ui_text::extension_reason_label(code))

@@ -1,12 +1,11 @@
-//! Describes the emails of a request that the SMTP relay has not accepted. The audit log shows the
-//! accepted ones.
+//! Describes the emails of a request that are queued or have failed. The audit log shows the others.
 
 use domicile_ledger::RequestView;
 use domicile_ledger::notices::{NoticeState, NoticeView};
 
 /// Returns one paragraph for each email that is queued or has failed.
 pub fn describe_unsent(view: &RequestView) -> Vec<String> {
-    view.notices.iter().filter_map(describe).collect()
+    view.notices.iter().filter_map(|notice| describe(notice, view)).collect()
 }
 
 /// Returns whether a worker is expected to send the request's latest letter, so that staff need not.
@@ -16,9 +15,10 @@ pub fn is_queued(view: &RequestView) -> bool {
         .is_some_and(|n| n.state == NoticeState::Queued)
 }
 
-fn describe(notice: &NoticeView) -> Option<String> {
+fn describe(notice: &NoticeView, view: &RequestView) -> Option<String> {
     let letter = match &*notice.letter {
         "receipt" => "acknowledgment",
+        "extension" if view.extended_to.is_some() => "extension notice",
         "extension" => "extension notice, without which the deadline is not extended,",
         _ => "final response",
     };
@@ -28,6 +28,10 @@ fn describe(notice: &NoticeView) -> Option<String> {
         NoticeState::Delayed => (
             "has been queued for more than four hours",
             "Ask the workflow administrator to check the email settings, or send the letter yourself and mark it as sent.",
+        ),
+        NoticeState::Failed if notice.accepted_at.is_some() => (
+            "was not delivered",
+            "The bounce message names the recipient. Send the letter by other means, then mark it as sent.",
         ),
         NoticeState::Failed => (
             "was not sent",

@@ -91,6 +91,8 @@ pub enum RequestAction {
     Fetch,
     /// Records that a letter was sent to the data subject. Also allowed on closed requests.
     Letter { letter: Letter },
+    /// Records that an emailed letter was not delivered. Too late if no worker has tried to send it.
+    Bounce { letter: Letter },
 }
 
 /// The type of a letter to the data subject.

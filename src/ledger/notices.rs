@@ -5,6 +5,24 @@ use std::fmt;
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+use crate::actions::Letter;
+
+/// Returns the `Message-ID` of a letter, which is the same for every attempt to send it.
+#[must_use]
+pub fn format_message_id(request_id: Uuid, letter: Letter, domain: &str) -> String {
+    format!("<{request_id}.{}@{domain}>", letter.notice_name())
+}
+
+/// Reverses [`format_message_id`]. Ignores the domain, because the sender may have changed since.
+#[must_use]
+pub fn parse_message_id(text: &str) -> Option<(Uuid, Letter)> {
+    let (local_part, _) = text.trim().trim_start_matches('<').split_once('@')?;
+    let (request_id, name) = local_part.split_once('.')?;
+    let mut letters = [Letter::Receipt, Letter::Extension, Letter::Answer].into_iter();
+    request_id.parse().ok().zip(letters.find(|letter| letter.notice_name() == name))
+}
 
 /// An email address that is safe to use in an SMTP command and in a header. `Debug` redacts it.
 #[derive(Clone, PartialEq, Eq)]
@@ -85,7 +103,7 @@ pub enum NoticeFailure {
     Incomplete,
     #[error("the contact address has expired or is unusable")]
     NoAddress,
-    #[error("the period for an extension has ended")]
+    #[error("the response deadline has passed")]
     TooLate,
     #[error("the mail server deferred the message")]
     Deferred,

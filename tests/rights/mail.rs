@@ -2,12 +2,11 @@
 //! `desk::emails` tests the tasks.
 
 pub mod fixture;
-pub mod relay;
 
 use serde_json::{Value, json};
 
 use self::fixture::{METRICS_PORT, MailFixture, PASSWORD, SENDER, advance_and_count};
-use self::relay::{SINK_PORT, STARTTLS_PORT, TLS_PORT};
+use crate::mail_relay::{SINK_PORT, STARTTLS_PORT, TLS_PORT};
 use crate::gateway::fixture::{CANARY, GatewayFixture};
 use crate::gateway_client::{GatewayClient, plain_http_get};
 use crate::log::captured_logs;
@@ -114,9 +113,24 @@ async fn letters_reach_only_their_recipient() {
             assert!(message.contains(text) && !message.contains("Bcc"), "{message}");
         }
 
+        for (message_id, status) in [
+            (format!("<{denied}.answer@company.test>"), 200),
+            (format!("{denied}.answer@company.test"), 200),
+            (format!("<{denied}.receipt@company.test>"), 200),
+            (format!("<{denied}.extension@company.test>"), 409),
+            (format!("<{}.answer@company.test>", uuid::Uuid::nil()), 404),
+            (format!("<{CANARY}@mail.test>"), 422),
+        ] {
+            let response = client.post("/v1/bounces", &json!({"messageId": message_id})).await;
+            assert_eq!(response.status, status, "{response:?}");
+        }
+        let notices = &read(client, &denied).await["notices"];
+        assert_eq!([&notices[0]["state"], &notices[1]["state"], &notices[1]["failure"]], ["canceled", "failed", "bounced"]);
+
         let audit_log = superuser.query_one("SELECT string_agg(entry, '') FROM ledger.record", &[]).await;
         let audit_log: String = audit_log.unwrap().get(0);
         assert_eq!(audit_log.matches("accepted by relay").count(), expected.len());
+        assert_eq!(audit_log.matches("\"bounce\"").count(), 2);
         let (_, metrics) = plain_http_get((fixture.relay.address, METRICS_PORT).into(), "/metrics").await;
         assert!(metrics.contains("rights_notices_total{outcome=\"failed\"} 3"), "{metrics}");
         for output in [audit_log, metrics, captured_logs(), ledger.postgres.log()] {
@@ -134,39 +148,39 @@ async fn wrong_settings_keep_the_letter_queued() {
             return;
         };
         fixture.set_sender("other@company.test");
-        let (gateway, _worker) = fixture.start().await;
+        let gateway = ledger.start_gateway(&[]).await;
         let superuser = ledger.superuser().await;
         gateway
             .client("forms-token")
             .submit(None, &request(&json!({})))
             .await
             .id();
-        let wait_for = async |condition: &str, log: &str| {
+        // Each case gets a new worker, which has not backed off yet.
+        let attempt = async |fixture: &MailFixture<'_>, condition: &str, log: &str| {
+            let worker = fixture.start_worker(0);
             let is_met = async || {
                 advance_and_count(&superuser, condition).await == 1 && captured_logs().contains(log)
             };
             wait_until(&format!("{condition}, and the log has: {log}"), is_met).await;
+            worker
         };
         let retried = "state = 'queued' AND failure = 'relay'";
 
         // Postfix rejects the sender only in its reply to the recipient.
-        wait_for(
-            &format!("{retried} AND reply_code = 554"),
-            "failed to send a letter",
-        )
-        .await;
+        attempt(&fixture, &format!("{retried} AND reply_code = 554"), "failed to send a letter").await;
         fixture.set_url("smtp", "wrong-password", STARTTLS_PORT);
         fixture.set_sender(SENDER);
-        wait_for(retried, "password in spec.mail.urlFrom): reply code 535").await;
+        attempt(&fixture, retried, "password in spec.mail.urlFrom): reply code 535").await;
         fixture.set_url("smtp", PASSWORD, SINK_PORT);
-        wait_for(retried, "STARTTLS is not supported").await;
+        attempt(&fixture, retried, "STARTTLS is not supported").await;
         fixture.write("mail/ca.crt", &TestCa::new().pem);
         fixture.set_url("smtp", PASSWORD, STARTTLS_PORT);
-        wait_for(retried, "spec.mail.caFrom): invalid peer certificate").await;
+        let _worker = attempt(&fixture, retried, "spec.mail.caFrom): invalid peer certificate").await;
         assert_eq!(fixture.relay.messages().len(), 0);
 
         fixture.write("mail/ca.crt", &ledger.ca.pem);
-        wait_for("state = 'accepted'", "").await;
+        let is_sent = async || advance_and_count(&superuser, "state = 'accepted'").await == 1;
+        wait_until("the running worker uses the corrected settings", is_sent).await;
         assert_eq!(fixture.relay.messages().len(), 1);
         assert!(!captured_logs().contains(PASSWORD));
     })

@@ -24,6 +24,7 @@ BEGIN
         WHEN 'close' THEN ledger.conclude(wanted, who, more ->> 'outcome')
         WHEN 'supersede' THEN ledger.supersede(wanted, who)
         WHEN 'fetch' THEN ledger.fetch(wanted)
+        WHEN 'bounce' THEN ledger.record_bounce(wanted, more ->> 'letter')
         WHEN 'letter' THEN ledger.record_letter(wanted, more ->> 'letter')
     END;
     IF answer IS NULL THEN

@@ -131,7 +131,7 @@ BEGIN
             accepted_at = CASE result.state WHEN 'accepted' THEN now() END,
             due_at = now() + least(interval '5 seconds' * 2 ^ least(n.attempts, 10), interval '15 minutes')
         WHERE n.request = result.request AND n.letter = result.letter
-            AND CASE result.state WHEN 'accepted' THEN n.state <> 'accepted' ELSE n.state = 'queued' END
+            AND CASE result.state WHEN 'accepted' THEN n.accepted_at IS NULL ELSE n.state = 'queued' END
         RETURNING n.* INTO updated;
         CONTINUE WHEN NOT FOUND OR updated.state = 'queued';
         letter_name := coalesce((SELECT 'refusal' FROM ledger.closed c
@@ -150,6 +150,39 @@ BEGIN
                 'to', updated.extended_to, 'reason', updated.extension_reason)));
         END IF;
     END LOOP;
+END
+$$;
+
+-- Fails a letter that the relay has accepted but not delivered. The report can arrive before the
+-- worker has recorded its batch, so this sets `accepted_at`, which makes worker.finish_notices skip
+-- the letter.
+CREATE OR REPLACE FUNCTION ledger.record_bounce(request_id uuid, letter_name text) RETURNS text
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    is_open boolean;
+    sent ledger.notice;
+BEGIN
+    PERFORM FROM ledger.request WHERE id = request_id FOR UPDATE;
+    is_open := FOUND;
+    PERFORM FROM ledger.closed WHERE id = request_id FOR UPDATE;
+    IF NOT (is_open OR FOUND) THEN
+        RETURN 'unknown';
+    END IF;
+    SELECT * INTO sent FROM ledger.notice n WHERE n.request = request_id AND n.letter = letter_name AND n.attempts > 0 FOR UPDATE;
+    IF NOT FOUND THEN
+        RETURN 'too-late';
+    ELSIF sent.state = 'failed' OR sent.failure = 'bounced' THEN
+        RETURN 'already';
+    END IF;
+    UPDATE ledger.notice n
+    -- The final response replaces the earlier letters. Its task expires relative to `queued_at`.
+    SET state = CASE WHEN n.state <> 'canceled' AND (is_open OR n.letter = 'answer') THEN 'failed' ELSE 'canceled' END,
+        failure = 'bounced', reply_code = NULL, accepted_at = coalesce(n.accepted_at, now()), queued_at = now()
+    WHERE n.request = request_id AND n.letter = letter_name;
+    -- A different time stems from a letter or an export that staff have delivered.
+    UPDATE ledger.request SET acknowledged_at = NULL WHERE id = request_id AND letter_name = 'receipt' AND acknowledged_at = sent.accepted_at;
+    UPDATE ledger.closed SET responded_at = NULL WHERE id = request_id AND letter_name = 'answer' AND responded_at = sent.accepted_at;
+    RETURN 'changed';
 END
 $$;
 

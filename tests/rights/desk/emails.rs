@@ -1,6 +1,7 @@
 //! Tests how the desk shows emailed letters, and which of them become tasks.
 
 use domicile::ledger::RequestAction;
+use domicile::ledger::actions::Letter;
 use domicile::ledger::model::PrivacyRequestKind;
 use domicile::ledger::notices::{NoticeFailure, NoticeState, Recipient};
 use domicile::ledger::outbox::NoticeResult;
@@ -40,6 +41,25 @@ async fn finish_letter(ledger: &LedgerFixture, state: NoticeState) {
         reply_code: None,
     };
     ledger.worker.finish_notices(&[result]).await.unwrap();
+}
+
+/// Reports the bounce of an accepted letter, and completes the resulting task.
+async fn handle_late_bounce(fixture: &DeskFixture, id: uuid::Uuid, letter: Letter) {
+    let (ledger, path) = (&fixture.ledger, format!("/requests/{id}"));
+    let has_task = async || fixture.get("/").await.text.contains(&path);
+    let bounce = RequestAction::Bounce { letter };
+    assert!(!has_task().await);
+    ledger.gateway.apply_action(id, "relay", &bounce).await.unwrap();
+    // The worker's result can arrive after the bounce.
+    let result = NoticeResult { request: id, letter, state: NoticeState::Accepted, failure: None, reply_code: None };
+    ledger.worker.finish_notices(&[result]).await.unwrap();
+    assert!(has_task().await);
+    assert!(!fixture.get(&path).await.text.contains("Response sent"));
+    let page = fixture.get(&format!("{path}/letters")).await;
+    assert!(page.text.contains("was not delivered"), "{page:?}");
+    fixture.submit_form(&page, &format!("{path}/letter"), "").await;
+    ledger.gateway.apply_action(id, "relay", &bounce).await.unwrap();
+    assert!(!has_task().await);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -101,6 +121,16 @@ async fn only_bounced_and_delayed_emails_are_tasks() {
             .submit_form(&page, &format!("{path}/letter"), "")
             .await;
         assert!(!has_task().await);
+
+        submission.id = uuid::Uuid::now_v7();
+        let id = ledger.submit(&submission, &fixture.targets()).await;
+        finish_letter(ledger, NoticeState::Accepted).await;
+        handle_late_bounce(&fixture, id, Letter::Receipt).await;
+        for target in fixture.targets() {
+            ledger.finish_steps(&target.name, Some(true)).await;
+        }
+        finish_letter(ledger, NoticeState::Accepted).await;
+        handle_late_bounce(&fixture, id, Letter::Answer).await;
 
         submission.id = uuid::Uuid::now_v7();
         let id = ledger.submit(&submission, &fixture.targets()).await;

@@ -8,7 +8,8 @@ use domicile::worker;
 use tokio_postgres::Client;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::relay::{STARTTLS_PORT, TestRelay};
+use crate::servers::temp_dir;
+use crate::mail_relay::{STARTTLS_PORT, TestRelay};
 use crate::gateway::fixture::{GatewayFixture, RunningGateway, WORKFLOW};
 
 pub const SENDER: &str = "Privacy Team <privacy@company.test>";
@@ -24,7 +25,7 @@ pub struct MailFixture<'a> {
 
 impl<'a> MailFixture<'a> {
     pub async fn new(ledger: &'a GatewayFixture, workflow: Workflow) -> Option<Self> {
-        let Some(relay) = TestRelay::start(&ledger.ca).await else {
+        let Some(relay) = TestRelay::start(&ledger.ca, temp_dir()).await else {
             println!("skipped: Postfix needs root");
             return None;
         };
@@ -41,6 +42,10 @@ impl<'a> MailFixture<'a> {
 
     /// Starts the gateway, and a worker that runs until the guard is dropped.
     pub async fn start(&self) -> (RunningGateway, DropGuard) {
+        (self.ledger.start_gateway(&[]).await, self.start_worker(METRICS_PORT))
+    }
+
+    pub fn start_worker(&self, metrics_port: u16) -> DropGuard {
         let path = |name: &str| self.ledger.dir.path().join(name);
         let args = worker::Args {
             region: "mail".into(),
@@ -51,12 +56,11 @@ impl<'a> MailFixture<'a> {
             targets: path("targets"),
             mail: path("mail"),
             letters: path("letters"),
-            listen: (self.relay.address, METRICS_PORT).into(),
+            listen: (self.relay.address, metrics_port).into(),
         };
-        let gateway = self.ledger.start_gateway(&[]).await;
         let stop = CancellationToken::new();
         tokio::spawn(worker::run(args, stop.clone()));
-        (gateway, stop.drop_guard())
+        stop.drop_guard()
     }
 
     pub fn set_sender(&mut self, from: &str) {
