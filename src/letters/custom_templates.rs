@@ -247,8 +247,9 @@ pub(super) fn example_placeholders(letter: Letter) -> Placeholders {
     let common = [("reference", &text), ("received", &day), ("today", &day)];
     let specific: &[(&str, &PlaceholderValue)] = match letter {
         Letter::Receipt | Letter::Extension => &[("answer-by", &day)],
-        Letter::Refusal => &[("section", &text)],
+        Letter::Refusal => &[("complaint-pages", &text), ("section", &text)],
         Letter::Answer => &[
+            ("complaint-pages", &text),
             ("copies-until", &day),
             ("kept", &text),
             ("omitted", &text),

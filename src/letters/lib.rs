@@ -6,26 +6,26 @@
 //! email, or users copy it from the desk (web console). A letter never contains a name, and never
 //! claims more than the recorded evidence of the erasure or export shows.
 //!
+//! - `caveats`: the sentences about skipped and unverified work
 //! - `custom_templates`: a privacy team's own texts
 //! - [`dates`]: deadlines in the time zone of their law
-//! - `manual_targets`: the sentences about work that nothing has verified
+//! - `final_response`: the result of a closed request
 //! - `opt_outs`: the wording for the purposes of an opt-out
 //! - `remedies`: the paragraphs on how to appeal and where to complain
 //! - `retained_data`: the grounds on which a deletion retains data
 
+mod caveats;
 mod custom_templates;
 pub mod dates;
-mod manual_targets;
+mod final_response;
 mod opt_outs;
 mod remedies;
 mod retained_data;
 
-use std::collections::BTreeSet;
-
 use domicile_ledger::RequestView;
 use domicile_ledger::actions::{AuditEvent, Letter};
 use domicile_ledger::deadline_extension::extended_deadline;
-use domicile_ledger::model::{FinalOutcome, PrivacyRequestKind, RequestState};
+use domicile_ledger::model::PrivacyRequestKind;
 use jiff::Timestamp;
 use jiff::civil::Date;
 
@@ -33,7 +33,9 @@ use crate::dates::DeadlineContext;
 pub use custom_templates::{CustomTemplates, DEFAULT_LANGUAGE, PlaceholderValue, Placeholders};
 
 /// Marks where the user must write a reason that is not stored with the request.
-pub const REASON_PLACEHOLDER: &str = "[state the reason]";
+const REASON_PLACEHOLDER: &str = "[state the reason]";
+/// The template placeholders without whose values a letter would mislead, or lack what a law requires.
+const REQUIRED_PLACEHOLDERS: [&str; 5] = ["complaint-pages", "kept", "omitted", "section", "unverified"];
 
 /// A letter that can be sent now.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -48,22 +50,44 @@ pub struct LetterDraft {
     pub placeholders: Placeholders,
 }
 
+/// The final text of a letter.
+pub struct RenderedLetter {
+    pub text: String,
+    /// Whether a custom template has replaced the default text.
+    pub is_custom: bool,
+    /// Whether a user must replace text in square brackets.
+    pub has_blanks: bool,
+    /// The required content that the custom template leaves out.
+    pub missing_content: Vec<String>,
+}
+
+impl LetterDraft {
+    #[must_use]
+    pub fn render(&self, templates: &CustomTemplates, language: &str) -> RenderedLetter {
+        let custom = templates.render(language, &self.template_names, &self.placeholders);
+        let is_custom = custom.is_some();
+        let text = custom.unwrap_or_else(|| format!("{}\n{}", self.text, templates.signature()));
+        let required = REQUIRED_PLACEHOLDERS.iter().filter_map(|name| match self.placeholders.get(name)? {
+            Some(PlaceholderValue::Text(value)) if self.text.contains(value) => Some(value.trim()),
+            _ => None,
+        });
+        RenderedLetter {
+            is_custom,
+            has_blanks: text.contains(REASON_PLACEHOLDER) || text.contains(remedies::PAGE_PLACEHOLDER),
+            missing_content: required.filter(|value| !text.contains(value)).map(str::to_owned).collect(),
+            text,
+        }
+    }
+}
+
 /// Returns the letters that can be sent in the request's current state.
 #[must_use]
 pub fn available_drafts(view: &RequestView, now: Timestamp) -> Vec<LetterDraft> {
     let mut drafts = build_drafts(view, now);
-    for name in drafts
-        .iter_mut()
-        .flat_map(|draft| &mut draft.template_names)
-    {
+    for name in drafts.iter_mut().flat_map(|draft| &mut draft.template_names) {
         opt_outs::qualify_template_name(name, &view.purposes);
-    }
-    if view.is_appeal() {
-        // The templates for requests would offer another appeal.
-        for name in drafts
-            .iter_mut()
-            .flat_map(|draft| &mut draft.template_names)
-        {
+        if view.is_appeal() {
+            // The templates for requests would offer another appeal.
             name.insert_str(0, custom_templates::APPEAL_PREFIX);
         }
     }
@@ -91,7 +115,7 @@ fn build_drafts(view: &RequestView, now: Timestamp) -> Vec<LetterDraft> {
             title: "Denial notice",
             text: default_text(view, &denial_body(view, reason_code, section)),
             template_names: vec![format!("refusal-{reason_code}"), "refusal".to_owned()],
-            placeholders: build_placeholders(view, now, [("section", section.map(text_value))]),
+            placeholders: build_placeholders(view, now, [("complaint-pages", remedies::complaint_pages(view).map(PlaceholderValue::Text)), ("section", decision.section.clone().map(PlaceholderValue::Text))]),
         }];
     }
     if is_resubmitted(view) {
@@ -99,7 +123,7 @@ fn build_drafts(view: &RequestView, now: Timestamp) -> Vec<LetterDraft> {
         return Vec::new();
     }
     if view.state.is_terminal() {
-        return final_response_draft(view, now).into_iter().collect();
+        return final_response::draft(view, now).into_iter().collect();
     }
     let draft = |letter, title, name: &str, respond_by, body: &str| LetterDraft {
         letter,
@@ -145,7 +169,8 @@ fn build_drafts(view: &RequestView, now: Timestamp) -> Vec<LetterDraft> {
             None => "of its complexity or the number of requests that we are handling",
         };
         let body = format!(
-            "We need more time to complete your request because {reason}. We will respond by {}.",
+            "We need more time to complete your {} because {reason}. We will respond by {}.",
+            request_noun(view),
             format_long_date(new_deadline)
         );
         draft(
@@ -168,10 +193,6 @@ fn default_text(view: &RequestView, body: &str) -> String {
     )
 }
 
-fn text_value(text: &str) -> PlaceholderValue {
-    PlaceholderValue::Text(text.to_owned())
-}
-
 /// Returns the template placeholders that all letters have, plus the `specific` ones, which are
 /// pairs of name and value.
 fn build_placeholders<const N: usize>(
@@ -190,13 +211,15 @@ fn build_placeholders<const N: usize>(
     common.into_iter().chain(specific).collect()
 }
 
-/// Returns the audit event that marked `letter` as sent.
+/// Returns the audit event that marked `letter` as sent, unless the letter has bounced since.
+/// `history` starts with the newest event.
 #[must_use]
 pub fn find_sent_event(history: &[AuditEvent], letter: Letter) -> Option<&AuditEvent> {
     let letter_name = serde_json::to_value(letter).ok()?;
     history
         .iter()
-        .find(|event| event.action == "letter" && event.details.get("letter") == Some(&letter_name))
+        .take_while(|event| event.action != "bounce" || event.details["letter"] != letter.notice_name())
+        .find(|event| event.action == "letter" && event.details["letter"] == letter_name)
 }
 
 /// Returns when the extension notice was sent, or `now` if it has not been sent yet.
@@ -230,167 +253,17 @@ fn opening_sentence(view: &RequestView) -> String {
 fn denial_body(view: &RequestView, reason: &str, section: Option<&str>) -> String {
     let explanation = match (reason, section) {
         ("not-verifiable", _) => "we could not verify your identity. We require verification to protect your personal data".to_owned(),
-        ("not-the-person", _) => "the information you provided does not match the person whom the data is about".to_owned(),
+        // The wording must not confirm to an impostor that there is data.
+        ("not-the-person", _) => "the information you provided does not show that you are the person named in the request".to_owned(),
         ("exempt", Some(section)) => format!("a legal exemption applies: {section}"),
         _ => REASON_PLACEHOLDER.to_owned(),
     };
-    // 11 CCR 7022 requires this offer from a business that sells or shares personal information.
-    let opt_out_offer = match view.kind == PrivacyRequestKind::Deletion
-        && view.regimes.iter().any(|law| law == "us-ca-ccpa")
-    {
-        true => {
-            " If you would like to opt out of any sale or sharing of your personal data, reply to this message."
-        }
-        false => "",
-    };
     format!(
-        "We have denied your {} because {explanation}.{opt_out_offer}\n\n{}\n\n{}",
+        "We have denied your {} because {explanation}.{}\n\n{}",
         request_noun(view),
-        remedies::appeal_paragraph(view),
-        remedies::complaint_sentence(&view.regimes)
+        remedies::opt_out_offer(view),
+        remedies::describe_remedies(view)
     )
-}
-
-/// Drafts the final response to a closed request, or returns `None` if its state calls for none.
-fn final_response_draft(view: &RequestView, now: Timestamp) -> Option<LetterDraft> {
-    let kind = view.kind.to_string();
-    let (name, result) = match (view.state, view.kind) {
-        (RequestState::NobodyFound, _) => (
-            "nobody-found",
-            "We searched our systems and found no personal data that matches the information you provided. If we may know you by \
-             another email address, phone number or account number, please send it to us and we will search again."
-                .to_owned(),
-        ),
-        (RequestState::Closed, PrivacyRequestKind::Deletion) => (&*kind, deletion_body(view)),
-        (RequestState::Closed, PrivacyRequestKind::Access) => (
-            &*kind,
-            "We have provided you with a copy of your personal data.".to_owned(),
-        ),
-        (RequestState::Closed, PrivacyRequestKind::Correction) => (
-            &*kind,
-            "We have corrected your personal data as you requested.".to_owned(),
-        ),
-        (RequestState::Closed, PrivacyRequestKind::OptOut) => (
-            &*kind,
-            format!("We have stopped {}.", opt_outs::describe_uses(&view.purposes, "and")),
-        ),
-        (RequestState::Expired, _) => (
-            "expired",
-            "We prepared a copy of your personal data, but it was not delivered before it expired, and we have deleted that copy. If \
-             you still want a copy, please submit a new request."
-                .to_owned(),
-        ),
-        _ => return None,
-    };
-    let omitted = format_omissions(view);
-    let mut paragraphs = vec![result];
-    // A completed deletion states this among its grounds, and an access response among its omissions.
-    let skips_shared = !view.resolution().shared_identifiers.is_empty()
-        && matches!(
-            (view.kind, view.state),
-            (PrivacyRequestKind::Correction, _)
-                | (PrivacyRequestKind::Deletion, RequestState::NobodyFound)
-        );
-    if skips_shared {
-        paragraphs.push(
-            "This does not cover data that is stored only under contact details that another account also uses, because we cannot \
-             attribute that data to you."
-                .to_owned(),
-        );
-    }
-    let unverified =
-        manual_targets::unverified_paragraph(view).filter(|_| view.state != RequestState::Expired);
-    paragraphs.extend(unverified.clone());
-    if let Some(list) = &omitted {
-        paragraphs.push(format!(
-            "Our response does not include the following:\n{list}"
-        ));
-    }
-    let is_partial = omitted.is_some()
-        || skips_shared
-        || (view.kind == PrivacyRequestKind::Deletion && retention_grounds(view).is_some());
-    let is_appealable = is_partial || view.state == RequestState::NobodyFound;
-    if is_appealable {
-        paragraphs.push(remedies::appeal_paragraph(view).to_owned());
-    }
-    // Article 15(1)(f) GDPR requires every response to an access request to mention the right to
-    // complain. Colorado and Minnesota require the same of every response to an appeal.
-    if is_appealable || view.is_appeal() || view.kind == PrivacyRequestKind::Access {
-        paragraphs.push(remedies::complaint_sentence(&view.regimes));
-    }
-    let body = paragraphs.join("\n\n");
-    let until = residue_expiry(view).map(|until| PlaceholderValue::Date(local_date(view, until)));
-    Some(LetterDraft {
-        letter: Letter::Answer,
-        title: "Final response",
-        text: default_text(view, &body),
-        template_names: vec![format!("answer-{name}")],
-        placeholders: build_placeholders(
-            view,
-            now,
-            [
-                ("copies-until", until),
-                ("kept", retention_grounds(view).map(PlaceholderValue::Text)),
-                ("omitted", omitted.map(PlaceholderValue::Text)),
-                ("unverified", unverified.map(PlaceholderValue::Text)),
-            ],
-        ),
-    })
-}
-
-/// Lists the data that the response to an access request omits, one item per line.
-fn format_omissions(view: &RequestView) -> Option<String> {
-    let omissions = view.export_omissions();
-    let lines: Vec<String> = omissions.iter().map(|o| format!("- {o}")).collect();
-    (!lines.is_empty() && view.state != RequestState::Expired).then(|| lines.join("\n"))
-}
-
-/// Describes a completed deletion, including when residual copies expire and why data was retained.
-fn deletion_body(view: &RequestView) -> String {
-    let grounds = retention_grounds(view);
-    let is_excepted = view
-        .steps
-        .iter()
-        .any(|step| step.exception_reason().is_some());
-    if let Some(grounds) = &grounds
-        && is_excepted
-        && !view.steps.iter().any(retained_data::may_have_deleted)
-    {
-        return format!(
-            "We have not deleted your personal data. We have retained it on the following grounds: {grounds}."
-        );
-    }
-    let is_partial = view
-        .steps
-        .iter()
-        .any(|step| !retained_data::describe_grounds(step).is_empty());
-    let mut text = match is_partial {
-        true => "We have deleted any personal data that we do not need to retain.",
-        false => "We have deleted your personal data.",
-    }
-    .to_owned();
-    if let Some(until) = residue_expiry(view) {
-        text.push_str(&format!(
-            " It will be removed from our backups and other residual copies by {}.",
-            format_long_date(local_date(view, until))
-        ));
-    }
-    if let Some(grounds) = grounds {
-        text.push_str(&format!(
-            " We have retained some of your data on the following grounds: {grounds}."
-        ));
-    }
-    text
-}
-
-/// Returns when the last residual copy of the data, such as a backup, expires.
-fn residue_expiry(view: &RequestView) -> Option<Timestamp> {
-    let outcomes = view.steps.iter().filter_map(|step| step.outcome.as_ref());
-    let expiries = outcomes.filter_map(|outcome| match outcome {
-        FinalOutcome::Bounded { until } => Some(*until),
-        _ => None,
-    });
-    expiries.max()
 }
 
 /// Returns whether the request lacked an identifier and was therefore replaced by a new request.
@@ -398,26 +271,7 @@ fn residue_expiry(view: &RequestView) -> Option<Timestamp> {
 #[must_use]
 pub fn is_resubmitted(view: &RequestView) -> bool {
     let mut steps = view.steps.iter();
-    view.state.is_terminal()
-        && steps.any(|step| {
-            let evidence = step.evidence.as_ref().map(|e| e.0.get("reason"));
-            evidence.flatten() == Some(&"filed-anew".into())
-        })
-}
-
-/// Lists the grounds on which data was retained. A ground is a legal exemption, or an
-/// administrator's reason for keeping data that the erasure rules do not cover (`KeptKnowingly`).
-fn retention_grounds(view: &RequestView) -> Option<String> {
-    let retained = Vec::from_iter(view.steps.iter().flat_map(retained_data::describe_grounds));
-    let sections = retained.iter().map(String::as_str);
-    let omissions = view.steps.iter().flat_map(|step| &step.omissions);
-    let accepted = omissions.filter_map(|omission| omission.accepted.as_ref());
-    let intentional = accepted.filter(|a| a.reason == "KeptKnowingly");
-    let reasons = intentional.map(|a| a.because.as_deref().unwrap_or(REASON_PLACEHOLDER));
-    let shared = (!view.resolution().shared_identifiers.is_empty())
-        .then_some("we cannot attribute data to you that is stored only under contact details that another account also uses");
-    let sections: BTreeSet<&str> = sections.chain(reasons).chain(shared).collect();
-    (!sections.is_empty()).then(|| Vec::from_iter(sections).join("; "))
+    view.state.is_terminal() && steps.any(|step| caveats::retirement_reason(step) == Some("filed-anew"))
 }
 
 fn deadline_context(view: &RequestView, extended: bool) -> DeadlineContext<'_> {
@@ -552,14 +406,12 @@ mod tests {
     #[test]
     fn final_response_states_intentionally_retained_data() {
         let accepted = json!({"reason": "KeptKnowingly", "because": "tax law, ten years"});
-        let letters = draft_texts(&closed_request(
-            &json!({"omissions": [{"about": "orders", "accepted": accepted}]}),
-        ));
-        assert!(
-            letters[0].1.contains("tax law, ten years"),
-            "{}",
-            letters[0].1
-        );
+        let mut request = closed_request(&json!({"omissions": [{"about": "orders", "accepted": accepted}]}));
+        for state in ["closed", "nobody-found"] {
+            request["state"] = json!(state);
+            let text = &draft_texts(&request)[0].1;
+            assert!(text.contains("tax law, ten years") && !text.contains("deleted your"), "{text}");
+        }
     }
 
     #[test]
@@ -574,6 +426,30 @@ mod tests {
                 assert_eq!(text.matches("another account").count(), 1, "{text}");
                 assert!(text.contains("To appeal"), "{text}");
             }
+        }
+    }
+
+    #[test]
+    fn deletion_response_states_what_was_not_verified() {
+        let retired = |reason| json!({"outcome": {"outcome": "retired"}, "evidence": {"reason": reason}});
+        let omission = |reason| json!({"omissions": [{"about": "logs", "accepted": {"reason": reason}}]});
+        for (step, expected, is_partial) in [
+            (retired("renamed"), "data.\n\nYour reference", false),
+            (retired("erased-by-hand"), "have not verified", false),
+            (retired("switched-off"), "those that were removed", true),
+            (retired("unresolved"), "under other details", true),
+            (json!({"evidence": {"notSearchedBy": {"orders": ["id"]}}}), "under other details", true),
+            (json!({"evidence": {"attestation": "notified"}}), "have not confirmed", true),
+            (omission("ErasedOtherwise"), "may not have happened yet", true),
+            (omission("NobodyInIt"), "data.\n\nYour reference", false),
+        ] {
+            let mut request = closed_request(&step);
+            let erased = closed_request(&json!({"target": "b", "outcome": {"outcome": "absent"}}));
+            request["steps"] = json!([request["steps"][0], erased["steps"][0]]);
+            let text = &draft_texts(&request)[0].1;
+            assert!(text.contains(expected), "{text}");
+            assert_eq!(text.contains("except as stated below"), is_partial, "{text}");
+            assert_eq!(text.contains("To appeal"), is_partial, "{text}");
         }
     }
 

@@ -1,14 +1,28 @@
 //! Names the data that a deletion retains. The text never depends on a legal hold.
 
-use domicile_ledger::StepView;
+use std::collections::BTreeSet;
+
+use domicile_ledger::{RequestView, StepView};
 use domicile_ledger::exceptions::explain_exception;
 use domicile_ledger::manual_tasks::TaskResult;
 use domicile_ledger::model::{Evidence, FinalOutcome};
 
 use crate::REASON_PLACEHOLDER;
+use crate::caveats::retirement_reason;
+
+/// Lists the grounds on which data was retained. A ground is a legal exemption, or an
+/// administrator's reason for keeping data that the erasure rules do not cover (`KeptKnowingly`).
+pub(crate) fn retention_grounds(view: &RequestView) -> Option<String> {
+    let omissions = view.steps.iter().flat_map(|step| &step.omissions);
+    let accepted = omissions.filter_map(|omission| omission.accepted.as_ref());
+    let intentional = accepted.filter(|a| a.reason == "KeptKnowingly");
+    let reasons = intentional.map(|a| a.because.as_deref().unwrap_or(REASON_PLACEHOLDER).to_owned());
+    let grounds: BTreeSet<String> = view.steps.iter().flat_map(describe_grounds).chain(reasons).collect();
+    (!grounds.is_empty()).then(|| Vec::from_iter(grounds).join("; "))
+}
 
 /// Describes each exception and retained table of a step, with its legal ground.
-pub(crate) fn describe_grounds(step: &StepView) -> Vec<String> {
+fn describe_grounds(step: &StepView) -> Vec<String> {
     let system = &step.target;
     if let Some(FinalOutcome::Excepted { section }) = &step.outcome {
         let purpose = step
@@ -34,9 +48,10 @@ pub(crate) fn describe_grounds(step: &StepView) -> Vec<String> {
 pub(crate) fn may_have_deleted(step: &StepView) -> bool {
     let evidence = step.evidence.as_ref();
     match step.outcome {
+        _ if retirement_reason(step) == Some("erased-by-hand") => true,
         _ if evidence.and_then(Evidence::found) == Some(false) => false,
         Some(FinalOutcome::Absent | FinalOutcome::Bounded { .. }) => true,
-        Some(FinalOutcome::Attested) => step.task_result() == Some(TaskResult::Done),
+        Some(FinalOutcome::Attested) if step.task_result() == Some(TaskResult::Done) => true,
         _ => evidence.is_some_and(|evidence| evidence.0.contains_key("erased")),
     }
 }

@@ -21,7 +21,7 @@ use crate::audit_events;
 use crate::dates::DisplayTime;
 use crate::email_status;
 use crate::letters::{
-    CustomTemplates, DEFAULT_LANGUAGE, LetterDraft, REASON_PLACEHOLDER, available_drafts,
+    CustomTemplates, DEFAULT_LANGUAGE, LetterDraft, RenderedLetter, available_drafts,
     find_sent_event,
 };
 use crate::state::Desk;
@@ -30,9 +30,7 @@ use crate::user::User;
 
 struct LetterView {
     title: &'static str,
-    text: String,
-    /// The text has a placeholder for a reason, which the user must replace.
-    needs_reason: bool,
+    content: RenderedLetter,
     language: String,
     /// The file name of the missing template, if there is none in the selected language.
     missing_template: Option<String>,
@@ -124,15 +122,13 @@ async fn render(
     let language = select_language(&templates, requested_language.as_deref(), headers);
     let response_pending = details.is_response_pending();
     let to_view = |draft: LetterDraft| {
-        let custom_text = templates.render(&language, &draft.template_names, &draft.placeholders);
-        let missing_template = (custom_text.is_none() && language != DEFAULT_LANGUAGE).then(|| {
+        let content = draft.render(&templates, &language);
+        let missing_template = (!content.is_custom && language != DEFAULT_LANGUAGE).then(|| {
             draft
                 .template_names
                 .last()
                 .map(|name| format!("{name}.{language}"))
         });
-        let text =
-            custom_text.unwrap_or_else(|| format!("{}\n{}", draft.text, templates.signature()));
         LetterView {
             title: draft.title,
             language: if missing_template.is_some() {
@@ -140,8 +136,7 @@ async fn render(
             } else {
                 language.clone()
             },
-            needs_reason: text.contains(REASON_PLACEHOLDER),
-            text,
+            content,
             missing_template: missing_template.flatten(),
             name: form_values::to_wire_name(&draft.letter),
             sent: find_sent_event(&details.history, draft.letter).map(|event| {

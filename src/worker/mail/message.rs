@@ -3,16 +3,12 @@
 //! The validated recipient address is the only part of an email that the requester supplies.
 
 use domicile_ledger::actions::Letter;
-use domicile_ledger::model::{PrivacyRequestKind, RequestState};
-use domicile_ledger::notices::NoticeFailure;
+use domicile_ledger::notices::{NoticeFailure, format_message_id};
 use domicile_ledger::outbox::ClaimedNotice;
-use domicile_letters::{CustomTemplates, PlaceholderValue, REASON_PLACEHOLDER, available_drafts};
+use domicile_letters::{CustomTemplates, available_drafts};
 use lettre::Message;
 use lettre::message::header::{HeaderName, HeaderValue};
 use lettre::message::{Mailbox, SinglePart};
-
-/// The placeholders without whose values a letter would claim more than was done.
-const REQUIRED_PLACEHOLDERS: [&str; 3] = ["kept", "omitted", "unverified"];
 
 pub struct Composer<'a> {
     pub from: Mailbox,
@@ -25,14 +21,13 @@ impl Composer<'_> {
         let address = notice.recipient.clone()?.as_str().parse();
         let address = address.map_err(|_| NoticeFailure::NoAddress)?;
         let id = notice.request.id;
-        let (letter, domain) = (notice.letter.notice_name(), self.from.email.domain());
         // Suppresses out-of-office replies (RFC 3834).
         let auto_submitted = HeaderName::new_from_ascii_str("Auto-Submitted");
         Message::builder()
             .from(self.from.clone())
             .to(Mailbox::new(None, address))
             .subject(format!("{} ({id})", self.templates.subject()))
-            .message_id(Some(format!("<{id}.{letter}@{domain}>")))
+            .message_id(Some(format_message_id(id, notice.letter, self.from.email.domain())))
             .date(notice.claimed_at.into())
             .raw_header(HeaderValue::new(
                 auto_submitted,
@@ -43,33 +38,23 @@ impl Composer<'_> {
     }
 
     fn render_text(&self, notice: &ClaimedNotice) -> Result<String, NoticeFailure> {
-        let mut request = notice.request.clone();
-        if notice.letter == Letter::Extension && notice.claimed_at > request.answer_by {
+        let request = &notice.request;
+        let deadline = match notice.letter {
+            // The letter would promise a response by a past date.
+            Letter::Receipt => Some(request.deadline()),
+            Letter::Extension => Some(request.answer_by),
+            Letter::Refusal | Letter::Answer => None,
+        };
+        if deadline.is_some_and(|deadline| notice.claimed_at > deadline) {
             return Err(NoticeFailure::TooLate);
         }
-        // Opt-outs are not verified, so their response must not reveal who is a customer.
-        if (request.kind, request.state) == (PrivacyRequestKind::OptOut, RequestState::NobodyFound)
-        {
-            request.state = RequestState::Closed;
-        }
-        let draft = available_drafts(&request, notice.claimed_at)
+        available_drafts(request, notice.claimed_at)
             .into_iter()
             .find(|draft| draft.letter.notice_name() == notice.letter.notice_name())
-            .ok_or(NoticeFailure::Incomplete)?;
-        let custom =
-            self.templates
-                .render(self.language, &draft.template_names, &draft.placeholders);
-        let omits = |name: &&str| match (&custom, draft.placeholders.get(name)) {
-            (Some(text), Some(Some(PlaceholderValue::Text(value)))) => !text.contains(value.trim()),
-            _ => false,
-        };
-        let is_misleading = REQUIRED_PLACEHOLDERS.iter().any(omits);
-        let text =
-            custom.unwrap_or_else(|| format!("{}\n{}", draft.text, self.templates.signature()));
-        if is_misleading || text.is_empty() || text.contains(REASON_PLACEHOLDER) {
-            return Err(NoticeFailure::Incomplete);
-        }
-        Ok(text)
+            .map(|draft| draft.render(&self.templates, self.language))
+            .filter(|letter| !letter.text.is_empty() && !letter.has_blanks && letter.missing_content.is_empty())
+            .map(|letter| letter.text)
+            .ok_or(NoticeFailure::Incomplete)
     }
 }
 
@@ -90,7 +75,9 @@ mod tests {
             .unwrap()
             .extend(overrides.as_object().unwrap().clone());
         let dir = tempfile::tempdir().unwrap();
-        std::fs::write(dir.path().join("answer-deletion.de"), template).unwrap();
+        for name in ["answer-deletion.de", "appeal-refusal.de"] {
+            std::fs::write(dir.path().join(name), template).unwrap();
+        }
         let composer = Composer {
             from: "privacy@example.com".parse().unwrap(),
             language: "de",
@@ -125,18 +112,53 @@ mod tests {
 
     #[test]
     fn opt_out_response_does_not_reveal_a_match() {
-        let text = |state| {
-            render(
-                Letter::Answer,
-                "",
-                &json!({"kind": "opt-out", "state": state}),
-            )
+        let text = |state, steps: Value| {
+            let notices = json!([{"letter": "answer", "state": "queued"}]);
+            let request = json!({"kind": "opt-out", "state": state, "steps": steps, "notices": notices});
+            render(Letter::Answer, "", &request).unwrap()
         };
-        assert_eq!(text("closed").unwrap(), text("nobody-found").unwrap());
+        for steps in [
+            steps("attested", &json!({"attestation": "notified"})),
+            steps("attested", &json!({"attestation": "nothing-held"})),
+            steps("retired", &json!({"reason": "unresolved"})),
+        ] {
+            assert_eq!(text("closed", steps), text("nobody-found", json!([])));
+        }
+    }
+
+    fn steps(outcome: &str, evidence: &Value) -> Value {
+        json!([{"target": "a", "regions": [], "state": "done", "attempts": 1, "failures": 0, "outcome": {"outcome": outcome}, "evidence": evidence}])
     }
 
     #[test]
-    fn extension_is_not_announced_after_the_deadline() {
+    fn staff_respond_if_no_system_was_searched() {
+        for kind in ["deletion", "access"] {
+            let request = json!({"kind": kind, "steps": steps("retired", &json!({"reason": "renamed"}))});
+            assert_eq!(render(Letter::Answer, "Gelöscht.", &request), Err(NoticeFailure::Incomplete));
+        }
+    }
+
+    #[test]
+    fn denied_appeal_needs_the_complaint_page_of_each_state() {
+        let decision = json!({"by": "ben", "at": "2026-12-04T00:00:00Z", "outcome": "refused", "reason": "not-verifiable"});
+        let deny = |template, regimes: &[&str], decision: &Value| {
+            let appeal = json!({"original": "019b2f0e-6c3a-7d10-8a55-2f7f6a1f3c10"});
+            let request = json!({"state": "nobody-found", "regimes": regimes, "decision": decision, "appeal": appeal});
+            render(Letter::Answer, template, &request)
+        };
+        // Only the denial has a custom template.
+        for decision in [&decision, &Value::Null] {
+            let text = deny("{complaint-pages}", &["us-co", "us-ut", "us-va"], decision).unwrap();
+            assert!(text.contains("- Colorado: https://") && text.contains("- Virginia: https://"), "{text}");
+            assert_eq!(deny("{complaint-pages}", &["us-va", "us-md"], decision), Err(NoticeFailure::Incomplete));
+        }
+        assert_eq!(deny("Nein.", &["us-va"], &decision), Err(NoticeFailure::Incomplete));
+        assert_eq!(deny("Nein.", &["eu-gdpr"], &decision).unwrap(), "Nein.");
+    }
+
+    #[test]
+    fn no_date_is_promised_after_the_deadline() {
+        assert_eq!(render(Letter::Receipt, "", &json!({"state": "open"})), Err(NoticeFailure::TooLate));
         let request = json!({"state": "open", "extended_to": "2027-03-01T21:59:59Z"});
         assert_eq!(
             render(Letter::Extension, "", &request),
