@@ -45,7 +45,7 @@ use domicile_connectors::{Connector, FailureReason, TargetError};
 use domicile_ledger::encryption::Keyring;
 use domicile_ledger::log_fields::batch_span;
 use domicile_ledger::model::{Evidence, PrivacyRequestKind};
-use domicile_ledger::workflow_file::Target;
+use domicile_ledger::workflow_file::{Target, Workflow};
 use domicile_ledger::{AttemptResult, ClaimedStep, Ledger};
 
 /// Maximum number of batches whose results are being recorded concurrently. At this limit, the loop
@@ -63,6 +63,7 @@ const HEALTH_REPORT_TTL: Duration = Duration::from_secs(45);
 /// The erasure loop of one target.
 pub struct ErasureLoop {
     pub target: Target,
+    pub workflow: watch::Receiver<Workflow>,
     pub region: Arc<str>,
     /// The name that identifies this worker in the ledger.
     pub worker: Arc<str>,
@@ -259,6 +260,7 @@ impl ErasureLoop {
 
     fn new_rule_checker(&self, signals: Arc<CheckerSignals>) -> RuleChecker {
         RuleChecker {
+            workflow: self.workflow.clone(),
             target: self.target.clone(),
             rules_digest: self.has_revision.then(|| self.rules_digest.clone()),
             region: self.region.clone(),

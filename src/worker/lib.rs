@@ -450,6 +450,7 @@ impl Worker {
             .running
             .insert(target.name.clone(), (target.clone(), stop.clone()));
         ErasureLoop {
+            workflow: active.workflow_tx.subscribe(),
             credentials_dir: self.args.targets.join(&target.name),
             rules_digest: target.rules_digest().into(),
             has_revision: active.workflow.revision > 0,

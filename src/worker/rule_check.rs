@@ -26,7 +26,7 @@ use super::metrics::Metrics;
 use super::step_outcome::failure_scope;
 use domicile_connectors::{Connector, FailureReason, TargetError};
 use domicile_ledger::model::{Finding, Severity};
-use domicile_ledger::workflow_file::Target;
+use domicile_ledger::workflow_file::{Target, Workflow};
 use domicile_ledger::{Ledger, LedgerError, UPDATE_BATCH_SIZE};
 
 /// Approximate interval between checks. Unchanged findings are reported to the ledger again after
@@ -100,6 +100,8 @@ pub fn should_reschedule(reason: FailureReason, since_last: Option<Duration>) ->
 /// Checks the rules of one target.
 pub struct RuleChecker {
     pub target: Target,
+    /// `spec.resolve` can change while the target stays the same.
+    pub workflow: watch::Receiver<Workflow>,
     /// The [digest](Target::rules_digest) of the target's rules. `None` if the workflow has no
     /// revision, in which case the ledger does not track digests.
     pub rules_digest: Option<Arc<str>>,
@@ -121,7 +123,7 @@ impl RuleChecker {
         let mut reported: Option<(Vec<Finding>, BootInstant)> = None;
         let mut reschedule_pending = false;
         loop {
-            let result = tokio::time::timeout(CHECK_TIMEOUT, self.connector.check()).await;
+            let result = tokio::time::timeout(CHECK_TIMEOUT, self.check()).await;
             let timed_out = |_| {
                 let seconds = CHECK_TIMEOUT.as_secs();
                 let message =
@@ -165,6 +167,20 @@ impl RuleChecker {
             self.wait_for_next_check(delay.mul_f64(0.75 + rand::random::<f64>() / 4.0))
                 .await;
         }
+    }
+
+    async fn check(&self) -> Result<Vec<Finding>, TargetError> {
+        let mut findings = self.connector.check().await?;
+        let resolution = self.workflow.borrow().resolve.clone();
+        // A lookup without data subjects checks the table, its columns and the privileges.
+        if let Some(resolution) = resolution.filter(|r| r.target == self.target.name)
+            && let Err(error) = self.connector.resolve(&resolution, &[]).await
+            && !is_transient(error.reason)
+        {
+            let detail = format!("spec.resolve cannot be applied: {}", error.detail);
+            findings.push(Finding::new(Severity::Blocking, detail));
+        }
+        Ok(findings)
     }
 
     /// Reports the findings to the ledger, and returns whether the ledger accepted them.

@@ -5,7 +5,7 @@ use domicile::ledger::model::{FinalOutcome, PrivacyRequestKind, RequestState};
 use jiff::SignedDuration;
 use serde_json::json;
 
-use crate::fixture::{WorkerFixture, shop_target};
+use crate::fixture::{WorkerFixture, shop_target, workflow_config};
 use crate::servers::wait_until;
 use crate::subjects::{TestSubject, parse_targets, seed_data};
 
@@ -51,7 +51,16 @@ async fn opt_outs_outlast_failing_target_rejected_subject_and_removed_rule() {
             .unwrap()
             .unwrap()
     };
+    let mut config = workflow_config(fixture.ledger_relay.port, &targets_with(&["sale"]));
+    config["resolve"] = json!({"target": "shop", "table": "customers", "where": {"login": "email"}, "yields": {"customerId": "id"}});
+    std::fs::write(&fixture.config_path, config.to_string()).unwrap();
     fixture.start_workers();
+    let admin = fixture.ledger_admin().await;
+    let is_lookup_reported = async || {
+        let sql = "SELECT FROM ledger.finding WHERE findings::text LIKE '%spec.resolve%'";
+        admin.execute(sql, &[]).await.unwrap() > 0
+    };
+    wait_until("the lookup's missing column is reported", async || is_lookup_reported().await).await;
 
     wait_until(
         "the steps report the missing column and the missing rule",
@@ -62,16 +71,12 @@ async fn opt_outs_outlast_failing_target_rejected_subject_and_removed_rule() {
     )
     .await;
 
-    let add_column = "ALTER TABLE customers ADD do_not_sell boolean CHECK (NOT do_not_sell OR id <> 'canary-rejected'); \
+    let add_column = "ALTER TABLE customers ADD login text, ADD do_not_sell boolean CHECK (NOT do_not_sell OR id <> 'canary-rejected'); \
         GRANT UPDATE (do_not_sell) ON customers TO eraser_a";
     shop.batch_execute(add_column).await.unwrap();
     let age_requests = "UPDATE ledger.request SET filed_at = now() - interval '6 minutes'";
-    fixture
-        .ledger_admin()
-        .await
-        .batch_execute(age_requests)
-        .await
-        .unwrap();
+    admin.batch_execute(age_requests).await.unwrap();
+    wait_until("the lookup passes the check", async || !is_lookup_reported().await).await;
     wait_until("only the rejected opt-out is open", async || {
         view(0).await.state == RequestState::Closed
             && view(1).await.steps[0].last_failure.as_deref() == Some("refused")
