@@ -305,6 +305,11 @@ pub fn task_instructions(task: TaskKind, kind: PrivacyRequestKind, targets: &[St
 pub const SELECT_ACCOUNTS: &str = "An account that matches this request may belong to another person, because the address is shared or \
     may have a new owner. Show the data subject, verify the requester's identity, and select the requester's accounts.";
 
+pub const SUPPLY_ACCOUNT_ID: &str = "An earlier deletion request with this address may have left data under the ID of an account that \
+    can no longer be looked up. The address may have a new owner. If that account was the requester's, get its ID from the requester or \
+    from the retained records, withdraw this request, and submit it again with the ID and the same date of receipt. To continue without \
+    that data, show the data subject and confirm the accounts.";
+
 /// The instructions for a correction in a workflow with targets that take corrections.
 pub const ENTER_CORRECTION: &str = "Decide which changes to accept. Make them in the systems that do not receive corrections from this \
     workflow, then enter the accepted values below.";
@@ -321,6 +326,7 @@ pub const DECIDE_APPEAL: &str = "Review the original decision, and verify the ap
 pub fn task_summary(entry: &RequestRow) -> String {
     match entry.task {
         Some(_) if entry.unsent_email => "An email to the data subject was not sent".to_owned(),
+        Some(TaskKind::Approve) if entry.state == RequestState::Open => "Review the exception for a new or renamed system".to_owned(),
         Some(TaskKind::Approve) => "Approve or deny the request".to_owned(),
         Some(TaskKind::ReviewNoMatch) => "No system holds matching data".to_owned(),
         Some(TaskKind::ExecuteManually) => "Apply the change in your systems".to_owned(),

@@ -27,7 +27,7 @@ const REQUEST_KEY_QUERY: Query = Query {
 
 const REQUEST_CLOSED: &str = "the request is closed";
 pub(crate) const NO_UPLOAD_TASK: &str =
-    "the request has no open task at this target that takes a file; check the status of its steps";
+    "the request has no open task at this target that takes a file, and an uploaded file cannot be replaced; check the status of its steps";
 
 /// A failed operation. No message quotes the user's input.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -110,6 +110,7 @@ impl Casework {
             "no-pending-erasure" => {
                 "a selected target has no pending erasure, or has already started it; check the status of the request's steps"
             }
+            "no-new-targets" => "no erasure waits for the review of an exception",
             "hold-released" => "the legal hold was released; place a new one",
             "hold-id-reused" => {
                 "this idempotency key or form was used for a different or a released hold; use a new key, or reload the form"

@@ -31,6 +31,7 @@ const LABELS: &[(&str, &str)] = &[
     ("accounts", "matching accounts"),
     ("selectedAccounts", "selected accounts"),
     ("awaitsSelection", "awaits a selection of accounts"),
+    ("earlierDeletion", "earlier request that may have left data"),
     ("selectOnlyOne", "only one account can be selected"),
     ("approved", "already approved"),
     (

@@ -30,7 +30,7 @@ pub const EXCEPTION_REASONS: [(&str, Option<&str>); 7] = [
         "contract",
         Some("to complete a transaction or perform a contract"),
     ),
-    ("security", Some("to maintain security and prevent fraud")),
+    ("security", Some("to help ensure security and integrity")),
     (
         "free-expression",
         Some("to protect freedom of expression and information"),
@@ -52,6 +52,11 @@ const RECORD_EXCEPTION_QUERY: Query = Query {
         Type::TEXT,
         Type::BOOL,
     ],
+    timeout: Duration::from_secs(5),
+};
+const CONFIRM_TARGETS_QUERY: Query = Query {
+    sql: "SELECT staff.confirm_targets($1, $2)",
+    types: &[Type::UUID, Type::TEXT],
     timeout: Duration::from_secs(5),
 };
 
@@ -100,13 +105,17 @@ impl StepView {
 }
 
 impl Casework {
-    /// Ends a deletion request's steps at the exception's targets without erasing.
+    /// Ends a deletion request's steps at the exception's targets without erasing. An entirely empty
+    /// exception starts the steps that wait because their targets are newer than an exception.
     pub async fn record_exception(
         &self,
         id: Uuid,
         exception: &Exception,
         workflow: &Workflow,
     ) -> Result<(), CaseworkError> {
+        if exception.targets.is_empty() && exception.section.is_empty() && exception.reason.is_empty() {
+            return self.apply(&CONFIRM_TARGETS_QUERY, &[&id, &self.actor]).await;
+        }
         let names = Vec::from_iter(workflow.targets.iter().map(|target| target.name.as_str()));
         let targets = Vec::from_iter(exception.targets.iter().map(String::as_str));
         if targets.is_empty() || !targets.iter().all(|target| names.contains(target)) {

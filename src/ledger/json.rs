@@ -15,6 +15,11 @@ pub(crate) fn variant_name<T: Serialize>(value: &T) -> String {
     }
 }
 
+/// Returns the JSON string that PostgreSQL converts to this `bytea`.
+pub(crate) fn encode_bytea(bytes: impl AsRef<[u8]>) -> String {
+    format!("\\x{}", hex::encode(bytes))
+}
+
 /// Parses a unit enum variant from its serde name.
 pub(crate) fn parse_variant<T: DeserializeOwned>(name: String) -> Result<T, LedgerError> {
     decode_json(serde_json::Value::String(name))

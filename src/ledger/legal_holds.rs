@@ -20,7 +20,7 @@ use uuid::Uuid;
 
 use crate::casework::{Casework, CaseworkError, is_single_line};
 use crate::encryption::WrappedKey;
-use crate::json::decode_json;
+use crate::json::{decode_json, encode_bytea};
 use crate::model::Identifiers;
 use crate::pool::Query;
 use crate::workflow_file::Workflow;
@@ -147,19 +147,18 @@ impl Casework {
             bytes: encrypted.wrapped_key,
         };
         let (hashes, hash_key) = keyring.hash_spellings(&spellings);
-        let bytea = |bytes: &[u8]| format!("\\x{}", hex::encode(bytes));
         let fields = json!({
             "id": id,
             "basis": hold.basis,
             "excluded_targets": excluded_targets,
             "review_by": review_by,
-            "hashes": Vec::from_iter(hashes.iter().map(|hash| bytea(hash))),
-            "key_fingerprint": bytea(&hash_key),
-            "content": bytea(&keyring.hash_input(id, &[&content.to_string()])),
+            "hashes": Vec::from_iter(hashes.iter().map(encode_bytea)),
+            "key_fingerprint": encode_bytea(hash_key),
+            "content": encode_bytea(keyring.hash_input(id, &[&content.to_string()])),
             "epoch": key.epoch,
-            "wrapped_key": bytea(&key.bytes),
-            "spellings": bytea(&encrypted.ciphertext),
-            "reference": bytea(&keyring.encrypt_json(&key, REFERENCE_PURPOSE, &reference)?),
+            "wrapped_key": encode_bytea(&key.bytes),
+            "spellings": encode_bytea(&encrypted.ciphertext),
+            "reference": encode_bytea(keyring.encrypt_json(&key, REFERENCE_PURPOSE, &reference)?),
         });
         let fingerprints = vec![&hash_key[..], &encrypted.epoch_fingerprint[..]];
         self.apply(&PLACE_QUERY, &[&fields, &self.actor, &fingerprints])

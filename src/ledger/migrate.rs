@@ -243,10 +243,16 @@ const MIGRATIONS: &[Migration] = &[
         compatible_since: 4,
         sql: include_str!("migrations/0035_appeals.sql"),
     },
+    Migration {
+        version: 36,
+        name: "follow-ups",
+        compatible_since: 4,
+        sql: include_str!("migrations/0036_follow_ups.sql"),
+    },
 ];
 
 /// The schema version that this release installs. The release cannot use an older schema.
-pub const SCHEMA_VERSION: i32 = 35;
+pub const SCHEMA_VERSION: i32 = 36;
 
 /// The advisory lock that serializes migrations. The value is arbitrary, but must be the same in
 /// all releases.

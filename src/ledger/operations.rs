@@ -62,6 +62,8 @@ pub enum WaitingFor {
     Approval,
     /// A legal hold covers at least one erasure.
     Hold,
+    /// Staff must decide whether an exception extends to a target that was added or renamed since.
+    Exception,
 }
 
 /// The work that a target can do, as the ledger receives it.

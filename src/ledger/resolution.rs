@@ -15,6 +15,7 @@ use std::ops::Not;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use uuid::Uuid;
 
 use crate::model::Identifiers;
 use crate::types::{RequestView, StepView};
@@ -37,6 +38,10 @@ pub struct ResolutionSummary {
     pub selected_accounts: usize,
     #[serde(skip_serializing_if = "Not::not")]
     pub awaits_selection: bool,
+    /// A deletion request with the same address that may have left data under the ID of an account
+    /// that the lookup no longer finds. Only staff can tell whether the data subject is the same.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub earlier_deletion: Option<Uuid>,
     /// Whether the candidates cannot be processed in one request.
     #[serde(skip_serializing_if = "Not::not")]
     pub select_only_one: bool,
@@ -55,7 +60,9 @@ impl RequestView {
         let step = self.steps.iter().find(|step| step.is_resolution());
         let evidence = step.and_then(|step| step.evidence.clone());
         let summary = evidence.and_then(|e| serde_json::from_value(Value::Object(e.0)).ok());
-        summary.unwrap_or_default()
+        let mut summary: ResolutionSummary = summary.unwrap_or_default();
+        summary.awaits_selection &= !self.state.is_terminal();
+        summary
     }
 }
 

@@ -18,6 +18,7 @@ use domicile_ledger::appeals::AppealLinks;
 use domicile_ledger::desk::{RequestDetails, TaskKind};
 use domicile_ledger::model::RequestState;
 use domicile_ledger::operations::WaitingFor;
+use domicile_ledger::resolution::ResolutionSummary;
 use domicile_ledger::{RequestView, StepState};
 use jiff::Timestamp;
 use serde::Deserialize;
@@ -116,7 +117,9 @@ struct RequestPage {
     actions: AvailableActions,
     casework: CaseworkForms,
     can_select_accounts: bool,
+    resolution: ResolutionSummary,
     on_legal_hold: bool,
+    awaits_exception_review: bool,
     exception_targets: Vec<String>,
     /// The encoded version of the request, by which a form from an outdated page is rejected.
     version: String,
@@ -317,8 +320,6 @@ fn build_page(
         && audit_events::is_submitted_by(&user.name, &details.history);
     let mut actions = AvailableActions::new(&details, task, user.permissions, now);
     actions.approve &= !needs_other_approver;
-    let can_select_accounts = actions.approve;
-    actions.approve &= !resolution.awaits_selection;
     let decided_original = details
         .view
         .appeal
@@ -328,6 +329,8 @@ fn build_page(
         (actions.approve, actions.refuse) = (false, false);
         actions.close.retain(|close| close.outcome != "refused");
     }
+    let can_select_accounts = actions.approve;
+    actions.approve &= !resolution.awaits_selection;
     let casework = CaseworkForms::new(desk, &details, user);
     if casework.awaits_values {
         actions.close.retain(|close| close.outcome != "done");
@@ -354,6 +357,7 @@ fn build_page(
         identifier_labels: desk.identifier_labels.clone(),
         id: view.id,
         on_legal_hold: view.waiting_for == Some(WaitingFor::Hold),
+        awaits_exception_review: view.waiting_for == Some(WaitingFor::Exception),
         exception_targets: if user.permissions.approve && !decided_original { eligible_targets(&view) } else { Vec::new() },
         is_mailed: !view.notices.is_empty(),
         unsent_emails: email_status::describe_unsent(&view),
@@ -376,10 +380,12 @@ fn build_page(
                 ui_text::NEEDS_OTHER_APPROVER.to_owned()
             } else if task == TaskKind::Approve && decided_original {
                 ui_text::NEEDS_OTHER_REVIEWER.to_owned()
-            } else if task == TaskKind::Approve && view.is_appeal() {
-                ui_text::DECIDE_APPEAL.to_owned()
+            } else if resolution.awaits_selection && resolution.earlier_deletion.is_some() {
+                ui_text::SUPPLY_ACCOUNT_ID.to_owned()
             } else if resolution.awaits_selection {
                 ui_text::SELECT_ACCOUNTS.to_owned()
+            } else if task == TaskKind::Approve && view.is_appeal() {
+                ui_text::DECIDE_APPEAL.to_owned()
             } else if task == TaskKind::ExecuteManually && casework.awaits_values {
                 ui_text::ENTER_CORRECTION.to_owned()
             } else {
@@ -422,6 +428,7 @@ fn build_page(
         actions,
         casework,
         can_select_accounts,
+        resolution,
         version,
         task_position,
         invalid_section: None,

@@ -63,6 +63,7 @@ impl StepRow {
             {
                 match waiting_for {
                     Some(WaitingFor::Hold) => ("warning", "On legal hold"),
+                    Some(WaitingFor::Exception) => ("warning", "Waiting for staff"),
                     Some(_) => ("info", "Waiting for the account lookup"),
                     None => ("info", "Waiting for the corrected values"),
                 }
@@ -88,7 +89,6 @@ impl StepRow {
                 .as_ref()
                 .and_then(|e| e.0.get("reason")?.as_str())
             {
-                Some("unresolved") => ("neutral", "Not searched: no account found"),
                 Some("rule-removed") => ("neutral", "No longer applies"),
                 _ => ("neutral", "Closed manually"),
             },

@@ -34,7 +34,7 @@ SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off S
 $$;
 
 -- Returns the manual tasks of each kind with the earliest deadlines after the cursor:
---   `approve`       verify the data subject's identity
+--   `approve`       verify the data subject's identity, or review an exception
 --   `nobody-found`  review a request for which no target had a match
 --   `carry-out`     execute a correction or an opt-out
 --   `hand-over`     deliver a finished export
@@ -59,6 +59,12 @@ SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off S
         WHERE r.state = 'in-review' AND NOT r.held AND r.kind = w.kind AND (r.deadline, r.id) > (after_time, after_id)
         ORDER BY r.deadline, r.id LIMIT most) x
     WHERE w.work = ANY (wanted)
+    UNION ALL
+    -- OFFSET 0 leaves the planner only the index of the few requests with an exception.
+    (SELECT 'approve', x.id, x.deadline
+     FROM (SELECT r.id, r.deadline, ledger.waiting_for(r) AS cause FROM ledger.request r WHERE r.confirmed_targets IS NOT NULL OFFSET 0) x
+     WHERE 'approve' = ANY (wanted) AND x.cause = 'exception' AND (x.deadline, x.id) > (after_time, after_id)
+     ORDER BY x.deadline, x.id LIMIT most)
     UNION ALL
     SELECT 'file-again', x.request, x.deadline
     FROM (

@@ -86,7 +86,7 @@ BEGIN
                  -- Evidence without `found` is from an earlier release or follows a lost response,
                  -- so there may have been data. A retired step counts only if an erasure at its
                  -- target was confirmed. Otherwise the other steps decide.
-                 bool_or(CASE WHEN s.outcome = 'attested' THEN s.evidence @> '{"found": true}'
+                 bool_or(CASE WHEN s.outcome = 'attested' THEN s.evidence @> '{"found": true}' OR s.evidence ? 'erased'
                               WHEN s.outcome <> 'retired' THEN s.evidence -> 'found' IS DISTINCT FROM 'false'
                               ELSE s.evidence @> '{"found": true}' OR NOT s.evidence @> '{"found": false}'
                                    AND jsonb_path_exists(s.evidence, '$.erased[*] ? (!exists(@.unanswered))') END) AS found,
@@ -156,21 +156,31 @@ CREATE OR REPLACE FUNCTION ledger.end_requests(ids uuid[], how text) RETURNS voi
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp
 SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off SET enable_mergejoin = off AS $$
 DECLARE
+    partial uuid[];
     incomplete boolean := EXISTS (SELECT FROM ledger.omission);
     tracked boolean := how NOT IN ('withdrawn', 'unreadable') AND EXISTS (SELECT FROM ledger.response_tracking t WHERE t.enabled);
 BEGIN
-    INSERT INTO ledger.closed (id, kind, regimes, channel, state, received_at, filed_at, acknowledge_by, answer_by,
-                               extended_to, extension_reason, subject, idempotency, content, purposes, source, steps, response_required)
-    SELECT r.id, r.kind, r.regimes, r.channel, CASE how WHEN 'refused' THEN 'withdrawn' ELSE how END, r.received_at, r.filed_at,
-           r.acknowledge_by, r.answer_by, r.extended_to, r.extension_reason, r.subject, r.idempotency, r.content, r.purposes, r.source,
-           CASE WHEN incomplete THEN ledger.with_omissions(v.steps) ELSE v.steps END,
-           tracked AND r.channel <> 'registry' AND NOT v.steps @> '[{"evidence": {"reason": "filed-anew"}}]'
-               -- Otherwise each preference signal that the targets processed would become a task.
-               AND (r.source IS NULL OR v.steps = '[]')
-    FROM ledger.request r CROSS JOIN LATERAL (
-        SELECT coalesce(jsonb_agg(ledger.format_step(s, l) ORDER BY l.operation <> 'resolve', abs(s.lane)), '[]')
-        FROM ledger.step s JOIN ledger.lane l ON l.id = s.lane WHERE s.request = r.id) v (steps)
-    WHERE r.id = ANY (ids);
+    WITH ended AS (
+        INSERT INTO ledger.closed (id, kind, regimes, channel, state, received_at, filed_at, acknowledge_by, answer_by,
+                                   extended_to, extension_reason, subject, idempotency, content, purposes, source, steps, response_required)
+        SELECT r.id, r.kind, r.regimes, r.channel, CASE how WHEN 'refused' THEN 'withdrawn' ELSE how END, r.received_at, r.filed_at,
+               r.acknowledge_by, r.answer_by, r.extended_to, r.extension_reason, r.subject, r.idempotency, r.content, r.purposes, r.source,
+               CASE WHEN incomplete THEN ledger.with_omissions(v.steps) ELSE v.steps END,
+               tracked AND r.channel <> 'registry' AND NOT v.steps @> '[{"evidence": {"reason": "filed-anew"}}]'
+                   -- Otherwise each preference signal that the targets processed would become a task.
+                   AND (r.source IS NULL OR v.steps = '[]')
+        FROM ledger.request r CROSS JOIN LATERAL (
+            SELECT coalesce(jsonb_agg(ledger.format_step(s, l) ORDER BY l.operation <> 'resolve', abs(s.lane)), '[]')
+            FROM ledger.step s JOIN ledger.lane l ON l.id = s.lane WHERE s.request = r.id) v (steps)
+        WHERE r.id = ANY (ids)
+        RETURNING id, kind = 'deletion' AND (how = 'unreadable' OR steps @?
+            '$[*].evidence ? (exists(@.exception) || exists(@.retained) || @.reason == "filed-anew")') AS is_partial)
+    SELECT array_agg(e.id) INTO partial FROM ended e WHERE e.is_partial;
+    IF partial IS NOT NULL THEN
+        INSERT INTO ledger.partial_erasure (request, name, hash)
+        SELECT r.id, r.names[i], substring(r.hashes FROM 32 * i - 31 FOR 32)
+        FROM ledger.request r CROSS JOIN LATERAL generate_series(1, cardinality(r.names)) i WHERE r.id = ANY (partial);
+    END IF;
     IF tracked THEN
         INSERT INTO ledger.contact (request, due_at, expires_at, epoch, wrapped_key, sealed, encrypted_at)
         SELECT r.id, least(r.deadline, now() + ledger.contact_retention()), now() + ledger.contact_retention(),

@@ -161,6 +161,7 @@ BEGIN
     END IF;
     PERFORM FROM ledger.request WHERE id = ANY (left_over) ORDER BY id FOR UPDATE;
     PERFORM ledger.retire(left_over, lanes, reason, who);
+    PERFORM ledger.suppress(left_over);
     PERFORM ledger.release_steps(left_over);
     PERFORM ledger.end_whole(left_over);
     PERFORM ledger.write_down(NULL, who, jsonb_build_object('act', 'retire', 'details', jsonb_build_object(

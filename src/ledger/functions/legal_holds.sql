@@ -126,7 +126,7 @@ $$;
 --   pending   no worker has erased data
 --   started   a worker is erasing data or may have done so, or the task was offered to staff
 --   finished  the erasure is complete
---   retained  the request was denied, or has an exception
+--   retained  the request was denied or has an exception, or the target was skipped
 CREATE OR REPLACE FUNCTION ledger.covered_erasures(h ledger.legal_hold) RETURNS jsonb
 LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
 BEGIN
@@ -134,7 +134,7 @@ BEGIN
         SELECT coalesce(jsonb_agg(to_jsonb(x) ORDER BY x.request DESC, x.target), '[]')
         FROM (SELECT id FROM unnest(ledger.matching_requests(h.hashes)) id ORDER BY id DESC LIMIT 100) m CROSS JOIN LATERAL (
             SELECT s.request, l.target, CASE
-                WHEN s.outcome = 'excepted' THEN 'retained'
+                WHEN s.outcome IN ('excepted', 'retired') THEN CASE WHEN s.evidence ? 'erased' THEN 'started' ELSE 'retained' END
                 WHEN s.state = 'done' THEN 'finished'
                 WHEN s.state = 'leased' OR s.settling OR s.erasure IS NOT NULL OR l.manual AND (
                     SELECT r.state = 'open' AND r.filed_at < h.placed_at FROM ledger.request r WHERE r.id = m.id) THEN 'started'
@@ -142,7 +142,8 @@ BEGIN
             FROM ledger.step s JOIN ledger.lane l ON l.id = ANY (ARRAY[s.lane]) WHERE s.request = m.id AND l.operation = 'erase'
             UNION ALL
             SELECT c.id, s ->> 'target', CASE
-                WHEN c.state = 'withdrawn' OR s #>> '{outcome,outcome}' = 'excepted' THEN 'retained'
+                WHEN c.state = 'withdrawn' OR s #>> '{outcome,outcome}' IN ('excepted', 'retired')
+                    THEN CASE WHEN s -> 'evidence' ? 'erased' THEN 'started' ELSE 'retained' END
                 WHEN s ? 'outcome' THEN 'finished' WHEN s -> 'attempts' <> '0' THEN 'started' ELSE 'retained' END
             FROM ledger.closed c CROSS JOIN jsonb_array_elements(c.steps) s
             WHERE c.id = m.id AND c.kind = 'deletion' AND NOT s ? 'operation' AND (c.state <> 'withdrawn' OR c.decision IS NOT NULL)
@@ -282,6 +283,7 @@ END
 $$;
 
 -- Ends a deletion request's steps at these targets without erasing, either all of them or none.
+-- A target that appears later may be one of them under a new name, so it waits for staff.confirm_targets.
 CREATE OR REPLACE FUNCTION staff.record_exception(request_id uuid, actor text, target_names text[], provision text, reason text, has_desk boolean)
 RETURNS text
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off AS $$
@@ -308,13 +310,40 @@ BEGIN
     -- The evidence of an attempt with an unknown result stays.
     UPDATE ledger.step s
     SET state = 'done', outcome = 'excepted', section = provision, due_at = NULL, settling = false, erasure = NULL, finished_at = now(),
-        evidence = (coalesce(ledger.known(s, ledger.timeline(), s.state <> 'parked'), '{}') - 'found')
+        evidence = (coalesce(ledger.erasure_evidence(s), '{}') - 'found')
                    || jsonb_build_object('exception', reason, 'exceptedBy', actor)
     WHERE s.request = request_id AND s.lane = ANY (queues) AND s.state NOT IN ('done', 'leased');
+    UPDATE ledger.request r
+    SET confirmed_targets = ARRAY(SELECT l.target FROM ledger.step s JOIN ledger.lane l ON l.id = s.lane WHERE s.request = request_id)
+    WHERE r.id = request_id AND r.confirmed_targets IS NULL;
     PERFORM ledger.write_down(request_id, actor, action);
     -- As in desk.act.
     INSERT INTO ledger.response_tracking SELECT WHERE has_desk ON CONFLICT DO NOTHING;
     PERFORM ledger.end_whole(ARRAY[request_id]);
+    RETURN 'changed';
+END
+$$;
+
+-- Records that a request's exceptions do not extend to the targets at which it has gained a step since.
+CREATE OR REPLACE FUNCTION staff.confirm_targets(request_id uuid, actor text) RETURNS text
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off AS $$
+DECLARE
+    rejection text := ledger.lock_open_request(request_id);
+    target_names text[] := ARRAY(
+        SELECT l.target FROM ledger.request r JOIN ledger.step s ON s.request = r.id JOIN ledger.lane l ON l.id = s.lane
+        WHERE r.id = request_id AND s.state = 'parked' AND l.target <> ALL (r.confirmed_targets) ORDER BY 1);
+BEGIN
+    IF target_names = '{}' THEN
+        RETURN CASE WHEN EXISTS (SELECT FROM ledger.changes(request_id, 0) c WHERE c.entry ->> 'act' = 'confirm-targets') THEN 'already'
+                    ELSE coalesce(rejection, 'no-new-targets') END;
+    ELSIF ledger.reviews_own_decision(request_id, actor, '{"act": "except"}') THEN
+        RETURN 'own-decision';
+    END IF;
+    UPDATE ledger.request r SET confirmed_targets = r.confirmed_targets || target_names WHERE r.id = request_id;
+    PERFORM ledger.write_down(request_id, actor, jsonb_build_object(
+        'act', 'confirm-targets', 'details', jsonb_build_object('targets', array_to_string(target_names, ', '))));
+    PERFORM ledger.recheck_resolutions(ARRAY[request_id]);
+    PERFORM ledger.advance_requests(ARRAY[request_id]);
     RETURN 'changed';
 END
 $$;

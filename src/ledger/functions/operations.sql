@@ -82,7 +82,7 @@ $$;
 CREATE OR REPLACE FUNCTION ledger.may_start(r ledger.request, target_name text) RETURNS boolean
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    RETURN r.state = 'open' AND NOT ledger.has_pending_step(r.id, 'resolve')
+    RETURN r.state = 'open' AND NOT ledger.has_pending_step(r.id, 'resolve') AND coalesce(target_name = ANY (r.confirmed_targets), true)
         AND NOT (r.kind = 'deletion' AND ledger.lock_covering_holds(r.id, target_name));
 END
 $$;
@@ -130,7 +130,9 @@ LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET enable_seqscan
 BEGIN
     RETURN CASE WHEN ledger.has_pending_step(r.id, 'resolve') THEN 'resolution'
                 WHEN r.state = 'awaiting-approval' THEN 'approval'
-                WHEN r.state = 'open' AND EXISTS (SELECT FROM ledger.step s WHERE s.request = r.id AND s.state = 'parked') THEN 'hold' END;
+                WHEN r.state = 'open' THEN (
+                    SELECT CASE bool_and(coalesce(l.target <> ALL (r.confirmed_targets), false)) WHEN true THEN 'exception' WHEN false THEN 'hold' END
+                    FROM ledger.step s JOIN ledger.lane l ON l.id = ANY (ARRAY[s.lane]) WHERE s.request = r.id AND s.state = 'parked') END;
 END
 $$;
 

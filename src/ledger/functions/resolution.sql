@@ -55,14 +55,48 @@ $$;
 -- Returns what earlier lookups recorded for these requests. `shared_hashes` are the search hashes of
 -- a request's identifiers that any request has found to be shared.
 CREATE OR REPLACE FUNCTION worker.resolution_history(request_ids uuid[])
-RETURNS TABLE (id uuid, submitted bytea, candidates bytea, selected_accounts integer[], shared_hashes bytea[], age_seconds bigint)
+RETURNS TABLE (id uuid, submitted bytea, candidates bytea, selected_accounts integer[], shared_hashes bytea[], age_seconds bigint,
+               restricts_processing boolean)
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp
 SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off SET enable_mergejoin = off AS $$
     SELECT r.id, coalesce(r.submitted_identifiers, r.sealed), r.candidates, r.selected_accounts,
            ARRAY(SELECT m.person FROM ledger.mention m
                  WHERE m.request = r.id AND EXISTS (SELECT FROM ledger.mention o WHERE o.person = m.person AND o.shared)),
-           extract(epoch FROM now() - r.filed_at)::bigint
+           extract(epoch FROM now() - r.filed_at)::bigint, coalesce('processing' = ANY (r.purposes), false)
     FROM ledger.request r WHERE r.id = ANY (request_ids)
+$$;
+
+-- Returns another deletion request with the same address that may have left data under the ID of an
+-- account that the lookup no longer finds, or null.
+--
+-- `address` has the search hashes of each identifier that the lookup uses. `account_hashes` are the
+-- hashes of the known accounts' identifiers, whose names are `yielded_names`.
+CREATE OR REPLACE FUNCTION worker.find_partial_erasure(request_id uuid, address jsonb, yielded_names text[], account_hashes bytea[])
+RETURNS uuid
+LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan
+SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off SET enable_mergejoin = off SET jit = off AS $$
+BEGIN
+    RETURN (
+        WITH parts AS (SELECT p.hashes FROM jsonb_to_recordset(address) AS p (hashes bytea[]))
+        SELECT o.id
+        -- Start with the rarest identifier, because a tenant ID can match most requests.
+        FROM unnest(array_remove(ledger.matching_requests((
+            SELECT p.hashes FROM parts p
+            ORDER BY cardinality(ARRAY(SELECT 1 FROM ledger.mention m WHERE m.person = ANY (p.hashes) LIMIT 100)) LIMIT 1)), request_id)) o (id)
+        CROSS JOIN LATERAL (
+            SELECT e.name, e.hash, e.closed_at FROM ledger.partial_erasure e WHERE e.request = o.id
+            UNION ALL
+            SELECT n.name, substring(r.hashes FROM 32 * n.i::integer - 31 FOR 32), NULL
+            FROM (SELECT * FROM ledger.request q WHERE q.id = o.id OFFSET 0) r, unnest(r.names) WITH ORDINALITY AS n (name, i)
+            WHERE r.kind = 'deletion' AND r.state <> 'awaiting-approval'
+            OFFSET 0) x
+        WHERE x.name = ANY (yielded_names) AND x.hash <> ALL (account_hashes)
+            AND ARRAY(SELECT m.person FROM ledger.mention m WHERE m.request = o.id) && ALL (SELECT p.hashes FROM parts p)
+            -- A later deletion may have erased the rest.
+            AND NOT EXISTS (SELECT FROM ledger.erased e WHERE e.hash = x.hash AND e.erased_at > x.closed_at
+                                AND NOT EXISTS (SELECT FROM ledger.partial_erasure l WHERE l.request = e.request))
+        ORDER BY o.id DESC LIMIT 1);
+END
 $$;
 
 -- Completes the resolve steps whose lease is still held, and ignores the others. Each element of
@@ -107,9 +141,7 @@ BEGIN
         -- If an account has appeared since a lookup without a match, the earlier results are void.
         UPDATE ledger.step s
         SET state = 'parked', outcome = NULL, until = NULL, evidence = NULL, finished_at = NULL, rules = NULL,
-            lease = NULL, worker = NULL, due_at = NULL, settling = false,
-            erasure = CASE WHEN s.state = 'leased' AND s.lane > 0 THEN ledger.doubted(s.erasure)
-                           WHEN s.evidence ? 'erased' THEN s.evidence - ARRAY['probed', 'reason', 'by', 'at'] ELSE s.erasure END
+            lease = NULL, worker = NULL, due_at = NULL, settling = false, erasure = ledger.erasure_evidence(s)
         WHERE s.request = result.request AND s.lane <> result.lane AND s.state <> 'parked'
             AND (s.evidence ->> 'reason' = 'unresolved'
                  OR result.evidence ? 'awaitsSelection' AND coalesce(s.outcome, '') NOT IN ('retired', 'excepted'));
@@ -119,7 +151,7 @@ BEGIN
     UPDATE ledger.step s
     SET state = 'done', outcome = 'retired', due_at = NULL, settling = false, erasure = NULL, finished_at = now(),
         rules = (SELECT t.rules FROM ledger.target t WHERE t.name = l.target),
-        evidence = coalesce(s.erasure, '{}') || '{"reason": "unresolved"}'
+        evidence = coalesce(ledger.erasure_evidence(s), '{}') || '{"reason": "unresolved"}'
     FROM jsonb_to_recordset(results) AS g (request uuid, unresolved_targets text[]), ledger.lane l
     WHERE g.request = ANY (resolved_ids) AND s.request = g.request AND s.state IN ('parked', 'ready', 'waiting')
         AND l.id = s.lane AND l.target = ANY (g.unresolved_targets);

@@ -143,6 +143,20 @@ BEGIN
 END
 $$;
 
+-- Returns the evidence of what a step in any state has erased or may have erased, or null. It must
+-- survive when the step is reset, or ends without a worker.
+CREATE OR REPLACE FUNCTION ledger.erasure_evidence(s ledger.step) RETURNS jsonb
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN CASE WHEN s.lane < 0 OR s.state = 'parked' THEN s.erasure
+                WHEN s.state = 'leased' THEN ledger.doubted(s.erasure)
+                WHEN s.state <> 'done' THEN ledger.known(s, ledger.timeline(), (SELECT NOT l.manual FROM ledger.lane l WHERE l.id = s.lane))
+                WHEN s.evidence ? 'erased' THEN s.evidence - ARRAY['probed', 'reason', 'by', 'at', 'attestation', 'attestedBy']
+                WHEN s.evidence @> '{"attestation": "done"}'
+                    THEN jsonb_build_object('found', true, 'erased', jsonb_build_array(s.evidence - 'found')) END;
+END
+$$;
+
 -- Retires steps on behalf of a user, keeping the evidence of actual or possible earlier erasures.
 -- The caller must have locked the requests.
 CREATE OR REPLACE FUNCTION ledger.retire(wanted uuid[], lanes integer[], reason text, who text) RETURNS void

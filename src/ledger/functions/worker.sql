@@ -374,7 +374,7 @@ BEGIN
         PERFORM ledger.preserve_erasures(old);
         DELETE FROM ledger.closed WHERE id = ANY (old);
         DELETE FROM ledger.notice WHERE request = ANY (old);
-        DELETE FROM ledger.mention WHERE request = ANY (old);
+        DELETE FROM ledger.mention m WHERE m.request = ANY (old) AND NOT EXISTS (SELECT FROM ledger.partial_erasure e WHERE e.request = m.request);
         DELETE FROM ledger.appeal WHERE request = ANY (old);
     END IF;
     DELETE FROM ledger.legal_hold h WHERE h.released_at < now() - make_interval(months => months);

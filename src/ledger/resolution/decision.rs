@@ -7,6 +7,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use uuid::Uuid;
+
 use super::{MAX_ACCOUNTS, ResolutionSummary};
 use crate::model::{Identifiers, PrivacyRequestKind};
 use crate::workflow_file::{Resolution, System, Target, spec_kind};
@@ -20,10 +22,14 @@ pub(super) struct Lookup<'a> {
     pub(super) resolution: &'a Resolution,
     pub(super) targets: &'a [Target],
     pub(super) kind: PrivacyRequestKind,
-    pub(super) submitted: &'a Identifiers,
+    /// Whether the request is an opt-out with the purpose `processing`.
+    pub(super) restricts_processing: bool,
+    pub(super) submitted: Identifiers,
     pub(super) matches: &'a [Identifiers],
     /// `None` in the first lookup.
     pub(super) earlier_candidates: Option<Vec<Identifiers>>,
+    /// See [`ResolutionSummary::earlier_deletion`].
+    pub(super) earlier_deletion: Option<Uuid>,
     /// 1-based positions in `earlier_candidates`.
     pub(super) selection: Option<Vec<i32>>,
     /// Whether any request has found the address to be shared. After that request's erasure, the
@@ -55,15 +61,16 @@ impl Lookup<'_> {
                 .collect()
         });
         let can_combine = self.can_combine(&candidates);
-        let selects_all = match (candidates.len(), self.kind) {
-            (0, _) => false,
-            (_, PrivacyRequestKind::OptOut) => can_combine,
-            (1, _) => self.names_account() || self.is_address_reliable(),
+        let earlier_deletion = self.earlier_deletion.filter(|_| !self.applies_to_all() && !self.names_account());
+        let selects_all = match candidates.len() {
+            0 => false,
+            _ if self.applies_to_all() => can_combine,
+            1 => self.names_account() || self.is_address_reliable() && earlier_deletion.is_none(),
             _ => false,
         };
         let all = || selects_all.then(|| (1..).take(candidates.len()).collect());
         let selection: Option<Vec<i32>> = self.selection.clone().or_else(all);
-        let awaits_selection = selection.is_none() && !candidates.is_empty();
+        let awaits_selection = selection.is_none() && (!candidates.is_empty() || earlier_deletion.is_some());
         let mut decision = Decision {
             identifiers: self.submitted.clone(),
             summary: ResolutionSummary {
@@ -71,6 +78,7 @@ impl Lookup<'_> {
                 accounts: candidates.len(),
                 selected_accounts: selection.as_ref().map_or(0, Vec::len),
                 awaits_selection,
+                earlier_deletion,
                 select_only_one: awaits_selection && !can_combine,
                 ..ResolutionSummary::default()
             },
@@ -81,13 +89,19 @@ impl Lookup<'_> {
         };
         if !awaits_selection {
             self.apply_selection(&mut decision);
-        } else if decision.candidates.len() > 1 && self.kind != PrivacyRequestKind::OptOut {
+        } else if decision.candidates.len() > 1 && !self.applies_to_all() {
             // In case `spec.resolve` is removed, and no worker applies the selection.
             for name in self.resolution.columns.values() {
                 decision.identifiers.mark_shared(name);
             }
         }
         decision
+    }
+
+    /// Returns whether the request is harmless to another person's account. The purpose `processing`
+    /// is not, because it can lock the account.
+    fn applies_to_all(&self) -> bool {
+        self.kind == PrivacyRequestKind::OptOut && !self.restricts_processing
     }
 
     fn is_address_reliable(&self) -> bool {
@@ -178,8 +192,7 @@ impl Lookup<'_> {
             }
         }
         let mut accounts = decision.candidates.iter().chain(self.matches);
-        decision.is_shared =
-            self.kind != PrivacyRequestKind::OptOut && accounts.any(|a| !selected.contains(&a));
+        decision.is_shared = !self.applies_to_all() && accounts.any(|a| !selected.contains(&a));
         if decision.is_shared {
             decision.summary.shared_identifiers = self.hide_shared(identifiers);
         }
@@ -248,7 +261,9 @@ mod tests {
             resolution: &from_value(resolution).unwrap(),
             targets: &[from_value(target).unwrap()],
             kind: PrivacyRequestKind::Deletion,
-            submitted: &from_value(submitted).unwrap(),
+            restricts_processing: false,
+            earlier_deletion: None,
+            submitted: from_value(submitted).unwrap(),
             matches: &matches,
             earlier_candidates: selection.is_some().then(|| matches.clone()),
             selection,

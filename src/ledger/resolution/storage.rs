@@ -13,6 +13,7 @@ use super::CANDIDATES_PURPOSE;
 use super::decision::Lookup;
 use crate::encryption::{CryptoError, Keyring, WrappedKey};
 use crate::identifier_variants::{fold, normalize};
+use crate::json::encode_bytea;
 use crate::model::{Evidence, Identifiers};
 use crate::pool::Query;
 use crate::workflow_file::{Resolution, Target};
@@ -23,6 +24,12 @@ const IDENTIFIERS_PURPOSE: &str = "identifiers";
 const HISTORY_QUERY: Query = Query {
     sql: "SELECT * FROM worker.resolution_history($1)",
     types: &[Type::UUID_ARRAY],
+    timeout: Duration::from_secs(5),
+};
+const PARTIAL_ERASURES_QUERY: Query = Query {
+    sql: "SELECT request, worker.find_partial_erasure(request, address, $2, accounts) \
+          FROM jsonb_to_recordset($1) AS g (request uuid, address jsonb, accounts bytea[])",
+    types: &[Type::JSONB, Type::TEXT_ARRAY],
     timeout: Duration::from_secs(5),
 };
 const FINISH_QUERY: Query = Query {
@@ -38,6 +45,7 @@ struct History {
     selection: Option<Vec<i32>>,
     shared_hashes: Vec<Vec<u8>>,
     age_seconds: i64,
+    restricts_processing: bool,
 }
 
 impl History {
@@ -48,6 +56,7 @@ impl History {
             selection: row.try_get("selected_accounts")?,
             shared_hashes: row.try_get("shared_hashes")?,
             age_seconds: row.try_get("age_seconds")?,
+            restricts_processing: row.try_get("restricts_processing")?,
         };
         Ok((row.try_get("id")?, history))
     }
@@ -71,18 +80,28 @@ impl Ledger {
             .iter()
             .map(History::from_row)
             .collect::<Result<_, _>>()?;
+        // `None` stands for a request that has closed meanwhile.
+        let pending = Vec::from_iter(lookups.iter().map(|(step, matches)| {
+            let history = histories.get(&step.step.request)?;
+            Some(PendingResolution::decrypt(keyring, resolution, targets, step, matches, history))
+        }));
+        let searches = Value::from_iter(pending.iter().flatten().flatten().map(|p| p.partial_erasure_search(keyring)));
+        let yielded_names = Vec::from_iter(resolution.yields.keys());
+        let mut partial_erasures: HashMap<Uuid, Option<Uuid>> = HashMap::new();
+        for row in self.pool.query(&PARTIAL_ERASURES_QUERY, &[&searches, &yielded_names]).await? {
+            partial_erasures.insert(row.try_get(0)?, row.try_get(1)?);
+        }
         let mut records = Vec::with_capacity(lookups.len());
-        let results = lookups.iter().map(|(step, matches)| {
-            let Some(history) = histories.get(&step.step.request) else {
-                // The request has closed meanwhile.
+        let results = Vec::from_iter(pending.into_iter().map(|pending| {
+            let Some(mut pending) = pending.transpose()? else {
                 return Ok(Evidence::default());
             };
-            let record = build_record(keyring, resolution, targets, step, matches, history)?;
+            pending.lookup.earlier_deletion = partial_erasures.remove(&pending.key.request).flatten();
+            let record = pending.build_record(keyring)?;
             let evidence = record.get("evidence").and_then(Value::as_object).cloned();
             records.push(record);
             Ok(Evidence(evidence.unwrap_or_default()))
-        });
-        let results = results.collect();
+        }));
         let fingerprint = keyring.hash_key_fingerprint().to_vec();
         self.pool
             .query(&FINISH_QUERY, &[&Value::Array(records), &fingerprint])
@@ -91,65 +110,86 @@ impl Ledger {
     }
 }
 
-/// Returns one element of the argument of `worker.finish_resolutions`.
-fn build_record(
-    keyring: &Keyring,
-    resolution: &Resolution,
-    targets: &[Target],
-    step: &ClaimedStep,
-    matches: &[Identifiers],
-    history: &History,
-) -> Result<Value, CryptoError> {
-    let key = WrappedKey {
-        request: step.step.request,
-        epoch: step.key_epoch,
-        bytes: step.wrapped_key.clone(),
-    };
-    let submitted: Identifiers =
-        keyring.decrypt_json(&key, IDENTIFIERS_PURPOSE, &history.submitted)?;
-    let candidates = history
-        .candidates
-        .as_ref()
-        .map(|c| keyring.decrypt_json(&key, CANDIDATES_PURPOSE, c));
-    let search_hash = |name: &str, value: &str| {
-        keyring
-            .hash(name, &normalize(value))
-            .split_at(16)
-            .0
-            .to_vec()
-    };
-    let hashes_of =
-        |name: &String| Vec::from_iter(submitted.values(name).iter().map(|v| search_hash(name, v)));
-    let lookup_hashes = Vec::from_iter(resolution.columns.values().map(hashes_of));
-    let lookup = Lookup {
-        resolution,
-        targets,
-        kind: step.kind,
-        submitted: &submitted,
-        matches,
-        earlier_candidates: candidates.transpose()?,
-        selection: history.selection.clone(),
-        was_shared: lookup_hashes
-            .iter()
-            .all(|hashes| hashes.iter().any(|h| history.shared_hashes.contains(h))),
-        age: Duration::from_secs(history.age_seconds.try_into().unwrap_or(0)),
-    };
-    let decision = lookup.decide();
-    let bytea = |bytes: Vec<u8>| format!("\\x{}", hex::encode(bytes));
-    let identifiers = || decision.identifiers.iter();
-    Ok(json!({
-        "request": key.request,
-        "lane": step.step.queue,
-        "lease": step.lease.0,
-        "evidence": decision.summary,
-        "identifiers": bytea(keyring.encrypt_json(&key, IDENTIFIERS_PURPOSE, &decision.identifiers)?),
-        "names": Vec::from_iter(identifiers().map(|(name, _)| name)),
-        "hashes": bytea(identifiers().flat_map(|(name, value)| keyring.hash(name, value)).collect()),
-        "search_hashes": Vec::from_iter(identifiers().map(|(name, value)| bytea(search_hash(name, value)))),
-        "folded_hashes": Vec::from_iter(identifiers().filter_map(|(name, value)| Some(bytea(search_hash(name, &fold(value)?))))),
-        "shared_hashes": decision.is_shared.then(|| Vec::from_iter(lookup_hashes.into_iter().flatten().map(bytea))),
-        "candidates": bytea(keyring.encrypt_json(&key, CANDIDATES_PURPOSE, &decision.candidates)?),
-        "selected_accounts": decision.selection,
-        "unresolved_targets": decision.unresolved_targets,
-    }))
+/// A lookup whose result is not stored yet.
+struct PendingResolution<'a> {
+    step: &'a ClaimedStep,
+    key: WrappedKey,
+    lookup: Lookup<'a>,
+    /// The search hashes of each identifier that the lookup uses.
+    address: Vec<Vec<String>>,
+}
+
+impl<'a> PendingResolution<'a> {
+    fn decrypt(
+        keyring: &Keyring,
+        resolution: &'a Resolution,
+        targets: &'a [Target],
+        step: &'a ClaimedStep,
+        matches: &'a [Identifiers],
+        history: &History,
+    ) -> Result<Self, CryptoError> {
+        let key = WrappedKey {
+            request: step.step.request,
+            epoch: step.key_epoch,
+            bytes: step.wrapped_key.clone(),
+        };
+        let submitted: Identifiers = keyring.decrypt_json(&key, IDENTIFIERS_PURPOSE, &history.submitted)?;
+        let candidates = history.candidates.as_ref();
+        let candidates = candidates.map(|c| keyring.decrypt_json(&key, CANDIDATES_PURPOSE, c));
+        let address = Vec::from_iter(resolution.columns.values().map(|name| {
+            let values = submitted.values(name).iter();
+            Vec::from_iter(values.map(|value| search_hash(keyring, name, value)))
+        }));
+        let shared = Vec::from_iter(history.shared_hashes.iter().map(encode_bytea));
+        let lookup = Lookup {
+            resolution,
+            targets,
+            kind: step.kind,
+            restricts_processing: history.restricts_processing,
+            submitted,
+            matches,
+            earlier_candidates: candidates.transpose()?,
+            earlier_deletion: None,
+            selection: history.selection.clone(),
+            was_shared: address.iter().all(|hashes| hashes.iter().any(|h| shared.contains(h))),
+            age: Duration::from_secs(history.age_seconds.try_into().unwrap_or(0)),
+        };
+        Ok(Self { step, key, lookup, address })
+    }
+
+    /// Returns the arguments of `worker.find_partial_erasure`.
+    fn partial_erasure_search(&self, keyring: &Keyring) -> Value {
+        let earlier = self.lookup.earlier_candidates.iter().flatten();
+        let known = earlier.chain(self.lookup.matches).flat_map(Identifiers::iter);
+        json!({
+            "request": self.key.request,
+            "address": Vec::from_iter(self.address.iter().map(|hashes| json!({"hashes": hashes}))),
+            "accounts": Vec::from_iter(known.map(|(name, value)| encode_bytea(keyring.hash(name, value)))),
+        })
+    }
+
+    /// Returns one element of the argument of `worker.finish_resolutions`.
+    fn build_record(&self, keyring: &Keyring) -> Result<Value, CryptoError> {
+        let decision = self.lookup.decide();
+        let identifiers = || decision.identifiers.iter();
+        Ok(json!({
+            "request": self.key.request,
+            "lane": self.step.step.queue,
+            "lease": self.step.lease.0,
+            "evidence": decision.summary,
+            "identifiers": encode_bytea(keyring.encrypt_json(&self.key, IDENTIFIERS_PURPOSE, &decision.identifiers)?),
+            "names": Vec::from_iter(identifiers().map(|(name, _)| name)),
+            "hashes": encode_bytea(Vec::from_iter(identifiers().flat_map(|(name, value)| keyring.hash(name, value)))),
+            "search_hashes": Vec::from_iter(identifiers().map(|(name, value)| search_hash(keyring, name, value))),
+            "folded_hashes": Vec::from_iter(identifiers().filter_map(|(name, value)| Some(search_hash(keyring, name, &fold(value)?)))),
+            "shared_hashes": decision.is_shared.then(|| self.address.concat()),
+            "candidates": encode_bytea(keyring.encrypt_json(&self.key, CANDIDATES_PURPOSE, &decision.candidates)?),
+            "selected_accounts": decision.selection,
+            "unresolved_targets": decision.unresolved_targets,
+        }))
+    }
+}
+
+fn search_hash(keyring: &Keyring, name: &str, value: &str) -> String {
+    encode_bytea(keyring.hash(name, &normalize(value)).split_at(16).0)
 }

@@ -3,15 +3,19 @@
 use std::time::Duration;
 
 use domicile::api::names::rights::Role;
-use domicile::ledger::model::{Identifiers, PrivacyRequestKind, RequestState};
+use domicile::api::rights_targets::{OptOutPurpose, Resolution};
+use domicile::ledger::model::{FinalOutcome, Identifiers, PrivacyRequestKind, RequestState, Submission};
 use domicile::ledger::operations::Operation;
 use domicile::ledger::workflow_file::Target;
-use domicile::ledger::{ActionOutcome, RequestAction};
+use domicile::ledger::{ActionOutcome, AttemptResult, RequestAction};
 use serde_json::{from_value, json};
 use uuid::Uuid;
 
+use super::bulk_import::{IMPORT_PATH, submit_multipart_form, upload};
 use super::canary_submission;
-use super::fixture::{CANARY, DeskFixture, team_lead};
+use super::casework::{assert_contains, post};
+use super::submission::{form_fields, submitted_id};
+use super::fixture::{CANARY, DeskFixture, desk_with_resolution, team_lead};
 use crate::ledger::fixture::target;
 use crate::ledger::ledger_fixture::LedgerFixture;
 
@@ -23,14 +27,14 @@ fn targets() -> [Target; 1] {
     .unwrap()
 }
 
-/// Completes the pending resolve step with two accounts.
-async fn find_two_accounts(ledger: &LedgerFixture) {
-    let resolution = from_value(
-        json!({"target": "shop", "where": {"email": "email"}, "yields": {"customerId": "id"}}),
-    )
-    .unwrap();
-    let accounts =
-        [1, 2].map(|n| Identifiers::from_iter([("customerId", format!("{CANARY}-{n}"))]));
+fn resolution() -> Resolution {
+    from_value(json!({"target": "shop", "where": {"email": "email"}, "yields": {"customerId": "id"}})).unwrap()
+}
+
+/// Completes the pending resolve step with the accounts of these numbers.
+async fn find_accounts(ledger: &LedgerFixture, numbers: &[u8]) {
+    let account = |n| Identifiers::from_iter([("customerId", format!("{CANARY}-{n}"))]);
+    let accounts = Vec::from_iter(numbers.iter().map(account));
     let claimed = ledger.worker.claim_operation(
         Operation::Resolve,
         "shop",
@@ -45,7 +49,7 @@ async fn find_two_accounts(ledger: &LedgerFixture) {
     for _ in 0..2 {
         let results = ledger
             .worker
-            .finish_resolutions(&ledger.keyring, &resolution, &targets(), &lookups)
+            .finish_resolutions(&ledger.keyring, &resolution(), &targets(), &lookups)
             .await;
         results.unwrap().remove(0).unwrap();
     }
@@ -58,10 +62,13 @@ pub async fn submit_with_shared_address(ledger: &LedgerFixture, kind: PrivacyReq
         .publish_targets_with(2, &[target("shop", &["here"])], Some("shop"))
         .await
         .unwrap();
-    let mut submission = canary_submission(kind);
+    submit_and_find(ledger, canary_submission(kind), &[1, 2]).await
+}
+
+async fn submit_and_find(ledger: &LedgerFixture, mut submission: Submission, numbers: &[u8]) -> Uuid {
     submission.options.resolve_at = Some("shop".to_owned());
     let id = ledger.submit(&submission, &targets()).await;
-    find_two_accounts(ledger).await;
+    find_accounts(ledger, numbers).await;
     id
 }
 
@@ -128,7 +135,7 @@ async fn shared_address_needs_selection_except_for_opt_out() {
         );
     }
     assert_eq!(ledger.finish_steps("shop", Some(true)).await, 0);
-    find_two_accounts(ledger).await;
+    find_accounts(ledger, &[1, 2]).await;
     let page = fixture
         .submit_form(&fixture.get(&path).await, &path, "")
         .await;
@@ -139,6 +146,10 @@ async fn shared_address_needs_selection_except_for_opt_out() {
     assert_eq!(ledger.finish_steps("shop", Some(true)).await, 1);
     let letters = fixture.get(&format!("{path}/letters")).await.text;
     assert!(letters.contains("another account also uses"), "{letters}");
+
+    Box::pin(restriction_applies_only_to_selected_account(&fixture)).await;
+    Box::pin(data_under_erased_account_needs_staff(&fixture)).await;
+    Box::pin(form_and_import_need_only_address(&mut fixture)).await;
 
     let mut clerk = team_lead("eve");
     clerk.permissions.approve = false;
@@ -155,4 +166,83 @@ async fn shared_address_needs_selection_except_for_opt_out() {
             .status,
         403
     );
+}
+
+async fn restriction_applies_only_to_selected_account(fixture: &DeskFixture) {
+    let ledger = &fixture.ledger;
+    let mut submission = canary_submission(PrivacyRequestKind::OptOut);
+    submission.options.purposes = vec![OptOutPurpose::Processing];
+    let id = submit_and_find(ledger, submission, &[1, 2]).await;
+    let selected = post(fixture, &format!("/requests/{id}/accounts"), "account=1").await;
+    assert_eq!(selected.status, 303, "{selected:?}");
+    let sql = "SELECT hash FROM ledger.suppression WHERE 'processing' = ANY (purposes)";
+    assert_eq!(ledger.superuser.execute(sql, &[]).await.unwrap(), 0);
+    find_accounts(ledger, &[1, 2]).await;
+    let rows = ledger.superuser.query(sql, &[]).await.unwrap();
+    let is_listed = |name, suffix| {
+        let hash = ledger.keyring.hash(name, &format!("{CANARY}{suffix}"));
+        rows.iter().any(|row| hash.starts_with(row.get(0)))
+    };
+    assert!(is_listed("customerId", "-1"));
+    assert!(!is_listed("customerId", "-2") && !is_listed("email", "@mail.example"));
+}
+
+async fn data_under_erased_account_needs_staff(fixture: &DeskFixture) {
+    use PrivacyRequestKind::{Access, Deletion, OptOut};
+
+    let ledger = &fixture.ledger;
+    let submission = |kind, address| Submission {
+        identifiers: Identifiers::from_iter([("email", address)]),
+        ..canary_submission(kind)
+    };
+    let blocker = async |kind, address, numbers: &[u8]| {
+        let id = submit_and_find(ledger, submission(kind, address), numbers).await;
+        let view = ledger.get_request(id).await;
+        let earlier = view.resolution().earlier_deletion;
+        assert_eq!(view.state == RequestState::AwaitingApproval, earlier.is_some());
+        earlier
+    };
+    let address = "kim@mail.example";
+    let first = submit_and_find(ledger, submission(Deletion, address), &[7]).await;
+    assert_eq!(blocker(Access, address, &[]).await, Some(first), "open");
+    let evidence = json!({"found": true, "retained": [{"table": "invoice", "basis": "AO 147"}]});
+    let result = AttemptResult::Done(FinalOutcome::Absent, from_value(evidence).unwrap());
+    ledger.finish_next_step("shop", result).await;
+    let purge = "DELETE FROM ledger.contact; UPDATE ledger.closed SET closed_at = now() - interval '1 year'; SELECT worker.forget(1, 10)";
+    ledger.superuser.batch_execute(purge).await.unwrap();
+    assert_eq!(ledger.gateway.get_request(first).await, Ok(None));
+    assert_eq!(blocker(Access, "Kim@mail.example", &[8]).await, Some(first));
+    assert_eq!(blocker(Access, address, &[7]).await, None);
+    assert_eq!(blocker(Access, "lee@mail.example", &[]).await, None);
+    assert_eq!(blocker(OptOut, address, &[]).await, None);
+
+    // The new owner of the address proceeds only once staff have confirmed it.
+    let id = submit_and_find(ledger, submission(Deletion, address), &[]).await;
+    let approved = ledger.gateway.apply_action(id, "bob", &RequestAction::Approve).await;
+    assert_eq!(approved, Ok(ActionOutcome::TooLate));
+    let path = format!("/requests/{id}");
+    let page = post(fixture, &path, "").await;
+    assert_contains(&page, "submit it again with the ID");
+    fixture.submit_form(&page, &format!("{path}/accounts"), "account=none").await;
+    find_accounts(ledger, &[]).await;
+    assert_eq!(ledger.finish_steps("shop", Some(false)).await, 1);
+
+    let mut by_id = submission(Deletion, address);
+    by_id.identifiers = Identifiers::from_iter([("customerId", format!("{CANARY}-7"))]);
+    ledger.submit(&by_id, &targets()).await;
+    assert_eq!(ledger.finish_steps("shop", Some(true)).await, 1);
+    assert_eq!(blocker(Access, address, &[]).await, None, "no data remains");
+}
+
+async fn form_and_import_need_only_address(fixture: &mut DeskFixture) {
+    fixture.set_desk(desk_with_resolution(&fixture.ledger, &targets(), resolution()));
+    let form = fixture.get("/file").await;
+    submitted_id(&fixture.submit_form(&form, "/file", &form_fields("deletion")).await);
+    find_accounts(&fixture.ledger, &[3]).await;
+
+    let today = jiff::Timestamp::now().strftime("%F");
+    let preview = upload(fixture, &format!("Email,Type,Received\nmax@mail.example,deletion,{today}\n")).await;
+    let result = submit_multipart_form(fixture, &preview, IMPORT_PATH, &[("do", "file")]).await;
+    assert_contains(&result, "1 submitted");
+    find_accounts(&fixture.ledger, &[4]).await;
 }

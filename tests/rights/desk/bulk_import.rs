@@ -12,7 +12,7 @@ use super::fixture::{CANARY, DeskFixture, PageResponse, team_lead};
 use crate::log::captured_logs;
 use crate::with_timeout;
 
-const IMPORT_PATH: &str = "/file/table";
+pub(super) const IMPORT_PATH: &str = "/file/table";
 const BOUNDARY: &str = "between-the-parts";
 
 fn multipart_part(name: &str, file: bool, value: &[u8]) -> Vec<u8> {
@@ -37,7 +37,7 @@ async fn post_multipart(fixture: &DeskFixture, path: &str, parts: Vec<Vec<u8>>) 
     fixture.send(request.unwrap()).await
 }
 
-async fn upload(fixture: &DeskFixture, csv: &str) -> PageResponse {
+pub(super) async fn upload(fixture: &DeskFixture, csv: &str) -> PageResponse {
     post_multipart(
         fixture,
         IMPORT_PATH,
@@ -48,7 +48,7 @@ async fn upload(fixture: &DeskFixture, csv: &str) -> PageResponse {
 
 /// Submits the page's form as a browser would. Each override sets the first field whose name starts
 /// with the given prefix.
-async fn submit_multipart_form(
+pub(super) async fn submit_multipart_form(
     fixture: &DeskFixture,
     page: &PageResponse,
     path: &str,

@@ -13,7 +13,7 @@ use domicile::api::rights_workflow::Regime;
 use domicile::desk::pages;
 use domicile::desk::state::Desk;
 use domicile::desk::user::{Authenticator, Permissions, User};
-use domicile::ledger::workflow_file::{Target, Workflow};
+use domicile::ledger::workflow_file::{Resolution, Target, Workflow};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use serde_json::json;
@@ -137,6 +137,15 @@ pub fn named_desk(
         &workflow,
         Arc::new(FixedAuthenticator(user)),
     ))
+}
+
+pub fn desk_with_resolution(ledger: &LedgerFixture, targets: &[Target], resolution: Resolution) -> Arc<Desk> {
+    let mut workflow = default_workflow(ledger, &[&ledger.postgres.address]);
+    workflow.identifiers.push("customerId".into());
+    workflow.targets = targets.to_vec();
+    workflow.resolve = Some(resolution);
+    let authenticator = Arc::new(FixedAuthenticator(team_lead("ada")));
+    Arc::new(desk_for_workflow(ledger, &workflow, authenticator))
 }
 
 fn default_workflow(ledger: &LedgerFixture, hosts: &[&str]) -> Workflow {

@@ -15,14 +15,14 @@ use crate::log::captured_logs;
 use crate::with_timeout;
 
 /// Asserts that the response redirects to a receipt and returns the new request's ID.
-fn submitted_id(page: &PageResponse) -> String {
+pub(super) fn submitted_id(page: &PageResponse) -> String {
     assert_eq!(page.status, 303, "{page:?}");
     let location = page.headers["location"].to_str().unwrap();
     let path = location.split('?').next().unwrap();
     path.strip_prefix("/filed/").unwrap().to_owned()
 }
 
-fn form_fields(kind: &str) -> String {
+pub(super) fn form_fields(kind: &str) -> String {
     format!("kind={kind}&channel=operator&received=&message=&who.email={CANARY}%40mail.example")
 }
 

@@ -60,7 +60,10 @@ impl Scenario {
     }
 
     async fn submit(&mut self, customer_id: &str) -> String {
-        self.post("/v1/requests", &json!({"kind": "deletion", "identifiers": {"customerId": customer_id, "email": "a@example.org"}})).await.id()
+        let body = json!({"kind": "deletion", "identifiers": {"customerId": customer_id, "email": "a@example.org"}});
+        let response = self.post("/v1/requests", &body).await;
+        assert_eq!(response.body.get("waitingFor"), None, "a hold stays confidential");
+        response.id()
     }
 
     async fn release(&mut self, hold: &GatewayResponse) {

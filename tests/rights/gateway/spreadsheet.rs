@@ -2,6 +2,8 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use domicile::api::rights_workflow::RightsWorkflow;
+use domicile::cli::bulk_import::import_context;
 use domicile::cli::bulk_import::submission::{self, GatewayResponse, SubmitOptions};
 use domicile::ledger::model::PrivacyRequestKind;
 use domicile::spreadsheet::settings::{ImportSettings, WorkflowContext};
@@ -54,20 +56,19 @@ async fn spreadsheet_import_spans_several_bulk_calls() {
 
 async fn import_repeatedly(subjects: u32) {
     let fixture = GatewayFixture::new().await;
+    let resolve = json!({"target": "accounts", "table": "customer", "where": {"email": "email"}, "yields": {"customerId": "id"}});
+    let mut workflow = fixture.workflow();
+    workflow.resolve = serde_json::from_value(resolve.clone()).unwrap();
+    std::fs::write(fixture.dir.path().join("workflow.json"), workflow.to_json().unwrap()).unwrap();
     let gateway = fixture.start_gateway(&[]).await;
-    let workflow = fixture.workflow();
+    let spec = json!({
+        "ledgerRef": {"name": "shop"}, "residencyPolicyRef": {"name": "policy"}, "regimes": workflow.regimes,
+        "identifiers": workflow.identifiers, "resolve": resolve, "workers": {"pools": []},
+        "targets": [{"name": "accounts", "type": "PostgreSQL", "postgresql": {"erase": [{"table": "customer", "where": {"id": "customerId"}}]}}],
+    });
     let now = Timestamp::now();
-    let requirements = workflow
-        .targets
-        .iter()
-        .map(|t| (t.name.clone(), t.system.requirements()));
-    let facts = WorkflowContext {
-        identifiers: workflow.identifiers.clone(),
-        regimes: workflow.regimes.clone(),
-        requirements: requirements.collect(),
-        max_age_days: 90,
-        now,
-    };
+    let facts = import_context(&RightsWorkflow::new("w", serde_json::from_value(spec).unwrap()), now);
+    assert_eq!(facts.requirements.len(), 1);
     let today = now.strftime("%d.%m.%Y");
     // The data starts in row 4. It ends with a duplicate of that row and an invalid row.
     let rows =
@@ -91,9 +92,9 @@ async fn import_repeatedly(subjects: u32) {
     assert_eq!(outcomes[&(subjects + 5)].result, "not filed");
 
     // A second spreadsheet with the columns in another order, one known data subject and one
-    // new one.
+    // new one, who has only an address.
     let second_text = format!(
-        "E-Mail;Kundennummer;Art;Eingang\nx@{CANARY}.example;{CANARY}-x;Löschung;{today}\n5@{CANARY}.example;{CANARY}-5;Löschung;{today}\n"
+        "E-Mail;Kundennummer;Art;Eingang\nx@{CANARY}.example;;Löschung;{today}\n5@{CANARY}.example;{CANARY}-5;Löschung;{today}\n"
     );
     let sheet = parse(&second_text);
     let second = submit_spreadsheet(&sheet, gateway.client("forms-token"), &facts, false).await;
@@ -118,5 +119,6 @@ async fn import_repeatedly(subjects: u32) {
         (&request.body["kind"], &request.body["channel"]),
         (&json!("deletion"), &json!("operator"))
     );
+    assert_eq!(request.body["waitingFor"], "resolution");
     assert_no_leak(&fixture);
 }

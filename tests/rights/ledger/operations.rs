@@ -58,11 +58,15 @@ async fn query_json(fixture: &LedgerFixture, sql: &str) -> Value {
 
 /// Finishes the only pending lookup at `target` without a match, which skips both targets.
 async fn resolve_without_match(fixture: &LedgerFixture, target: &str) {
-    let sql = "SELECT worker.finish_resolutions(jsonb_build_array(to_jsonb(c) || jsonb_build_object( \
-            'evidence', jsonb_build_object('found', false), 'identifiers', c.sealed, 'names', ARRAY['email'], \
-            'hashes', sha256('ada'), 'unresolved_targets', ARRAY['a', 'b']))) \
+    let result = json!({"evidence": {"found": false}, "unresolved_targets": ["a", "b"]});
+    finish_lookup(fixture, target, result).await;
+}
+
+async fn finish_lookup(fixture: &LedgerFixture, target: &str, result: Value) {
+    let sql = "SELECT worker.finish_resolutions(jsonb_build_array(to_jsonb(c) || $3::jsonb || jsonb_build_object( \
+            'identifiers', c.sealed, 'names', ARRAY['email'], 'hashes', sha256('ada')))) \
         FROM worker.claim_operation($1, $2, 'resolve', 'w', 10, 60) c";
-    let finished = fixture.superuser.execute(sql, &[&target, &REGION]).await;
+    let finished = fixture.superuser.execute(sql, &[&target, &REGION, &result]).await;
     assert_eq!(finished.unwrap(), 1);
 }
 
@@ -88,6 +92,33 @@ async fn assert_finished_lookup_follows_workflow(fixture: &LedgerFixture) {
     assert_eq!(close().await, ActionOutcome::TooLate);
     resolve_without_match(fixture, "b").await;
     assert_eq!(close().await, ActionOutcome::Applied);
+}
+
+async fn assert_erasure_evidence_survives(fixture: &LedgerFixture) {
+    let execute = async |sql: String| fixture.superuser.batch_execute(&sql).await.unwrap();
+    let attest = |id, result| execute(format!("SELECT staff.complete_tasks('{{{id}}}', 'ada', 'b', '{result}')"));
+
+    // A worker may have erased the data before the target became manual.
+    let id = fixture.submit(&unique_deletion(false), &two_targets()).await;
+    assert_eq!(claim_steps(&fixture.worker, "b", 10).await.len(), 1);
+    let targets = [target("a", &[REGION]), manual_target("b")];
+    let published = fixture.worker.publish_targets_with(7, &targets, Some("a")).await;
+    published.unwrap();
+    attest(id, "nothing-held").await;
+    fixture.finish_steps("a", Some(false)).await;
+    assert_eq!(fixture.state(id).await, RequestState::Closed);
+
+    // Staff have erased data when a repeated lookup finds a new account.
+    let mut submission = unique_deletion(false);
+    submission.options.resolve_at = Some("a".to_owned());
+    let id = fixture.submit(&submission, &targets).await;
+    finish_lookup(fixture, "a", json!({"evidence": {"found": false}})).await;
+    attest(id, "done").await;
+    execute(format!("SELECT ledger.repeat_lookup('{id}')")).await;
+    finish_lookup(fixture, "a", json!({"evidence": {"awaitsSelection": true, "accounts": 1}})).await;
+    execute(format!("SELECT staff.select_accounts('{id}', 'ada', '{{}}')")).await;
+    resolve_without_match(fixture, "a").await;
+    assert_eq!(fixture.state(id).await, RequestState::Closed);
 }
 
 /// Returns the names of the queues for which the autoscaler would start workers.
@@ -243,6 +274,7 @@ async fn pending_steps_follow_resolving_target_and_target_type() {
         assert_eq!(fixture.state(id).await, RequestState::Closed);
 
         Box::pin(assert_finished_lookup_follows_workflow(&fixture)).await;
+        Box::pin(assert_erasure_evidence_survives(&fixture)).await;
     })
     .await;
 }
