@@ -16,23 +16,28 @@
 //! - `legal_holds`: places, lists and releases legal holds
 //! - `refuse`, `exceptions`: deny a request in whole or in part
 //! - `appeal`: submits an appeal against the decision on a request
+//! - `bounces`: records that an email was not delivered
 //! - `archive`: downloads the export ZIP of an access request
 //! - `audit_log`: downloads the audit log
 //! - `targets`: cancels the work for a system that was removed from the workflow
+//! - `staff`, `openapi`: the code and the OpenAPI annotations that handlers share
 
 mod accounts;
 mod actions;
 mod appeal;
 pub mod archive;
 mod audit_log;
+mod bounces;
 mod casework;
 mod exceptions;
 pub mod legal_holds;
 pub mod lookups;
 mod manual_tasks;
+mod openapi;
 mod opt_ins;
 pub mod read;
 mod refuse;
+mod staff;
 mod submit;
 mod targets;
 
@@ -51,8 +56,7 @@ use axum::{Json, Router};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use tracing::{Instrument as _, debug, info};
-use utoipa::openapi::security::{Http, HttpAuthScheme, SecurityScheme};
-use utoipa::{Modify, OpenApi};
+use utoipa::OpenApi as _;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 use uuid::Uuid;
@@ -265,52 +269,8 @@ fn single_header<'a>(headers: &'a HeaderMap, name: &str) -> Result<Option<&'a st
     }
 }
 
-/// The general parts of the OpenAPI document. `api_routes` adds the paths.
-#[derive(OpenApi)]
-#[openapi(
-    info(
-        title = "Domicile privacy requests API",
-        description = "Submit data subject requests (erasure, access, correction and opt-out) and track their progress. A 2xx response \
-            to a submission means that the request is durably stored in the ledger (the workflow's request database), on a quorum of its \
-            PostgreSQL instances. Errors are RFC 9457 problem documents with a stable `type`.",
-        license(name = "Apache-2.0", identifier = "Apache-2.0"),
-    ),
-    modifiers(&SecuritySchemes),
-    tags(
-        (name = "requests", description = "Privacy requests from data subjects"),
-        (name = "opt-outs", description = "The list of data subjects who have opted out or were erased"),
-        (name = "holds", description = "Legal holds, which suspend the erasure of a data subject"),
-        (name = "targets", description = "Systems in which personal data is erased or exported"),
-    ),
-)]
-struct ApiDoc;
-
-/// Adds the bearer token and mutual TLS security schemes to the OpenAPI document.
-struct SecuritySchemes;
-
-impl Modify for SecuritySchemes {
-    fn modify(&self, api: &mut utoipa::openapi::OpenApi) {
-        let components = api.components.get_or_insert_default();
-        let mut bearer = Http::new(HttpAuthScheme::Bearer);
-        bearer.description = Some(
-            "A Kubernetes token issued for the gateway's audience (`domicile` by default).".into(),
-        );
-        components.add_security_scheme("bearer", SecurityScheme::Http(bearer));
-        components.add_security_scheme(
-            "mutualTLS",
-            SecurityScheme::MutualTls {
-                description: Some(
-                    "A TLS client certificate, if the administrator has enabled client certificate authentication.".into(),
-                ),
-                deprecated: None,
-                extensions: None,
-            },
-        );
-    }
-}
-
 fn api_routes() -> OpenApiRouter<SharedGateway> {
-    OpenApiRouter::with_openapi(ApiDoc::openapi())
+    OpenApiRouter::with_openapi(openapi::ApiDoc::openapi())
         .routes(routes!(submit::submit_request, read::list))
         .routes(routes!(submit::submit_bulk))
         .routes(routes!(read::get_request))
@@ -324,6 +284,7 @@ fn api_routes() -> OpenApiRouter<SharedGateway> {
         .routes(routes!(actions::close))
         .routes(routes!(actions::supersede))
         .routes(routes!(actions::record_response))
+        .routes(routes!(bounces::report))
         .routes(routes!(accounts::select))
         .routes(routes!(casework::assign))
         .routes(routes!(casework::add_note))
@@ -346,13 +307,13 @@ fn api_routes() -> OpenApiRouter<SharedGateway> {
 /// Returns the OpenAPI document of the requests API.
 #[must_use]
 pub fn openapi_document() -> utoipa::openapi::OpenApi {
-    api_routes().into_openapi()
+    openapi::complete(api_routes().into_openapi())
 }
 
 /// Builds the API router, including `/openapi.json` and the middleware.
 pub fn router(gateway: SharedGateway) -> Router {
     let (router, document) = api_routes().split_for_parts();
-    let document = Arc::new(document);
+    let document = Arc::new(openapi::complete(document));
     router
         .route(
             "/openapi.json",
@@ -449,7 +410,7 @@ mod tests {
         let doc = openapi_json();
         assert!(doc["openapi"].as_str().unwrap().starts_with("3.1"), "{doc}");
         let paths = doc["paths"].as_object().unwrap();
-        assert_eq!(paths.len(), 30, "{:?}", paths.keys());
+        assert_eq!(paths.len(), 31, "{:?}", paths.keys());
         for (path, methods) in paths {
             for (method, operation) in methods.as_object().unwrap() {
                 let security = operation["security"].to_string();

@@ -19,6 +19,24 @@ use super::problem::{Fault, Problem, ProblemKind};
 /// The error text for a duplicate key, shared by the visitor and [`parse`].
 const DUPLICATE_KEY: &str = "duplicate key";
 
+/// Parses a body that has only the fields `names`. `take` must record a fault if it returns `None`.
+pub(crate) fn parse_body<T>(
+    body: Value,
+    names: &[&str],
+    take: impl FnOnce(&mut FieldReader, &mut Vec<Fault>) -> Option<T>,
+) -> Result<T, Problem> {
+    let mut faults = Vec::new();
+    let parsed = FieldReader::new(body, String::new(), &mut faults).and_then(|mut fields| {
+        let parsed = take(&mut fields, &mut faults);
+        fields.reject_unknown(names, &mut faults);
+        parsed
+    });
+    match parsed {
+        Some(parsed) if faults.is_empty() => Ok(parsed),
+        _ => Err(Problem::from_faults(faults)),
+    }
+}
+
 /// Parses a UTF-8 JSON body. Fails with a diagnosis if the body is not valid JSON or an object has
 /// a duplicate key.
 pub fn parse(body: &[u8]) -> Result<Value, Problem> {

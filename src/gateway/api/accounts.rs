@@ -7,12 +7,13 @@ use axum::Json;
 use axum::extract::{Path, Request as HttpRequest, State};
 use utoipa::ToSchema;
 
-use super::casework::{admit_casework, changed_request, parse_body};
+use super::staff::{admit_casework, changed_request};
 use super::{SharedGateway, parse_request_id};
 use crate::api_types;
 use crate::auth::Verb;
 use crate::limits::MAX_BODY_BYTES;
-use crate::problem::{Problem, ProblemDocument};
+use crate::problem::Problem;
+use crate::strict_json::parse_body;
 
 /// The accounts that belong to the data subject.
 #[derive(ToSchema)]
@@ -31,28 +32,18 @@ pub struct AccountSelection {
     request_body = AccountSelection,
     responses(
         (status = 200, description = "The selection is stored, and the request is approved", body = api_types::Request),
-        (status = 401, description = "The caller is not authenticated", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 403, description = "The caller is not authorized (requires the RBAC verb `approve`)", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 404, description = "The request does not exist", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 409, description = "The request awaits no selection, or another user must approve it", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 422, description = "The body failed validation", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 429, description = "The rate limit was exceeded, or the gateway is overloaded", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 503, description = "The ledger or the Kubernetes API server is unavailable", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 403, description = "The caller is not authorized (requires the RBAC verb `approve`)"),
+        (status = 404, description = "The request does not exist"),
+        (status = 409, description = "The request awaits no selection, or another user must approve it"),
+        (status = 422, description = "The body failed validation"),
     ),
-    security(("bearer" = []), ("mutualTLS" = [])),
 )]
 pub async fn select(
     State(gateway): State<SharedGateway>,
     Path(id): Path<String>,
     request: HttpRequest,
 ) -> Result<Json<api_types::Request>, Problem> {
-    let casework = admit_casework(
-        &gateway,
-        request.headers(),
-        request.extensions().get(),
-        Verb::Approve,
-    )
-    .await?;
+    let casework = admit_casework(&gateway, &request, Verb::Approve).await?;
     let id = parse_request_id(&id)?;
     let (body, _body_permit) = gateway.limiter.read_json(request, MAX_BODY_BYTES).await?;
     let body = parse_body(body, &["accounts"], |fields, faults| {

@@ -20,8 +20,8 @@ use crate::api_types::{
 };
 use crate::auth::{Caller, Verb};
 use crate::limits::{MAX_BODY_BYTES, RequestLimiter};
-use crate::problem::{Problem, ProblemDocument, ProblemKind};
-use crate::strict_json::FieldReader;
+use crate::problem::{Problem, ProblemKind};
+use crate::strict_json::parse_body;
 use crate::validate::MAX_CLOCK_SKEW;
 use domicile_ledger::actions::Letter;
 use domicile_ledger::deadline_extension::extended_deadline;
@@ -29,7 +29,7 @@ use domicile_ledger::log_fields::record_request_id;
 use domicile_ledger::model::RequestState;
 use domicile_ledger::{ActionOutcome, RequestAction, RequestView};
 
-type ActionResponse = Result<Json<api_types::Request>, Problem>;
+pub(super) type ActionResponse = Result<Json<api_types::Request>, Problem>;
 
 /// Authenticates, authorizes and rate-limits the caller of an action that takes no body. Returns
 /// the caller and the parsed request ID.
@@ -61,14 +61,10 @@ pub(super) async fn get_request(gateway: &SharedGateway, id: Uuid) -> Result<Req
     params(("id" = Uuid, Path, description = "The request ID")),
     responses(
         (status = 200, description = "The request is withdrawn", body = api_types::Request),
-        (status = 401, description = "The caller is not authenticated", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 403, description = "The caller is not authorized", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 404, description = "The request does not exist", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 409, description = "The request has finished, or erasure has started", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 429, description = "The rate limit was exceeded, or the gateway is overloaded", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 503, description = "The ledger or the Kubernetes API server is unavailable", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 403, description = "The caller is not authorized"),
+        (status = 404, description = "The request does not exist"),
+        (status = 409, description = "The request has finished, or erasure has started"),
     ),
-    security(("bearer" = []), ("mutualTLS" = [])),
 )]
 pub async fn withdraw(
     State(gateway): State<SharedGateway>,
@@ -96,15 +92,11 @@ pub async fn withdraw(
     params(("id" = Uuid, Path, description = "The request ID")),
     responses(
         (status = 200, description = "The request is approved", body = api_types::Request),
-        (status = 401, description = "The caller is not authenticated", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 403, description = "The caller is not authorized", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 404, description = "The request does not exist", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 403, description = "The caller is not authorized"),
+        (status = 404, description = "The request does not exist"),
         (status = 409, description = "The request has already finished without being processed (for example, it was \
-            withdrawn), it awaits a selection of accounts, or the two-person rule requires a different user to approve it", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 429, description = "The rate limit was exceeded, or the gateway is overloaded", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 503, description = "The ledger or the Kubernetes API server is unavailable", body = ProblemDocument, content_type = "application/problem+json"),
+            withdrawn), it awaits a selection of accounts, or the two-person rule requires a different user to approve it"),
     ),
-    security(("bearer" = []), ("mutualTLS" = [])),
 )]
 pub async fn approve(
     State(gateway): State<SharedGateway>,
@@ -117,9 +109,14 @@ pub async fn approve(
     if action_outcome == ActionOutcome::Applied {
         gateway.settings.notify_workers();
     }
-    let awaits_selection = action_outcome == ActionOutcome::TooLate
-        && !get_request(&gateway, id).await?.state.is_terminal();
-    let conflict_detail = if awaits_selection {
+    let lookup = match action_outcome {
+        ActionOutcome::TooLate => get_request(&gateway, id).await?.resolution(),
+        _ => Default::default(),
+    };
+    let conflict_detail = if lookup.awaits_selection && lookup.earlier_deletion.is_some() {
+        "the request named in the evidence as earlierDeletion may have left data under the ID of an erased account. If that account was \
+         the data subject's, withdraw this request and submit it again with the ID. Otherwise, call POST /v1/requests/{id}/accounts"
+    } else if lookup.awaits_selection {
         "a matching account may belong to another person. Read the candidates with POST /v1/requests/{id}/reveal, and select the data \
          subject's accounts with POST /v1/requests/{id}/accounts"
     } else {
@@ -137,14 +134,10 @@ pub async fn approve(
     params(("id" = Uuid, Path, description = "The request ID")),
     responses(
         (status = 200, description = "The failed steps, if any, are scheduled for an immediate retry", body = api_types::Request),
-        (status = 401, description = "The caller is not authenticated", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 403, description = "The caller is not authorized", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 404, description = "The request does not exist", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 409, description = "The request has finished or awaits approval", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 429, description = "The rate limit was exceeded, or the gateway is overloaded", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 503, description = "The ledger or the Kubernetes API server is unavailable", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 403, description = "The caller is not authorized"),
+        (status = 404, description = "The request does not exist"),
+        (status = 409, description = "The request has finished or awaits approval"),
     ),
-    security(("bearer" = []), ("mutualTLS" = [])),
 )]
 pub async fn retry(
     State(gateway): State<SharedGateway>,
@@ -178,16 +171,12 @@ pub async fn retry(
     request_body = Option<api_types::Conclusion>,
     responses(
         (status = 200, description = "The request is finished", body = api_types::Request),
-        (status = 401, description = "The caller is not authenticated", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 403, description = "The caller is not authorized", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 404, description = "The request does not exist", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 403, description = "The caller is not authorized"),
+        (status = 404, description = "The request does not exist"),
         (status = 409, description = "The request cannot be closed for one of these reasons: it is not waiting for manual action; the \
-            rules do not cover some data; or a worker must first search a new or changed target", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 422, description = "The request is a correction or an opt-out, and the body has no valid outcome", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 429, description = "The rate limit was exceeded, or the gateway is overloaded", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 503, description = "The ledger or the Kubernetes API server is unavailable", body = ProblemDocument, content_type = "application/problem+json"),
+            rules do not cover some data; or a worker must first search a new or changed target"),
+        (status = 422, description = "The request is a correction or an opt-out, and the body has no valid outcome"),
     ),
-    security(("bearer" = []), ("mutualTLS" = [])),
 )]
 pub async fn close(
     State(gateway): State<SharedGateway>,
@@ -247,14 +236,10 @@ pub async fn close(
     responses(
         (status = 200, description = "The steps that failed for lack of an identifier now have outcome `retired`: they \
             will not be retried, and the new request that you submitted replaces them", body = api_types::Request),
-        (status = 401, description = "The caller is not authenticated", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 403, description = "The caller is not authorized", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 404, description = "The request does not exist", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 409, description = "No step of the request is failing because of a missing identifier", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 429, description = "The rate limit was exceeded, or the gateway is overloaded", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 503, description = "The ledger or the Kubernetes API server is unavailable", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 403, description = "The caller is not authorized"),
+        (status = 404, description = "The request does not exist"),
+        (status = 409, description = "No step of the request is failing because of a missing identifier"),
     ),
-    security(("bearer" = []), ("mutualTLS" = [])),
 )]
 pub async fn supersede(
     State(gateway): State<SharedGateway>,
@@ -277,14 +262,10 @@ pub async fn supersede(
     params(("id" = Uuid, Path, description = "The request ID")),
     responses(
         (status = 200, description = "The ledger has recorded that the data subject was sent a response", body = api_types::Request),
-        (status = 401, description = "The caller is not authenticated", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 403, description = "The caller is not authorized (requires the RBAC verb `update`)", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 404, description = "The request does not exist", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 409, description = "The request has not finished yet", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 429, description = "The rate limit was exceeded, or the gateway is overloaded", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 503, description = "The ledger or the Kubernetes API server is unavailable", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 403, description = "The caller is not authorized (requires the RBAC verb `update`)"),
+        (status = 404, description = "The request does not exist"),
+        (status = 409, description = "The request has not finished yet"),
     ),
-    security(("bearer" = []), ("mutualTLS" = [])),
 )]
 pub async fn record_response(
     State(gateway): State<SharedGateway>,
@@ -313,18 +294,14 @@ pub async fn record_response(
     request_body = api_types::Extension,
     responses(
         (status = 200, description = "The deadline is extended, or the extension notice is queued", body = api_types::Request),
-        (status = 400, description = "The body is not valid JSON", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 401, description = "The caller is not authenticated", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 403, description = "The caller is not authorized", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 404, description = "The request does not exist", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 409, description = "The request has finished, or its deadline was already extended", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 413, description = "The body is too large", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 415, description = "The content type is not `application/json`", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 422, description = "The applicable laws do not permit the extension, or the body failed validation", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 429, description = "The rate limit was exceeded, or the gateway is overloaded", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 503, description = "The ledger or the Kubernetes API server is unavailable", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 400, description = "The body is not valid JSON"),
+        (status = 403, description = "The caller is not authorized"),
+        (status = 404, description = "The request does not exist"),
+        (status = 409, description = "The request has finished, or its deadline was already extended"),
+        (status = 413, description = "The body is too large"),
+        (status = 415, description = "The content type is not `application/json`"),
+        (status = 422, description = "The applicable laws do not permit the extension, or the body failed validation"),
     ),
-    security(("bearer" = []), ("mutualTLS" = [])),
 )]
 pub async fn extend(
     State(gateway): State<SharedGateway>,
@@ -365,16 +342,9 @@ pub async fn extend(
 
 /// Parses the body of a `close` call and returns the outcome of the manually executed request.
 fn parse_conclusion(body: serde_json::Value) -> Result<&'static str, Problem> {
-    let mut faults = Vec::new();
-    let Some(mut fields) = FieldReader::new(body, String::new(), &mut faults) else {
-        return Err(Problem::from_faults(faults));
-    };
-    let outcome = fields.take_enum("outcome", CONCLUSION_OUTCOMES, &mut faults);
-    fields.reject_unknown(CONCLUSION_FIELDS, &mut faults);
-    match outcome {
-        Some(outcome) if faults.is_empty() => Ok(outcome),
-        _ => Err(Problem::from_faults(faults)),
-    }
+    parse_body(body, CONCLUSION_FIELDS, |fields, faults| {
+        fields.take_enum("outcome", CONCLUSION_OUTCOMES, faults)
+    })
 }
 
 /// Parses the body of an `extend` call and returns the time of the notice and the reason.
@@ -384,24 +354,18 @@ fn parse_extension(
 ) -> Result<(Option<Timestamp>, &'static str), Problem> {
     // The notice must state the reason, and Domicile has no text for `other`.
     let can_announce = is_mailed && body.get("reason").is_none_or(|reason| reason != "other");
-    let mut faults = Vec::new();
-    let Some(mut fields) = FieldReader::new(body, String::new(), &mut faults) else {
-        return Err(Problem::from_faults(faults));
-    };
-    let notice_sent_at = fields.take_timestamp("noticeSentAt", &mut faults);
-    if notice_sent_at.is_none() && !can_announce && faults.is_empty() {
-        fields.report_missing(
-            "noticeSentAt",
-            "specify when the data subject was notified of the extension",
-            &mut faults,
-        );
-    }
-    let reason = fields.take_enum("reason", EXTENSION_REASONS, &mut faults);
-    fields.reject_unknown(EXTENSION_FIELDS, &mut faults);
-    match reason {
-        Some(reason) if faults.is_empty() => Ok((notice_sent_at, reason)),
-        _ => Err(Problem::from_faults(faults)),
-    }
+    parse_body(body, EXTENSION_FIELDS, |fields, faults| {
+        let notice_sent_at = fields.take_timestamp("noticeSentAt", faults);
+        if notice_sent_at.is_none() && !can_announce && faults.is_empty() {
+            fields.report_missing(
+                "noticeSentAt",
+                "specify when the data subject was notified of the extension",
+                faults,
+            );
+        }
+        let reason = fields.take_enum("reason", EXTENSION_REASONS, faults);
+        Some((notice_sent_at, reason?))
+    })
 }
 
 /// Returns the extended deadline that the request's regimes (privacy laws) permit.

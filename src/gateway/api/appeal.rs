@@ -17,8 +17,8 @@ use crate::api_types;
 use crate::appeals::{APPEAL_FIELDS, prepare_appeal};
 use crate::group_commit::log_accepted;
 use crate::limits::MAX_BODY_BYTES;
-use crate::problem::{Problem, ProblemDocument, ProblemKind};
-use crate::strict_json::FieldReader;
+use crate::problem::{Problem, ProblemKind};
+use crate::strict_json::parse_body;
 use crate::validate::{SubmissionMode, Values};
 use domicile_ledger::SubmitResult;
 
@@ -51,18 +51,15 @@ pub struct NewAppeal {
     responses(
         (status = 201, description = "The appeal was created and is durably stored", body = api_types::Request, headers(("Location" = String, description = "The path of the appeal"))),
         (status = 200, description = "The same appeal was already submitted", body = api_types::Request, headers(("Location" = String, description = "The path of the appeal"))),
-        (status = 400, description = "The body is not valid JSON", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 401, description = "The caller is not authenticated", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 403, description = "The caller is not authorized", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 404, description = "The request does not exist", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 409, description = "The request has no result, is an appeal, or already has a different appeal", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 413, description = "The body is too large", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 415, description = "The content type is not `application/json`", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 422, description = "The body failed validation, or no identifier belongs to the original request", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 429, description = "The rate limit was exceeded, or the gateway is overloaded", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 503, description = "The ledger or the Kubernetes API server is unavailable, or the workflow is being deleted", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 400, description = "The body is not valid JSON"),
+        (status = 403, description = "The caller is not authorized"),
+        (status = 404, description = "The request does not exist"),
+        (status = 409, description = "The request has no result, is an appeal, or already has a different appeal"),
+        (status = 413, description = "The body is too large"),
+        (status = 415, description = "The content type is not `application/json`"),
+        (status = 422, description = "The body failed validation, or no identifier belongs to the original request"),
+        (status = 503, description = "The ledger or the Kubernetes API server is unavailable, or the workflow is being deleted"),
     ),
-    security(("bearer" = []), ("mutualTLS" = [])),
 )]
 pub async fn appeal(
     State(gateway): State<SharedGateway>,
@@ -117,16 +114,10 @@ pub async fn appeal(
 }
 
 fn reject_unknown_fields(body: Value) -> Result<(), Problem> {
-    let mut faults = Vec::new();
-    if let Some(mut fields) = FieldReader::new(body, String::new(), &mut faults) {
+    parse_body(body, APPEAL_FIELDS, |fields, _| {
         for name in APPEAL_FIELDS {
             fields.take(name);
         }
-        fields.reject_unknown(APPEAL_FIELDS, &mut faults);
-    }
-    if faults.is_empty() {
-        Ok(())
-    } else {
-        Err(Problem::from_faults(faults))
-    }
+        Some(())
+    })
 }

@@ -18,7 +18,7 @@ use crate::archive::ArchiveContents;
 use crate::archive_stream::stream_archive;
 use crate::auth::{Caller, Verb};
 use crate::limits::RequestLimiter;
-use crate::problem::{Problem, ProblemDocument, ProblemKind};
+use crate::problem::{Problem, ProblemKind};
 use domicile_ledger::RequestAction;
 use domicile_ledger::log_fields::record_request_id;
 use domicile_ledger::model::{PrivacyRequestKind, RequestState};
@@ -38,15 +38,11 @@ pub const MAX_CONCURRENT_DOWNLOADS: usize = 4;
     params(("id" = Uuid, Path, description = "The request ID")),
     responses(
         (status = 200, description = "The export archive", body = [u8], content_type = "application/zip"),
-        (status = 401, description = "The caller is not authenticated", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 403, description = "The caller is not authorized", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 404, description = "The request does not exist", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 409, description = "The archive is not ready, or the request is not an access request", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 410, description = "The request has finished, and its archive has been deleted", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 429, description = "The rate limit was exceeded, or the gateway is overloaded", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 503, description = "The ledger or the Kubernetes API server is unavailable", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 403, description = "The caller is not authorized"),
+        (status = 404, description = "The request does not exist"),
+        (status = 409, description = "The archive is not ready, or the request is not an access request"),
+        (status = 410, description = "The request has finished, and its archive has been deleted"),
     ),
-    security(("bearer" = []), ("mutualTLS" = [])),
 )]
 pub async fn fetch(
     State(gateway): State<SharedGateway>,

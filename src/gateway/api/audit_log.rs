@@ -10,7 +10,7 @@ use super::{SharedGateway, with_ledger};
 use crate::audit_log_stream::stream_audit_log;
 use crate::auth::Verb;
 use crate::limits::RequestLimiter;
-use crate::problem::{Problem, ProblemDocument};
+use crate::problem::Problem;
 
 /// Download the audit log.
 ///
@@ -20,12 +20,8 @@ use crate::problem::{Problem, ProblemDocument};
     get, path = "/v1/record", tag = "requests", operation_id = "fetchRecord",
     responses(
         (status = 200, description = "The audit log", body = String, content_type = "application/jsonl"),
-        (status = 401, description = "The caller is not authenticated", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 403, description = "The caller is not authorized", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 429, description = "The rate limit was exceeded, or the gateway is overloaded", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 503, description = "The ledger or the Kubernetes API server is unavailable", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 403, description = "The caller is not authorized"),
     ),
-    security(("bearer" = []), ("mutualTLS" = [])),
 )]
 pub async fn fetch(
     State(gateway): State<SharedGateway>,

@@ -2,33 +2,28 @@
 //! its notes, the values of a correction, and the audited read of this data.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use axum::Json;
 use axum::extract::{Path, Request as HttpRequest, State};
-use axum::http::HeaderMap;
-use domicile_ledger::casework::{Casework, CaseworkError};
+use domicile_ledger::casework::CaseworkError;
 use domicile_ledger::corrections::CorrectionValues;
 use domicile_ledger::log_fields::record_request_id;
 use domicile_ledger::model::Identifiers;
 use jiff::Timestamp;
 use serde::Serialize;
-use serde_json::Value;
 use utoipa::ToSchema;
-use uuid::Uuid;
 
 use super::actions::get_request;
-use super::{SharedGateway, ledger_problem, parse_request_id, request_not_found};
+use super::staff::{admit_casework, changed_request};
+use super::{SharedGateway, parse_request_id};
 use crate::api_types;
-use crate::auth::{Peer, Verb};
+use crate::auth::Verb;
 use crate::limits::{MAX_BODY_BYTES, RequestLimiter};
-use crate::problem::{Fault, Problem, ProblemDocument, ProblemKind};
-use crate::strict_json::FieldReader;
+use crate::problem::Problem;
+use crate::strict_json::parse_body;
 
 /// The assignee that stands for the caller.
 pub(super) const CALLER_ALIAS: &str = "me";
-/// `Retry-After` at the hourly limit of viewed data subjects.
-const LOOKUP_LIMIT_RETRY_AFTER: Duration = Duration::from_secs(600);
 
 /// The new assignee of a request.
 #[derive(ToSchema)]
@@ -82,71 +77,6 @@ pub struct Note {
     text: String,
 }
 
-impl From<CaseworkError> for Problem {
-    fn from(error: CaseworkError) -> Self {
-        let detail = error.to_string();
-        match error {
-            CaseworkError::Invalid { field, .. } => Self::from_faults(vec![Fault::new(
-                ProblemKind::Invalid,
-                format!("/{field}"),
-                detail,
-            )]),
-            CaseworkError::NotFound => request_not_found(),
-            CaseworkError::Conflict(_) => Self::new(ProblemKind::WrongState, detail),
-            CaseworkError::RateLimited => {
-                Self::retryable(ProblemKind::RateLimited, detail, LOOKUP_LIMIT_RETRY_AFTER)
-            }
-            CaseworkError::Crypto(error) => {
-                tracing::error!(%error, "failed to use the encryption key of a request");
-                Self::new(ProblemKind::Internal, detail)
-            }
-            CaseworkError::Ledger(error) => ledger_problem(&error),
-        }
-    }
-}
-
-/// Authorizes the caller for `verb`, and returns a session in its name.
-pub(super) async fn admit_casework(
-    gateway: &SharedGateway,
-    headers: &HeaderMap,
-    peer: Option<&Peer>,
-    verb: Verb,
-) -> Result<Casework, Problem> {
-    let caller = gateway.admit(headers, peer, verb).await?;
-    Ok(Casework {
-        ledger: gateway.settings.ledger(),
-        keyring: gateway.settings.keyring().as_ref().clone(),
-        actor: caller.name.to_string(),
-    })
-}
-
-/// Parses a body that has only the fields `names`. `take` must record a fault if it returns `None`.
-pub(super) fn parse_body<T>(
-    body: Value,
-    names: &[&str],
-    take: impl FnOnce(&mut FieldReader, &mut Vec<Fault>) -> Option<T>,
-) -> Result<T, Problem> {
-    let mut faults = Vec::new();
-    let parsed = FieldReader::new(body, String::new(), &mut faults).and_then(|mut fields| {
-        let parsed = take(&mut fields, &mut faults);
-        fields.reject_unknown(names, &mut faults);
-        parsed
-    });
-    match parsed {
-        Some(parsed) if faults.is_empty() => Ok(parsed),
-        _ => Err(Problem::from_faults(faults)),
-    }
-}
-
-/// Returns the response to a successful change.
-pub(super) async fn changed_request(
-    gateway: &SharedGateway,
-    id: Uuid,
-) -> Result<Json<api_types::Request>, Problem> {
-    record_request_id(id);
-    Ok(Json(get_request(gateway, id).await?.into()))
-}
-
 /// Assign a request.
 ///
 /// Sets or removes the staff member who is responsible for an unfinished request. The assignment does not change any permission.
@@ -156,28 +86,18 @@ pub(super) async fn changed_request(
     request_body = Assignment,
     responses(
         (status = 200, description = "The assignee is set", body = api_types::Request),
-        (status = 401, description = "The caller is not authenticated", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 403, description = "The caller is not authorized (requires the RBAC verb `update`)", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 404, description = "The request does not exist", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 409, description = "The request has finished", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 422, description = "The body failed validation", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 429, description = "The rate limit was exceeded, or the gateway is overloaded", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 503, description = "The ledger or the Kubernetes API server is unavailable", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 403, description = "The caller is not authorized (requires the RBAC verb `update`)"),
+        (status = 404, description = "The request does not exist"),
+        (status = 409, description = "The request has finished"),
+        (status = 422, description = "The body failed validation"),
     ),
-    security(("bearer" = []), ("mutualTLS" = [])),
 )]
 pub async fn assign(
     State(gateway): State<SharedGateway>,
     Path(id): Path<String>,
     request: HttpRequest,
 ) -> Result<Json<api_types::Request>, Problem> {
-    let casework = admit_casework(
-        &gateway,
-        request.headers(),
-        request.extensions().get(),
-        Verb::Update,
-    )
-    .await?;
+    let casework = admit_casework(&gateway, &request, Verb::Update).await?;
     let id = parse_request_id(&id)?;
     let (body, _body_permit) = gateway.limiter.read_json(request, MAX_BODY_BYTES).await?;
     let body = parse_body(body, &["assignee"], |fields, faults| {
@@ -201,28 +121,18 @@ pub async fn assign(
     request_body = NewNote,
     responses(
         (status = 200, description = "The note is stored", body = api_types::Request),
-        (status = 401, description = "The caller is not authenticated", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 403, description = "The caller is not authorized (requires the RBAC verb `update`)", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 404, description = "The request does not exist", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 409, description = "The request has finished, or has 100 notes", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 422, description = "The body failed validation", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 429, description = "The rate limit was exceeded, or the gateway is overloaded", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 503, description = "The ledger or the Kubernetes API server is unavailable", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 403, description = "The caller is not authorized (requires the RBAC verb `update`)"),
+        (status = 404, description = "The request does not exist"),
+        (status = 409, description = "The request has finished, or has 100 notes"),
+        (status = 422, description = "The body failed validation"),
     ),
-    security(("bearer" = []), ("mutualTLS" = [])),
 )]
 pub async fn add_note(
     State(gateway): State<SharedGateway>,
     Path(id): Path<String>,
     request: HttpRequest,
 ) -> Result<Json<api_types::Request>, Problem> {
-    let casework = admit_casework(
-        &gateway,
-        request.headers(),
-        request.extensions().get(),
-        Verb::Update,
-    )
-    .await?;
+    let casework = admit_casework(&gateway, &request, Verb::Update).await?;
     let id = parse_request_id(&id)?;
     let (body, _body_permit) = gateway.limiter.read_json(request, MAX_BODY_BYTES).await?;
     let body = parse_body(body, &["text"], |fields, faults| {
@@ -244,29 +154,19 @@ pub async fn add_note(
     request_body = Correction,
     responses(
         (status = 200, description = "The values are stored", body = api_types::Request),
-        (status = 401, description = "The caller is not authenticated", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 403, description = "The caller is not authorized (requires the RBAC verb `update`)", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 404, description = "The request does not exist", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 403, description = "The caller is not authorized (requires the RBAC verb `update`)"),
+        (status = 404, description = "The request does not exist"),
         (status = 409, description = "The request is not an approved, unfinished correction, no target takes \
-            corrections, or a worker is sending the previous values", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 422, description = "The body failed validation", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 429, description = "The rate limit was exceeded, or the gateway is overloaded", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 503, description = "The ledger or the Kubernetes API server is unavailable", body = ProblemDocument, content_type = "application/problem+json"),
+            corrections, or a worker is sending the previous values"),
+        (status = 422, description = "The body failed validation"),
     ),
-    security(("bearer" = []), ("mutualTLS" = [])),
 )]
 pub async fn correct(
     State(gateway): State<SharedGateway>,
     Path(id): Path<String>,
     request: HttpRequest,
 ) -> Result<Json<api_types::Request>, Problem> {
-    let casework = admit_casework(
-        &gateway,
-        request.headers(),
-        request.extensions().get(),
-        Verb::Update,
-    )
-    .await?;
+    let casework = admit_casework(&gateway, &request, Verb::Update).await?;
     let id = parse_request_id(&id)?;
     let (body, _body_permit) = gateway.limiter.read_json(request, MAX_BODY_BYTES).await?;
     let body = parse_body(body, &["values"], |fields, faults| {
@@ -288,27 +188,17 @@ pub async fn correct(
     params(("id" = Uuid, Path, description = "The request ID")),
     responses(
         (status = 200, description = "The decrypted data", body = CaseFile),
-        (status = 401, description = "The caller is not authenticated", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 403, description = "The caller is not authorized (requires the RBAC verb `identify`)", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 404, description = "The request does not exist", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 409, description = "The request has finished, and its data has been deleted", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 429, description = "The rate limit was exceeded, or the gateway is overloaded", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 503, description = "The ledger or the Kubernetes API server is unavailable", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 403, description = "The caller is not authorized (requires the RBAC verb `identify`)"),
+        (status = 404, description = "The request does not exist"),
+        (status = 409, description = "The request has finished, and its data has been deleted"),
     ),
-    security(("bearer" = []), ("mutualTLS" = [])),
 )]
 pub async fn reveal(
     State(gateway): State<SharedGateway>,
     Path(id): Path<String>,
     request: HttpRequest,
 ) -> Result<Json<CaseFile>, Problem> {
-    let casework = admit_casework(
-        &gateway,
-        request.headers(),
-        request.extensions().get(),
-        Verb::Identify,
-    )
-    .await?;
+    let casework = admit_casework(&gateway, &request, Verb::Identify).await?;
     RequestLimiter::reject_large_body(&request)?;
     let id = parse_request_id(&id)?;
     let view = get_request(&gateway, id).await?;

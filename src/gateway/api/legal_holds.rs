@@ -10,13 +10,13 @@ use jiff::civil::Date;
 use serde_json::Value;
 use uuid::Uuid;
 
-use super::casework::{admit_casework, parse_body};
+use super::staff::admit_casework;
 use super::{SharedGateway, single_header};
 use crate::api_types::legal_holds::{HoldPage, HoldReview, LegalHold, NewHold};
 use crate::auth::Verb;
 use crate::limits::{MAX_BODY_BYTES, RequestLimiter};
-use crate::problem::{Fault, Problem, ProblemDocument, ProblemKind};
-use crate::strict_json::FieldReader;
+use crate::problem::{Fault, Problem, ProblemKind};
+use crate::strict_json::{FieldReader, parse_body};
 use crate::validate::{parse_idempotency_key, parse_subject};
 
 pub(super) const NEW_HOLD_FIELDS: &[&str] = &[
@@ -89,26 +89,16 @@ async fn read_hold(casework: &Casework, id: Uuid) -> Result<Json<LegalHold>, Pro
     request_body = NewHold,
     responses(
         (status = 201, description = "The hold is in effect", body = LegalHold),
-        (status = 401, description = "The caller is not authenticated", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 403, description = "The caller is not authorized (requires the RBAC verb `hold`)", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 409, description = "The idempotency key was used for a different or a released hold", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 422, description = "The body failed validation", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 429, description = "The rate limit was exceeded, or the gateway is overloaded", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 503, description = "The ledger or the Kubernetes API server is unavailable", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 403, description = "The caller is not authorized (requires the RBAC verb `hold`)"),
+        (status = 409, description = "The idempotency key was used for a different or a released hold"),
+        (status = 422, description = "The body failed validation"),
     ),
-    security(("bearer" = []), ("mutualTLS" = [])),
 )]
 pub(super) async fn place(
     State(gateway): State<SharedGateway>,
     request: HttpRequest,
 ) -> Result<(StatusCode, Json<LegalHold>), Problem> {
-    let casework = admit_casework(
-        &gateway,
-        request.headers(),
-        request.extensions().get(),
-        Verb::Hold,
-    )
-    .await?;
+    let casework = admit_casework(&gateway, &request, Verb::Hold).await?;
     let key = single_header(request.headers(), "idempotency-key")?.map(str::to_owned);
     let (body, _body_permit) = gateway.limiter.read_json(request, MAX_BODY_BYTES).await?;
     let workflow = gateway.settings.workflow();
@@ -124,25 +114,15 @@ pub(super) async fn place(
     params(("after" = Option<Uuid>, Query, description = "The value of `next` in the previous page")),
     responses(
         (status = 200, description = "One page of holds", body = HoldPage),
-        (status = 400, description = "The query is invalid", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 401, description = "The caller is not authenticated", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 403, description = "The caller is not authorized (requires the RBAC verb `hold`)", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 429, description = "The rate limit was exceeded, or the gateway is overloaded", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 503, description = "The ledger or the Kubernetes API server is unavailable", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 400, description = "The query is invalid"),
+        (status = 403, description = "The caller is not authorized (requires the RBAC verb `hold`)"),
     ),
-    security(("bearer" = []), ("mutualTLS" = [])),
 )]
 pub(super) async fn list(
     State(gateway): State<SharedGateway>,
     request: HttpRequest,
 ) -> Result<Json<HoldPage>, Problem> {
-    let casework = admit_casework(
-        &gateway,
-        request.headers(),
-        request.extensions().get(),
-        Verb::Hold,
-    )
-    .await?;
+    let casework = admit_casework(&gateway, &request, Verb::Hold).await?;
     RequestLimiter::reject_large_body(&request)?;
     let after = request
         .uri()
@@ -172,26 +152,16 @@ pub(super) async fn list(
     params(("id" = Uuid, Path, description = "The hold ID")),
     responses(
         (status = 200, description = "The hold", body = LegalHold),
-        (status = 401, description = "The caller is not authenticated", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 403, description = "The caller is not authorized (requires the RBAC verb `hold`)", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 404, description = "The hold does not exist", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 429, description = "The rate limit was exceeded, or the gateway is overloaded", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 503, description = "The ledger or the Kubernetes API server is unavailable", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 403, description = "The caller is not authorized (requires the RBAC verb `hold`)"),
+        (status = 404, description = "The hold does not exist"),
     ),
-    security(("bearer" = []), ("mutualTLS" = [])),
 )]
 pub(super) async fn get_hold(
     State(gateway): State<SharedGateway>,
     Path(id): Path<String>,
     request: HttpRequest,
 ) -> Result<Json<LegalHold>, Problem> {
-    let casework = admit_casework(
-        &gateway,
-        request.headers(),
-        request.extensions().get(),
-        Verb::Hold,
-    )
-    .await?;
+    let casework = admit_casework(&gateway, &request, Verb::Hold).await?;
     let id = Uuid::try_parse(&id).map_err(|_| hold_problem(CaseworkError::NotFound))?;
     RequestLimiter::reject_large_body(&request)?;
     read_hold(&casework, id).await
@@ -204,28 +174,18 @@ pub(super) async fn get_hold(
     request_body = HoldReview,
     responses(
         (status = 200, description = "The date is stored", body = LegalHold),
-        (status = 401, description = "The caller is not authenticated", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 403, description = "The caller is not authorized (requires the RBAC verb `hold`)", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 404, description = "The hold does not exist", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 409, description = "The hold was released", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 422, description = "The body failed validation", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 429, description = "The rate limit was exceeded, or the gateway is overloaded", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 503, description = "The ledger or the Kubernetes API server is unavailable", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 403, description = "The caller is not authorized (requires the RBAC verb `hold`)"),
+        (status = 404, description = "The hold does not exist"),
+        (status = 409, description = "The hold was released"),
+        (status = 422, description = "The body failed validation"),
     ),
-    security(("bearer" = []), ("mutualTLS" = [])),
 )]
 pub(super) async fn review(
     State(gateway): State<SharedGateway>,
     Path(id): Path<String>,
     request: HttpRequest,
 ) -> Result<Json<LegalHold>, Problem> {
-    let casework = admit_casework(
-        &gateway,
-        request.headers(),
-        request.extensions().get(),
-        Verb::Hold,
-    )
-    .await?;
+    let casework = admit_casework(&gateway, &request, Verb::Hold).await?;
     let id = Uuid::try_parse(&id).map_err(|_| hold_problem(CaseworkError::NotFound))?;
     let (body, _body_permit) = gateway.limiter.read_json(request, MAX_BODY_BYTES).await?;
     let review_by = parse_body(body, &["reviewBy"], |fields, faults| {
@@ -246,26 +206,16 @@ pub(super) async fn review(
     params(("id" = Uuid, Path, description = "The hold ID")),
     responses(
         (status = 200, description = "The hold is released", body = LegalHold),
-        (status = 401, description = "The caller is not authenticated", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 403, description = "The caller is not authorized (requires the RBAC verb `hold`)", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 404, description = "The hold does not exist", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 429, description = "The rate limit was exceeded, or the gateway is overloaded", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 503, description = "The ledger or the Kubernetes API server is unavailable", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 403, description = "The caller is not authorized (requires the RBAC verb `hold`)"),
+        (status = 404, description = "The hold does not exist"),
     ),
-    security(("bearer" = []), ("mutualTLS" = [])),
 )]
 pub(super) async fn release(
     State(gateway): State<SharedGateway>,
     Path(id): Path<String>,
     request: HttpRequest,
 ) -> Result<Json<LegalHold>, Problem> {
-    let casework = admit_casework(
-        &gateway,
-        request.headers(),
-        request.extensions().get(),
-        Verb::Hold,
-    )
-    .await?;
+    let casework = admit_casework(&gateway, &request, Verb::Hold).await?;
     let id = Uuid::try_parse(&id).map_err(|_| hold_problem(CaseworkError::NotFound))?;
     RequestLimiter::reject_large_body(&request)?;
     casework.release_hold(id).await.map_err(hold_problem)?;

@@ -12,13 +12,14 @@ use serde::Serialize;
 use utoipa::ToSchema;
 use uuid::Uuid;
 
-use super::casework::{admit_casework, changed_request, parse_body};
+use super::staff::{admit_casework, changed_request};
 use super::read::{encode_cursor, parse_list_query};
 use super::{SharedGateway, parse_request_id, single_header, with_ledger};
 use crate::api_types;
 use crate::auth::Verb;
 use crate::limits::{MAX_BODY_BYTES, MAX_BULK_BODY_BYTES, RequestLimiter};
-use crate::problem::{Problem, ProblemDocument, ProblemKind};
+use crate::problem::{Problem, ProblemKind};
+use crate::strict_json::parse_body;
 use crate::validate::wire_name;
 
 /// One page of the open tasks of a manual target.
@@ -96,14 +97,10 @@ fn find_target(gateway: &SharedGateway, name: &str) -> Result<ManualTarget, Prob
     ),
     responses(
         (status = 200, description = "One page of tasks", body = TaskPage),
-        (status = 400, description = "A parameter is malformed", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 401, description = "The caller is not authenticated", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 403, description = "The caller is not authorized (requires the RBAC verb `list`)", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 404, description = "The workflow has no manual target with this name", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 429, description = "The rate limit was exceeded, or the gateway is overloaded", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 503, description = "The ledger or the Kubernetes API server is unavailable", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 400, description = "A parameter is malformed"),
+        (status = 403, description = "The caller is not authorized (requires the RBAC verb `list`)"),
+        (status = 404, description = "The workflow has no manual target with this name"),
     ),
-    security(("bearer" = []), ("mutualTLS" = [])),
 )]
 pub async fn list(
     State(gateway): State<SharedGateway>,
@@ -153,28 +150,18 @@ pub async fn list(
     request_body = TaskCompletion,
     responses(
         (status = 200, description = "All tasks are completed, except those in `skipped`", body = CompletedTasks),
-        (status = 401, description = "The caller is not authenticated", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 403, description = "The caller is not authorized (requires the RBAC verb `update`)", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 404, description = "The workflow has no manual target with this name", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 409, description = "None of the tasks could be completed", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 422, description = "The body failed validation", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 429, description = "The rate limit was exceeded, or the gateway is overloaded", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 503, description = "The ledger or the Kubernetes API server is unavailable", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 403, description = "The caller is not authorized (requires the RBAC verb `update`)"),
+        (status = 404, description = "The workflow has no manual target with this name"),
+        (status = 409, description = "None of the tasks could be completed"),
+        (status = 422, description = "The body failed validation"),
     ),
-    security(("bearer" = []), ("mutualTLS" = [])),
 )]
 pub async fn complete(
     State(gateway): State<SharedGateway>,
     Path(name): Path<String>,
     request: HttpRequest,
 ) -> Result<Json<CompletedTasks>, Problem> {
-    let casework = admit_casework(
-        &gateway,
-        request.headers(),
-        request.extensions().get(),
-        Verb::Update,
-    )
-    .await?;
+    let casework = admit_casework(&gateway, &request, Verb::Update).await?;
     find_target(&gateway, &name)?;
     let (body, _body_permit) = gateway.limiter.read_json(request, MAX_BODY_BYTES).await?;
     let body = parse_body(body, &["requests", "result"], |fields, faults| {
@@ -207,30 +194,20 @@ pub async fn complete(
     request_body(content = [u8], content_type = "application/octet-stream"),
     responses(
         (status = 200, description = "The file is stored, and the task is completed", body = api_types::Request),
-        (status = 400, description = "The `File-Name` header is missing", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 401, description = "The caller is not authenticated", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 403, description = "The caller is not authorized (requires the RBAC verb `update`)", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 404, description = "The request or the manual target does not exist", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 409, description = "The request has no open task at this target that takes a file", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 413, description = "The file is too large", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 422, description = "The file is empty, or its name is too long", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 429, description = "The rate limit was exceeded, or the gateway is overloaded", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 503, description = "The ledger or the Kubernetes API server is unavailable", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 400, description = "The `File-Name` header is missing"),
+        (status = 403, description = "The caller is not authorized (requires the RBAC verb `update`)"),
+        (status = 404, description = "The request or the manual target does not exist"),
+        (status = 409, description = "The request has no open task at this target that takes a file"),
+        (status = 413, description = "The file is too large"),
+        (status = 422, description = "The file is empty, or its name is too long"),
     ),
-    security(("bearer" = []), ("mutualTLS" = [])),
 )]
 pub async fn upload(
     State(gateway): State<SharedGateway>,
     Path((name, id)): Path<(String, String)>,
     request: HttpRequest,
 ) -> Result<Json<api_types::Request>, Problem> {
-    let casework = admit_casework(
-        &gateway,
-        request.headers(),
-        request.extensions().get(),
-        Verb::Update,
-    )
-    .await?;
+    let casework = admit_casework(&gateway, &request, Verb::Update).await?;
     find_target(&gateway, &name)?;
     let id = parse_request_id(&id)?;
     // The name can identify the data subject, so it is not part of the URL.

@@ -21,7 +21,7 @@ use crate::api_types::{self, Entry, Page, RequestCounts};
 use crate::auth::Verb;
 use crate::backlog;
 use crate::limits::RequestLimiter;
-use crate::problem::{Problem, ProblemDocument, ProblemKind};
+use crate::problem::{Problem, ProblemKind};
 use domicile_ledger::log_fields::record_request_id;
 use domicile_ledger::model::RequestState;
 use domicile_ledger::{Cursor, ListFilter};
@@ -40,13 +40,9 @@ pub type CountsCache = Mutex<Option<(Instant, RequestCounts)>>;
     params(("id" = Uuid, Path, description = "The request ID")),
     responses(
         (status = 200, description = "The request, with its state and the evidence for each completed step", body = api_types::Request),
-        (status = 401, description = "The caller is not authenticated", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 403, description = "The caller is not authorized", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 404, description = "The request does not exist", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 429, description = "The rate limit was exceeded, or the gateway is overloaded", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 503, description = "The ledger or the Kubernetes API server is unavailable", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 403, description = "The caller is not authorized"),
+        (status = 404, description = "The request does not exist"),
     ),
-    security(("bearer" = []), ("mutualTLS" = [])),
 )]
 pub async fn get_request(
     State(gateway): State<SharedGateway>,
@@ -85,13 +81,9 @@ pub async fn get_request(
     ),
     responses(
         (status = 200, description = "One page of requests", body = Page),
-        (status = 400, description = "A parameter is malformed", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 401, description = "The caller is not authenticated", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 403, description = "The caller is not authorized", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 429, description = "The rate limit was exceeded, or the gateway is overloaded", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 503, description = "The ledger or the Kubernetes API server is unavailable", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 400, description = "A parameter is malformed"),
+        (status = 403, description = "The caller is not authorized"),
     ),
-    security(("bearer" = []), ("mutualTLS" = [])),
 )]
 pub async fn list(
     State(gateway): State<SharedGateway>,
@@ -134,12 +126,8 @@ pub async fn list(
     get, path = "/v1/counts", tag = "requests", operation_id = "countRequests",
     responses(
         (status = 200, description = "The request statistics", body = RequestCounts),
-        (status = 401, description = "The caller is not authenticated", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 403, description = "The caller is not authorized", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 429, description = "The rate limit was exceeded, or the gateway is overloaded", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 503, description = "The ledger or the Kubernetes API server is unavailable", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 403, description = "The caller is not authorized"),
     ),
-    security(("bearer" = []), ("mutualTLS" = [])),
 )]
 pub async fn counts(
     State(gateway): State<SharedGateway>,

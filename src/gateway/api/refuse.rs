@@ -13,8 +13,8 @@ use super::{SharedGateway, apply_action, parse_request_id};
 use crate::api_types::{self, REFUSAL_FIELDS, REFUSAL_REASONS};
 use crate::auth::Verb;
 use crate::limits::MAX_BODY_BYTES;
-use crate::problem::{Fault, Problem, ProblemDocument, ProblemKind};
-use crate::strict_json::FieldReader;
+use crate::problem::{Fault, Problem, ProblemKind};
+use crate::strict_json::parse_body;
 use crate::validate::parse_wire_name;
 use domicile_ledger::RequestAction;
 use domicile_ledger::actions::{Refusal, RefusalReason, is_legal_citation};
@@ -30,18 +30,14 @@ use domicile_ledger::actions::{Refusal, RefusalReason, is_legal_citation};
     request_body = api_types::Refusal,
     responses(
         (status = 200, description = "The request is refused", body = api_types::Request),
-        (status = 400, description = "The body is not valid JSON", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 401, description = "The caller is not authenticated", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 403, description = "The caller is not authorized", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 404, description = "The request does not exist", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 409, description = "The request has finished, or erasure has started", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 413, description = "The body is too large", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 415, description = "The content type is not `application/json`", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 422, description = "The body failed validation", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 429, description = "The rate limit was exceeded, or the gateway is overloaded", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 503, description = "The ledger or the Kubernetes API server is unavailable", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 400, description = "The body is not valid JSON"),
+        (status = 403, description = "The caller is not authorized"),
+        (status = 404, description = "The request does not exist"),
+        (status = 409, description = "The request has finished, or erasure has started"),
+        (status = 413, description = "The body is too large"),
+        (status = 415, description = "The content type is not `application/json`"),
+        (status = 422, description = "The body failed validation"),
     ),
-    security(("bearer" = []), ("mutualTLS" = [])),
 )]
 pub async fn refuse(
     State(gateway): State<SharedGateway>,
@@ -63,39 +59,33 @@ pub async fn refuse(
 /// Parses the body of a `refuse` call. `section` is required for an exemption and forbidden
 /// otherwise.
 fn parse_refusal(body: Value) -> Result<Refusal, Problem> {
-    let mut faults = Vec::new();
-    let Some(mut fields) = FieldReader::new(body, String::new(), &mut faults) else {
-        return Err(Problem::from_faults(faults));
-    };
-    let reason = fields.take_enum("reason", REFUSAL_REASONS, &mut faults);
-    let reason: Option<RefusalReason> = reason.and_then(parse_wire_name);
-    let section = fields.take_string("section", &mut faults);
-    let section_error = match (&section, reason) {
-        (None, Some(RefusalReason::Exempt)) => Some(
-            "section is required when the reason is exempt: cite the section of the law that \
-             grants the exemption",
-        ),
-        (Some(_), Some(reason)) if reason != RefusalReason::Exempt => {
-            Some("section is allowed only when the reason is exempt: omit the field")
+    parse_body(body, REFUSAL_FIELDS, |fields, faults| {
+        let reason = fields.take_enum("reason", REFUSAL_REASONS, faults);
+        let reason: Option<RefusalReason> = reason.and_then(parse_wire_name);
+        let section = fields.take_string("section", faults);
+        let section_error = match (&section, reason) {
+            (None, Some(RefusalReason::Exempt)) => Some(
+                "section is required when the reason is exempt: cite the section of the law that \
+                 grants the exemption",
+            ),
+            (Some(_), Some(reason)) if reason != RefusalReason::Exempt => {
+                Some("section is allowed only when the reason is exempt: omit the field")
+            }
+            (Some(section), _) if !is_legal_citation(section) => Some(
+                "section must be a legal citation of at most 40 characters, such as Civ. Code 1798.105(d)(8). Free text is rejected \
+                 because it could contain personal data",
+            ),
+            _ => None,
+        };
+        if let Some(detail) = section_error {
+            faults.push(Fault::new(
+                ProblemKind::Invalid,
+                fields.pointer("section"),
+                detail,
+            ));
         }
-        (Some(section), _) if !is_legal_citation(section) => Some(
-            "section must be a legal citation of at most 40 characters, such as Civ. Code 1798.105(d)(8). Free text is rejected \
-             because it could contain personal data",
-        ),
-        _ => None,
-    };
-    if let Some(detail) = section_error {
-        faults.push(Fault::new(
-            ProblemKind::Invalid,
-            fields.pointer("section"),
-            detail,
-        ));
-    }
-    fields.reject_unknown(REFUSAL_FIELDS, &mut faults);
-    match reason {
-        Some(reason) if faults.is_empty() => Ok(Refusal { reason, section }),
-        _ => Err(Problem::from_faults(faults)),
-    }
+        Some(Refusal { reason: reason?, section })
+    })
 }
 
 #[cfg(test)]

@@ -22,7 +22,7 @@ use crate::group_commit::log_accepted;
 use crate::limits::{MAX_BODY_BYTES, MAX_BULK_BODY_BYTES};
 use crate::metrics::{SubmissionLabels, SubmissionOutcome};
 use crate::preparation::{self, PreparedSubmission, scoped_idempotency_key};
-use crate::problem::{Fault, Problem, ProblemDocument, ProblemKind};
+use crate::problem::{Fault, Problem, ProblemKind};
 use crate::strict_json::FieldReader;
 use crate::validate::{self, SubmissionMode};
 use domicile_ledger::encryption::Keyring;
@@ -136,17 +136,15 @@ fn key_reused_problem() -> Problem {
     responses(
         (status = 201, description = "The request was created and is durably stored", body = api_types::Request, headers(("Location" = String, description = "The path of the request"))),
         (status = 200, description = "The request was already submitted with the same idempotency key and content", body = api_types::Request, headers(("Location" = String, description = "The path of the request"))),
-        (status = 400, description = "The body is not valid JSON, or a header is malformed", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 401, description = "The caller is not authenticated", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 403, description = "The caller is not authorized", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 409, description = "The idempotency key was already used for a request with different content", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 413, description = "The body is too large", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 415, description = "The content type is not `application/json`", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 422, description = "The body failed validation; `errors` lists every error", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 429, description = "The rate limit was exceeded, or the gateway is overloaded. Nothing was submitted; retry after the `Retry-After` interval", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 503, description = "The ledger or the Kubernetes API server is unavailable, the ledger is out of resources, or the workflow is being deleted. Retry after the `Retry-After` interval without changing any idempotency key", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 400, description = "The body is not valid JSON, or a header is malformed"),
+        (status = 403, description = "The caller is not authorized"),
+        (status = 409, description = "The idempotency key was already used for a request with different content"),
+        (status = 413, description = "The body is too large"),
+        (status = 415, description = "The content type is not `application/json`"),
+        (status = 422, description = "The body failed validation; `errors` lists every error"),
+        (status = 429, description = "The rate limit was exceeded, or the gateway is overloaded. Nothing was submitted; retry after the `Retry-After` interval"),
+        (status = 503, description = "The ledger or the Kubernetes API server is unavailable, the ledger is out of resources, or the workflow is being deleted. Retry after the `Retry-After` interval without changing any idempotency key"),
     ),
-    security(("bearer" = []), ("mutualTLS" = [])),
 )]
 pub async fn submit_request(
     State(gateway): State<SharedGateway>,
@@ -239,16 +237,14 @@ pub(super) fn response_with_location(status: StatusCode, request: api_types::Req
     request_body = api_types::Bulk,
     responses(
         (status = 200, description = "One result per request. A result with status 201 means that the request is durably stored", body = BulkResult),
-        (status = 400, description = "The body is not valid JSON", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 401, description = "The caller is not authenticated", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 403, description = "The caller is not authorized", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 413, description = "The body is too large", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 415, description = "The content type is not `application/json`", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 422, description = "The body is not a valid list of 1 to 1,000 requests", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 429, description = "The rate limit was exceeded, or the gateway is overloaded. Nothing was submitted; retry after the `Retry-After` interval", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 503, description = "The ledger or the Kubernetes API server is unavailable, the ledger is out of resources, or the workflow is being deleted. Retry after the `Retry-After` interval without changing any idempotency key", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 400, description = "The body is not valid JSON"),
+        (status = 403, description = "The caller is not authorized"),
+        (status = 413, description = "The body is too large"),
+        (status = 415, description = "The content type is not `application/json`"),
+        (status = 422, description = "The body is not a valid list of 1 to 1,000 requests"),
+        (status = 429, description = "The rate limit was exceeded, or the gateway is overloaded. Nothing was submitted; retry after the `Retry-After` interval"),
+        (status = 503, description = "The ledger or the Kubernetes API server is unavailable, the ledger is out of resources, or the workflow is being deleted. Retry after the `Retry-After` interval without changing any idempotency key"),
     ),
-    security(("bearer" = []), ("mutualTLS" = [])),
 )]
 pub async fn submit_bulk(
     State(gateway): State<SharedGateway>,

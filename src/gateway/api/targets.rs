@@ -15,8 +15,8 @@ use super::{SharedGateway, with_ledger};
 use crate::api_types::{self, RETIREMENT_FIELDS, RETIREMENT_REASONS};
 use crate::auth::Verb;
 use crate::limits::MAX_BODY_BYTES;
-use crate::problem::{Problem, ProblemDocument, ProblemKind};
-use crate::strict_json::FieldReader;
+use crate::problem::{Problem, ProblemKind};
+use crate::strict_json::parse_body;
 
 /// How long one call keeps canceling steps before it responds. A large backlog takes several calls.
 const RETIRE_TIME_BUDGET: Duration = Duration::from_secs(8);
@@ -34,18 +34,14 @@ const PROPAGATION_RETRY_AFTER: Duration = Duration::from_secs(10);
     responses(
         (status = 200, description = "The target's pending steps were canceled with outcome `retired`. If `complete` \
             is false, some steps remain: repeat the call", body = api_types::Retired),
-        (status = 400, description = "The body is not valid JSON", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 401, description = "The caller is not authenticated", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 403, description = "The caller is not authorized", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 404, description = "The name is not a valid target name", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 409, description = "The target is still in the workflow", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 413, description = "The body is too large", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 415, description = "The content type is not `application/json`", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 422, description = "The body failed validation", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 429, description = "The rate limit was exceeded, or the gateway is overloaded", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 503, description = "The ledger or the Kubernetes API server is unavailable", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 400, description = "The body is not valid JSON"),
+        (status = 403, description = "The caller is not authorized"),
+        (status = 404, description = "The name is not a valid target name"),
+        (status = 409, description = "The target is still in the workflow"),
+        (status = 413, description = "The body is too large"),
+        (status = 415, description = "The content type is not `application/json`"),
+        (status = 422, description = "The body failed validation"),
     ),
-    security(("bearer" = []), ("mutualTLS" = [])),
 )]
 pub async fn retire(
     State(gateway): State<SharedGateway>,
@@ -110,16 +106,9 @@ fn is_valid_target_name(name: &str) -> bool {
 
 /// Parses the body of a `retire` call and returns the reason.
 fn parse_retirement_reason(body: serde_json::Value) -> Result<&'static str, Problem> {
-    let mut faults = Vec::new();
-    let Some(mut fields) = FieldReader::new(body, String::new(), &mut faults) else {
-        return Err(Problem::from_faults(faults));
-    };
-    let reason = fields.take_enum("reason", RETIREMENT_REASONS, &mut faults);
-    fields.reject_unknown(RETIREMENT_FIELDS, &mut faults);
-    match reason {
-        Some(reason) if faults.is_empty() => Ok(reason),
-        _ => Err(Problem::from_faults(faults)),
-    }
+    parse_body(body, RETIREMENT_FIELDS, |fields, faults| {
+        fields.take_enum("reason", RETIREMENT_REASONS, faults)
+    })
 }
 
 #[cfg(test)]

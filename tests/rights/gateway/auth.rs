@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use axum::body::Body;
 use axum::http::Request;
 use domicile::gateway::auth::cache::REFRESH_AFTER;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::fake_api_server::ApiServerMode;
 use super::fixture::GatewayFixture;
@@ -129,7 +129,15 @@ async fn rejects_unauthenticated_and_unauthorized_callers() {
         // The OpenAPI document holds no personal data and needs no authentication.
         let document = anonymous.get("/openapi.json").await;
         assert_eq!(document.status, 200);
-        assert!(document.body["paths"]["/v1/requests"]["post"].is_object());
+        let submit = &document.body["paths"]["/v1/requests"]["post"];
+        assert_eq!(submit["security"], json!([{"bearer": []}, {"mutualTLS": []}]));
+        let problem = json!({"application/problem+json": {"schema": {"$ref": "#/components/schemas/Problem"}}});
+        for status in ["201", "400", "401", "503"] {
+            let is_problem = submit["responses"][status]["content"] == problem;
+            assert_eq!(is_problem, status != "201", "{status}: {submit}");
+        }
+        assert!(submit["responses"]["429"].to_string().contains("Nothing was submitted"));
+        assert!(document.body["components"]["schemas"]["Problem"].is_object());
 
         // Client certificates: the trusted CA with an allowed name, the trusted CA with another
         // name, and an untrusted CA.

@@ -1,0 +1,116 @@
+//! The JSON form of the omissions and failures that block a request or a target.
+
+use domicile_ledger::{RequestView, model};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// Data in a target that the target's rules do not cover.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[schema(as = Omission)]
+pub struct Omission {
+    /// The name of the omission, as used in the workflow's `spec.acceptedOmissions`.
+    #[schema(example = "audit.orders_history")]
+    pub about: String,
+    /// How to resolve the omission. Present only until the omission is accepted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(required = false)]
+    pub detail: Option<String>,
+    /// The justification, if the omission was accepted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(required = false)]
+    pub accepted: Option<Acceptance>,
+}
+
+/// The justification for an omission, from the workflow's `spec.acceptedOmissions`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[schema(as = Acceptance)]
+pub struct Acceptance {
+    /// Why the omission was accepted: `NobodyInIt` (the omitted object holds no data on the workflow's data subjects), `ErasedOtherwise`
+    /// (the data is erased by other means) or `KeptKnowingly` (the data is retained deliberately). `PendingReview` means that a Domicile
+    /// upgrade revealed the omission, and an administrator has not yet added a rule for it or accepted it.
+    #[schema(example = "NobodyInIt")]
+    pub reason: String,
+    /// The explanation given by the user who accepted the omission.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(required = false)]
+    pub because: Option<String>,
+}
+
+impl From<model::Omission> for Omission {
+    fn from(omission: model::Omission) -> Self {
+        Self {
+            about: omission.about,
+            detail: omission.detail,
+            accepted: omission.accepted.map(Acceptance::from),
+        }
+    }
+}
+
+impl From<model::Acceptance> for Acceptance {
+    fn from(acceptance: model::Acceptance) -> Self {
+        Self {
+            reason: acceptance.reason,
+            because: acceptance.because,
+        }
+    }
+}
+
+/// The reason why a target is blocked or a request cannot finish.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[schema(as = HeldUp)]
+pub struct HeldUp {
+    /// A reason code. For a target, examples are `unreachable`, `credentials`, `missing` and `refused`. For a request, the code is
+    /// `rules-leave-out`.
+    #[schema(example = "credentials")]
+    pub reason: String,
+    /// A description of the problem, with the affected object and the remedy.
+    pub detail: String,
+}
+
+impl HeldUp {
+    /// Returns the explanation of why no worker processes a target that was removed from the
+    /// workflow.
+    pub(super) fn retired(target: &str) -> Self {
+        Self {
+            reason: "retired".to_owned(),
+            detail: format!(
+                "target {target} was removed from the workflow, so no worker processes its pending steps: add the target back, or end \
+                 the steps with POST /v1/targets/{target}/retire"
+            ),
+        }
+    }
+}
+
+/// Explains which omissions keep a request from finishing, or returns `None` if none does.
+///
+/// An omission blocks the request until a rule covers it or an administrator accepts it. A blocked
+/// request does not finish automatically, and users cannot close it.
+#[must_use]
+pub fn omission_blocker(view: &RequestView) -> Option<HeldUp> {
+    let unaccepted = view.steps.iter().flat_map(|step| {
+        let unaccepted = step.omissions.iter().filter(|o| o.accepted.is_none());
+        unaccepted.map(|o| format!("{} in target {}", o.about, step.target))
+    });
+    let unaccepted: Vec<String> = unaccepted.collect();
+    let detail = match (unaccepted.is_empty(), view.held) {
+        (true, false) => return None,
+        (true, true) => "the omissions that held this request are now covered by the rules or accepted; processing resumes within a \
+             minute".to_owned(),
+        (false, _) => format!(
+            "the workflow's rules do not cover {}: add rules for this data, or justify the omission in spec.acceptedOmissions. Held \
+             requests then resume automatically",
+            unaccepted.join(", ")
+        ),
+    };
+    let reason = "rules-leave-out".to_owned();
+    Some(HeldUp { reason, detail })
+}
+
+impl From<domicile_ledger::FailureSummary> for HeldUp {
+    fn from(failure: domicile_ledger::FailureSummary) -> Self {
+        Self {
+            reason: failure.reason,
+            detail: failure.detail,
+        }
+    }
+}
