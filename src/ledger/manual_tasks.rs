@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use domicile_api::rights_targets::ManualTarget;
 use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
 use tokio_postgres::types::{ToSql, Type};
 use uuid::Uuid;
 
@@ -23,8 +24,8 @@ const MAX_FILE_NAME_CHARS: usize = 255;
 
 /// Explains why [`Casework::complete_tasks`] skipped a request.
 pub const TASK_NOT_COMPLETED: &str = "the task is not open (it is already completed, is not due yet, or is under a legal hold), its \
-    corrected values have changed since you viewed them, or it \
-    belongs to an access request, which needs a file unless the system holds no data";
+    corrected values have changed since you viewed them, or it belongs to an access request, which needs a file unless the system \
+    holds no data";
 
 const LIST_TASKS_QUERY: Query = Query {
     sql: "SELECT staff.tasks($1, $2, $3, $4)",
@@ -42,8 +43,8 @@ const EXPORT_QUEUE_QUERY: Query = Query {
     timeout: Duration::from_secs(3),
 };
 const UPLOAD_QUERY: Query = Query {
-    sql: "SELECT staff.upload_export($1, $2, $3, $4)",
-    types: &[Type::UUID, Type::TEXT, Type::INT4, Type::BYTEA_ARRAY],
+    sql: "SELECT staff.upload_export($1, $2, $3, $4, $5)",
+    types: &[Type::UUID, Type::TEXT, Type::INT4, Type::BYTEA_ARRAY, Type::BYTEA],
     timeout: Duration::from_secs(10),
 };
 
@@ -153,8 +154,10 @@ impl Casework {
             chunks.push(key.encrypt(queue, index, chunk)?);
         }
         let chunks: Vec<_> = chunks.iter().map(|chunk| RedactedBytes(chunk)).collect();
-        self.apply(&UPLOAD_QUERY, &[&id, &self.actor, &queue, &chunks])
-            .await
+        let digest = hex::encode(Sha256::digest(content));
+        let hash = self.keyring.hash_input(id, &[file_name, &digest]);
+        let params: [&(dyn ToSql + Sync); 5] = [&id, &self.actor, &queue, &chunks, &hash.as_slice()];
+        self.apply(&UPLOAD_QUERY, &params).await
     }
 }
 

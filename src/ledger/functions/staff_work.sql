@@ -199,7 +199,10 @@ BEGIN
     PERFORM FROM ledger.request WHERE id = ANY (request_ids) ORDER BY id FOR UPDATE;
     WITH attested AS (
         UPDATE ledger.step s
-        SET state = 'done', outcome = 'attested', evidence = attestation, erasure = NULL, settling = false, finished_at = now()
+        SET state = 'done', outcome = 'attested', erasure = NULL, settling = false, finished_at = now(),
+            -- Staff find nothing if the data was already erased, for example before the target became manual.
+            evidence = coalesce((SELECT e || CASE result WHEN 'done' THEN attestation ELSE attestation - 'found' END
+                                 FROM ledger.erasure_evidence(s) e WHERE NOT e @> '{"found": false}'), attestation)
         WHERE s.request = ANY (request_ids) AND s.lane = ANY (queues) AND s.state = 'ready' AND NOT ledger.is_task_on_hold(s, target_name)
             -- A user who last saw corrected values that another user has replaced applied the wrong ones.
             AND (SELECT max(e.id) FILTER (WHERE e.entry::jsonb ->> 'act' = 'correct')
@@ -220,7 +223,7 @@ BEGIN
     RETURN ARRAY(
         SELECT r FROM unnest(request_ids) r
         WHERE r <> ALL (completed) AND (gateway.view(r) -> 'steps' @> jsonb_build_array(
-            jsonb_build_object('target', target_name, 'evidence', attestation))) IS NOT TRUE);
+            jsonb_build_object('target', target_name, 'evidence', attestation - 'found'))) IS NOT TRUE);
 END
 $$;
 
@@ -237,9 +240,14 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     WHERE s.request = request_id AND l.target = target_name AND l.operation = 'export' ORDER BY s.state = 'done' LIMIT 1
 $$;
 
--- Completes the task of an access request with the encrypted chunks of a file.
-CREATE OR REPLACE FUNCTION staff.upload_export(request_id uuid, actor text, queue integer, chunks bytea[]) RETURNS text
-LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
-    SELECT CASE ledger.attest(ARRAY[request_id], actor, l.target, 'done', chunks) WHEN '{}' THEN 'changed' ELSE 'no-task' END
-    FROM ledger.lane l WHERE l.id = queue
+-- Completes the task of an access request with the encrypted chunks of a file. A repeated call
+-- succeeds only for the same file.
+CREATE OR REPLACE FUNCTION staff.upload_export(request_id uuid, actor text, queue integer, chunks bytea[], upload_hash bytea) RETURNS text
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+DECLARE skipped uuid[] := ledger.attest(ARRAY[request_id], actor, (SELECT l.target FROM ledger.lane l WHERE l.id = queue), 'done', chunks);
+BEGIN
+    UPDATE ledger.piece p SET file_hash = upload_hash
+    WHERE skipped = '{}' AND p.request = request_id AND p.lane = queue AND p.number = 0 AND (p.file_hash = upload_hash) IS NOT FALSE;
+    RETURN CASE WHEN FOUND THEN 'changed' ELSE 'no-task' END;
+END
 $$;

@@ -152,14 +152,16 @@ async fn uploaded_file_is_in_archive(ada: &mut GatewayClient) {
     }
     // Larger than one chunk.
     let content = CANARY.repeat(20_000);
-    for (body, status) in [
-        ("", 422),
-        (&*content, 200),
-        (&*content, 200),
-        ("another file", 409),
+    for (extension, body, status) in [
+        ("txt", "", 422),
+        ("txt", &*content, 200),
+        ("txt", &"x".repeat(content.len()), 409),
+        ("csv", &*content, 409),
+        ("txt", "another file", 409),
+        ("txt", &*content, 200),
     ] {
         let request = Request::post(format!("{TASKS}/{id}/file"))
-            .header("File-Name", format!("../{CANARY}.txt"));
+            .header("File-Name", format!("../{CANARY}.{extension}"));
         let response = ada
             .send(request.body(Body::from(body.to_owned())).unwrap())
             .await;
