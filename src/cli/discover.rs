@@ -41,7 +41,7 @@ pub struct DiscoverCommand {
         conflicts_with = "identifier"
     )]
     check: Option<PathBuf>,
-    /// Count the rows that each rule in FILE (`-` for standard input) would delete or clear for one data subject.
+    /// Count the rows that each rule in FILE (`-` for standard input) would delete, clear or retain for one data subject.
     #[arg(
         long,
         value_name = "FILE",
@@ -121,9 +121,11 @@ impl DiscoverCommand {
             "standard input cannot supply both the manifests and an identifier; pass a file to --dry-run"
         );
         let targets = self.read_targets(path)?;
-        let rules = targets.iter().flat_map(|target| &target.postgresql.erase);
-        let names = rules
+        let erase = targets.iter().flat_map(|target| &target.postgresql.erase);
+        let retain = targets.iter().flat_map(|target| &target.postgresql.retain);
+        let names = erase
             .flat_map(|rule| rule.columns.values())
+            .chain(retain.flat_map(|rule| rule.columns.values()))
             .map(String::as_str)
             .collect();
         let identifiers = &read_identifiers(&self.identifier, &names, "the rules use")?;
@@ -131,7 +133,7 @@ impl DiscoverCommand {
         let mut status = ExitCode::SUCCESS;
         for target in &targets {
             let dry_run = database.inspect(&target.postgresql.erase, async |connector| {
-                connector.dry_run(Subject { identifiers }).await
+                connector.dry_run(Subject { identifiers }, &target.postgresql.retain).await
             });
             let dry_run = dry_run.await.with_context(|| format!("target {target}"))?;
             print_text(&render::format_dry_run(target, &dry_run))?;

@@ -11,9 +11,11 @@
 //! - `ownership`: decides whether rows belong to the data subject alone
 //! - `anonymization`: chooses the columns to clear and their replacement values
 //! - `planner`: proposes the rules
+//! - `account_lookup`: proposes `spec.resolve`
 //! - `yaml`: formats the draft as a `RightsWorkflow`
 //! - `drift`: reports personal data that a workflow's rules miss
 
+mod account_lookup;
 mod anonymization;
 pub(crate) mod drift;
 mod links;
@@ -26,6 +28,7 @@ mod yaml;
 
 use std::fmt;
 
+use self::account_lookup::AccountLookup;
 pub use self::schema::Schema;
 use self::subject::{SubjectTable, collapse_tenants};
 pub use self::yaml::WorkflowSettings;
@@ -40,12 +43,13 @@ const MAX_KEY_COLUMNS: usize = 4;
 /// The proposed rules for one database.
 #[derive(Clone, Debug)]
 pub struct Draft {
-    /// The identifiers that the rules use, including the guessed rules.
+    /// The identifiers that the rules and the lookup use, including the guesses.
     pub identifiers: Vec<String>,
     /// Starts with the rule for the table of data subjects.
     pub entries: Vec<Entry>,
     /// The columns to keep out of exports.
     pub withhold: Vec<String>,
+    lookup: Option<AccountLookup>,
 }
 
 /// A proposed rule, or a place that the user must review.
@@ -66,10 +70,11 @@ impl Draft {
         active.filter_map(|entry| entry.rule.clone()).collect()
     }
 
-    /// Returns the number of entries that the user must decide.
+    /// Returns the number of guesses that the user must decide.
     #[must_use]
     pub fn decisions(&self) -> usize {
-        self.entries.iter().filter(|entry| !entry.active).count()
+        let lookups = self.lookup.iter().filter(|lookup| !lookup.active);
+        self.entries.iter().filter(|entry| !entry.active).count() + lookups.count()
     }
 }
 

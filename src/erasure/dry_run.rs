@@ -14,6 +14,8 @@ pub enum RowEffect {
     Clear,
     /// The row is kept because another data subject shares it.
     KeepShared,
+    /// The row is kept under a legal exception.
+    Retain,
     /// The row remains in a materialized view until the view is refreshed.
     AwaitRefresh,
     /// The row's foreign key makes the erasure fail.
@@ -23,8 +25,10 @@ pub enum RowEffect {
 /// The reason why an erasure reaches a row.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Cause {
-    /// The index of a rule in its target.
+    /// The index of a rule under `erase`.
     Rule(usize),
+    /// The index of a rule under `retain`.
+    RetainRule(usize),
     /// The referencing columns of a foreign key.
     ForeignKey(Vec<String>),
 }
@@ -46,13 +50,15 @@ pub struct DryRun {
     pub deleted: usize,
     /// The number of distinct rows that are changed and kept.
     pub cleared: usize,
+    /// Why the erasure is incompatible with the `retain` rules, and the remedy.
+    pub conflict: Option<String>,
 }
 
 impl DryRun {
-    /// Returns whether a foreign key would make the erasure fail.
+    /// Returns whether a foreign key or a `retain` rule would make the erasure fail.
     #[must_use]
     pub fn is_blocked(&self) -> bool {
-        self.counts.keys().any(|g| g.effect == RowEffect::Block)
+        self.conflict.is_some() || self.counts.keys().any(|g| g.effect == RowEffect::Block)
     }
 }
 
@@ -99,9 +105,17 @@ impl<'a> ReachedRows<'a> {
         rows
     }
 
-    pub fn into_counts(self) -> DryRun {
+    /// `conflict` is the one that the catalog shows, if any. Retained rows must have been added
+    /// before deleted rows.
+    pub fn into_counts(self, mut conflict: Option<String>) -> DryRun {
         let (mut counts, mut cleared) = (BTreeMap::new(), BTreeSet::new());
         for (group, mut rows) in self.groups {
+            if group.effect == RowEffect::Retain && !rows.is_disjoint(&self.deleted) {
+                conflict.get_or_insert(format!(
+                    "the erasure deletes retained rows of {}: change the rules so that they select different rows",
+                    group.table
+                ));
+            }
             if group.effect != RowEffect::Delete {
                 rows.retain(|row| !self.deleted.contains(row));
             }
@@ -109,7 +123,7 @@ impl<'a> ReachedRows<'a> {
             if group.effect == RowEffect::Clear {
                 cleared.extend(rows);
             }
-            let is_rule = matches!(group.cause, Cause::Rule(_));
+            let is_rule = matches!(group.cause, Cause::Rule(_) | Cause::RetainRule(_));
             if count > 0 || (is_rule && group.effect != RowEffect::KeepShared) {
                 counts.insert(group, count);
             }
@@ -118,6 +132,7 @@ impl<'a> ReachedRows<'a> {
             counts,
             deleted: self.deleted.len(),
             cleared: cleared.len(),
+            conflict,
         }
     }
 }

@@ -85,13 +85,14 @@ fn parse_settings(value: &Value) -> anyhow::Result<PostgreSqlTarget> {
     let settings = PostgreSqlTarget::deserialize(value)?;
     // Deserializing drops unknown fields, and a misspelled `clearColumns` would mean deletion.
     let empty = [Value::Null, json!([]), json!({})];
-    for (written, rule) in elements(&value["erase"]).zip(&settings.erase) {
-        let parsed = serde_json::to_value(rule)?;
+    let known = serde_json::to_value(&settings)?;
+    let rules = ["erase", "retain"].map(|list| elements(&value[list]).zip(elements(&known[list])));
+    for (written, parsed) in rules.into_iter().flatten() {
         for (field, value) in written.as_object().into_iter().flatten() {
             ensure!(
                 parsed.get(field).is_some() || empty.contains(value),
                 "the rule for {} has the unknown field {field}; correct or remove it",
-                rule.table
+                parsed["table"]
             );
         }
     }

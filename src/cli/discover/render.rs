@@ -38,12 +38,14 @@ pub fn format_dry_run(target: &DeclaredTarget, dry_run: &DryRun) -> String {
     for (group, count) in &dry_run.counts {
         let cause = match &group.cause {
             Cause::Rule(index) => format!("rule {}", index + 1),
+            Cause::RetainRule(index) => format!("retain rule {}", index + 1),
             Cause::ForeignKey(columns) => format!("foreign key ({})", columns.join(", ")),
         };
         let effect = match group.effect {
             RowEffect::Delete => "delete",
             RowEffect::Clear => "clear",
             RowEffect::KeepShared => "keep (shared)",
+            RowEffect::Retain => "keep (retained)",
             RowEffect::AwaitRefresh => "await refresh",
             RowEffect::Block => "block",
         };
@@ -55,7 +57,9 @@ pub fn format_dry_run(target: &DeclaredTarget, dry_run: &DryRun) -> String {
     for line in format_table(&rows).lines() {
         text.push_line(line);
     }
-    if dry_run.is_blocked() {
+    if let Some(conflict) = &dry_run.conflict {
+        text.push_line(format!("The rules conflict: {conflict}."));
+    } else if dry_run.is_blocked() {
         text.push_line(
             "The erasure would fail. Add a rule for each table whose foreign key blocks it.",
         );

@@ -9,7 +9,7 @@ use super::ownership::Ownership;
 use super::schema::{Column, Schema, Table, is_valid_name};
 use super::subject::{SubjectTable, capitalize};
 use super::vocabulary::{FINANCIAL_TABLES, is_role};
-use super::{Draft, DraftError, Entry, MAX_RULES};
+use super::{Draft, DraftError, Entry, MAX_RULES, account_lookup};
 use crate::coverage::personal_data_indicator;
 use domicile_api::rights_targets::{Comparison, ComparisonMode, TableErasure};
 use domicile_api::schema_pattern::SchemaPattern;
@@ -439,6 +439,8 @@ impl<'a> Planner<'a> {
             withhold
                 .extend(secrets.map(|c| format!("{name}.{}", table_name::join("", "", &c.name))));
         }
+        let lookup = account_lookup::propose(self.subject);
+        identifiers.extend(lookup.as_ref().map(|_| "email".to_owned()));
         for names in [&mut identifiers, &mut withhold] {
             let mut seen = BTreeSet::new();
             names.retain(|name| seen.insert(name.clone()));
@@ -447,6 +449,7 @@ impl<'a> Planner<'a> {
         Draft {
             identifiers,
             withhold,
+            lookup,
             entries: self.entries.into_iter().map(|(_, entry)| entry).collect(),
         }
     }

@@ -62,14 +62,17 @@ impl Draft {
   residencyPolicyRef: {{name: {policy}}}
   # List the privacy laws that apply to you.
   regimes: [us-ca-ccpa]
-  identifiers: {}
-  workers:
+  identifiers: {}",
+            format_list(&self.identifiers)
+        ));
+        self.push_lookup(&mut lines, &name);
+        lines.push(format!(
+            "  workers:
     pools:
     - {{region: {region}, min: 1, max: 4}}
   targets:
   - name: {name}
-    type: PostgreSQL",
-            format_list(&self.identifiers)
+    type: PostgreSQL"
         ));
         if !self.withhold.is_empty() {
             lines.push("    # These columns are named like secrets, so exports omit their values.\n    withhold:".into());
@@ -94,13 +97,28 @@ impl Draft {
         lines.join("\n")
     }
 
+    fn push_lookup(&self, lines: &mut Vec<String>, target: &str) {
+        let Some(lookup) = &self.lookup else { return };
+        let (label, marker) = match lookup.active {
+            true => ("", ""),
+            false => ("DECIDE resolve: ", "# "),
+        };
+        push_comment(lines, "  ", &format!("{label}{}", lookup.reason));
+        let (table, column) = (quote(&lookup.table), quote(&lookup.email_column));
+        lines.push(format!(
+            "  {marker}resolve: {{target: {target}, table: {table}, where: {{{column}: email}}, \
+             compare: [{{column: {column}, like: AnyCase}}], yields: {}}}",
+            format_map(&lookup.yields)
+        ));
+    }
+
     fn push_entries(&self, lines: &mut Vec<String>) {
         for entry in &self.entries {
             if entry.active {
-                push_comment(lines, &entry.reason);
+                push_comment(lines, RULE_INDENT, &entry.reason);
             } else {
                 lines.push(String::new());
-                push_comment(lines, &format!("DECIDE {}: {}", entry.table, entry.reason));
+                push_comment(lines, RULE_INDENT, &format!("DECIDE {}: {}", entry.table, entry.reason));
             }
             let Some(fields) = entry.rule.as_ref().map(format_fields) else {
                 continue;
@@ -118,11 +136,11 @@ impl Draft {
     }
 }
 
-fn push_comment(lines: &mut Vec<String>, text: &str) {
-    let mut line = format!("{RULE_INDENT}#");
+fn push_comment(lines: &mut Vec<String>, indent: &str, text: &str) {
+    let mut line = format!("{indent}#");
     for word in escape(text).split(' ') {
         if line.len() + word.len() >= LINE_WIDTH {
-            lines.push(std::mem::replace(&mut line, format!("{RULE_INDENT}#  ")));
+            lines.push(std::mem::replace(&mut line, format!("{indent}#  ")));
         }
         line.extend([" ", word]);
     }

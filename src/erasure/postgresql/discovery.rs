@@ -5,7 +5,7 @@ use super::catalog::DEFAULT_SCHEMA;
 use super::connection::TargetConnection;
 use super::coverage_scan::ALL_TABLES_SQL;
 use super::error::ConnectorError;
-use super::{PostgreSqlConnector, server_timeout_ms};
+use super::{PostgreSqlConnector, TransactionContext, server_timeout_ms, statements};
 use crate::discovery::drift;
 use crate::discovery::schema::{Schema, Table};
 use crate::retention::{ForeignKeys, RetentionRules};
@@ -17,6 +17,15 @@ use domicile_shared::target_error::{FailureReason, TargetError};
 
 const ACTION: &str = "read the table definitions";
 const APPLICATION_NAME: &str = "domicile-discovery";
+
+impl From<Schema> for ForeignKeys {
+    fn from(schema: Schema) -> Self {
+        Self {
+            keys: schema.keys,
+            default_schema: DEFAULT_SCHEMA.to_owned(),
+        }
+    }
+}
 
 impl PostgreSqlConnector {
     /// Reads all tables and keys from one snapshot of the catalog.
@@ -36,7 +45,11 @@ impl PostgreSqlConnector {
         accepted: &[AcceptedOmission],
     ) -> Result<Vec<Finding>, TargetError> {
         let connection = Box::pin(self.connect(APPLICATION_NAME)).await?;
-        let expanded = match Box::pin(self.with_expanded_rules(&connection)).await {
+        let expanded = async {
+            self.resolve_retain_rules(&connection, retain).await?;
+            self.with_expanded_rules(&connection).await
+        };
+        let expanded = match Box::pin(expanded).await {
             Ok(expanded) => expanded,
             Err(error)
                 if !error.connection_broken
@@ -61,11 +74,7 @@ impl PostgreSqlConnector {
             erase: self.rules.clone(),
             retain: retain.to_vec(),
         };
-        let foreign_keys = ForeignKeys {
-            keys: schema.keys,
-            default_schema: DEFAULT_SCHEMA.to_owned(),
-        };
-        rules.revise_findings(&foreign_keys, &mut findings);
+        rules.revise_findings(&schema.into(), &mut findings);
         findings.retain(|finding| {
             let accepts = |a: &AcceptedOmission| {
                 a.target == target && finding.matches_acceptance(&a.omission)
@@ -76,7 +85,30 @@ impl PostgreSqlConnector {
         Ok(findings)
     }
 
-    async fn query_schema(&self, connection: &TargetConnection) -> Result<Schema, ConnectorError> {
+    /// Returns a connector whose rules select the retained rows. It must never erase.
+    pub(super) fn retention_reader(&self, retain: &[RetainRule]) -> Self {
+        let rules = Vec::from_iter(retain.iter().map(RetainRule::to_table_rule));
+        Self::from_rules(self.source.clone(), &rules, self.limits).for_reading()
+    }
+
+    /// Finds the tables and columns of the `retain` rules, if there are any, in a transaction of
+    /// its own.
+    pub(super) async fn resolve_retain_rules(
+        &self,
+        connection: &TargetConnection,
+        retain: &[RetainRule],
+    ) -> Result<Option<TransactionContext>, ConnectorError> {
+        if retain.is_empty() {
+            return Ok(None);
+        }
+        let (reader, client) = (self.retention_reader(retain), &connection.session.client);
+        let begin_sql = "BEGIN READ ONLY; SET LOCAL search_path = pg_catalog, pg_temp";
+        let context = reader.begin(connection, begin_sql, statements::NO_OP_SQL).await?;
+        self.await_query(client.batch_execute("COMMIT"), ACTION).await?;
+        Ok(Some(context))
+    }
+
+    pub(super) async fn query_schema(&self, connection: &TargetConnection) -> Result<Schema, ConnectorError> {
         let client = &connection.session.client;
         // Right after a migration, stale statistics would make the planner rescan whole catalogs.
         let begin_sql = format!(

@@ -21,6 +21,8 @@ use super::{
 };
 use crate::connector::Subject;
 use crate::dry_run::{Cause, DryRun, ReachedRows, RowEffect, RowGroup, RowId};
+use crate::retention::RetentionRules;
+use domicile_api::rights_targets::RetainRule;
 use domicile_api::table_name;
 use domicile_shared::target_error::TargetError;
 
@@ -100,14 +102,16 @@ enum Change {
 type PendingChanges = VecDeque<(Change, Vec<RowId>)>;
 
 impl PostgreSqlConnector {
-    /// Counts the rows that erasing `subject` would change, without changing any. The effects of
-    /// triggers are not included.
-    pub async fn dry_run(&self, subject: Subject<'_>) -> Result<DryRun, TargetError> {
+    /// Counts the rows that erasing `subject` would change or retain, without changing any. The
+    /// effects of triggers are not included.
+    pub async fn dry_run(&self, subject: Subject<'_>, retain: &[RetainRule]) -> Result<DryRun, TargetError> {
         let subjects = [subject];
         let (batch, mut results) = self.validate_batch::<()>(&subjects);
         results.pop().flatten().transpose()?;
+        let (_, mut results) = self.retention_reader(retain).validate_batch::<()>(&subjects);
+        results.pop().flatten().transpose()?;
         let connection = self.connect("domicile-dry-run").await?;
-        let counting = Box::pin(self.count_rows(&connection, &batch));
+        let counting = Box::pin(self.count_rows(&connection, &batch, retain));
         let result = with_timeout(self.limits.operation, counting, ACTION).await;
         result.flatten().map_err(|error| error.failure)
     }
@@ -116,7 +120,17 @@ impl PostgreSqlConnector {
         &self,
         connection: &TargetConnection,
         batch: &[BatchItem<'_>],
+        retain: &[RetainRule],
     ) -> Result<DryRun, ConnectorError> {
+        let retention = Box::pin(self.resolve_retain_rules(connection, retain)).await?;
+        let mut conflict = None;
+        if retention.is_some() {
+            let rules = RetentionRules {
+                erase: self.rules.clone(),
+                retain: retain.to_vec(),
+            };
+            conflict = rules.find_conflict(&Box::pin(self.query_schema(connection)).await?.into());
+        }
         let begin_sql = statements::begin_export_sql(
             self.limits.lock.as_millis(),
             server_timeout_ms(self.limits.operation),
@@ -125,30 +139,33 @@ impl PostgreSqlConnector {
             .begin(connection, &begin_sql, statements::NO_OP_SQL)
             .await?;
         let counts = async {
+            let mut reached = ReachedRows::default();
+            if let Some(retention) = &retention {
+                let selected = select_rule_rows(connection, retention, batch).await?;
+                add_retained_rows(retain, retention, &selected, &mut reached);
+            }
             let selected = select_rule_rows(connection, &transaction, batch).await?;
-            let (mut reached, pending) = self.apply_rules(&transaction, selected);
+            let pending = self.apply_rules(&transaction, selected, &mut reached);
             follow_foreign_keys(connection, &transaction, &mut reached, pending).await?;
             connection.session.client.batch_execute("COMMIT").await?;
-            Ok(reached.into_counts())
+            Ok(reached.into_counts(conflict))
         };
         counts.await.map_err(|error| classify_error(&error))
     }
 
     /// Records the result of [`select_rule_rows`], and returns the changes that the rules make.
-    fn apply_rules(
-        &self,
+    fn apply_rules<'a>(
+        &'a self,
         transaction: &TransactionContext,
         mut selected: BTreeMap<usize, Vec<RowId>>,
-    ) -> (ReachedRows<'_>, PendingChanges) {
-        let (mut reached, mut pending) = (ReachedRows::default(), PendingChanges::new());
+        reached: &mut ReachedRows<'a>,
+    ) -> PendingChanges {
+        let mut pending = PendingChanges::new();
         let mut rules = Vec::from_iter(transaction.rules.iter().enumerate());
         // A row that one rule deletes and another clears is only deleted.
         rules.sort_by_key(|(_, rule)| !rule.cleared_columns.is_empty());
         for (index, rule) in rules {
-            let expansion = transaction.expansion.as_ref();
-            let origin = *expansion
-                .and_then(|e| e.origins.get(index))
-                .unwrap_or(&index);
+            let origin = declared_index(transaction, index);
             let Some(declared) = self.rules.get(origin) else {
                 continue;
             };
@@ -170,7 +187,30 @@ impl PostgreSqlConnector {
                 pending.push_back((change, reached.add(group(RowEffect::Clear), rows)));
             }
         }
-        (reached, pending)
+        pending
+    }
+}
+
+/// Returns the index that a rule had before schema patterns were expanded.
+fn declared_index(context: &TransactionContext, index: usize) -> usize {
+    let origin = context.expansion.as_ref().and_then(|e| e.origins.get(index));
+    origin.copied().unwrap_or(index)
+}
+
+fn add_retained_rows(
+    retain: &[RetainRule],
+    context: &TransactionContext,
+    selected: &BTreeMap<usize, Vec<RowId>>,
+    reached: &mut ReachedRows<'_>,
+) {
+    for (origin, rule) in retain.iter().enumerate() {
+        let group = RowGroup {
+            cause: Cause::RetainRule(origin),
+            table: rule.table.clone(),
+            effect: RowEffect::Retain,
+        };
+        let own = selected.iter().filter(|(index, _)| declared_index(context, **index) == origin);
+        reached.add(group, own.flat_map(|(_, rows)| rows.clone()).collect());
     }
 }
 

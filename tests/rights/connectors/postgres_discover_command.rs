@@ -26,8 +26,12 @@ impl CiJob {
 
     /// Saves a workflow as `workflow.json`, and returns it.
     fn save_workflow(&self, rules: &Value) -> Value {
+        self.save_target(&json!({ "erase": rules }))
+    }
+
+    fn save_target(&self, postgresql: &Value) -> Value {
         let workflow = json!({ "kind": "RightsWorkflow", "metadata": { "name": "w" },
-            "spec": { "targets": [{ "name": "app", "type": "PostgreSQL", "postgresql": { "erase": rules } }] } });
+            "spec": { "targets": [{ "name": "app", "type": "PostgreSQL", "postgresql": postgresql }] } });
         std::fs::write(
             self.0.tls_dir.path().join("workflow.json"),
             workflow.to_string(),
@@ -99,6 +103,13 @@ async fn draft_passes_check_until_schema_drifts() {
         json!([{ "target": "app", "omission": "leads", "reason": "NobodyInIt" }]);
     let accepted = accepted.to_string();
     job.run(CHECK, &accepted, 0, "no drift");
+
+    for (column, status, expected) in [("email", 0, "no drift"), ("mail", 3, "no column mail")] {
+        let mut retained: Value = serde_yaml::from_str(&draft).unwrap();
+        retained["spec"]["targets"][0]["postgresql"]["retain"] =
+            json!([{ "table": "leads", "where": { column: "email" }, "basis": "law" }]);
+        job.run(CHECK, &retained.to_string(), status, expected);
+    }
 
     for (migration, expected) in [
         (
@@ -189,6 +200,37 @@ const FORUM: &str = "
       EXECUTE format('CREATE TRIGGER record AFTER UPDATE OR DELETE ON %s FOR EACH ROW EXECUTE FUNCTION record()', t);
     END LOOP; END $$";
 
+fn assert_dry_run_applies_retain_rules(job: &CiJob) {
+    let posts = json!({ "table": "post", "where": { "user_id": "userId" }, "basis": "law" });
+    let comments = json!({ "table": "comment", "follow": { "post_id": "post" }, "basis": "law" });
+    let mut users = json!({ "table": "users", "where": { "email": "email" } });
+    let arguments = format!("{DRY_RUN} --identifier userId=1");
+    // Workers refuse these rules even for a data subject without rows.
+    job.save_target(&json!({ "erase": [users], "retain": [posts] }));
+    job.run(&arguments, "nobody", 3, "retained rows of post, because");
+
+    users["clearColumns"] = json!(["email"]);
+    job.save_target(&json!({ "erase": [users], "retain": [posts, comments] }));
+    job.run(DRY_RUN, EMAIL, 1, "userId");
+    assert_eq!(
+        table_rows(&job.run(&arguments, "Eva@Example.com", 0, "Rows to delete: 0.")),
+        [
+            "users rule 1 clear 1",
+            "post retain rule 1 keep (retained) 2",
+            "comment retain rule 2 keep (retained) 2",
+        ]
+    );
+
+    let erase = json!({ "table": "dispute", "where": { "user_id": "email" } });
+    let mut retain = erase.clone();
+    retain["basis"] = json!("law");
+    job.save_target(&json!({ "erase": [erase], "retain": [retain] }));
+    job.run(DRY_RUN, "1", 3, "deletes retained rows of dispute");
+    retain["onyl"] = json!({ "user_id": "2" });
+    job.save_target(&json!({ "erase": [erase], "retain": [retain] }));
+    job.run(DRY_RUN, "1", 1, "unknown field onyl");
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn dry_run_predicts_erasure_without_locking_rows() {
     let job = CiJob::start(FORUM).await;
@@ -199,6 +241,7 @@ async fn dry_run_predicts_erasure_without_locking_rows() {
         { "table": "address", "referencedBy": { "address_id": "users" } },
         { "table": "card", "where": { "email": "email" }, "clearColumns": ["number"] },
     ]);
+    assert_dry_run_applies_retain_rules(&job);
     job.save_workflow(&rules);
     let connector = job
         .0
@@ -278,4 +321,8 @@ async fn dry_run_sums_tenants_and_does_not_count_views_as_deleted() {
             "t_*.note foreign key (user_id) delete 140"
         ]
     );
+    let mut retained = rule("t_*.users");
+    retained["basis"] = json!("law");
+    job.save_target(&json!({ "erase": [rule("list")], "retain": [retained] }));
+    job.run(DRY_RUN, EMAIL, 0, "keep (retained)  70");
 }

@@ -6,7 +6,7 @@ use domicile::api::RightsWorkflow;
 use domicile::api::rights_targets::TableErasure;
 use domicile::api::rights_workflow::{AcceptedBecause, AcceptedOmission};
 use domicile::erasure::discovery::{self, Draft, WorkflowSettings};
-use domicile::erasure::{ConnectorLimits, PostgreSqlConnector};
+use domicile::erasure::{Connector as _, ConnectorLimits, PostgreSqlConnector, Subject};
 use domicile::ledger::model::Severity;
 use kube::CustomResourceExt as _;
 use kube_cel::{Validator, compile_schema};
@@ -60,6 +60,23 @@ fn uncomment_all(draft: &Draft) -> Vec<TableErasure> {
         "{yaml}"
     );
     rules
+}
+
+/// Runs the drafted lookup for Eva's address, and asserts that it finds only user 1.
+async fn assert_resolves_eva(fixture: &PostgresFixture, draft: &Draft, active: bool) {
+    let yaml = draft.to_yaml(&WorkflowSettings::default());
+    let parse = |yaml: &str| serde_yaml::from_str::<RightsWorkflow>(yaml).unwrap().spec;
+    assert_eq!(parse(&yaml).resolve.is_some(), active, "{yaml}");
+    assert_eq!(yaml.contains("DECIDE resolve"), !active, "{yaml}");
+    let spec = parse(&yaml.replace("# resolve:", "resolve:"));
+    assert_eq!(spec.identifiers, ["userId", "email"]);
+    let lookup = spec.resolve.unwrap();
+    assert_eq!(lookup.target, spec.targets[0].name);
+    let eva = identifiers(&[("email", "eva@x")]);
+    let subjects = [Subject { identifiers: &eva }];
+    let connector = build_connector(fixture, &draft.rules());
+    let mut found = connector.resolve(&lookup, &subjects).await.unwrap();
+    assert_eq!(found.remove(0).unwrap(), [identifiers(&[("userId", "1")])]);
 }
 
 /// Runs the active rules, and asserts that they remove `Eva` and change no row without that name.
@@ -144,6 +161,7 @@ async fn active_rules_change_no_row_of_another_subject() {
             .any(|entry| entry.reason.contains("keep phone, username"))
     );
     uncomment_all(&draft);
+    assert_resolves_eva(&fixture, &draft, true).await;
     assert_erases_only_eva(&fixture, &draft, &[("userId", "1")]).await;
 
     let crd = serde_json::to_value(RightsWorkflow::crd()).unwrap();
@@ -163,7 +181,7 @@ async fn active_rules_change_no_row_of_another_subject() {
 #[tokio::test]
 async fn guesses_from_names_run_when_uncommented() {
     let fixture = postgres_with_schema(
-        r#"CREATE TABLE app_users (id serial PRIMARY KEY, mail text);
+        r#"CREATE TABLE app_users (id serial PRIMARY KEY, manager_email text UNIQUE, mail text);
          CREATE TABLE app_orders (id serial PRIMARY KEY, "userId" int NOT NULL, label text);
          CREATE TABLE app_parcels (order_id int, street text);
          CREATE TABLE devices (userid text, label text);
@@ -171,7 +189,7 @@ async fn guesses_from_names_run_when_uncommented() {
          CREATE TABLE versions (item_id int, item_type text, label text);
          CREATE TABLE newsletter (email text);
          CREATE TABLE products (id int PRIMARY KEY, name text, description text, max_per_user int, sort_by text, email_template text);
-         INSERT INTO app_users VALUES (1, 'Eva@x'); INSERT INTO app_orders VALUES (2, 1, 'Eva'), (1, 2, 'Bob');
+         INSERT INTO app_users VALUES (1, NULL, 'Eva@x'); INSERT INTO app_orders VALUES (2, 1, 'Eva'), (1, 2, 'Bob');
          INSERT INTO app_parcels VALUES (2, 'Eva'), (1, 'Bob'); INSERT INTO devices VALUES ('1', 'Eva'), ('2', 'Bob');
          INSERT INTO versions VALUES (1, 'User', 'Eva'), (1, 'Product', 'Pen'); INSERT INTO newsletter VALUES ('Eva@x')"#,
     )
@@ -189,7 +207,7 @@ async fn guesses_from_names_run_when_uncommented() {
         list_tables(&draft, false),
         "app_orders app_parcels devices newsletter tasks versions"
     );
-    assert_eq!(draft.identifiers, ["userId", "email"]);
+    assert_resolves_eva(&fixture, &draft, false).await;
     assert!(
         uncomment_all(&draft)
             .iter()
@@ -263,6 +281,8 @@ async fn draft_does_not_confuse_ids_of_different_tenants() {
     );
     let by_schema = draft(&fixture, "t_*.users").await.unwrap();
     assert_eq!(list_tables(&by_schema, true), "t_*.notes t_*.users");
+    let yaml = by_schema.to_yaml(&WorkflowSettings::default());
+    assert!(!yaml.contains("resolve:"), "{yaml}");
     assert_eq!(
         list_drift(&fixture, &by_schema.rules(), &[]).await,
         ["t_*.visits"]

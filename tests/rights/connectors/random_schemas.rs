@@ -128,7 +128,7 @@ async fn check_model(
     let dry_run = inspector
         .dry_run(Subject {
             identifiers: &subject[0],
-        })
+        }, &[])
         .await;
     let result = erase(&*connector, &subject).await;
     let after = snapshot(admin, model).await;
