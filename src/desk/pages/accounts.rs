@@ -8,10 +8,9 @@ use axum::extract::{Path, State};
 use axum::response::Response;
 use axum::{Extension, Form};
 use domicile_ledger::casework::CaseworkError;
-use uuid::Uuid;
 
-use super::casework::{error_page, open_session};
-use super::{UserExtension, forbidden, redirect, request_not_found};
+use super::casework::change_request;
+use super::{UserExtension, forbidden};
 use crate::state::Desk;
 
 /// Handles `POST /requests/{id}/accounts`.
@@ -24,24 +23,16 @@ pub(super) async fn select(
     if !user.permissions.approve {
         return forbidden(&desk, &user, "approve");
     }
-    let Ok(id) = id.parse::<Uuid>() else {
-        return request_not_found();
-    };
-    let back_url = format!("/requests/{id}");
-    let Some(positions) = parse_positions(&fields) else {
-        let remedy =
-            "either select at least one account, or state that none belongs to the data subject";
-        return error_page(&CaseworkError::invalid("selection", remedy), &back_url);
-    };
-    let session = match open_session(&desk, &user, &back_url) {
-        Ok(session) => session,
-        Err(rejection) => return *rejection,
-    };
-    if let Err(error) = session.select_accounts(id, &positions).await {
-        return error_page(&error, &back_url);
-    }
-    desk.notifier.notify();
-    redirect(&back_url)
+    let remedy =
+        "either select at least one account, or state that none belongs to the data subject";
+    let positions = parse_positions(&fields).ok_or(CaseworkError::invalid("selection", remedy));
+    let notifier = &desk.notifier;
+    change_request(&desk, &user, &id, |session, id| async move {
+        session.select_accounts(id, &positions?).await?;
+        notifier.notify();
+        Ok(())
+    })
+    .await
 }
 
 /// An empty selection must be explicit, because it cannot be changed.

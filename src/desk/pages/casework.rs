@@ -96,6 +96,27 @@ pub(super) fn error_page(error: &CaseworkError, back_url: &str) -> Response {
     notice.link(back_url, "Back").respond(status)
 }
 
+/// Applies `change` to the request `id` for an authorized user, and returns to the request's page.
+pub(super) async fn change_request<F: Future<Output = Result<(), CaseworkError>>>(
+    desk: &Desk,
+    user: &User,
+    id: &str,
+    change: impl FnOnce(Casework, Uuid) -> F,
+) -> Response {
+    let Ok(id) = id.parse::<Uuid>() else {
+        return request_not_found();
+    };
+    let back_url = format!("/requests/{id}");
+    let session = match open_session(desk, user, &back_url) {
+        Ok(session) => session,
+        Err(rejection) => return *rejection,
+    };
+    match change(session, id).await {
+        Ok(()) => redirect(&back_url),
+        Err(error) => error_page(&error, &back_url),
+    }
+}
+
 /// Handles `POST /requests/{id}/casework`. Each form has one field, whose name selects the action.
 pub(super) async fn update(
     State(desk): State<Arc<Desk>>,
@@ -106,33 +127,21 @@ pub(super) async fn update(
     if !user.permissions.update {
         return forbidden(&desk, &user, "update");
     }
-    let Ok(id) = id.parse::<Uuid>() else {
-        return request_not_found();
-    };
-    let back_url = format!("/requests/{id}");
-    let session = match open_session(&desk, &user, &back_url) {
-        Ok(session) => session,
-        Err(rejection) => return *rejection,
-    };
     let (name, value) = fields.into_iter().next().unwrap_or_default();
-    let result = match (&*name, value.trim()) {
-        ("assignee", "") => session.assign(id, None).await,
-        ("assignee", assignee) => session.assign(id, Some(assignee)).await,
-        ("note", text) => session.add_note(id, text).await,
-        ("values", _) => match CorrectionValues::parse_lines(&value) {
-            Ok(values) => session
-                .enter_correction(id, &values)
-                .await
-                .map(|()| desk.notifier.notify()),
-            Err(error) => Err(error),
-        },
-        _ => Err(CaseworkError::invalid(
-            "form",
-            "reload the page and try again",
-        )),
-    };
-    match result {
-        Ok(()) => redirect(&back_url),
-        Err(error) => error_page(&error, &back_url),
-    }
+    let notifier = &desk.notifier;
+    change_request(&desk, &user, &id, |session, id| async move {
+        match (&*name, value.trim()) {
+            ("assignee", "") => session.assign(id, None).await,
+            ("assignee", assignee) => session.assign(id, Some(assignee)).await,
+            ("note", text) => session.add_note(id, text).await,
+            ("values", _) => {
+                let values = CorrectionValues::parse_lines(&value)?;
+                session.enter_correction(id, &values).await?;
+                notifier.notify();
+                Ok(())
+            }
+            _ => Err(CaseworkError::invalid("form", "reload the page")),
+        }
+    })
+    .await
 }

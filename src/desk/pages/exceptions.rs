@@ -8,11 +8,10 @@ use axum::{Extension, Form};
 use domicile_ledger::exceptions::Exception;
 use domicile_ledger::model::PrivacyRequestKind;
 use domicile_ledger::{RequestView, StepState};
-use uuid::Uuid;
 
-use super::casework::{error_page, open_session};
+use super::casework::change_request;
 use super::form_values::field_values;
-use super::{UserExtension, forbidden, redirect, request_not_found};
+use super::{UserExtension, forbidden};
 use crate::state::Desk;
 
 /// Returns the targets that the form offers.
@@ -39,14 +38,6 @@ pub(super) async fn record(
     if !user.permissions.approve {
         return forbidden(&desk, &user, "approve");
     }
-    let Ok(id) = id.parse::<Uuid>() else {
-        return request_not_found();
-    };
-    let back_url = format!("/requests/{id}");
-    let session = match open_session(&desk, &user, &back_url) {
-        Ok(session) => session,
-        Err(rejection) => return *rejection,
-    };
     let exception = Exception {
         targets: field_values(&fields, "target")
             .into_iter()
@@ -55,11 +46,9 @@ pub(super) async fn record(
         section: field_values(&fields, "provision").concat(),
         reason: field_values(&fields, "purpose").concat(),
     };
-    match session
-        .record_exception(id, &exception, &desk.workflow)
-        .await
-    {
-        Ok(()) => redirect(&back_url),
-        Err(error) => error_page(&error, &back_url),
-    }
+    let workflow = &desk.workflow;
+    change_request(&desk, &user, &id, |session, id| async move {
+        session.record_exception(id, &exception, workflow).await
+    })
+    .await
 }

@@ -27,7 +27,7 @@ use super::{
     ledger_unavailable, page_not_found, redirect,
 };
 use crate::state::Desk;
-use crate::ui_text::short_reference;
+use crate::ui_text::{purposes_label, short_reference};
 use crate::user::Permissions;
 
 /// Revealing a full page uses a fifth of a user's hourly lookups.
@@ -104,7 +104,9 @@ pub(super) async fn page(
     let rows = entries.iter().map(|entry| ManualTaskRow {
         request: ListRow::new(entry, now),
         needs_file: entry.kind == PrivacyRequestKind::Access,
-        purposes: entry.purposes.join(", "),
+        purposes: purposes_label(&Vec::from_iter(
+            entry.purposes.iter().filter_map(|p| from_wire_name(p)),
+        )),
         revealed: files
             .get(&entry.id)
             .map(|file| describe_task(&desk, target, file)),

@@ -11,10 +11,9 @@ use axum::response::Response;
 use domicile_ledger::casework::CaseworkError;
 use multer::{Constraints, Multipart, SizeLimit};
 use tokio::time::timeout;
-use uuid::Uuid;
 
-use super::casework::{error_page, open_session};
-use super::{UserExtension, forbidden, redirect, request_not_found};
+use super::casework::change_request;
+use super::{UserExtension, forbidden};
 use crate::state::Desk;
 
 /// The file is held in memory, and stored in one transaction.
@@ -34,37 +33,28 @@ pub(super) async fn upload(
     if !user.permissions.update {
         return forbidden(&desk, &user, "update");
     }
-    let Ok(id) = id.parse::<Uuid>() else {
-        return request_not_found();
-    };
-    let back_url = format!("/requests/{id}");
-    let session = match open_session(&desk, &user, &back_url) {
-        Ok(session) => session,
-        Err(rejection) => return *rejection,
-    };
-    // Uploads share the memory that is set aside for spreadsheet imports.
-    let Ok(_permit) = timeout(PERMIT_TIMEOUT, desk.import_permits.acquire()).await else {
-        let error =
-            CaseworkError::Conflict("the desk is processing another file; try again in a minute");
-        return error_page(&error, &back_url);
-    };
-    let result = match timeout(UPLOAD_TIMEOUT, read_file(request)).await {
-        Ok(Ok((name, content))) => session.upload_export(id, &target, &name, &content).await,
-        Ok(Err(
-            multer::Error::FieldSizeExceeded { .. } | multer::Error::StreamSizeExceeded { .. },
-        )) => {
-            let remedy = format!("the maximum size is {MAX_UPLOAD_MIB} MiB; compress the file");
-            Err(CaseworkError::invalid("file", remedy))
+    let permits = &desk.import_permits;
+    change_request(&desk, &user, &id, |session, id| async move {
+        // Uploads share the memory that is set aside for spreadsheet imports.
+        let Ok(_permit) = timeout(PERMIT_TIMEOUT, permits.acquire()).await else {
+            let cause = "the desk is processing another file; try again in a minute";
+            return Err(CaseworkError::Conflict(cause));
+        };
+        match timeout(UPLOAD_TIMEOUT, read_file(request)).await {
+            Ok(Ok((name, content))) => session.upload_export(id, &target, &name, &content).await,
+            Ok(Err(
+                multer::Error::FieldSizeExceeded { .. } | multer::Error::StreamSizeExceeded { .. },
+            )) => {
+                let remedy = format!("the maximum size is {MAX_UPLOAD_MIB} MiB; compress the file");
+                Err(CaseworkError::invalid("file", remedy))
+            }
+            Ok(Err(_)) | Err(_) => {
+                let remedy = "the upload was interrupted or timed out; upload the file again";
+                Err(CaseworkError::invalid("file", remedy))
+            }
         }
-        Ok(Err(_)) | Err(_) => {
-            let remedy = "the upload was interrupted or timed out; upload the file again";
-            Err(CaseworkError::invalid("file", remedy))
-        }
-    };
-    match result {
-        Ok(()) => redirect(&back_url),
-        Err(error) => error_page(&error, &back_url),
-    }
+    })
+    .await
 }
 
 /// Returns the name and the content of the file in a multipart form that has no other field.

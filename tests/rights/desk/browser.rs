@@ -1,14 +1,15 @@
 //! Tests the desk in Chromium: layout, accessibility, keyboard navigation, and what the browser
 //! stores on disk. Chromium is slow, so `make test` runs one journey and `make soak` runs the rest.
 //!
-//! `DOMICILE_AXE` names the axe-core script, and `make test` sets it. Without it, the accessibility
-//! checks are skipped. `DOMICILE_PICTURES` names a world-writable directory that receives a
-//! screenshot of each page at both widths.
+//! `DOMICILE_AXE` names the axe-core script, and `make test` sets it. Without it, the journeys
+//! skip their accessibility checks, and the tests of single pages fail. `DOMICILE_PICTURES` names a
+//! world-writable directory that receives a screenshot of each page at both widths.
 
 mod accounts;
 mod appeals;
 mod casework;
 pub mod driver;
+mod emails;
 mod legal_holds;
 mod opt_outs;
 pub mod scenario;
@@ -91,6 +92,23 @@ impl BrowserFixture {
         }
     }
 
+    async fn wait_for_text(&self, text: &str) {
+        wait_until(text, async || self.browser.text().await.contains(text)).await;
+        self.browser.wait_until_loaded().await;
+    }
+
+    /// Waits until the page shows `text`, and checks it on a desktop and on a dark phone screen.
+    async fn check_page(&self, name: &str, text: &str) {
+        AXE_SCRIPT.get().expect("DOMICILE_AXE is not set: install npm, and run `make soak`");
+        self.wait_for_text(text).await;
+        self.browser.execute_script(EXPAND_DETAILS_JS).await;
+        for (width, dark) in [(1440, false), (320, true)] {
+            self.browser.set_viewport_width(width).await;
+            self.browser.set_dark_mode(dark).await;
+            self.assert_accessible(&format!("{name}-{width}")).await;
+        }
+    }
+
     async fn navigate(&self, path: &str) {
         self.browser
             .navigate(&format!("{}{path}", self.server.url))
@@ -165,21 +183,9 @@ const FIND_VIOLATIONS_JS: &str = "
 async fn every_page_fits_viewport_and_is_accessible() {
     with_timeout(async {
         let fixture = BrowserFixture::new().await;
-        if AXE_SCRIPT.get().is_none() {
-            eprintln!("DOMICILE_AXE is not set: skipping accessibility checks");
-        }
-        let browser = &fixture.browser;
         for (name, path) in fixture.pages() {
-            for (width, dark) in [(1440, false), (320, true)] {
-                browser.set_viewport_width(width).await;
-                browser.set_dark_mode(dark).await;
-                fixture.navigate(&path).await;
-                browser.save_screenshot(&format!("{name}-{width}")).await;
-                browser.execute_script(EXPAND_DETAILS_JS).await;
-                fixture
-                    .assert_accessible(&format!("{name}-{width}-opened"))
-                    .await;
-            }
+            fixture.navigate(&path).await;
+            fixture.check_page(name, "").await;
         }
     })
     .await;

@@ -1,23 +1,45 @@
-//! Checks the form that records an appeal.
+//! Tests the pages of an appeal in Chromium.
 
-use super::super::fixture::team_lead;
-use super::BrowserFixture;
+use domicile::ledger::RequestAction;
+use domicile::ledger::actions::{Refusal, RefusalReason};
+use domicile::ledger::model::PrivacyRequestKind;
+
+use super::scenario::sample_targets;
+use super::{BrowserFixture, files_containing};
+use crate::desk::canary_submission;
+use crate::desk::fixture::{CANARY, team_lead};
+use crate::servers::wait_until;
 use crate::with_timeout;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "make soak: starts Chromium"]
-async fn appeal_form_fits_viewport_and_is_accessible() {
+async fn appeal_pages_are_accessible_and_leave_no_personal_data_in_browser() {
     with_timeout(async {
         let fixture = BrowserFixture::with_user(team_lead("ada")).await;
-        for width in [1440, 320] {
-            fixture.browser.set_viewport_width(width).await;
-            fixture
-                .navigate(&format!("/file?appeal={}", fixture.requests.completed))
-                .await;
-            assert!(fixture.browser.title().await.contains("Record an appeal"));
-            fixture.assert_accessible(&format!("appeal-{width}")).await;
-        }
-        fixture.browser.close().await;
+        let submission = canary_submission(PrivacyRequestKind::Deletion);
+        let id = fixture.ledger.submit(&submission, &sample_targets()).await;
+        let refusal = RequestAction::Refuse(Refusal {
+            reason: RefusalReason::NotVerifiable,
+            section: None,
+        });
+        let gateway = &fixture.ledger.gateway;
+        gateway.apply_action(id, "ben", &refusal).await.unwrap();
+        fixture.navigate(&format!("/file?appeal={id}")).await;
+        fixture.check_page("new-appeal", "Record an appeal").await;
+        let script = format!(
+            "const form = document.getElementById('file')
+             form['who.email'].value = '{CANARY}@mail.example'
+             form.requestSubmit()"
+        );
+        fixture.browser.execute_script(&script).await;
+        let is_submitted = async || fixture.current_path().await.starts_with("/filed/");
+        wait_until("the appeal is submitted", is_submitted).await;
+        let path = fixture.current_path().await.replace("filed", "requests");
+        fixture.navigate(&path).await;
+        fixture.check_page("appeal", "Original request").await;
+        fixture.navigate(&format!("/requests/{id}")).await;
+        fixture.check_page("appealed", "View the appeal").await;
+        assert_eq!(files_containing(&fixture.browser.close().await, CANARY), "");
     })
     .await;
 }

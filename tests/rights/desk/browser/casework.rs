@@ -4,11 +4,11 @@ use domicile::api::rights_workflow::Regime;
 use domicile::ledger::model::{PrivacyRequestKind, RequestState};
 
 use super::scenario::DeskServer;
-use super::{BrowserFixture, EXPAND_DETAILS_JS, files_containing};
+use super::{BrowserFixture, files_containing};
 use crate::desk::canary_submission;
 use crate::desk::fixture::{CANARY, named_desk, team_lead};
 use crate::ledger::fixture::manual_target;
-use crate::servers::wait_until;
+use crate::servers::temp_dir;
 use crate::with_timeout;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -24,6 +24,8 @@ async fn casework_is_accessible_and_leaves_no_personal_data_in_browser() {
         let correction = ledger
             .submit(&canary_submission(PrivacyRequestKind::Correction), &targets)
             .await;
+        let opt_out = canary_submission(PrivacyRequestKind::OptOut);
+        ledger.submit(&opt_out, &targets).await;
         fixture.server = DeskServer::start(named_desk(
             ledger,
             "w",
@@ -41,16 +43,7 @@ async fn casework_is_accessible_and_leaves_no_personal_data_in_browser() {
                  form.requestSubmit()"
             );
             browser.execute_script(&script).await;
-            wait_until(expected, async || browser.text().await.contains(expected)).await;
-            browser.wait_until_loaded().await;
-        };
-        let check = async |name: &str| {
-            browser.execute_script(EXPAND_DETAILS_JS).await;
-            for (width, dark) in [(1440, false), (320, true)] {
-                browser.set_viewport_width(width).await;
-                browser.set_dark_mode(dark).await;
-                fixture.assert_accessible(&format!("{name}-{width}")).await;
-            }
+            fixture.wait_for_text(expected).await;
         };
 
         fixture.navigate(&format!("/requests/{correction}")).await;
@@ -63,15 +56,25 @@ async fn casework_is_accessible_and_leaves_no_personal_data_in_browser() {
         .await;
         submit("note-form", CANARY, "and notes (1)").await;
         submit("person", "", CANARY).await;
-        check("casework").await;
+        fixture.check_page("casework", "Corrected values").await;
         fixture.navigate(&format!("/requests/{access}")).await;
-        check("task-upload").await;
+        fixture.check_page("task-upload", "Upload and complete").await;
+        fixture.navigate("/").await;
+        fixture.check_page("task-links", "to carry out in vendor").await;
         fixture.navigate("/tasks/vendor").await;
         submit("reveal", "", CANARY).await;
-        check("manual-tasks").await;
+        fixture.check_page("manual-tasks", "Sharing and targeted").await;
         submit("complete", "", "Hidden").await;
         assert_eq!(ledger.state(correction).await, RequestState::Closed);
         assert_eq!(ledger.state(access).await, RequestState::Open);
+        let dir = temp_dir();
+        let file = dir.path().join("tickets.csv");
+        std::fs::write(&file, CANARY).unwrap();
+        fixture.navigate(&format!("/requests/{access}")).await;
+        browser.choose_file("#file-vendor", &file).await;
+        let upload = "document.getElementById('file-vendor').form.requestSubmit()";
+        browser.execute_script(upload).await;
+        fixture.check_page("task-completed", "Export expires").await;
         assert_eq!(files_containing(&fixture.browser.close().await, CANARY), "");
     })
     .await;

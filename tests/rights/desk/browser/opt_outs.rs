@@ -9,19 +9,11 @@ use crate::with_timeout;
 async fn purposes_appear_only_for_an_opt_out_and_are_accessible() {
     with_timeout(async {
         let fixture = BrowserFixture::with_user(team_lead("ada")).await;
-        for width in [1440, 320] {
-            fixture.browser.set_viewport_width(width).await;
-            fixture.navigate("/file").await;
-            assert!(!fixture.browser.text().await.contains("Direct marketing"));
-            fixture
-                .browser
-                .execute_script("document.querySelector('[value=opt-out]').click()")
-                .await;
-            assert!(fixture.browser.text().await.contains("Direct marketing"));
-            fixture
-                .assert_accessible(&format!("purposes-{width}"))
-                .await;
-        }
+        fixture.navigate("/file").await;
+        assert!(!fixture.browser.text().await.contains("Direct marketing"));
+        let script = "document.querySelector('[value=opt-out]').click()";
+        fixture.browser.execute_script(script).await;
+        fixture.check_page("purposes", "Direct marketing").await;
         fixture.browser.close().await;
     })
     .await;
