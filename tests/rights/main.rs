@@ -23,7 +23,9 @@ use std::time::Duration;
 
 use domicile::shared::telemetry::is_safe_to_log;
 use domicile_test_support::process::TestProcess;
-use domicile_test_support::{clusters, gateway_client, log, postgres_server, psql, subnet, volume};
+use domicile_test_support::{
+    clusters, gateway_client, log, mail_relay, postgres_server, psql, subnet, volume,
+};
 use futures::FutureExt as _;
 use futures::future::LocalBoxFuture;
 use nix::unistd::User;
@@ -57,7 +59,7 @@ fn init_test_process(user: Option<&User>) {
     log::init(level, is_safe_to_log);
     desk::browser::load_axe_script();
     if let Some(user) = user {
-        mail::relay::start_postfix_helper();
+        mail_relay::start_postfix_helper();
         volume::start_mount_helper(user.uid.as_raw(), user.gid.as_raw());
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! - Tests with local servers: [`process`] drops root and creates temporary directories.
 //!   [`servers`], [`postgres_server`], [`clusters`], [`psql`](mod@psql), [`subnet`], [`volume`],
-//!   [`log`], [`gateway_client`] and `identity_provider` start and query the servers.
+//!   [`log`], [`mail_relay`], [`gateway_client`] and `identity_provider` start and query the servers.
 //! - Tests that need their own environment variables: [`environment`].
 //! - Tests of object storage by workload identity: `cloud_storage`.
 //! - Tests on Kubernetes: [`harness`], [`object_store`] and [`instance_simulator`].
@@ -35,6 +35,7 @@ pub mod harness;
 pub mod identity_provider;
 pub mod instance_simulator;
 pub mod log;
+pub mod mail_relay;
 pub mod object_store;
 pub mod objects;
 pub mod postgres_server;

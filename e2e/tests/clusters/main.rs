@@ -7,6 +7,7 @@ mod ca_rotation;
 mod changes;
 mod cluster_loss;
 mod drills;
+mod request_lifecycle;
 mod restore;
 mod store;
 

@@ -8,9 +8,9 @@ use domicile::worker;
 use tokio_postgres::Client;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use crate::servers::temp_dir;
-use crate::mail_relay::{STARTTLS_PORT, TestRelay};
 use crate::gateway::fixture::{GatewayFixture, RunningGateway, WORKFLOW};
+use crate::mail_relay::{STARTTLS_PORT, TestRelay};
+use crate::servers::temp_dir;
 
 pub const SENDER: &str = "Privacy Team <privacy@company.test>";
 pub const PASSWORD: &str = "relay%2Fpassword";
@@ -42,7 +42,10 @@ impl<'a> MailFixture<'a> {
 
     /// Starts the gateway, and a worker that runs until the guard is dropped.
     pub async fn start(&self) -> (RunningGateway, DropGuard) {
-        (self.ledger.start_gateway(&[]).await, self.start_worker(METRICS_PORT))
+        (
+            self.ledger.start_gateway(&[]).await,
+            self.start_worker(METRICS_PORT),
+        )
     }
 
     pub fn start_worker(&self, metrics_port: u16) -> DropGuard {

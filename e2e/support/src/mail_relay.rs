@@ -2,15 +2,16 @@
 //! `smtp-sink`, which stores or rejects the messages.
 
 use std::io::{BufRead as _, BufReader, Write as _};
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::process::CommandExt as _;
 use std::process::{Child, Command, Stdio};
 use std::sync::Mutex;
 
+use domicile_testbed::topology::HOST;
 use tempfile::TempDir;
-use tokio::net::TcpStream;
+use tokio::net::{TcpListener, TcpStream};
 
-use crate::servers::{TestCa, temp_dir, wait_until};
+use crate::servers::{TestCa, wait_until};
 use crate::subnet::Subnet;
 
 // The ports in postfix.sh.
@@ -25,7 +26,7 @@ static POSTFIX_HELPER: Mutex<Option<Child>> = Mutex::new(None);
 pub fn start_postfix_helper() {
     let mut command = Command::new("sh");
     command
-        .args(["-c", include_str!("postfix.sh")])
+        .args(["-c", include_str!("mail_relay/postfix.sh")])
         .process_group(0);
     command.stdin(Stdio::piped()).stdout(Stdio::piped());
     *POSTFIX_HELPER.lock().unwrap() = Some(command.spawn().unwrap());
@@ -40,11 +41,11 @@ pub struct TestRelay {
 
 impl TestRelay {
     /// Returns `None` if the tests were not started as root, which Postfix requires.
-    pub async fn start(ca: &TestCa) -> Option<Self> {
-        let (dir, subnet) = (temp_dir(), Subnet::new());
+    pub async fn start(ca: &TestCa, dir: TempDir) -> Option<Self> {
+        let subnet = Subnet::new();
         POSTFIX_HELPER.lock().unwrap().as_ref()?;
         let address = subnet.address(1);
-        ca.write_tls_secret(dir.path(), &address.to_string());
+        ca.write_tls_secret_for(dir.path(), &[&address.to_string(), &HOST.to_string()]);
         let mut relay = Self {
             address,
             sink: None,
@@ -54,6 +55,21 @@ impl TestRelay {
         relay.set_fault(None).await;
         relay.restart_postfix().await;
         Some(relay)
+    }
+
+    /// Returns an address at which pods on the test bed reach the STARTTLS port.
+    pub async fn expose_to_test_bed(&self) -> SocketAddr {
+        let listener = TcpListener::bind((HOST, 0)).await.unwrap();
+        let (exposed, postfix) = (listener.local_addr().unwrap(), self.address);
+        tokio::spawn(async move {
+            while let Ok((mut client, _)) = listener.accept().await {
+                tokio::spawn(async move {
+                    let mut server = TcpStream::connect((postfix, STARTTLS_PORT)).await?;
+                    tokio::io::copy_bidirectional(&mut client, &mut server).await
+                });
+            }
+        });
+        exposed
     }
 
     /// Also breaks all open connections.
@@ -70,6 +86,10 @@ impl TestRelay {
         }
         let mut command = tokio::process::Command::new("/usr/sbin/smtp-sink");
         command.current_dir(self.dir.path()).kill_on_drop(true);
+        if nix::unistd::geteuid().is_root() {
+            // As root, smtp-sink requires an explicit user.
+            command.args(["-u", "root"]);
+        }
         command.arg("-4").args(fault.unwrap_or(["-D", "messages"]));
         command
             .arg(format!("{}:{SINK_PORT}", self.address))
