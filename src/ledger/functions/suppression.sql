@@ -64,18 +64,17 @@ $$;
 -- any entry changed.
 CREATE OR REPLACE FUNCTION ledger.lift_suppression(request_id uuid, lifted text[], search_hashes bytea[]) RETURNS boolean
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET enable_seqscan = off AS $$
+DECLARE changed boolean;
 BEGIN
     UPDATE ledger.suppression s SET purposes = ARRAY(SELECT p FROM unnest(s.purposes) p WHERE p <> ALL (coalesce(lifted, s.purposes)))
     WHERE s.request = request_id AND s.purposes && coalesce(lifted, s.purposes)
         AND (NOT s.shared OR search_hashes IS NULL OR s.hash = ANY (search_hashes));
-    IF NOT FOUND THEN
-        RETURN false;
-    END IF;
+    changed := FOUND;
     DELETE FROM ledger.suppression s WHERE s.request = request_id
         AND NOT EXISTS (SELECT FROM ledger.suppression o WHERE o.request = request_id AND (o.purposes <> '{}' OR o.erased));
     -- Repeats of a signal share an idempotency key. The next one must opt the data subject out again.
-    UPDATE ledger.closed c SET idempotency = NULL WHERE c.id = request_id AND c.source IS NOT NULL;
-    RETURN true;
+    UPDATE ledger.closed c SET idempotency = NULL WHERE changed AND c.id = request_id AND c.source IS NOT NULL;
+    RETURN changed;
 END
 $$;
 
@@ -150,7 +149,8 @@ BEGIN
           WHERE n.hash = ANY (ARRAY(SELECT substring(k FOR 16) FROM unnest(lookup_keys) k WHERE length(k) <= 32))
           UNION ALL
           SELECT c.request, c.since, c.purposes FROM unnest(lookup_keys) k, ledger.match_composite_key(k) c WHERE length(k) > 32) s
-    WHERE s.purposes && lifted;
+    -- An open request lists `processing` only after its lookup.
+    WHERE s.purposes && lifted OR (SELECT r.purposes FROM ledger.request r WHERE r.id = s.request) && lifted;
     IF latest > consented_at THEN
         RETURN 'newer';
     ELSIF EXISTS (SELECT FROM ledger.request r WHERE r.id = ANY (request_ids)) THEN

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use domicile::api::names::rights::Role;
 use domicile::api::rights_targets::{OptOutPurpose, Resolution};
-use domicile::ledger::model::{FinalOutcome, Identifiers, PrivacyRequestKind, RequestState, Submission};
+use domicile::ledger::model::{
+    FinalOutcome, Identifiers, PrivacyRequestKind, RequestState, Submission,
+};
 use domicile::ledger::operations::Operation;
 use domicile::ledger::workflow_file::Target;
 use domicile::ledger::{ActionOutcome, AttemptResult, RequestAction};
@@ -14,8 +16,8 @@ use uuid::Uuid;
 use super::bulk_import::{IMPORT_PATH, submit_multipart_form, upload};
 use super::canary_submission;
 use super::casework::{assert_contains, post};
-use super::submission::{form_fields, submitted_id};
 use super::fixture::{CANARY, DeskFixture, desk_with_resolution, team_lead};
+use super::submission::{form_fields, submitted_id};
 use crate::ledger::fixture::target;
 use crate::ledger::ledger_fixture::LedgerFixture;
 
@@ -28,7 +30,10 @@ fn targets() -> [Target; 1] {
 }
 
 fn resolution() -> Resolution {
-    from_value(json!({"target": "shop", "where": {"email": "email"}, "yields": {"customerId": "id"}})).unwrap()
+    from_value(
+        json!({"target": "shop", "where": {"email": "email"}, "yields": {"customerId": "id"}}),
+    )
+    .unwrap()
 }
 
 /// Completes the pending resolve step with the accounts of these numbers.
@@ -65,7 +70,11 @@ pub async fn submit_with_shared_address(ledger: &LedgerFixture, kind: PrivacyReq
     submit_and_find(ledger, canary_submission(kind), &[1, 2]).await
 }
 
-async fn submit_and_find(ledger: &LedgerFixture, mut submission: Submission, numbers: &[u8]) -> Uuid {
+async fn submit_and_find(
+    ledger: &LedgerFixture,
+    mut submission: Submission,
+    numbers: &[u8],
+) -> Uuid {
     submission.options.resolve_at = Some("shop".to_owned());
     let id = ledger.submit(&submission, &targets()).await;
     find_accounts(ledger, numbers).await;
@@ -177,6 +186,10 @@ async fn restriction_applies_only_to_selected_account(fixture: &DeskFixture) {
     assert_eq!(selected.status, 303, "{selected:?}");
     let sql = "SELECT hash FROM ledger.suppression WHERE 'processing' = ANY (purposes)";
     assert_eq!(ledger.superuser.execute(sql, &[]).await.unwrap(), 0);
+    // The restriction would take effect after this consent.
+    let opt_in = "SELECT gateway.opt_in(array_agg(person), '{processing}', now(), 'website') FROM ledger.mention WHERE request = $1";
+    let result = ledger.superuser.query_one(opt_in, &[&id]).await.unwrap();
+    assert_eq!(result.get::<_, &str>(0), "pending");
     find_accounts(ledger, &[1, 2]).await;
     let rows = ledger.superuser.query(sql, &[]).await.unwrap();
     let is_listed = |name, suffix| {
@@ -199,7 +212,10 @@ async fn data_under_erased_account_needs_staff(fixture: &DeskFixture) {
         let id = submit_and_find(ledger, submission(kind, address), numbers).await;
         let view = ledger.get_request(id).await;
         let earlier = view.resolution().earlier_deletion;
-        assert_eq!(view.state == RequestState::AwaitingApproval, earlier.is_some());
+        assert_eq!(
+            view.state == RequestState::AwaitingApproval,
+            earlier.is_some()
+        );
         earlier
     };
     let address = "kim@mail.example";
@@ -218,12 +234,17 @@ async fn data_under_erased_account_needs_staff(fixture: &DeskFixture) {
 
     // The new owner of the address proceeds only once staff have confirmed it.
     let id = submit_and_find(ledger, submission(Deletion, address), &[]).await;
-    let approved = ledger.gateway.apply_action(id, "bob", &RequestAction::Approve).await;
+    let approved = ledger
+        .gateway
+        .apply_action(id, "bob", &RequestAction::Approve)
+        .await;
     assert_eq!(approved, Ok(ActionOutcome::TooLate));
     let path = format!("/requests/{id}");
     let page = post(fixture, &path, "").await;
     assert_contains(&page, "submit it again with the ID");
-    fixture.submit_form(&page, &format!("{path}/accounts"), "account=none").await;
+    fixture
+        .submit_form(&page, &format!("{path}/accounts"), "account=none")
+        .await;
     find_accounts(ledger, &[]).await;
     assert_eq!(ledger.finish_steps("shop", Some(false)).await, 1);
 
@@ -235,13 +256,25 @@ async fn data_under_erased_account_needs_staff(fixture: &DeskFixture) {
 }
 
 async fn form_and_import_need_only_address(fixture: &mut DeskFixture) {
-    fixture.set_desk(desk_with_resolution(&fixture.ledger, &targets(), resolution()));
+    fixture.set_desk(desk_with_resolution(
+        &fixture.ledger,
+        &targets(),
+        resolution(),
+    ));
     let form = fixture.get("/file").await;
-    submitted_id(&fixture.submit_form(&form, "/file", &form_fields("deletion")).await);
+    submitted_id(
+        &fixture
+            .submit_form(&form, "/file", &form_fields("deletion"))
+            .await,
+    );
     find_accounts(&fixture.ledger, &[3]).await;
 
     let today = jiff::Timestamp::now().strftime("%F");
-    let preview = upload(fixture, &format!("Email,Type,Received\nmax@mail.example,deletion,{today}\n")).await;
+    let preview = upload(
+        fixture,
+        &format!("Email,Type,Received\nmax@mail.example,deletion,{today}\n"),
+    )
+    .await;
     let result = submit_multipart_form(fixture, &preview, IMPORT_PATH, &[("do", "file")]).await;
     assert_contains(&result, "1 submitted");
     find_accounts(&fixture.ledger, &[4]).await;
