@@ -108,16 +108,21 @@ impl KeyCache {
     }
 }
 
-pub async fn read_constraints_version(connection: &TargetConnection) -> Result<String, tokio_postgres::Error> {
-    connection.query_one(CONSTRAINTS_VERSION_SQL, &[]).await?.try_get(0)
+pub async fn read_constraints_version(
+    connection: &TargetConnection,
+) -> Result<String, tokio_postgres::Error> {
+    connection
+        .query_one(CONSTRAINTS_VERSION_SQL, &[])
+        .await?
+        .try_get(0)
 }
 
 /// Adds the listed tables to the version of the constraints, because renaming a table or a schema
 /// changes no constraint.
 #[must_use]
 pub fn cache_version(constraints: &str, catalog: &Catalog) -> String {
-    let oids: u64 = catalog.tables.values().map(|t| u64::from(t.oid)).sum();
-    format!("{constraints} {oids}")
+    let tables = catalog.tables.iter().map(|(rule, table)| (rule, table.oid));
+    format!("{constraints} {:?}", tables.collect::<BTreeSet<_>>())
 }
 
 /// Returns whether the rules imply a join that must be checked against the keys.
@@ -215,9 +220,13 @@ impl PostgreSqlConnector {
         rules: &[TableErasure],
     ) -> Result<Vec<KeyConstraint>, ConnectorError> {
         let (schemas, tables) = split_tables(rules);
-        let parameters: [Parameter<'_>; 2] = [(&schemas, Type::TEXT_ARRAY), (&tables, Type::TEXT_ARRAY)];
+        let parameters: [Parameter<'_>; 2] =
+            [(&schemas, Type::TEXT_ARRAY), (&tables, Type::TEXT_ARRAY)];
         let queries = Box::pin(async {
-            let (constraints, tables) = try_join!(read_constraints_version(connection), connection.query(TABLES_SQL, &parameters))?;
+            let (constraints, tables) = try_join!(
+                read_constraints_version(connection),
+                connection.query(TABLES_SQL, &parameters)
+            )?;
             // The suffix distinguishes these keys from the fewer ones that `join_keys` caches.
             Ok(cache_version(&constraints, &Catalog::from_rows(&tables, &[])?) + " descendants")
         });
