@@ -245,9 +245,9 @@ const MIGRATIONS: &[Migration] = &[
     },
     Migration {
         version: 36,
-        name: "follow-ups",
+        name: "partial_erasures",
         compatible_since: 4,
-        sql: include_str!("migrations/0036_follow_ups.sql"),
+        sql: include_str!("migrations/0036_partial_erasures.sql"),
     },
 ];
 

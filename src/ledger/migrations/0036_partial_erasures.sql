@@ -1,7 +1,5 @@
-
 -- A keyed hash in the first chunk of an uploaded file distinguishes a repeated upload from another file. It is deleted with the file.
 ALTER TABLE ledger.piece ADD COLUMN file_hash bytea;
-DROP FUNCTION IF EXISTS staff.upload_export(uuid, text, integer, bytea[]);
 
 -- The identifiers of closed deletion requests that may have left data behind, as in ledger.erased.
 -- These rows, and the requests' rows in ledger.mention, are permanent.
@@ -15,8 +13,6 @@ CREATE INDEX partial_erasure_by_request ON ledger.partial_erasure (request);
 INSERT INTO ledger.partial_erasure
 SELECT e.request, e.name, e.hash, e.erased_at FROM ledger.erased e
 WHERE e.request IN (SELECT s.request FROM ledger.suppression s WHERE s.purposes <> '{}');
--- Its result gains a column.
-DROP FUNCTION IF EXISTS worker.resolution_history;
 
 -- The targets at which a request with an exception may erase. Null if it has no exception.
 ALTER TABLE ledger.request ADD COLUMN confirmed_targets text[];
