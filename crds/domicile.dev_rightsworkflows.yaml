@@ -2512,7 +2512,7 @@ spec:
                                 additionalProperties:
                                   maxLength: 64
                                   x-kubernetes-int-or-string: true
-                                description: "Map from column name to the constant value that the rule writes, such as `{do_not_sell: \"true\"}`. It must not include a column of `where`."
+                                description: "Map from column name to the constant value that the rule writes, such as `{do_not_sell: \"true\"}`. It must not include a column by which any rule, or `spec.resolve`, selects rows."
                                 maxProperties: 4
                                 minProperties: 1
                                 type: object
@@ -3440,7 +3440,7 @@ spec:
                                 additionalProperties:
                                   maxLength: 64
                                   x-kubernetes-int-or-string: true
-                                description: "Map from column name to the constant value that the rule writes, such as `{do_not_sell: \"true\"}`. It must not include a column of `where`."
+                                description: "Map from column name to the constant value that the rule writes, such as `{do_not_sell: \"true\"}`. It must not include a column by which any rule, or `spec.resolve`, selects rows."
                                 maxProperties: 4
                                 minProperties: 1
                                 type: object

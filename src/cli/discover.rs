@@ -133,7 +133,9 @@ impl DiscoverCommand {
         let mut status = ExitCode::SUCCESS;
         for target in &targets {
             let dry_run = database.inspect(&target.postgresql.erase, async |connector| {
-                connector.dry_run(Subject { identifiers }, &target.postgresql.retain).await
+                connector
+                    .dry_run(Subject { identifiers }, &target.postgresql.retain)
+                    .await
             });
             let dry_run = dry_run.await.with_context(|| format!("target {target}"))?;
             print_text(&render::format_dry_run(target, &dry_run))?;

@@ -195,9 +195,10 @@ impl MySqlConnector {
                 None => true,
                 Some(error) if reused && error.allows_reconnect() => continue,
                 Some(error) if error.connection_broken => false,
-                Some(_) => {
-                    connection.execute("ROLLBACK", "roll back the transaction").await.is_ok()
-                }
+                Some(_) => connection
+                    .execute("ROLLBACK", "roll back the transaction")
+                    .await
+                    .is_ok(),
             };
             *slot = is_usable.then_some(connection);
             return result;

@@ -51,7 +51,10 @@ impl<R: SqlReader> Connector for RetainingConnector<R> {
     ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>> {
         async move {
             // Count first, because the erasure may clear the column that leads to the rows.
-            let (foreign_keys, counts) = self.retained_rows.read_retention(&self.all_rows, subjects).await?;
+            let (foreign_keys, counts) = self
+                .retained_rows
+                .read_retention(&self.all_rows, subjects)
+                .await?;
             if let Some(conflict) = self.rules.find_conflict(&foreign_keys) {
                 return Err(TargetError::new(FailureReason::Refused, conflict));
             }

@@ -5,7 +5,10 @@ use domicile_ledger::notices::{NoticeState, NoticeView};
 
 /// Returns one paragraph for each email that is queued or has failed.
 pub fn describe_unsent(view: &RequestView) -> Vec<String> {
-    view.notices.iter().filter_map(|notice| describe(notice, view)).collect()
+    view.notices
+        .iter()
+        .filter_map(|notice| describe(notice, view))
+        .collect()
 }
 
 /// Returns whether a worker is expected to send the request's latest letter, so that staff need not.

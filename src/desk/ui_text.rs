@@ -326,7 +326,9 @@ pub const DECIDE_APPEAL: &str = "Review the original decision, and verify the ap
 pub fn task_summary(entry: &RequestRow) -> String {
     match entry.task {
         Some(_) if entry.unsent_email => "An email to the data subject was not sent".to_owned(),
-        Some(TaskKind::Approve) if entry.state == RequestState::Open => "Review the exception for a new or renamed system".to_owned(),
+        Some(TaskKind::Approve) if entry.state == RequestState::Open => {
+            "Review the exception for a new or renamed system".to_owned()
+        }
         Some(TaskKind::Approve) => "Approve or deny the request".to_owned(),
         Some(TaskKind::ReviewNoMatch) => "No system holds matching data".to_owned(),
         Some(TaskKind::ExecuteManually) => "Apply the change in your systems".to_owned(),

@@ -56,7 +56,9 @@ impl ConnectorError {
     /// Returns whether the connection was lost, and the operation can be repeated on a new one.
     #[must_use]
     pub fn allows_reconnect(&self) -> bool {
-        self.connection_broken && self.failure.reason != FailureReason::Timeout && !self.failure.maybe_applied
+        self.connection_broken
+            && self.failure.reason != FailureReason::Timeout
+            && !self.failure.maybe_applied
     }
 
     /// Marks the error as one after which the erasure may have been applied.

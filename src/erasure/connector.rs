@@ -141,7 +141,9 @@ pub trait Connector: Send + Sync {
     ) -> BoxFuture<'a, Result<SubjectResults<Vec<Identifiers>>, TargetError>> {
         match self.inner() {
             Some(inner) => inner.resolve(resolution, subjects),
-            None => unsupported("this type of target cannot look up accounts: correct spec.resolve.target"),
+            None => unsupported(
+                "this type of target cannot look up accounts: correct spec.resolve.target",
+            ),
         }
     }
 

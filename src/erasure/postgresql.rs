@@ -435,7 +435,9 @@ impl PostgreSqlConnector {
                 Some(error) if error.connection_broken => false,
                 Some(_) => {
                     let rollback = connection.session.client.batch_execute("ROLLBACK");
-self.await_query(rollback, "roll back the transaction").await.is_ok()
+                    self.await_query(rollback, "roll back the transaction")
+                        .await
+                        .is_ok()
                 }
             };
             *slot = is_usable.then_some(connection);
@@ -472,7 +474,10 @@ self.await_query(rollback, "roll back the transaction").await.is_ok()
         // Boxed because the joined future is large.
         let queries = Box::pin(async {
             // Pipelined in this order.
-            let (begun, constraints) = join!(begin_and_read_catalog(connection, begin_sql, initial, listed), constraints);
+            let (begun, constraints) = join!(
+                begin_and_read_catalog(connection, begin_sql, initial, listed),
+                constraints
+            );
             let (row, catalog) = begun?;
             let journal_recipient = match row.len() {
                 1 => None,
@@ -480,7 +485,9 @@ self.await_query(rollback, "roll back the transaction").await.is_ok()
             };
             Ok((row.try_get(0)?, journal_recipient, catalog, constraints?))
         });
-        let (initial, journal_recipient, mut catalog, constraints) = self.await_query(queries, "read the table definitions").await?;
+        let (initial, journal_recipient, mut catalog, constraints) = self
+            .await_query(queries, "read the table definitions")
+            .await?;
         if let Some(version) = constraints {
             let version = keys::cache_version(&version, &catalog);
             catalog.keys = self.join_keys(connection, listed, version).await?;
@@ -506,7 +513,10 @@ self.await_query(rollback, "roll back the transaction").await.is_ok()
 
     /// Returns the SQL that starts a read-only transaction with the lock and response timeouts.
     fn begin_read_only_sql(&self) -> String {
-        statements::begin_read_only_sql(self.limits.lock.as_millis(), server_timeout_ms(self.limits.response))
+        statements::begin_read_only_sql(
+            self.limits.lock.as_millis(),
+            server_timeout_ms(self.limits.response),
+        )
     }
 
     /// Returns the timeout for a statement that erases or reads all tables: one response timeout
@@ -550,21 +560,21 @@ async fn begin_and_read_catalog(
     initial: &'static str,
     listed: &[TableErasure],
 ) -> Result<(Row, Catalog), tokio_postgres::Error> {
-        let (schemas, tables) = split_tables(listed);
-        let columns: BTreeSet<&str> = listed
-            .iter()
-            .flat_map(|r| {
-                let matched = r.columns.keys().chain(r.only.keys());
-                matched.chain(r.follow.keys()).chain(&r.clear_columns)
-            })
-            .map(String::as_str)
-            .collect();
-        let columns = Vec::from_iter(columns);
-        let params: [Parameter<'_>; 3] = [
-            (&schemas, Type::TEXT_ARRAY),
-            (&tables, Type::TEXT_ARRAY),
-            (&columns, Type::TEXT_ARRAY),
-        ];
+    let (schemas, tables) = split_tables(listed);
+    let columns: BTreeSet<&str> = listed
+        .iter()
+        .flat_map(|r| {
+            let matched = r.columns.keys().chain(r.only.keys());
+            matched.chain(r.follow.keys()).chain(&r.clear_columns)
+        })
+        .map(String::as_str)
+        .collect();
+    let columns = Vec::from_iter(columns);
+    let params: [Parameter<'_>; 3] = [
+        (&schemas, Type::TEXT_ARRAY),
+        (&tables, Type::TEXT_ARRAY),
+        (&columns, Type::TEXT_ARRAY),
+    ];
     // Pipelined in this order.
     let (begun, initial, tables, columns) = join!(
         connection.session.client.batch_execute(begin_sql),

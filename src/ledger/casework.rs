@@ -26,8 +26,7 @@ const REQUEST_KEY_QUERY: Query = Query {
 };
 
 const REQUEST_CLOSED: &str = "the request is closed";
-pub(crate) const NO_UPLOAD_TASK: &str =
-    "the request has no open task at this target that takes a file, and an uploaded file cannot be replaced; check the status of its steps";
+pub(crate) const NO_UPLOAD_TASK: &str = "the request has no open task at this target that takes a file, and an uploaded file cannot be replaced; check the status of its steps";
 
 /// A failed operation. No message quotes the user's input.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]

@@ -113,8 +113,13 @@ impl Casework {
         exception: &Exception,
         workflow: &Workflow,
     ) -> Result<(), CaseworkError> {
-        if exception.targets.is_empty() && exception.section.is_empty() && exception.reason.is_empty() {
-            return self.apply(&CONFIRM_TARGETS_QUERY, &[&id, &self.actor]).await;
+        if exception.targets.is_empty()
+            && exception.section.is_empty()
+            && exception.reason.is_empty()
+        {
+            return self
+                .apply(&CONFIRM_TARGETS_QUERY, &[&id, &self.actor])
+                .await;
         }
         let names = Vec::from_iter(workflow.targets.iter().map(|target| target.name.as_str()));
         let targets = Vec::from_iter(exception.targets.iter().map(String::as_str));

@@ -44,7 +44,13 @@ const EXPORT_QUEUE_QUERY: Query = Query {
 };
 const UPLOAD_QUERY: Query = Query {
     sql: "SELECT staff.upload_export($1, $2, $3, $4, $5)",
-    types: &[Type::UUID, Type::TEXT, Type::INT4, Type::BYTEA_ARRAY, Type::BYTEA],
+    types: &[
+        Type::UUID,
+        Type::TEXT,
+        Type::INT4,
+        Type::BYTEA_ARRAY,
+        Type::BYTEA,
+    ],
     timeout: Duration::from_secs(10),
 };
 
@@ -156,7 +162,8 @@ impl Casework {
         let chunks: Vec<_> = chunks.iter().map(|chunk| RedactedBytes(chunk)).collect();
         let digest = hex::encode(Sha256::digest(content));
         let hash = self.keyring.hash_input(id, &[file_name, &digest]);
-        let params: [&(dyn ToSql + Sync); 5] = [&id, &self.actor, &queue, &chunks, &hash.as_slice()];
+        let params: [&(dyn ToSql + Sync); 5] =
+            [&id, &self.actor, &queue, &chunks, &hash.as_slice()];
         self.apply(&UPLOAD_QUERY, &params).await
     }
 }

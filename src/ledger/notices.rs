@@ -21,7 +21,10 @@ pub fn parse_message_id(text: &str) -> Option<(Uuid, Letter)> {
     let (local_part, _) = text.trim().trim_start_matches('<').split_once('@')?;
     let (request_id, name) = local_part.split_once('.')?;
     let mut letters = [Letter::Receipt, Letter::Extension, Letter::Answer].into_iter();
-    request_id.parse().ok().zip(letters.find(|letter| letter.notice_name() == name))
+    request_id
+        .parse()
+        .ok()
+        .zip(letters.find(|letter| letter.notice_name() == name))
 }
 
 /// An email address that is safe to use in an SMTP command and in a header. `Debug` redacts it.

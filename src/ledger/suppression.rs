@@ -161,7 +161,11 @@ fn hash_spellings(keyring: &Keyring, keys: &[LookupKey]) -> Vec<Vec<u8>> {
         }
         hashes.push(normalized_hashes);
         if differs {
-            hashes.push(key.iter().flat_map(|(name, value)| keyring.hash(name, value)).collect());
+            hashes.push(
+                key.iter()
+                    .flat_map(|(name, value)| keyring.hash(name, value))
+                    .collect(),
+            );
         }
     }
     hashes
@@ -197,13 +201,8 @@ impl Ledger {
         let hashes = hash_spellings(keyring, &consent.keys);
         let purposes = Vec::from_iter(consent.purposes.iter().map(|purpose| purpose.as_str()));
         let fingerprint = keyring.hash_key_fingerprint().to_vec();
-        let params: [&(dyn ToSql + Sync); 5] = [
-            &hashes,
-            &purposes,
-            &consent.given_at,
-            &actor,
-            &fingerprint,
-        ];
+        let params: [&(dyn ToSql + Sync); 5] =
+            [&hashes, &purposes, &consent.given_at, &actor, &fingerprint];
         let rows = self.pool.query(&OPT_IN_QUERY, &params).await?;
         decode_json(rows.first().ok_or_else(decode_error)?.try_get(0)?)
     }

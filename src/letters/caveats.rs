@@ -61,10 +61,15 @@ pub(crate) fn collect_caveats(view: &RequestView) -> BTreeSet<Caveat> {
     if view.kind == PrivacyRequestKind::Access {
         return caveats;
     }
-    caveats.extend(view.steps.iter().filter_map(|step| skipped_work(step, view)));
+    caveats.extend(
+        view.steps
+            .iter()
+            .filter_map(|step| skipped_work(step, view)),
+    );
     let omissions = view.steps.iter().flat_map(|step| &step.omissions);
     let mut accepted = omissions.filter_map(|omission| omission.accepted.as_ref());
-    if view.kind == PrivacyRequestKind::Deletion && accepted.any(|a| a.reason == "ErasedOtherwise") {
+    if view.kind == PrivacyRequestKind::Deletion && accepted.any(|a| a.reason == "ErasedOtherwise")
+    {
         caveats.insert(Caveat::ErasedSeparately);
     }
     if !view.resolution().shared_identifiers.is_empty() {
@@ -79,7 +84,11 @@ pub(crate) fn collect_caveats(view: &RequestView) -> BTreeSet<Caveat> {
 
 fn skipped_work(step: &StepView, view: &RequestView) -> Option<Caveat> {
     if !is_retired(step) {
-        let is_partial = step.evidence.as_ref()?.0.contains_key(Evidence::NOT_SEARCHED_BY);
+        let is_partial = step
+            .evidence
+            .as_ref()?
+            .0
+            .contains_key(Evidence::NOT_SEARCHED_BY);
         return is_partial.then_some(Caveat::MissingIdentifier);
     }
     // A target can have several steps, for example after it moved to another region.

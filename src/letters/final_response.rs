@@ -11,7 +11,8 @@ use jiff::civil::Date;
 use crate::caveats::{collect_caveats, is_retired};
 use crate::retained_data::{may_have_deleted, retention_grounds};
 use crate::{
-    LetterDraft, PlaceholderValue, REASON_PLACEHOLDER, build_placeholders, default_text, format_long_date, local_date, opt_outs, remedies,
+    LetterDraft, PlaceholderValue, REASON_PLACEHOLDER, build_placeholders, default_text,
+    format_long_date, local_date, opt_outs, remedies,
 };
 
 /// Returns `None` if the request's state calls for no response.
@@ -24,9 +25,13 @@ pub(crate) fn draft(view: &RequestView, now: Timestamp) -> Option<LetterDraft> {
     let has_gap = caveats.iter().any(|caveat| caveat.is_gap());
     let (template, result) = describe_result(view, has_gap)?;
     let kept = retention_grounds(view);
-    let retained = kept.as_ref().filter(|_| view.kind == PrivacyRequestKind::Deletion);
-    let unverified = (!caveats.is_empty()).then(|| Vec::from_iter(caveats.iter().map(|c| c.sentence())).join(" "));
-    let omitted = (!omissions.is_empty()).then(|| Vec::from_iter(omissions.iter().map(|o| format!("- {o}"))).join("\n"));
+    let retained = kept
+        .as_ref()
+        .filter(|_| view.kind == PrivacyRequestKind::Deletion);
+    let unverified = (!caveats.is_empty())
+        .then(|| Vec::from_iter(caveats.iter().map(|c| c.sentence())).join(" "));
+    let omitted = (!omissions.is_empty())
+        .then(|| Vec::from_iter(omissions.iter().map(|o| format!("- {o}"))).join("\n"));
 
     let mut paragraphs = vec![result];
     paragraphs.extend(retained.map(|grounds| {
@@ -34,8 +39,16 @@ pub(crate) fn draft(view: &RequestView, now: Timestamp) -> Option<LetterDraft> {
         format!("We retain certain records, which may include your data, on the following grounds: {grounds}.{offer}")
     }));
     paragraphs.extend(unverified.clone());
-    paragraphs.extend(omitted.iter().map(|list| format!("Our response does not include the following:\n{list}")));
-    let is_adverse = has_gap || retained.is_some() || omitted.is_some() || template.is_none() || view.state == RequestState::NobodyFound;
+    paragraphs.extend(
+        omitted
+            .iter()
+            .map(|list| format!("Our response does not include the following:\n{list}")),
+    );
+    let is_adverse = has_gap
+        || retained.is_some()
+        || omitted.is_some()
+        || template.is_none()
+        || view.state == RequestState::NobodyFound;
     if is_adverse {
         paragraphs.push(remedies::describe_remedies(view));
     } else if view.is_appeal() || view.kind == PrivacyRequestKind::Access {
@@ -53,8 +66,14 @@ pub(crate) fn draft(view: &RequestView, now: Timestamp) -> Option<LetterDraft> {
             view,
             now,
             [
-                ("complaint-pages", complaint_pages.map(PlaceholderValue::Text)),
-                ("copies-until", residue_expiry(view).map(PlaceholderValue::Date)),
+                (
+                    "complaint-pages",
+                    complaint_pages.map(PlaceholderValue::Text),
+                ),
+                (
+                    "copies-until",
+                    residue_expiry(view).map(PlaceholderValue::Date),
+                ),
                 ("kept", kept.map(PlaceholderValue::Text)),
                 ("omitted", omitted.map(PlaceholderValue::Text)),
                 ("unverified", unverified.map(PlaceholderValue::Text)),
@@ -69,7 +88,8 @@ fn conceal_match(mut view: RequestView) -> RequestView {
     if view.kind == PrivacyRequestKind::OptOut && !view.notices.is_empty() {
         // Only the purpose `processing` skips a shared address, and staff verify those requests.
         let skips_shared = !view.resolution().shared_identifiers.is_empty();
-        view.steps.retain(|step| skips_shared && step.is_resolution());
+        view.steps
+            .retain(|step| skips_shared && step.is_resolution());
         if view.state == RequestState::NobodyFound {
             view.state = RequestState::Closed;
         }
@@ -83,7 +103,11 @@ fn describe_result(view: &RequestView, has_gap: bool) -> Option<(Option<&'static
     use PrivacyRequestKind::{Access, Correction, Deletion, OptOut};
     use RequestState::{Closed, Expired, NobodyFound};
 
-    let limit = if has_gap { ", except as stated below" } else { "" };
+    let limit = if has_gap {
+        ", except as stated below"
+    } else {
+        ""
+    };
     let steps = || view.steps.iter().filter(|step| !step.is_resolution());
     let (template, text) = match (view.state, view.kind) {
         (NobodyFound, _) => (

@@ -35,7 +35,13 @@ pub use custom_templates::{CustomTemplates, DEFAULT_LANGUAGE, PlaceholderValue, 
 /// Marks where the user must write a reason that is not stored with the request.
 const REASON_PLACEHOLDER: &str = "[state the reason]";
 /// The template placeholders without whose values a letter would mislead, or lack what a law requires.
-const REQUIRED_PLACEHOLDERS: [&str; 5] = ["complaint-pages", "kept", "omitted", "section", "unverified"];
+const REQUIRED_PLACEHOLDERS: [&str; 5] = [
+    "complaint-pages",
+    "kept",
+    "omitted",
+    "section",
+    "unverified",
+];
 
 /// A letter that can be sent now.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -67,14 +73,23 @@ impl LetterDraft {
         let custom = templates.render(language, &self.template_names, &self.placeholders);
         let is_custom = custom.is_some();
         let text = custom.unwrap_or_else(|| format!("{}\n{}", self.text, templates.signature()));
-        let required = REQUIRED_PLACEHOLDERS.iter().filter_map(|name| match self.placeholders.get(name)? {
-            Some(PlaceholderValue::Text(value)) if self.text.contains(value) => Some(value.trim()),
-            _ => None,
-        });
+        let required =
+            REQUIRED_PLACEHOLDERS
+                .iter()
+                .filter_map(|name| match self.placeholders.get(name)? {
+                    Some(PlaceholderValue::Text(value)) if self.text.contains(value) => {
+                        Some(value.trim())
+                    }
+                    _ => None,
+                });
         RenderedLetter {
             is_custom,
-            has_blanks: text.contains(REASON_PLACEHOLDER) || text.contains(remedies::PAGE_PLACEHOLDER),
-            missing_content: required.filter(|value| !text.contains(value)).map(str::to_owned).collect(),
+            has_blanks: text.contains(REASON_PLACEHOLDER)
+                || text.contains(remedies::PAGE_PLACEHOLDER),
+            missing_content: required
+                .filter(|value| !text.contains(value))
+                .map(str::to_owned)
+                .collect(),
             text,
         }
     }
@@ -84,7 +99,10 @@ impl LetterDraft {
 #[must_use]
 pub fn available_drafts(view: &RequestView, now: Timestamp) -> Vec<LetterDraft> {
     let mut drafts = build_drafts(view, now);
-    for name in drafts.iter_mut().flat_map(|draft| &mut draft.template_names) {
+    for name in drafts
+        .iter_mut()
+        .flat_map(|draft| &mut draft.template_names)
+    {
         opt_outs::qualify_template_name(name, &view.purposes);
         if view.is_appeal() {
             // The templates for requests would offer another appeal.
@@ -115,7 +133,20 @@ fn build_drafts(view: &RequestView, now: Timestamp) -> Vec<LetterDraft> {
             title: "Denial notice",
             text: default_text(view, &denial_body(view, reason_code, section)),
             template_names: vec![format!("refusal-{reason_code}"), "refusal".to_owned()],
-            placeholders: build_placeholders(view, now, [("complaint-pages", remedies::complaint_pages(view).map(PlaceholderValue::Text)), ("section", decision.section.clone().map(PlaceholderValue::Text))]),
+            placeholders: build_placeholders(
+                view,
+                now,
+                [
+                    (
+                        "complaint-pages",
+                        remedies::complaint_pages(view).map(PlaceholderValue::Text),
+                    ),
+                    (
+                        "section",
+                        decision.section.clone().map(PlaceholderValue::Text),
+                    ),
+                ],
+            ),
         }];
     }
     if is_resubmitted(view) {
@@ -218,7 +249,9 @@ pub fn find_sent_event(history: &[AuditEvent], letter: Letter) -> Option<&AuditE
     let letter_name = serde_json::to_value(letter).ok()?;
     history
         .iter()
-        .take_while(|event| event.action != "bounce" || event.details["letter"] != letter.notice_name())
+        .take_while(|event| {
+            event.action != "bounce" || event.details["letter"] != letter.notice_name()
+        })
         .find(|event| event.action == "letter" && event.details["letter"] == letter_name)
 }
 
@@ -271,7 +304,8 @@ fn denial_body(view: &RequestView, reason: &str, section: Option<&str>) -> Strin
 #[must_use]
 pub fn is_resubmitted(view: &RequestView) -> bool {
     let mut steps = view.steps.iter();
-    view.state.is_terminal() && steps.any(|step| caveats::retirement_reason(step) == Some("filed-anew"))
+    view.state.is_terminal()
+        && steps.any(|step| caveats::retirement_reason(step) == Some("filed-anew"))
 }
 
 fn deadline_context(view: &RequestView, extended: bool) -> DeadlineContext<'_> {
@@ -406,11 +440,15 @@ mod tests {
     #[test]
     fn final_response_states_intentionally_retained_data() {
         let accepted = json!({"reason": "KeptKnowingly", "because": "tax law, ten years"});
-        let mut request = closed_request(&json!({"omissions": [{"about": "orders", "accepted": accepted}]}));
+        let mut request =
+            closed_request(&json!({"omissions": [{"about": "orders", "accepted": accepted}]}));
         for state in ["closed", "nobody-found"] {
             request["state"] = json!(state);
             let text = &draft_texts(&request)[0].1;
-            assert!(text.contains("tax law, ten years") && !text.contains("deleted your"), "{text}");
+            assert!(
+                text.contains("tax law, ten years") && !text.contains("deleted your"),
+                "{text}"
+            );
         }
     }
 
@@ -431,16 +469,30 @@ mod tests {
 
     #[test]
     fn deletion_response_states_what_was_not_verified() {
-        let retired = |reason| json!({"outcome": {"outcome": "retired"}, "evidence": {"reason": reason}});
-        let omission = |reason| json!({"omissions": [{"about": "logs", "accepted": {"reason": reason}}]});
+        let retired =
+            |reason| json!({"outcome": {"outcome": "retired"}, "evidence": {"reason": reason}});
+        let omission =
+            |reason| json!({"omissions": [{"about": "logs", "accepted": {"reason": reason}}]});
         for (step, expected, is_partial) in [
             (retired("renamed"), "data.\n\nYour reference", false),
             (retired("erased-by-hand"), "have not verified", false),
             (retired("switched-off"), "those that were removed", true),
             (retired("unresolved"), "under other details", true),
-            (json!({"evidence": {"notSearchedBy": {"orders": ["id"]}}}), "under other details", true),
-            (json!({"evidence": {"attestation": "notified"}}), "have not confirmed", true),
-            (omission("ErasedOtherwise"), "may not have happened yet", true),
+            (
+                json!({"evidence": {"notSearchedBy": {"orders": ["id"]}}}),
+                "under other details",
+                true,
+            ),
+            (
+                json!({"evidence": {"attestation": "notified"}}),
+                "have not confirmed",
+                true,
+            ),
+            (
+                omission("ErasedOtherwise"),
+                "may not have happened yet",
+                true,
+            ),
             (omission("NobodyInIt"), "data.\n\nYour reference", false),
         ] {
             let mut request = closed_request(&step);
@@ -448,7 +500,11 @@ mod tests {
             request["steps"] = json!([request["steps"][0], erased["steps"][0]]);
             let text = &draft_texts(&request)[0].1;
             assert!(text.contains(expected), "{text}");
-            assert_eq!(text.contains("except as stated below"), is_partial, "{text}");
+            assert_eq!(
+                text.contains("except as stated below"),
+                is_partial,
+                "{text}"
+            );
             assert_eq!(text.contains("To appeal"), is_partial, "{text}");
         }
     }

@@ -20,13 +20,19 @@ pub(super) fn describe_remedies(view: &RequestView) -> String {
         false => APPEAL_PARAGRAPH,
     };
     let pages = complaint_pages(view).map(|pages| format!(" To complain online:\n{pages}"));
-    format!("{appeal}\n\n{}{}", complaint_sentence(&view.regimes), pages.unwrap_or_default())
+    format!(
+        "{appeal}\n\n{}{}",
+        complaint_sentence(&view.regimes),
+        pages.unwrap_or_default()
+    )
 }
 
 /// 11 CCR 7022 requires this offer from a business that sells or shares personal information, and
 /// denies a deletion.
 pub(super) fn opt_out_offer(view: &RequestView) -> &'static str {
-    if view.kind == PrivacyRequestKind::Deletion && view.regimes.iter().any(|law| law == "us-ca-ccpa") {
+    if view.kind == PrivacyRequestKind::Deletion
+        && view.regimes.iter().any(|law| law == "us-ca-ccpa")
+    {
         " If you would like to opt out of any sale or sharing of your personal data, reply to this message."
     } else {
         ""
@@ -47,20 +53,34 @@ fn complaint_page(regime: &str) -> Option<String> {
         "us-ct" => "Connecticut: https://portal.ct.gov/AG/Common/Complaint-Form-Landing-page",
         "us-de" => "Delaware: https://attorneygeneral.delaware.gov/fraud/cmu/complaint/",
         "us-fl" => "Florida: https://www.myfloridalegal.com/how-to-contact-us/file-a-complaint",
-        "us-ia" => "Iowa: https://www.iowaattorneygeneral.gov/for-consumers/file-a-consumer-complaint",
-        "us-in" => "Indiana: https://www.in.gov/attorneygeneral/consumer-protection-division/file-a-complaint/",
-        "us-ky" => "Kentucky: https://www.ag.ky.gov/Resources/Consumer-Resources/Consumers/Pages/Consumer-Complaints.aspx",
+        "us-ia" => {
+            "Iowa: https://www.iowaattorneygeneral.gov/for-consumers/file-a-consumer-complaint"
+        }
+        "us-in" => {
+            "Indiana: https://www.in.gov/attorneygeneral/consumer-protection-division/file-a-complaint/"
+        }
+        "us-ky" => {
+            "Kentucky: https://www.ag.ky.gov/Resources/Consumer-Resources/Consumers/Pages/Consumer-Complaints.aspx"
+        }
         "us-mn" => "Minnesota: https://www.ag.state.mn.us/Office/Complaint.asp",
         "us-mt" => "Montana: https://dojmt.gov/office-of-consumer-protection/consumer-complaints/",
         "us-ne" => "Nebraska: https://protectthegoodlife.nebraska.gov/data-privacy-homepage",
-        "us-nh" => "New Hampshire: https://www.doj.nh.gov/citizens/consumer-protection-antitrust-bureau/consumer-complaints",
+        "us-nh" => {
+            "New Hampshire: https://www.doj.nh.gov/citizens/consumer-protection-antitrust-bureau/consumer-complaints"
+        }
         "us-nj" => "New Jersey: https://www.njconsumeraffairs.gov/Pages/Consumer-Complaints.aspx",
         "us-nv-health" => "Nevada: https://ag.nv.gov/Complaints/File_Complaint/",
         "us-or" => "Oregon: https://justice.oregon.gov/consumercomplaints/",
         "us-ri" => "Rhode Island: https://riag.ri.gov/forms/consumer-complaint",
-        "us-tn" => "Tennessee: https://www.tn.gov/attorneygeneral/working-for-tennessee/consumer/file-a-complaint.html",
-        "us-tx" => "Texas: https://www.texasattorneygeneral.gov/consumer-protection/file-consumer-complaint",
-        "us-va" => "Virginia: https://www.oag.state.va.us/consumer-protection/index.php/file-a-complaint",
+        "us-tn" => {
+            "Tennessee: https://www.tn.gov/attorneygeneral/working-for-tennessee/consumer/file-a-complaint.html"
+        }
+        "us-tx" => {
+            "Texas: https://www.texasattorneygeneral.gov/consumer-protection/file-consumer-complaint"
+        }
+        "us-va" => {
+            "Virginia: https://www.oag.state.va.us/consumer-protection/index.php/file-a-complaint"
+        }
         "us-wa-health" => "Washington: https://www.atg.wa.gov/file-complaint",
         "us-md" => &format!("Maryland: {PAGE_PLACEHOLDER}"),
         "us-ca-ccpa" | "us-ca-delete-act" | "us-ut" => return None,

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use domicile_ledger::{RequestView, StepView};
 use domicile_ledger::exceptions::explain_exception;
 use domicile_ledger::manual_tasks::TaskResult;
 use domicile_ledger::model::{Evidence, FinalOutcome};
+use domicile_ledger::{RequestView, StepView};
 
 use crate::REASON_PLACEHOLDER;
 use crate::caveats::retirement_reason;
@@ -16,8 +16,18 @@ pub(crate) fn retention_grounds(view: &RequestView) -> Option<String> {
     let omissions = view.steps.iter().flat_map(|step| &step.omissions);
     let accepted = omissions.filter_map(|omission| omission.accepted.as_ref());
     let intentional = accepted.filter(|a| a.reason == "KeptKnowingly");
-    let reasons = intentional.map(|a| a.because.as_deref().unwrap_or(REASON_PLACEHOLDER).to_owned());
-    let grounds: BTreeSet<String> = view.steps.iter().flat_map(describe_grounds).chain(reasons).collect();
+    let reasons = intentional.map(|a| {
+        a.because
+            .as_deref()
+            .unwrap_or(REASON_PLACEHOLDER)
+            .to_owned()
+    });
+    let grounds: BTreeSet<String> = view
+        .steps
+        .iter()
+        .flat_map(describe_grounds)
+        .chain(reasons)
+        .collect();
     (!grounds.is_empty()).then(|| Vec::from_iter(grounds).join("; "))
 }
 

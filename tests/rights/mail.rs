@@ -6,10 +6,10 @@ pub mod fixture;
 use serde_json::{Value, json};
 
 use self::fixture::{METRICS_PORT, MailFixture, PASSWORD, SENDER, advance_and_count};
-use crate::mail_relay::{SINK_PORT, STARTTLS_PORT, TLS_PORT};
 use crate::gateway::fixture::{CANARY, GatewayFixture};
 use crate::gateway_client::{GatewayClient, plain_http_get};
 use crate::log::captured_logs;
+use crate::mail_relay::{SINK_PORT, STARTTLS_PORT, TLS_PORT};
 use crate::servers::{TestCa, wait_until};
 use crate::with_timeout;
 
@@ -167,15 +167,30 @@ async fn wrong_settings_keep_the_letter_queued() {
         let retried = "state = 'queued' AND failure = 'relay'";
 
         // Postfix rejects the sender only in its reply to the recipient.
-        attempt(&fixture, &format!("{retried} AND reply_code = 554"), "failed to send a letter").await;
+        attempt(
+            &fixture,
+            &format!("{retried} AND reply_code = 554"),
+            "failed to send a letter",
+        )
+        .await;
         fixture.set_url("smtp", "wrong-password", STARTTLS_PORT);
         fixture.set_sender(SENDER);
-        attempt(&fixture, retried, "password in spec.mail.urlFrom): reply code 535").await;
+        attempt(
+            &fixture,
+            retried,
+            "password in spec.mail.urlFrom): reply code 535",
+        )
+        .await;
         fixture.set_url("smtp", PASSWORD, SINK_PORT);
         attempt(&fixture, retried, "STARTTLS is not supported").await;
         fixture.write("mail/ca.crt", &TestCa::new().pem);
         fixture.set_url("smtp", PASSWORD, STARTTLS_PORT);
-        let _worker = attempt(&fixture, retried, "spec.mail.caFrom): invalid peer certificate").await;
+        let _worker = attempt(
+            &fixture,
+            retried,
+            "spec.mail.caFrom): invalid peer certificate",
+        )
+        .await;
         assert_eq!(fixture.relay.messages().len(), 0);
 
         fixture.write("mail/ca.crt", &ledger.ca.pem);

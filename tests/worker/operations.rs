@@ -60,7 +60,10 @@ async fn opt_outs_outlast_failing_target_rejected_subject_and_removed_rule() {
         let sql = "SELECT FROM ledger.finding WHERE findings::text LIKE '%spec.resolve%'";
         admin.execute(sql, &[]).await.unwrap() > 0
     };
-    wait_until("the lookup's missing column is reported", async || is_lookup_reported().await).await;
+    wait_until("the lookup's missing column is reported", async || {
+        is_lookup_reported().await
+    })
+    .await;
 
     wait_until(
         "the steps report the missing column and the missing rule",
@@ -76,7 +79,10 @@ async fn opt_outs_outlast_failing_target_rejected_subject_and_removed_rule() {
     shop.batch_execute(add_column).await.unwrap();
     let age_requests = "UPDATE ledger.request SET filed_at = now() - interval '6 minutes'";
     admin.batch_execute(age_requests).await.unwrap();
-    wait_until("the lookup passes the check", async || !is_lookup_reported().await).await;
+    wait_until("the lookup passes the check", async || {
+        !is_lookup_reported().await
+    })
+    .await;
     wait_until("only the rejected opt-out is open", async || {
         view(0).await.state == RequestState::Closed
             && view(1).await.steps[0].last_failure.as_deref() == Some("refused")

@@ -61,11 +61,16 @@ impl MySqlConnector {
         let mut bisection =
             BatchBisection::new(&valid_subjects, results, MAX_BATCH_SIZE, &self.limits);
         while let Some((batch, lock_timeout)) = bisection.next_batch() {
-let result = self
-            .with_connection(&self.erase_connection, "domicile-rights-eraser", |mut connection| async move {
-                let result = self.erase_batch(&mut connection, batch, lock_timeout).await;
-                (result, connection)
-            }).await;
+            let result = self
+                .with_connection(
+                    &self.erase_connection,
+                    "domicile-rights-eraser",
+                    |mut connection| async move {
+                        let result = self.erase_batch(&mut connection, batch, lock_timeout).await;
+                        (result, connection)
+                    },
+                )
+                .await;
             bisection.record_result(batch, result)?;
         }
         Ok(bisection.into_results())

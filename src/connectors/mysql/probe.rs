@@ -35,12 +35,17 @@ impl MySqlConnector {
     ) -> Result<SubjectResults<Presence>, TargetError> {
         let (valid_subjects, mut results) = self.partition_subjects(subjects);
         for batch in valid_subjects.chunks(MAX_BATCH_SIZE) {
-let result = self
-            .with_connection(&self.probe_connection, "domicile-rights-prober", |mut connection| async move {
-                let result = self.probe_batch(&mut connection, batch).await;
-                (result, connection)
-            }).await;
-let (variables, binlog, has_rows) = result.map_err(|error| error.failure)?;
+            let result = self
+                .with_connection(
+                    &self.probe_connection,
+                    "domicile-rights-prober",
+                    |mut connection| async move {
+                        let result = self.probe_batch(&mut connection, batch).await;
+                        (result, connection)
+                    },
+                )
+                .await;
+            let (variables, binlog, has_rows) = result.map_err(|error| error.failure)?;
             let now = Timestamp::now();
             for (subject, has_rows) in batch.iter().zip(has_rows) {
                 let presence = if has_rows {

@@ -23,11 +23,18 @@ impl MySqlConnector {
         resolution: &Resolution,
         subjects: &[Subject<'_>],
     ) -> Result<SubjectResults<Vec<Identifiers>>, TargetError> {
-self
-            .with_connection(&self.probe_connection, "domicile-rights-resolver", |mut connection| async move {
-                let result = self.query_accounts(&mut connection, resolution, subjects).await;
+        self.with_connection(
+            &self.probe_connection,
+            "domicile-rights-resolver",
+            |mut connection| async move {
+                let result = self
+                    .query_accounts(&mut connection, resolution, subjects)
+                    .await;
                 (result, connection)
-            }).await.map_err(|error| error.failure)
+            },
+        )
+        .await
+        .map_err(|error| error.failure)
     }
 
     async fn query_accounts(

@@ -38,7 +38,9 @@ pub fn propose(SubjectTable { table, key }: &SubjectTable<'_>) -> Option<Account
     } else if !column.unique {
         Some("may not be unique. If several accounts match, staff must select among them.")
     } else if key.len() > 1 {
-        Some("leads to a key of several columns. No rule may search by only a part of it, such as a tenant ID.")
+        Some(
+            "leads to a key of several columns. No rule may search by only a part of it, such as a tenant ID.",
+        )
     } else {
         None
     };

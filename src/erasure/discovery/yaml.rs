@@ -118,7 +118,11 @@ impl Draft {
                 push_comment(lines, RULE_INDENT, &entry.reason);
             } else {
                 lines.push(String::new());
-                push_comment(lines, RULE_INDENT, &format!("DECIDE {}: {}", entry.table, entry.reason));
+                push_comment(
+                    lines,
+                    RULE_INDENT,
+                    &format!("DECIDE {}: {}", entry.table, entry.reason),
+                );
             }
             let Some(fields) = entry.rule.as_ref().map(format_fields) else {
                 continue;

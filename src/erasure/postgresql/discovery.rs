@@ -103,12 +103,18 @@ impl PostgreSqlConnector {
         }
         let (reader, client) = (self.retention_reader(retain), &connection.session.client);
         let begin_sql = "BEGIN READ ONLY; SET LOCAL search_path = pg_catalog, pg_temp";
-        let context = reader.begin(connection, begin_sql, statements::NO_OP_SQL).await?;
-        self.await_query(client.batch_execute("COMMIT"), ACTION).await?;
+        let context = reader
+            .begin(connection, begin_sql, statements::NO_OP_SQL)
+            .await?;
+        self.await_query(client.batch_execute("COMMIT"), ACTION)
+            .await?;
         Ok(Some(context))
     }
 
-    pub(super) async fn query_schema(&self, connection: &TargetConnection) -> Result<Schema, ConnectorError> {
+    pub(super) async fn query_schema(
+        &self,
+        connection: &TargetConnection,
+    ) -> Result<Schema, ConnectorError> {
         let client = &connection.session.client;
         // Right after a migration, stale statistics would make the planner rescan whole catalogs.
         let begin_sql = format!(

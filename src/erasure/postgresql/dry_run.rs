@@ -104,11 +104,17 @@ type PendingChanges = VecDeque<(Change, Vec<RowId>)>;
 impl PostgreSqlConnector {
     /// Counts the rows that erasing `subject` would change or retain, without changing any. The
     /// effects of triggers are not included.
-    pub async fn dry_run(&self, subject: Subject<'_>, retain: &[RetainRule]) -> Result<DryRun, TargetError> {
+    pub async fn dry_run(
+        &self,
+        subject: Subject<'_>,
+        retain: &[RetainRule],
+    ) -> Result<DryRun, TargetError> {
         let subjects = [subject];
         let (batch, mut results) = self.validate_batch::<()>(&subjects);
         results.pop().flatten().transpose()?;
-        let (_, mut results) = self.retention_reader(retain).validate_batch::<()>(&subjects);
+        let (_, mut results) = self
+            .retention_reader(retain)
+            .validate_batch::<()>(&subjects);
         results.pop().flatten().transpose()?;
         let connection = self.connect("domicile-dry-run").await?;
         let counting = Box::pin(self.count_rows(&connection, &batch, retain));
@@ -193,7 +199,10 @@ impl PostgreSqlConnector {
 
 /// Returns the index that a rule had before schema patterns were expanded.
 fn declared_index(context: &TransactionContext, index: usize) -> usize {
-    let origin = context.expansion.as_ref().and_then(|e| e.origins.get(index));
+    let origin = context
+        .expansion
+        .as_ref()
+        .and_then(|e| e.origins.get(index));
     origin.copied().unwrap_or(index)
 }
 
@@ -209,7 +218,9 @@ fn add_retained_rows(
             table: rule.table.clone(),
             effect: RowEffect::Retain,
         };
-        let own = selected.iter().filter(|(index, _)| declared_index(context, **index) == origin);
+        let own = selected
+            .iter()
+            .filter(|(index, _)| declared_index(context, **index) == origin);
         reached.add(group, own.flat_map(|(_, rows)| rows.clone()).collect());
     }
 }

@@ -268,11 +268,16 @@ impl PostgreSqlConnector {
         let (mut retried_reversed, mut retried_missed) = (false, false);
         loop {
             let was_reversed = self.reverse_order.load(Ordering::Relaxed);
-let result = self
-            .with_connection(&self.erase_connection, "domicile-rights-eraser", |connection| async move {
-                let result = self.erase_batch(&connection, batch, lock_timeout_ms).await;
-                (result, connection)
-            }).await;
+            let result = self
+                .with_connection(
+                    &self.erase_connection,
+                    "domicile-rights-eraser",
+                    |connection| async move {
+                        let result = self.erase_batch(&connection, batch, lock_timeout_ms).await;
+                        (result, connection)
+                    },
+                )
+                .await;
             // A trigger conflicted with the statement, which the reverse table order may avoid.
             if !retried_reversed && self.reverse_order.load(Ordering::Relaxed) != was_reversed {
                 retried_reversed = true;

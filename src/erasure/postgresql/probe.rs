@@ -246,11 +246,18 @@ impl PostgreSqlConnector {
     ) -> Result<SubjectResults<Presence>, TargetError> {
         let (items, mut results) = self.validate_batch(subjects);
         for batch in items.chunks(MAX_BATCH_SIZE) {
-let result = self
-            .with_connection(&self.probe_connection, "domicile-rights-prober", |connection| async move {
-                let result = self.probe_with_replication_status(&connection, batch, erased).await;
-                (result, connection)
-            }).await;
+            let result = self
+                .with_connection(
+                    &self.probe_connection,
+                    "domicile-rights-prober",
+                    |connection| async move {
+                        let result = self
+                            .probe_with_replication_status(&connection, batch, erased)
+                            .await;
+                        (result, connection)
+                    },
+                )
+                .await;
             let (probe, replay_progress, unarchived) = result.map_err(|f| f.failure)?;
             for (item, is_present) in batch.iter().zip(&probe.present) {
                 let presence = if *is_present {

@@ -21,11 +21,16 @@ impl PostgreSqlConnector {
         resolution: &Resolution,
         subjects: &[Subject<'_>],
     ) -> Result<SubjectResults<Vec<Identifiers>>, TargetError> {
-self
-            .with_connection(&self.probe_connection, "domicile-rights-resolver", |connection| async move {
+        self.with_connection(
+            &self.probe_connection,
+            "domicile-rights-resolver",
+            |connection| async move {
                 let result = self.query_accounts(&connection, resolution, subjects).await;
                 (result, connection)
-            }).await.map_err(|error| error.failure)
+            },
+        )
+        .await
+        .map_err(|error| error.failure)
     }
 
     async fn query_accounts(
@@ -62,7 +67,9 @@ self
         let rules = lookup_rules(resolution);
         let begin_sql = self.begin_read_only_sql();
         let queries = Box::pin(async {
-            let (row, catalog) = begin_and_read_catalog(connection, &begin_sql, statements::IS_STANDBY_SQL, &rules).await?;
+            let (row, catalog) =
+                begin_and_read_catalog(connection, &begin_sql, statements::IS_STANDBY_SQL, &rules)
+                    .await?;
             Ok((row.try_get::<_, String>(0)? != "false", catalog))
         });
         let (is_standby, mut catalog) = self.await_query(queries, ACTION).await?;

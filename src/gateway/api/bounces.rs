@@ -56,6 +56,7 @@ pub async fn report(
         Problem::from_faults(vec![Fault::new(ProblemKind::Invalid, "/messageId", detail)])
     })?;
     let outcome = apply_action(&gateway, id, &caller, &RequestAction::Bounce { letter }).await?;
-    let conflict_detail = "Domicile has not emailed this letter. Compare messageId with the request's notices";
+    let conflict_detail =
+        "Domicile has not emailed this letter. Compare messageId with the request's notices";
     action_response(&gateway, id, outcome, conflict_detail).await
 }

@@ -12,8 +12,8 @@ use serde::Serialize;
 use utoipa::ToSchema;
 use uuid::Uuid;
 
-use super::staff::{admit_casework, changed_request};
 use super::read::{encode_cursor, parse_list_query};
+use super::staff::{admit_casework, changed_request};
 use super::{SharedGateway, parse_request_id, single_header, with_ledger};
 use crate::api_types;
 use crate::auth::Verb;

@@ -10,8 +10,14 @@ use crate::problem::{MEDIA_TYPE, ProblemDocument};
 /// The errors that every operation can return. A handler's own description takes precedence.
 const COMMON_ERRORS: [(&str, &str); 3] = [
     ("401", "The caller is not authenticated"),
-    ("429", "The rate limit was exceeded, or the gateway is overloaded"),
-    ("503", "The ledger or the Kubernetes API server is unavailable"),
+    (
+        "429",
+        "The rate limit was exceeded, or the gateway is overloaded",
+    ),
+    (
+        "503",
+        "The ledger or the Kubernetes API server is unavailable",
+    ),
 ];
 
 /// The general parts of the OpenAPI document. `api_routes` adds the paths.
@@ -62,7 +68,10 @@ impl Modify for SecuritySchemes {
 /// Adds the security requirements, the common errors and the body of each error to all operations.
 pub(super) fn complete(mut api: utoipa::openapi::OpenApi) -> utoipa::openapi::OpenApi {
     for path in api.paths.paths.values_mut() {
-        path.get.iter_mut().chain(&mut path.post).for_each(complete_operation);
+        path.get
+            .iter_mut()
+            .chain(&mut path.post)
+            .for_each(complete_operation);
     }
     api
 }
@@ -72,12 +81,16 @@ fn complete_operation(operation: &mut Operation) {
     operation.security = Some(vec![require("bearer"), require("mutualTLS")]);
     let responses = &mut operation.responses.responses;
     for (status, description) in COMMON_ERRORS {
-        responses.entry(status.to_owned()).or_insert_with(|| Response::new(description).into());
+        responses
+            .entry(status.to_owned())
+            .or_insert_with(|| Response::new(description).into());
     }
     let problem = Content::new(Some(Ref::from_schema_name(ProblemDocument::name())));
     for (_, response) in responses.range_mut("400".to_owned()..) {
         if let RefOr::T(response) = response {
-            response.content.insert(MEDIA_TYPE.to_owned(), RefOr::T(problem.clone()));
+            response
+                .content
+                .insert(MEDIA_TYPE.to_owned(), RefOr::T(problem.clone()));
         }
     }
 }

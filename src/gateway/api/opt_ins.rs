@@ -15,9 +15,7 @@ use crate::auth::Verb;
 use crate::limits::MAX_BODY_BYTES;
 use crate::problem::{Fault, Problem, ProblemKind};
 use crate::strict_json::parse_body;
-use crate::validate::{
-    LookupKeyParser, MAX_CLOCK_SKEW, Values, parse_purposes,
-};
+use crate::validate::{LookupKeyParser, MAX_CLOCK_SKEW, Values, parse_purposes};
 
 const PENDING_RETRY_AFTER: Duration = Duration::from_secs(60);
 

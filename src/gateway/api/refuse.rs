@@ -84,7 +84,10 @@ fn parse_refusal(body: Value) -> Result<Refusal, Problem> {
                 detail,
             ));
         }
-        Some(Refusal { reason: reason?, section })
+        Some(Refusal {
+            reason: reason?,
+            section,
+        })
     })
 }
 

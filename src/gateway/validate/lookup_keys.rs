@@ -24,16 +24,32 @@ pub struct LookupKeyParser<'a> {
 impl<'a> LookupKeyParser<'a> {
     #[must_use]
     pub fn new(workflow: &'a Workflow) -> Self {
-        let names = |columns: &BTreeMap<String, String>| Vec::from_iter(BTreeSet::from_iter(columns.values().cloned()));
-        let mut unique_sets = BTreeSet::from_iter(workflow.resolve.iter().map(|r| names(&r.columns)));
+        let names = |columns: &BTreeMap<String, String>| {
+            Vec::from_iter(BTreeSet::from_iter(columns.values().cloned()))
+        };
+        let mut unique_sets =
+            BTreeSet::from_iter(workflow.resolve.iter().map(|r| names(&r.columns)));
         for target in &workflow.targets {
             match &target.system {
                 // These do not declare how they combine their identifiers.
                 System::Webhook(_) | System::Manual(_) => {}
-                System::PostgreSql { erase, opt_out, retain, .. } | System::MySql { erase, opt_out, retain } => {
+                System::PostgreSql {
+                    erase,
+                    opt_out,
+                    retain,
+                    ..
+                }
+                | System::MySql {
+                    erase,
+                    opt_out,
+                    retain,
+                } => {
                     let retain = Vec::from_iter(retain.iter().map(RetainRule::to_table_rule));
                     // In a rule with a join, `where` may name only the tenant.
-                    let rules = erase.iter().chain(&retain).filter(|r| r.joined_tables().next().is_none());
+                    let rules = erase
+                        .iter()
+                        .chain(&retain)
+                        .filter(|r| r.joined_tables().next().is_none());
                     unique_sets.extend(rules.map(|r| names(&r.columns)));
                     unique_sets.extend(opt_out.iter().map(|r| names(&r.columns)));
                 }
@@ -46,19 +62,38 @@ impl<'a> LookupKeyParser<'a> {
                 unique_sets.insert(vec![name.clone()]);
             }
         }
-        Self { workflow, unique_sets }
+        Self {
+            workflow,
+            unique_sets,
+        }
     }
 
     /// Validates one data subject's identifiers, and returns their keys.
-    pub fn parse(&self, value: Value, pointer: String, faults: &mut Vec<Fault>) -> Option<Vec<LookupKey>> {
+    pub fn parse(
+        &self,
+        value: Value,
+        pointer: String,
+        faults: &mut Vec<Fault>,
+    ) -> Option<Vec<LookupKey>> {
         let subject = parse_subject(value, pointer.clone(), self.workflow, faults)?;
-        let report = |error: TargetError| faults.push(Fault::new(ProblemKind::InvalidIdentifier, pointer, error.detail));
+        let report = |error: TargetError| {
+            faults.push(Fault::new(
+                ProblemKind::InvalidIdentifier,
+                pointer,
+                error.detail,
+            ))
+        };
         self.list_keys(&subject).map_err(report).ok()
     }
 
     fn list_keys(&self, subject: &Identifiers) -> Result<Vec<LookupKey>, TargetError> {
-        let complete = Vec::from_iter(self.unique_sets.iter().filter(|set| set.iter().all(|name| subject.has(name))));
-        let is_unused = |name: &&String| subject.has(name) && !complete.iter().any(|set| set.contains(name));
+        let complete = Vec::from_iter(
+            self.unique_sets
+                .iter()
+                .filter(|set| set.iter().all(|name| subject.has(name))),
+        );
+        let is_unused =
+            |name: &&String| subject.has(name) && !complete.iter().any(|set| set.contains(name));
         for set in &self.unique_sets {
             if let Some(name) = set.iter().find(is_unused) {
                 let detail = format!(
@@ -72,7 +107,10 @@ impl<'a> LookupKeyParser<'a> {
         let mut keys = Vec::new();
         for set in &complete {
             // A subset matches every request that this set would.
-            if complete.iter().any(|other| other.len() < set.len() && other.iter().all(|name| set.contains(name))) {
+            if complete
+                .iter()
+                .any(|other| other.len() < set.len() && other.iter().all(|name| set.contains(name)))
+            {
                 continue;
             }
             check_combination_limit(subject, set)?;

@@ -69,7 +69,10 @@ fn lookup_keys_combine_identifiers_that_are_not_unique_by_themselves() {
         ),
     ] {
         let mut faults = Vec::new();
-        assert_eq!(json!(parser.parse(subject, String::new(), &mut faults)), expected);
+        assert_eq!(
+            json!(parser.parse(subject, String::new(), &mut faults)),
+            expected
+        );
         assert_eq!(faults.len(), usize::from(expected.is_null()));
     }
 }

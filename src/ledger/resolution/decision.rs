@@ -61,7 +61,9 @@ impl Lookup<'_> {
                 .collect()
         });
         let can_combine = self.can_combine(&candidates);
-        let earlier_deletion = self.earlier_deletion.filter(|_| !self.applies_to_all() && !self.names_account());
+        let earlier_deletion = self
+            .earlier_deletion
+            .filter(|_| !self.applies_to_all() && !self.names_account());
         let selects_all = match candidates.len() {
             0 => false,
             _ if self.applies_to_all() => can_combine,
@@ -70,7 +72,8 @@ impl Lookup<'_> {
         };
         let all = || selects_all.then(|| (1..).take(candidates.len()).collect());
         let selection: Option<Vec<i32>> = self.selection.clone().or_else(all);
-        let awaits_selection = selection.is_none() && (!candidates.is_empty() || earlier_deletion.is_some());
+        let awaits_selection =
+            selection.is_none() && (!candidates.is_empty() || earlier_deletion.is_some());
         let mut decision = Decision {
             identifiers: self.submitted.clone(),
             summary: ResolutionSummary {

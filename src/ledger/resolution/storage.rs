@@ -83,12 +83,24 @@ impl Ledger {
         // `None` stands for a request that has closed meanwhile.
         let pending = Vec::from_iter(lookups.iter().map(|(step, matches)| {
             let history = histories.get(&step.step.request)?;
-            Some(PendingResolution::decrypt(keyring, resolution, targets, step, matches, history))
+            Some(PendingResolution::decrypt(
+                keyring, resolution, targets, step, matches, history,
+            ))
         }));
-        let searches = Value::from_iter(pending.iter().flatten().flatten().map(|p| p.partial_erasure_search(keyring)));
+        let searches = Value::from_iter(
+            pending
+                .iter()
+                .flatten()
+                .flatten()
+                .map(|p| p.partial_erasure_search(keyring)),
+        );
         let yielded_names = Vec::from_iter(resolution.yields.keys());
         let mut partial_erasures: HashMap<Uuid, Option<Uuid>> = HashMap::new();
-        for row in self.pool.query(&PARTIAL_ERASURES_QUERY, &[&searches, &yielded_names]).await? {
+        for row in self
+            .pool
+            .query(&PARTIAL_ERASURES_QUERY, &[&searches, &yielded_names])
+            .await?
+        {
             partial_erasures.insert(row.try_get(0)?, row.try_get(1)?);
         }
         let mut records = Vec::with_capacity(lookups.len());
@@ -96,7 +108,8 @@ impl Ledger {
             let Some(mut pending) = pending.transpose()? else {
                 return Ok(Evidence::default());
             };
-            pending.lookup.earlier_deletion = partial_erasures.remove(&pending.key.request).flatten();
+            pending.lookup.earlier_deletion =
+                partial_erasures.remove(&pending.key.request).flatten();
             let record = pending.build_record(keyring)?;
             let evidence = record.get("evidence").and_then(Value::as_object).cloned();
             records.push(record);
@@ -133,7 +146,8 @@ impl<'a> PendingResolution<'a> {
             epoch: step.key_epoch,
             bytes: step.wrapped_key.clone(),
         };
-        let submitted: Identifiers = keyring.decrypt_json(&key, IDENTIFIERS_PURPOSE, &history.submitted)?;
+        let submitted: Identifiers =
+            keyring.decrypt_json(&key, IDENTIFIERS_PURPOSE, &history.submitted)?;
         let candidates = history.candidates.as_ref();
         let candidates = candidates.map(|c| keyring.decrypt_json(&key, CANDIDATES_PURPOSE, c));
         let address = Vec::from_iter(resolution.columns.values().map(|name| {
@@ -151,16 +165,25 @@ impl<'a> PendingResolution<'a> {
             earlier_candidates: candidates.transpose()?,
             earlier_deletion: None,
             selection: history.selection.clone(),
-            was_shared: address.iter().all(|hashes| hashes.iter().any(|h| shared.contains(h))),
+            was_shared: address
+                .iter()
+                .all(|hashes| hashes.iter().any(|h| shared.contains(h))),
             age: Duration::from_secs(history.age_seconds.try_into().unwrap_or(0)),
         };
-        Ok(Self { step, key, lookup, address })
+        Ok(Self {
+            step,
+            key,
+            lookup,
+            address,
+        })
     }
 
     /// Returns the arguments of `worker.find_partial_erasure`.
     fn partial_erasure_search(&self, keyring: &Keyring) -> Value {
         let earlier = self.lookup.earlier_candidates.iter().flatten();
-        let known = earlier.chain(self.lookup.matches).flat_map(Identifiers::iter);
+        let known = earlier
+            .chain(self.lookup.matches)
+            .flat_map(Identifiers::iter);
         json!({
             "request": self.key.request,
             "address": Vec::from_iter(self.address.iter().map(|hashes| json!({"hashes": hashes}))),

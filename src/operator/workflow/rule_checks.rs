@@ -13,9 +13,7 @@ use crate::common::effective_policy::Problem;
 use domicile_api::RightsWorkflowSpec;
 use domicile_api::conditions::reasons;
 use domicile_api::rights_mail::MailSpec;
-use domicile_api::rights_targets::{
-    Comparison, OptOutRule, Resolution, RetainRule, TableErasure,
-};
+use domicile_api::rights_targets::{Comparison, OptOutRule, Resolution, RetainRule, TableErasure};
 use domicile_api::schema_pattern::SchemaPattern;
 
 /// Returns the first problem of each rule.
@@ -142,7 +140,8 @@ fn check_account_rules(
     table: &str,
     sql: &SqlRules<'_>,
 ) -> anyhow::Result<()> {
-    for rule in sql.erase
+    for rule in sql
+        .erase
         .iter()
         .filter(|rule| sql.tables_overlap(&rule.table, table))
     {
@@ -174,7 +173,11 @@ fn check_mail(spec: &RightsWorkflowSpec, mail: &MailSpec) -> anyhow::Result<()> 
     check_declared(spec, &mail.email_identifier)
 }
 
-fn check_opt_out(spec: &RightsWorkflowSpec, sql: &SqlRules<'_>, rule: &OptOutRule) -> anyhow::Result<()> {
+fn check_opt_out(
+    spec: &RightsWorkflowSpec,
+    sql: &SqlRules<'_>,
+    rule: &OptOutRule,
+) -> anyhow::Result<()> {
     for (column, value) in &rule.set {
         ensure!(
             !rule.columns.contains_key(column),
@@ -204,7 +207,9 @@ fn check_retention(sql: &SqlRules<'_>, rule: &RetainRule) -> anyhow::Result<()> 
     );
     for parent in rule.follow.values() {
         ensure!(
-            sql.retain.iter().any(|r| sql.tables_overlap(&r.table, parent)),
+            sql.retain
+                .iter()
+                .any(|r| sql.tables_overlap(&r.table, parent)),
             "follow refers to table {parent}, which is not retained: add a rule for it under retain, or use where"
         );
     }

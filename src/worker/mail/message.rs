@@ -27,7 +27,11 @@ impl Composer<'_> {
             .from(self.from.clone())
             .to(Mailbox::new(None, address))
             .subject(format!("{} ({id})", self.templates.subject()))
-            .message_id(Some(format_message_id(id, notice.letter, self.from.email.domain())))
+            .message_id(Some(format_message_id(
+                id,
+                notice.letter,
+                self.from.email.domain(),
+            )))
             .date(notice.claimed_at.into())
             .raw_header(HeaderValue::new(
                 auto_submitted,
@@ -52,7 +56,9 @@ impl Composer<'_> {
             .into_iter()
             .find(|draft| draft.letter.notice_name() == notice.letter.notice_name())
             .map(|draft| draft.render(&self.templates, self.language))
-            .filter(|letter| !letter.text.is_empty() && !letter.has_blanks && letter.missing_content.is_empty())
+            .filter(|letter| {
+                !letter.text.is_empty() && !letter.has_blanks && letter.missing_content.is_empty()
+            })
             .map(|letter| letter.text)
             .ok_or(NoticeFailure::Incomplete)
     }
@@ -114,7 +120,8 @@ mod tests {
     fn opt_out_response_does_not_reveal_a_match() {
         let text = |state, steps: Value| {
             let notices = json!([{"letter": "answer", "state": "queued"}]);
-            let request = json!({"kind": "opt-out", "state": state, "steps": steps, "notices": notices});
+            let request =
+                json!({"kind": "opt-out", "state": state, "steps": steps, "notices": notices});
             render(Letter::Answer, "", &request).unwrap()
         };
         for steps in [
@@ -133,8 +140,12 @@ mod tests {
     #[test]
     fn staff_respond_if_no_system_was_searched() {
         for kind in ["deletion", "access"] {
-            let request = json!({"kind": kind, "steps": steps("retired", &json!({"reason": "renamed"}))});
-            assert_eq!(render(Letter::Answer, "Gelöscht.", &request), Err(NoticeFailure::Incomplete));
+            let request =
+                json!({"kind": kind, "steps": steps("retired", &json!({"reason": "renamed"}))});
+            assert_eq!(
+                render(Letter::Answer, "Gelöscht.", &request),
+                Err(NoticeFailure::Incomplete)
+            );
         }
     }
 
@@ -149,16 +160,28 @@ mod tests {
         // Only the denial has a custom template.
         for decision in [&decision, &Value::Null] {
             let text = deny("{complaint-pages}", &["us-co", "us-ut", "us-va"], decision).unwrap();
-            assert!(text.contains("- Colorado: https://") && text.contains("- Virginia: https://"), "{text}");
-            assert_eq!(deny("{complaint-pages}", &["us-va", "us-md"], decision), Err(NoticeFailure::Incomplete));
+            assert!(
+                text.contains("- Colorado: https://") && text.contains("- Virginia: https://"),
+                "{text}"
+            );
+            assert_eq!(
+                deny("{complaint-pages}", &["us-va", "us-md"], decision),
+                Err(NoticeFailure::Incomplete)
+            );
         }
-        assert_eq!(deny("Nein.", &["us-va"], &decision), Err(NoticeFailure::Incomplete));
+        assert_eq!(
+            deny("Nein.", &["us-va"], &decision),
+            Err(NoticeFailure::Incomplete)
+        );
         assert_eq!(deny("Nein.", &["eu-gdpr"], &decision).unwrap(), "Nein.");
     }
 
     #[test]
     fn no_date_is_promised_after_the_deadline() {
-        assert_eq!(render(Letter::Receipt, "", &json!({"state": "open"})), Err(NoticeFailure::TooLate));
+        assert_eq!(
+            render(Letter::Receipt, "", &json!({"state": "open"})),
+            Err(NoticeFailure::TooLate)
+        );
         let request = json!({"state": "open", "extended_to": "2027-03-01T21:59:59Z"});
         assert_eq!(
             render(Letter::Extension, "", &request),

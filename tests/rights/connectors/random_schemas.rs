@@ -126,9 +126,12 @@ async fn check_model(
     }
     let before = snapshot(admin, model).await;
     let dry_run = inspector
-        .dry_run(Subject {
-            identifiers: &subject[0],
-        }, &[])
+        .dry_run(
+            Subject {
+                identifiers: &subject[0],
+            },
+            &[],
+        )
         .await;
     let result = erase(&*connector, &subject).await;
     let after = snapshot(admin, model).await;

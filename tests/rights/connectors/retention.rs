@@ -96,9 +96,10 @@ async fn postgresql_exports_and_names_retained_rows_without_erasing_them() {
         Some(fixture.database(&[&fixture.server.address])),
         Vec::new(),
     );
-    assert_retention(|rules| {
-        fixture.connector_for_target(&with_rules(target.clone(), rules), TEST_LIMITS)
-    }, fixture.server.execute(ADD_CASCADE_SQL))
+    assert_retention(
+        |rules| fixture.connector_for_target(&with_rules(target.clone(), rules), TEST_LIMITS),
+        fixture.server.execute(ADD_CASCADE_SQL),
+    )
     .await;
     assert_eq!(fixture.server.query_value(COUNTS_SQL).await, "132");
 }
@@ -106,9 +107,10 @@ async fn postgresql_exports_and_names_retained_rows_without_erasing_them() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn mariadb_exports_and_names_retained_rows_without_erasing_them() {
     let fixture = MariaDbFixture::with_schema(&[], SCHEMA).await;
-    assert_retention(|rules| {
-        fixture.connector_for_target(&with_rules(mysql::target("shop", Vec::new()), rules))
-    }, fixture.server.execute(ADD_CASCADE_SQL))
+    assert_retention(
+        |rules| fixture.connector_for_target(&with_rules(mysql::target("shop", Vec::new()), rules)),
+        fixture.server.execute(ADD_CASCADE_SQL),
+    )
     .await;
     assert_eq!(fixture.server.query_column(COUNTS_SQL).await, ["132"]);
 }

@@ -99,7 +99,9 @@ impl BrowserFixture {
 
     /// Waits until the page shows `text`, and checks it on a desktop and on a dark phone screen.
     async fn check_page(&self, name: &str, text: &str) {
-        AXE_SCRIPT.get().expect("DOMICILE_AXE is not set: install npm, and run `make soak`");
+        AXE_SCRIPT
+            .get()
+            .expect("DOMICILE_AXE is not set: install npm, and run `make soak`");
         self.wait_for_text(text).await;
         self.browser.execute_script(EXPAND_DETAILS_JS).await;
         for (width, dark) in [(1440, false), (320, true)] {

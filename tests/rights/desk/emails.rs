@@ -49,16 +49,32 @@ async fn handle_late_bounce(fixture: &DeskFixture, id: uuid::Uuid, letter: Lette
     let has_task = async || fixture.get("/").await.text.contains(&path);
     let bounce = RequestAction::Bounce { letter };
     assert!(!has_task().await);
-    ledger.gateway.apply_action(id, "relay", &bounce).await.unwrap();
+    ledger
+        .gateway
+        .apply_action(id, "relay", &bounce)
+        .await
+        .unwrap();
     // The worker's result can arrive after the bounce.
-    let result = NoticeResult { request: id, letter, state: NoticeState::Accepted, failure: None, reply_code: None };
+    let result = NoticeResult {
+        request: id,
+        letter,
+        state: NoticeState::Accepted,
+        failure: None,
+        reply_code: None,
+    };
     ledger.worker.finish_notices(&[result]).await.unwrap();
     assert!(has_task().await);
     assert!(!fixture.get(&path).await.text.contains("Response sent"));
     let page = fixture.get(&format!("{path}/letters")).await;
     assert!(page.text.contains("was not delivered"), "{page:?}");
-    fixture.submit_form(&page, &format!("{path}/letter"), "").await;
-    ledger.gateway.apply_action(id, "relay", &bounce).await.unwrap();
+    fixture
+        .submit_form(&page, &format!("{path}/letter"), "")
+        .await;
+    ledger
+        .gateway
+        .apply_action(id, "relay", &bounce)
+        .await
+        .unwrap();
     assert!(!has_task().await);
 }
 

@@ -139,7 +139,11 @@ pub fn named_desk(
     ))
 }
 
-pub fn desk_with_resolution(ledger: &LedgerFixture, targets: &[Target], resolution: Resolution) -> Arc<Desk> {
+pub fn desk_with_resolution(
+    ledger: &LedgerFixture,
+    targets: &[Target],
+    resolution: Resolution,
+) -> Arc<Desk> {
     let mut workflow = default_workflow(ledger, &[&ledger.postgres.address]);
     workflow.identifiers.push("customerId".into());
     workflow.targets = targets.to_vec();

@@ -69,28 +69,48 @@ async fn staff_place_holds_and_letters_name_retained_data() {
 
 async fn renamed_target_keeps_its_data(fixture: &mut DeskFixture) {
     let [excepted, held] = [PrivacyRequestKind::Deletion; 2].map(canary_submission);
-    let path = format!("/requests/{}", fixture.ledger.submit(&excepted, &fixture.targets()).await);
+    let path = format!(
+        "/requests/{}",
+        fixture.ledger.submit(&excepted, &fixture.targets()).await
+    );
     let form = format!("{path}/exceptions");
     assert_eq!(post(fixture, &form, EXCEPTION).await.status, 303);
     assert_eq!(post(fixture, &form, "").await.status, 409);
-    let hold = format!("basis=other&reference=8&target=a&identifier.email={}", held.identifiers.values("email")[0]);
+    let hold = format!(
+        "basis=other&reference=8&target=a&identifier.email={}",
+        held.identifiers.values("email")[0]
+    );
     let hold = post(fixture, "/holds/new", &hold).await;
 
     let targets = ["a2", "b", "c"].map(|name| target(name, &[REGION]));
-    fixture.set_desk(named_desk(&fixture.ledger, "w", &targets, &[Regime::EuGdpr], team_lead("ada")));
+    fixture.set_desk(named_desk(
+        &fixture.ledger,
+        "w",
+        &targets,
+        &[Regime::EuGdpr],
+        team_lead("ada"),
+    ));
     let ledger = &fixture.ledger;
     ledger.worker.publish_targets(2, &targets).await.unwrap();
     ledger.submit(&held, &targets).await;
     assert_eq!(ledger.finish_steps("b", Some(true)).await, 2);
     assert_eq!(ledger.finish_steps("a2", Some(true)).await, 0);
-    post(fixture, hold.headers["location"].to_str().unwrap(), "release=on").await;
+    post(
+        fixture,
+        hold.headers["location"].to_str().unwrap(),
+        "release=on",
+    )
+    .await;
     for name in ["a2", "c"] {
         assert_eq!(ledger.finish_steps(name, Some(true)).await, 1);
     }
     assert_eq!(ledger.state(held.id).await, RequestState::Closed);
 
     assert_contains(&fixture.get("/").await, "Review the exception");
-    assert_eq!(post(fixture, &form, &format!("{EXCEPTION}2")).await.status, 303);
+    assert_eq!(
+        post(fixture, &form, &format!("{EXCEPTION}2")).await.status,
+        303
+    );
     assert_contains(&fixture.get(&path).await, "Delete in the waiting systems");
     for _ in 0..2 {
         assert_eq!(post(fixture, &form, "").await.status, 303);

@@ -62,7 +62,11 @@ impl Scenario {
     async fn submit(&mut self, customer_id: &str) -> String {
         let body = json!({"kind": "deletion", "identifiers": {"customerId": customer_id, "email": "a@example.org"}});
         let response = self.post("/v1/requests", &body).await;
-        assert_eq!(response.body.get("waitingFor"), None, "a hold stays confidential");
+        assert_eq!(
+            response.body.get("waitingFor"),
+            None,
+            "a hold stays confidential"
+        );
         response.id()
     }
 

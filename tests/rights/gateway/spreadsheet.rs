@@ -59,7 +59,11 @@ async fn import_repeatedly(subjects: u32) {
     let resolve = json!({"target": "accounts", "table": "customer", "where": {"email": "email"}, "yields": {"customerId": "id"}});
     let mut workflow = fixture.workflow();
     workflow.resolve = serde_json::from_value(resolve.clone()).unwrap();
-    std::fs::write(fixture.dir.path().join("workflow.json"), workflow.to_json().unwrap()).unwrap();
+    std::fs::write(
+        fixture.dir.path().join("workflow.json"),
+        workflow.to_json().unwrap(),
+    )
+    .unwrap();
     let gateway = fixture.start_gateway(&[]).await;
     let spec = json!({
         "ledgerRef": {"name": "shop"}, "residencyPolicyRef": {"name": "policy"}, "regimes": workflow.regimes,
@@ -67,7 +71,10 @@ async fn import_repeatedly(subjects: u32) {
         "targets": [{"name": "accounts", "type": "PostgreSQL", "postgresql": {"erase": [{"table": "customer", "where": {"id": "customerId"}}]}}],
     });
     let now = Timestamp::now();
-    let facts = import_context(&RightsWorkflow::new("w", serde_json::from_value(spec).unwrap()), now);
+    let facts = import_context(
+        &RightsWorkflow::new("w", serde_json::from_value(spec).unwrap()),
+        now,
+    );
     assert_eq!(facts.requirements.len(), 1);
     let today = now.strftime("%d.%m.%Y");
     // The data starts in row 4. It ends with a duplicate of that row and an invalid row.

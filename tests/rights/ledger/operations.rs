@@ -66,7 +66,10 @@ async fn finish_lookup(fixture: &LedgerFixture, target: &str, result: Value) {
     let sql = "SELECT worker.finish_resolutions(jsonb_build_array(to_jsonb(c) || $3::jsonb || jsonb_build_object( \
             'identifiers', c.sealed, 'names', ARRAY['email'], 'hashes', sha256('ada')))) \
         FROM worker.claim_operation($1, $2, 'resolve', 'w', 10, 60) c";
-    let finished = fixture.superuser.execute(sql, &[&target, &REGION, &result]).await;
+    let finished = fixture
+        .superuser
+        .execute(sql, &[&target, &REGION, &result])
+        .await;
     assert_eq!(finished.unwrap(), 1);
 }
 
@@ -96,13 +99,22 @@ async fn assert_finished_lookup_follows_workflow(fixture: &LedgerFixture) {
 
 async fn assert_erasure_evidence_survives(fixture: &LedgerFixture) {
     let execute = async |sql: String| fixture.superuser.batch_execute(&sql).await.unwrap();
-    let attest = |id, result| execute(format!("SELECT staff.complete_tasks('{{{id}}}', 'ada', 'b', '{result}')"));
+    let attest = |id, result| {
+        execute(format!(
+            "SELECT staff.complete_tasks('{{{id}}}', 'ada', 'b', '{result}')"
+        ))
+    };
 
     // A worker may have erased the data before the target became manual.
-    let id = fixture.submit(&unique_deletion(false), &two_targets()).await;
+    let id = fixture
+        .submit(&unique_deletion(false), &two_targets())
+        .await;
     assert_eq!(claim_steps(&fixture.worker, "b", 10).await.len(), 1);
     let targets = [target("a", &[REGION]), manual_target("b")];
-    let published = fixture.worker.publish_targets_with(7, &targets, Some("a")).await;
+    let published = fixture
+        .worker
+        .publish_targets_with(7, &targets, Some("a"))
+        .await;
     published.unwrap();
     attest(id, "nothing-held").await;
     fixture.finish_steps("a", Some(false)).await;
@@ -115,8 +127,16 @@ async fn assert_erasure_evidence_survives(fixture: &LedgerFixture) {
     finish_lookup(fixture, "a", json!({"evidence": {"found": false}})).await;
     attest(id, "done").await;
     execute(format!("SELECT ledger.repeat_lookup('{id}')")).await;
-    finish_lookup(fixture, "a", json!({"evidence": {"awaitsSelection": true, "accounts": 1}})).await;
-    execute(format!("SELECT staff.select_accounts('{id}', 'ada', '{{}}')")).await;
+    finish_lookup(
+        fixture,
+        "a",
+        json!({"evidence": {"awaitsSelection": true, "accounts": 1}}),
+    )
+    .await;
+    execute(format!(
+        "SELECT staff.select_accounts('{id}', 'ada', '{{}}')"
+    ))
+    .await;
     resolve_without_match(fixture, "a").await;
     assert_eq!(fixture.state(id).await, RequestState::Closed);
 }

@@ -20,7 +20,12 @@ impl<'a> SqlRules<'a> {
             (_, Some(sql)) => (&sql.erase, &sql.opt_out, &sql.retain),
             _ => return None,
         };
-        Some(Self { target, erase, opt_out, retain })
+        Some(Self {
+            target,
+            erase,
+            opt_out,
+            retain,
+        })
     }
 
     /// Returns whether two table names or patterns can refer to the same table.
@@ -39,18 +44,30 @@ impl<'a> SqlRules<'a> {
     }
 
     /// Describes a rule that selects rows by this column, in any target for the same database.
-    pub(super) fn find_rule_using(&self, spec: &RightsWorkflowSpec, table: &str, column: &str) -> Option<String> {
+    pub(super) fn find_rule_using(
+        &self,
+        spec: &RightsWorkflowSpec,
+        table: &str,
+        column: &str,
+    ) -> Option<String> {
         let ignores_case = self.target.mysql.is_some();
         let is_column = |other_table: &str, other: &str| {
             (other == column || ignores_case && other.eq_ignore_ascii_case(column))
                 && self.tables_overlap(table, other_table)
         };
-        let targets = spec.targets.iter().filter(|t| is_same_database(self.target, t));
+        let targets = spec
+            .targets
+            .iter()
+            .filter(|t| is_same_database(self.target, t));
         for sql in targets.filter_map(SqlRules::from_target) {
             let name = &sql.target.name;
             if let Some(resolution) = spec.resolve.as_ref().filter(|r| r.target == *name)
                 && let Some(accounts) = &resolution.table
-                && resolution.columns.keys().chain(resolution.yields.values()).any(|c| is_column(accounts, c))
+                && resolution
+                    .columns
+                    .keys()
+                    .chain(resolution.yields.values())
+                    .any(|c| is_column(accounts, c))
             {
                 return Some("spec.resolve".to_owned());
             }
@@ -58,11 +75,18 @@ impl<'a> SqlRules<'a> {
             let retain = sql.retain.iter().map(|r| ("retain", r.to_table_rule()));
             let opt_out = sql.opt_out.iter().map(|r| ("optOut", r.to_table_rule()));
             for (list, rule) in erase.chain(retain).chain(opt_out) {
-                let mut own = rule.columns.keys().chain(rule.only.keys()).chain(rule.follow.keys());
+                let mut own = rule
+                    .columns
+                    .keys()
+                    .chain(rule.only.keys())
+                    .chain(rule.follow.keys());
                 if own.any(|c| is_column(&rule.table, c))
                     || rule.referenced_by.iter().any(|(c, t)| is_column(t, c))
                 {
-                    return Some(format!("the {list} rule for table {} in target {name}", rule.table));
+                    return Some(format!(
+                        "the {list} rule for table {} in target {name}",
+                        rule.table
+                    ));
                 }
             }
         }

@@ -118,7 +118,12 @@ fn reports_rules_that_cannot_work() {
             json!([{"column": "a", "like": "Code"}]),
             "not listed in where",
         ),
-        (retain, "table", json!("*.customer"), "deletes the same rows"),
+        (
+            retain,
+            "table",
+            json!("*.customer"),
+            "deletes the same rows",
+        ),
         (retain, "where", json!({}), "every row"),
         (retain, "follow", json!({"a": "customer"}), "not retained"),
         (
@@ -150,7 +155,11 @@ fn opt_out_may_not_overwrite_a_column_that_selects_rows() {
     ]);
     spec["targets"].as_array_mut().unwrap().push(second);
     for (table, column, dependent) in [
-        ("public.subscriber", "email", Some("subscriber in target second")),
+        (
+            "public.subscriber",
+            "email",
+            Some("subscriber in target second"),
+        ),
         ("*.subscriber", "email", Some("table subscriber")),
         ("t_1.note", "author", Some("table t_*.note")),
         ("*_eu.note", "kind", Some("table t_*.note")),
@@ -163,8 +172,7 @@ fn opt_out_may_not_overwrite_a_column_that_selects_rows() {
         ("other.subscriber", "email", None),
         ("address", "address_id", None),
     ] {
-        spec["targets"][0]["postgresql"]["optOut"] =
-            json!([{"purposes": ["sale"], "table": table, "where": {"key": "id"}, "set": {column: 0}}]);
+        spec["targets"][0]["postgresql"]["optOut"] = json!([{"purposes": ["sale"], "table": table, "where": {"key": "id"}, "set": {column: 0}}]);
         let problems = check_rules(&from_value(spec.clone()).unwrap());
         let is_expected = match dependent {
             Some(text) => matches!(&*problems, [p] if p.message.contains(text)),
@@ -177,5 +185,8 @@ fn opt_out_may_not_overwrite_a_column_that_selects_rows() {
 #[test]
 fn autoscaler_counts_the_connections_of_each_operation() {
     let count = |cluster: FakeCluster| connections_per_worker(&cluster.observed.workflow);
-    assert_eq!([sample_cluster(), cluster_with_operations()].map(count), [10, 15]);
+    assert_eq!(
+        [sample_cluster(), cluster_with_operations()].map(count),
+        [10, 15]
+    );
 }

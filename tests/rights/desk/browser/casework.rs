@@ -58,12 +58,18 @@ async fn casework_is_accessible_and_leaves_no_personal_data_in_browser() {
         submit("person", "", CANARY).await;
         fixture.check_page("casework", "Corrected values").await;
         fixture.navigate(&format!("/requests/{access}")).await;
-        fixture.check_page("task-upload", "Upload and complete").await;
+        fixture
+            .check_page("task-upload", "Upload and complete")
+            .await;
         fixture.navigate("/").await;
-        fixture.check_page("task-links", "to carry out in vendor").await;
+        fixture
+            .check_page("task-links", "to carry out in vendor")
+            .await;
         fixture.navigate("/tasks/vendor").await;
         submit("reveal", "", CANARY).await;
-        fixture.check_page("manual-tasks", "Sharing and targeted").await;
+        fixture
+            .check_page("manual-tasks", "Sharing and targeted")
+            .await;
         submit("complete", "", "Hidden").await;
         assert_eq!(ledger.state(correction).await, RequestState::Closed);
         assert_eq!(ledger.state(access).await, RequestState::Open);

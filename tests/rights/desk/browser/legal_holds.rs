@@ -41,7 +41,9 @@ async fn hold_pages_are_accessible_and_leave_no_personal_data_in_browser() {
              form.provision.value = 'GDPR Art. 17(3)(e)'
              form.requestSubmit()";
         browser.execute_script(script).await;
-        fixture.check_page("excepted", "Legal exemption: GDPR").await;
+        fixture
+            .check_page("excepted", "Legal exemption: GDPR")
+            .await;
         assert_eq!(files_containing(&fixture.browser.close().await, CANARY), "");
     })
     .await;

@@ -9,9 +9,15 @@ use super::{GatewayFixture, Website, finish_steps};
 /// Returns which of the customers A1, A2, B1 and B2 have `field` in their lookup result.
 async fn list_customers(site: &mut Website, field: &str) -> String {
     let customers = [("A", 1), ("A", 2), ("B", 1), ("B", 2)];
-    let subjects = customers.map(|(shop, id)| json!({"shop": shop.to_lowercase(), "customerId": id}));
-    let response = site.0.post("/v1/lookups", &json!({"subjects": subjects})).await;
-    let results = customers.iter().zip(response.body["results"].as_array().unwrap());
+    let subjects =
+        customers.map(|(shop, id)| json!({"shop": shop.to_lowercase(), "customerId": id}));
+    let response = site
+        .0
+        .post("/v1/lookups", &json!({"subjects": subjects}))
+        .await;
+    let results = customers
+        .iter()
+        .zip(response.body["results"].as_array().unwrap());
     let listed = results.filter(|(_, result)| ![Value::Null, json!([])].contains(&result[field]));
     Vec::from_iter(listed.map(|((shop, id), _)| format!("{shop}{id}"))).join(" ")
 }
@@ -24,7 +30,8 @@ pub(super) async fn check_composite_identifiers(fixture: &GatewayFixture) {
     let (worker, superuser) = (fixture.worker(), fixture.superuser().await);
     worker.publish_targets(2, &workflow.targets).await.unwrap();
     let rule = json!({"table": "customer", "where": {"shop": "shop", "id": "customerId"}});
-    workflow.targets[0].system = from_value(json!({"type": "PostgreSQL", "erase": [rule]})).unwrap();
+    workflow.targets[0].system =
+        from_value(json!({"type": "PostgreSQL", "erase": [rule]})).unwrap();
     std::fs::write(fixture.path("workflow.json"), json!(workflow).to_string()).unwrap();
     let gateway = fixture.start_gateway(&[]).await;
     let site = &mut Website(gateway.client("website-token"));
@@ -38,7 +45,10 @@ pub(super) async fn check_composite_identifiers(fixture: &GatewayFixture) {
     }
     assert_eq!(list_customers(site, "optedOut").await, "A1 A2 B2");
     // As if identity resolution had found both accounts of shop A.
-    superuser.batch_execute("UPDATE ledger.suppression SET shared = true").await.unwrap();
+    superuser
+        .batch_execute("UPDATE ledger.suppression SET shared = true")
+        .await
+        .unwrap();
     for (shop, id, remaining) in [("B", 1, "A1 A2 B2"), ("A", 2, "A1 B2"), ("A", 1, "B2")] {
         let body = json!({"identifiers": {"shop": shop, "customerId": id}, "purposes": ["sale"]});
         assert_eq!(site.0.post("/v1/opt-ins", &body).await.status, 204);
