@@ -81,7 +81,7 @@ impl<'a> LookupKeyParser<'a> {
                 ProblemKind::InvalidIdentifier,
                 pointer,
                 error.detail,
-            ))
+            ));
         };
         self.list_keys(&subject).map_err(report).ok()
     }
