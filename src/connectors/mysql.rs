@@ -161,9 +161,13 @@ impl MySqlConnector {
         slot: &mut Option<MySqlConnection>,
         program_name: &str,
     ) -> Result<(MySqlConnection, bool), ConnectorError> {
-        if let Some(connection) = slot.take() {
+        if let Some(mut connection) = slot.take() {
             if connection.credentials == CredentialsVersion::read(&self.login.credentials_dir) {
-                return Ok((connection, true));
+                let idle_since = connection.idle_since;
+                let ping = connection.execute("DO 1", "check the connection");
+                if self.limits.is_connection_alive(idle_since, ping).await {
+                    return Ok((connection, true));
+                }
             }
             // The URL may now point to another server.
             *self.foreign_keys.lock().await = None;
@@ -200,6 +204,7 @@ impl MySqlConnector {
                     .await
                     .is_ok(),
             };
+            connection.idle_since = tokio::time::Instant::now();
             *slot = is_usable.then_some(connection);
             return result;
         }

@@ -231,7 +231,23 @@ impl Default for ConnectorLimits {
     }
 }
 
+/// A cached connection that has been idle for this long is pinged before it is reused.
+pub const PING_AFTER_IDLE: Duration = Duration::from_secs(1);
+
 impl ConnectorLimits {
+    /// Returns whether a cached connection was used recently or responds to `ping`.
+    ///
+    /// A partitioned or frozen primary does not close its connections. After a failover, each of
+    /// them would otherwise delay a step by the whole response timeout.
+    pub async fn is_connection_alive<E>(
+        &self,
+        idle_since: tokio::time::Instant,
+        ping: impl Future<Output = Result<(), E>>,
+    ) -> bool {
+        idle_since.elapsed() < PING_AFTER_IDLE
+            || matches!(tokio::time::timeout(self.connect, ping).await, Ok(Ok(())))
+    }
+
     /// Runs an entire erasure or probe under the operation timeout.
     pub fn with_timeout<T>(
         &self,

@@ -399,15 +399,14 @@ impl PostgreSqlConnector {
         // A changed URL may point to another server.
         let credentials = self.read_credentials_version();
         let idle = slot.take().filter(|idle| idle.credentials == credentials);
-        match idle.filter(|idle| !idle.session.client.is_closed()) {
-            Some(connection) => Ok((connection, true)),
-            None => Ok((
-                self.connect(application_name)
-                    .await
-                    .map_err(ConnectorError::for_batch)?,
-                false,
-            )),
+        if let Some(idle) = idle.filter(|idle| !idle.session.client.is_closed()) {
+            let ping = idle.session.client.batch_execute("SELECT 1");
+            if self.limits.is_connection_alive(idle.idle_since, ping).await {
+                return Ok((idle, true));
+            }
         }
+        let result = self.connect(application_name).await;
+        Ok((result.map_err(ConnectorError::for_batch)?, false))
     }
 
     /// Runs `operation` on the connection in the cache `slot`. The operation returns the connection,
@@ -428,7 +427,7 @@ impl PostgreSqlConnector {
         let mut slot = slot.lock().await;
         loop {
             let (connection, reused) = self.acquire_connection(&mut slot, client_name).await?;
-            let (result, connection) = Box::pin(operation(connection)).await;
+            let (result, mut connection) = Box::pin(operation(connection)).await;
             let is_usable = match result.as_ref().err() {
                 None => true,
                 Some(error) if reused && error.allows_reconnect() => continue,
@@ -440,6 +439,7 @@ impl PostgreSqlConnector {
                         .is_ok()
                 }
             };
+            connection.idle_since = tokio::time::Instant::now();
             *slot = is_usable.then_some(connection);
             return result;
         }

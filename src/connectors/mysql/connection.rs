@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use mysql_async::prelude::Queryable as _;
 use mysql_async::{Conn, Params, Row, Value};
+use tokio::time::Instant;
 
 use super::catalog::{Catalog, CatalogRows, ForeignKeyRows, QualifiedName, catalog_queries};
 use super::error::{map_driver_error, timeout_error};
@@ -37,6 +38,7 @@ pub struct MySqlConnection {
     /// The default database for unqualified table names.
     pub database: String,
     pub response_timeout: Duration,
+    pub idle_since: Instant,
 }
 
 /// The global variables of a server, by name.
@@ -143,6 +145,7 @@ impl MySqlConnection {
             credentials,
             database,
             response_timeout: limits.response,
+            idle_since: Instant::now(),
         };
         for sql in [
             "SET NAMES utf8mb4",

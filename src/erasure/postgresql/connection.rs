@@ -11,6 +11,7 @@
 use std::collections::HashMap;
 use std::sync::Mutex;
 
+use tokio::time::Instant;
 use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{Error, Row, Statement};
 
@@ -25,6 +26,7 @@ pub struct TargetConnection {
     pub session: Session,
     /// Set if the address came from a URL in the credentials.
     pub credentials: Option<CredentialsVersion>,
+    pub idle_since: Instant,
     /// Prepared statements by SQL text. `None` if preparing is disabled.
     prepared: Option<Mutex<HashMap<&'static str, Statement>>>,
 }
@@ -40,6 +42,7 @@ impl TargetConnection {
         Self {
             session,
             credentials,
+            idle_since: Instant::now(),
             prepared: use_prepared.then(Mutex::default),
         }
     }

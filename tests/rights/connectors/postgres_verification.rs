@@ -7,8 +7,10 @@ use std::time::Duration;
 use domicile::connectors::{
     Connector, ConnectorLimits, FailureReason, Presence, TargetError, build_connector,
 };
+use domicile::erasure::connector::PING_AFTER_IDLE;
 use domicile::ledger::model::{Evidence, Identifiers};
-use nix::sys::signal::Signal;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 
 use super::postgres::{AppServer, PostgresFixture, RedactedParam, rule, rules, target};
 use super::redis::write_url;
@@ -458,6 +460,30 @@ async fn store_backups_extend_residue_period() {
     assert_eq!(residue_days, 16);
     assert!(!proof.0.contains_key("unreadableInBackupsAfterDays"));
     assert!(proof.0.contains_key("staysInBackups"), "{proof:?}");
+}
+
+#[tokio::test]
+async fn unresponsive_cached_connection_is_replaced_without_a_failure() {
+    let fixture = PostgresFixture::new().await;
+    let subjects = [test_subject(1)];
+    let limits = ConnectorLimits {
+        connect: Duration::from_secs(5),
+        ..TEST_LIMITS
+    };
+    let connector = fixture.connector_with(&[], limits);
+    erase_ok(&*connector, &subjects).await;
+    fixture.seed(&subjects[0]).await;
+    let sql = "SELECT pid FROM pg_stat_activity WHERE usename = 'rights-w-worker'";
+    let backend = Pid::from_raw(fixture.server.query_value(sql).await.parse().unwrap());
+    tokio::time::pause();
+    tokio::time::advance(PING_AFTER_IDLE).await;
+    tokio::time::resume();
+
+    kill(backend, Signal::SIGSTOP).unwrap();
+    let result = erase(&*connector, &subjects).await;
+    kill(backend, Signal::SIGCONT).unwrap();
+    result.unwrap();
+    assert_eq!(fixture.count_remaining(&subjects[0]).await, 0);
 }
 
 #[tokio::test]
