@@ -15,7 +15,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context as _, anyhow, ensure};
 
-use self::database::DatabaseArgs;
+use self::database::{Database, DatabaseArgs};
 use self::manifests::DeclaredTarget;
 use super::errors::format_error;
 use super::explain::read_manifests;
@@ -23,6 +23,7 @@ use super::identifier_args::read_identifiers;
 use super::output::print_text;
 use super::terminal_text::TerminalText;
 use domicile_erasure::{Subject, discovery};
+use domicile_ledger::model::Finding;
 
 /// The exit status if a check finds drift, or a dry run finds that the erasure would fail.
 const EXIT_RULES_INCOMPLETE: u8 = 3;
@@ -99,12 +100,7 @@ impl DiscoverCommand {
         let database = self.database.locate().await?;
         let mut status = ExitCode::SUCCESS;
         for target in &targets {
-            let findings = database.inspect(&target.postgresql.erase, async |connector| {
-                connector
-                    .check_drift(&target.name, &target.postgresql.retain, &target.accepted)
-                    .await
-            });
-            let findings = findings
+            let findings = check_target(&database, target)
                 .await
                 .with_context(|| format!("failed to check target {target}"))?;
             print_text(&render::format_findings(target, &findings))?;
@@ -155,4 +151,27 @@ impl DiscoverCommand {
             self.database.store.as_deref(),
         )
     }
+}
+
+/// Compares all of a target's rules with the database, and returns the most severe finding first.
+async fn check_target(
+    database: &Database<'_>,
+    target: &DeclaredTarget,
+) -> anyhow::Result<Vec<Finding>> {
+    let rules = &target.postgresql;
+    let drift = database.inspect(&rules.erase, async |c| {
+        c.check_drift(&target.name, &rules.retain, &target.accepted)
+            .await
+    });
+    let mut findings = drift.await?;
+    if let Some(resolution) = &target.resolution {
+        let finding = database.inspect(&[], async |c| c.check_resolution(resolution).await);
+        findings.extend(finding.await?);
+    }
+    if !rules.opt_out.is_empty() {
+        let finding = database.inspect(&[], async |c| c.check_opt_out_rules(&rules.opt_out).await);
+        findings.extend(finding.await?);
+    }
+    findings.sort_by_key(|finding| finding.severity);
+    Ok(findings)
 }

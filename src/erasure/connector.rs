@@ -17,7 +17,7 @@ use jiff::{SignedDuration, Timestamp};
 use crate::export::{ExportWriter, TableColumns};
 use domicile_api::rights_targets::OptOutPurpose;
 use domicile_ledger::corrections::CorrectionValues;
-use domicile_ledger::model::{Evidence, Finding, Identifiers};
+use domicile_ledger::model::{Evidence, Finding, Identifiers, Severity};
 use domicile_ledger::workflow_file::{Resolution, Target};
 use domicile_shared::target_error::{FailureReason, TargetError};
 
@@ -228,6 +228,17 @@ impl Default for ConnectorLimits {
             replication: Duration::from_secs(2),
             operation: Duration::from_secs(300),
         }
+    }
+}
+
+/// Converts an error in a target's rules to a blocking finding. Returns any other error unchanged,
+/// because it means that the rules could not be checked.
+pub(crate) fn rule_error_to_finding(error: TargetError) -> Result<Finding, TargetError> {
+    match error.reason {
+        FailureReason::Missing | FailureReason::Refused => {
+            Ok(Finding::new(Severity::Blocking, error.detail))
+        }
+        _ => Err(error),
     }
 }
 

@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 use futures::future::BoxFuture;
 use tokio::sync::Mutex;
 
-use crate::connector::{ConnectorLimits, Presence, Subject, SubjectResults};
+use crate::connector::{ConnectorLimits, Presence, Subject, SubjectResults, rule_error_to_finding};
 use domicile_api::rights_targets::{
     IdentifierRequirements, OptOutPurpose, OptOutRule, TableErasure,
 };
-use domicile_ledger::model::{Evidence, Finding, Severity};
+use domicile_ledger::model::{Evidence, Finding};
 use domicile_ledger::workflow_file::{System, Target};
 use domicile_shared::target_error::{FailureReason, TargetError};
 
@@ -181,22 +181,19 @@ pub async fn check_opt_outs(
         return Ok(findings);
     };
     let mut writer = opt_outs.writer.lock().await;
-    writer.set_rules(
-        opt_outs.select_rules(&OptOutPurpose::ALL),
-        IdentifierRequirements::default(),
-    );
-    match writer.validate_rules().await.map_err(reword_error) {
-        Err(error)
-            if matches!(
-                error.reason,
-                FailureReason::Missing | FailureReason::Refused
-            ) =>
-        {
-            findings.insert(0, Finding::new(Severity::Blocking, error.detail));
-        }
-        result => result?,
-    }
+    let rules = opt_outs.select_rules(&OptOutPurpose::ALL);
+    findings.splice(..0, check_rules(&mut **writer, rules).await?);
     Ok(findings)
+}
+
+/// Returns a blocking finding if `writer` cannot apply the rules.
+pub(crate) async fn check_rules(
+    writer: &mut dyn OptOutWriter,
+    rules: Vec<TableErasure>,
+) -> Result<Option<Finding>, TargetError> {
+    writer.set_rules(rules, IdentifierRequirements::default());
+    let error = writer.validate_rules().await.err().map(reword_error);
+    error.map(rule_error_to_finding).transpose()
 }
 
 /// Returns the distinct identifier names of each rule.

@@ -7,7 +7,7 @@ use anyhow::{Context as _, anyhow, bail, ensure};
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 
-use domicile_api::rights_targets::PostgreSqlTarget;
+use domicile_api::rights_targets::{PostgreSqlTarget, Resolution};
 use domicile_api::rights_workflow::AcceptedOmission;
 
 /// A PostgreSQL target in a manifest. Displays as `WORKFLOW/NAME`.
@@ -16,6 +16,8 @@ pub struct DeclaredTarget {
     workflow: String,
     pub name: String,
     pub postgresql: PostgreSqlTarget,
+    /// The workflow's `spec.resolve`, if it queries this target.
+    pub resolution: Option<Resolution>,
     /// The accepted omissions of all targets of the workflow.
     pub accepted: Vec<AcceptedOmission>,
 }
@@ -46,6 +48,8 @@ pub fn parse_targets(manifests: &str) -> anyhow::Result<Vec<DeclaredTarget>> {
             Option::deserialize(&object["spec"]["acceptedOmissions"])
                 .with_context(|| format!("invalid spec.acceptedOmissions in workflow {workflow}"))?
                 .unwrap_or_default();
+        let resolution: Option<Resolution> = Option::deserialize(&object["spec"]["resolve"])
+            .with_context(|| format!("invalid spec.resolve in workflow {workflow}"))?;
         let is_postgresql = |t: &&Value| t["type"] == "PostgreSQL" || !t["postgresql"].is_null();
         for target in elements(&object["spec"]["targets"]).filter(is_postgresql) {
             let name = target["name"]
@@ -57,6 +61,7 @@ pub fn parse_targets(manifests: &str) -> anyhow::Result<Vec<DeclaredTarget>> {
                 postgresql: parse_settings(&target["postgresql"]).with_context(|| {
                     format!("invalid field postgresql in target {workflow}/{name}")
                 })?,
+                resolution: resolution.clone().filter(|r| r.target == name),
                 accepted: accepted.clone(),
             });
         }
@@ -86,7 +91,8 @@ fn parse_settings(value: &Value) -> anyhow::Result<PostgreSqlTarget> {
     // Deserializing drops unknown fields, and a misspelled `clearColumns` would mean deletion.
     let empty = [Value::Null, json!([]), json!({})];
     let known = serde_json::to_value(&settings)?;
-    let rules = ["erase", "retain"].map(|list| elements(&value[list]).zip(elements(&known[list])));
+    let rules = ["erase", "retain", "optOut"]
+        .map(|list| elements(&value[list]).zip(elements(&known[list])));
     for (written, parsed) in rules.into_iter().flatten() {
         for (field, value) in written.as_object().into_iter().flatten() {
             ensure!(

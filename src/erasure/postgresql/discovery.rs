@@ -6,14 +6,16 @@ use super::connection::TargetConnection;
 use super::coverage_scan::ALL_TABLES_SQL;
 use super::error::ConnectorError;
 use super::{PostgreSqlConnector, TransactionContext, server_timeout_ms, statements};
+use crate::connector::rule_error_to_finding;
 use crate::discovery::drift;
 use crate::discovery::schema::{Schema, Table};
+use crate::opt_out;
 use crate::retention::{ForeignKeys, RetentionRules};
-use domicile_api::rights_targets::{RetainRule, TableErasure};
+use domicile_api::rights_targets::{OptOutRule, Resolution, RetainRule, TableErasure};
 use domicile_api::rights_workflow::AcceptedOmission;
 use domicile_api::{schema_pattern, table_name};
 use domicile_ledger::model::{Finding, Severity};
-use domicile_shared::target_error::{FailureReason, TargetError};
+use domicile_shared::target_error::TargetError;
 
 const ACTION: &str = "read the table definitions";
 const APPLICATION_NAME: &str = "domicile-discovery";
@@ -51,16 +53,8 @@ impl PostgreSqlConnector {
         };
         let expanded = match Box::pin(expanded).await {
             Ok(expanded) => expanded,
-            Err(error)
-                if !error.connection_broken
-                    && matches!(
-                        error.failure.reason,
-                        FailureReason::Missing | FailureReason::Refused
-                    ) =>
-            {
-                return Ok(vec![Finding::new(Severity::Blocking, error.failure.detail)]);
-            }
-            Err(error) => return Err(error.failure),
+            Err(error) if error.connection_broken => return Err(error.failure),
+            Err(error) => return Ok(vec![rule_error_to_finding(error.failure)?]),
         };
         let connector = expanded.as_ref().unwrap_or(self);
         let mut findings = Box::pin(connector.check_rules(&connection))
@@ -83,6 +77,35 @@ impl PostgreSqlConnector {
         });
         findings.sort_by_key(|finding| finding.severity);
         Ok(findings)
+    }
+
+    /// Returns a blocking finding if the `optOut` rules do not fit the database.
+    pub async fn check_opt_out_rules(
+        &self,
+        rules: &[OptOutRule],
+    ) -> Result<Option<Finding>, TargetError> {
+        let mut writer = Self::from_rules(self.source.clone(), &[], self.limits);
+        opt_out::check_rules(
+            &mut writer,
+            rules.iter().map(OptOutRule::to_table_rule).collect(),
+        )
+        .await
+    }
+
+    /// Returns a blocking finding if `spec.resolve` does not fit the database.
+    pub async fn check_resolution(
+        &self,
+        resolution: &Resolution,
+    ) -> Result<Option<Finding>, TargetError> {
+        let connection = Box::pin(self.connect(APPLICATION_NAME)).await?;
+        match Box::pin(self.begin_lookup(&connection, resolution)).await {
+            Ok(_) => Ok(None),
+            Err(error) if error.connection_broken => Err(error.failure),
+            Err(mut error) => {
+                error.failure.detail.insert_str(0, "resolve: ");
+                rule_error_to_finding(error.failure).map(Some)
+            }
+        }
     }
 
     /// Returns a connector whose rules select the retained rows. It must never erase.

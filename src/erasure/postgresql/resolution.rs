@@ -59,7 +59,7 @@ impl PostgreSqlConnector {
     }
 
     /// Starts a read-only transaction, and resolves the lookup against the catalog.
-    async fn begin_lookup(
+    pub(super) async fn begin_lookup(
         &self,
         connection: &TargetConnection,
         resolution: &Resolution,
@@ -73,8 +73,10 @@ impl PostgreSqlConnector {
             Ok((row.try_get::<_, String>(0)? != "false", catalog))
         });
         let (is_standby, mut catalog) = self.await_query(queries, ACTION).await?;
-        // A standby or a materialized view may still show the previous owner of an address.
-        if is_standby {
+        if self.is_inspection() {
+            catalog.assume_privileges();
+        } else if is_standby {
+            // Like a materialized view, a standby may still show the previous owner of an address.
             let message = format!(
                 "failed to {ACTION}: the server is a standby; the target must lead to the primary"
             );

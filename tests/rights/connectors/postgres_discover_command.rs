@@ -79,11 +79,46 @@ fn table_rows(output: &str) -> Vec<String> {
         .collect()
 }
 
+fn assert_check_covers_resolve_and_opt_out(job: &CiJob, draft: &str) {
+    let mut workflow: Value = serde_yaml::from_str(draft).unwrap();
+    for (target, yielded, (column, value), status, expected) in [
+        ("app", "id", ("do_not_sell", "true"), 0, "no drift"),
+        ("crm", "pk", ("do_not_sell", "true"), 0, "no drift"),
+        (
+            "app",
+            "pk",
+            ("do_not_sell", "true"),
+            3,
+            "error: resolve: table users has no column pk",
+        ),
+        (
+            "app",
+            "id",
+            ("no_sale", "true"),
+            3,
+            "error: optOut: table users has no column no_sale",
+        ),
+        (
+            "app",
+            "id",
+            ("do_not_sell", "maybe"),
+            3,
+            "not valid for the column's type",
+        ),
+    ] {
+        workflow["spec"]["resolve"] = json!({ "target": target, "table": "users",
+            "where": { "email": "email" }, "yields": { "userId": yielded } });
+        workflow["spec"]["targets"][0]["postgresql"]["optOut"] = json!([{ "purposes": ["sale"],
+            "table": "users", "where": { "id": "userId" }, "set": { column: value } }]);
+        job.run(CHECK, &workflow.to_string(), status, expected);
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn draft_passes_check_until_schema_drifts() {
     let job = CiJob::start(
         "REVOKE pg_read_all_data FROM ci;
-         CREATE TABLE users (id int PRIMARY KEY, email text);
+         CREATE TABLE users (id int PRIMARY KEY, email text, do_not_sell boolean);
          CREATE TABLE sessions (id int PRIMARY KEY, user_id int NOT NULL REFERENCES users)",
     )
     .await;
@@ -95,6 +130,8 @@ async fn draft_passes_check_until_schema_drifts() {
         "Active rules: 2.",
     );
     job.run(CHECK, &draft, 0, "no drift");
+
+    assert_check_covers_resolve_and_opt_out(&job, &draft);
 
     server.execute("CREATE TABLE leads (email text)").await;
     job.run(CHECK, &draft, 3, "omission `leads`");
