@@ -1,6 +1,7 @@
 //! Tests the letters that a worker emails through Postfix. `benchmarks::notices` adds failovers, and
 //! `desk::emails` tests the tasks.
 
+mod bounce_script;
 pub mod fixture;
 
 use serde_json::{Value, json};
@@ -113,6 +114,14 @@ async fn letters_reach_only_their_recipient() {
             assert!(message.contains(text) && !message.contains("Bcc"), "{message}");
         }
 
+        for (token, action, status, state) in [
+            ("lead-token", "delayed", 0, "accepted"),
+            ("expired", "failed", 75, "accepted"),
+            ("lead-token", "failed", 0, "failed"),
+        ] {
+            assert_eq!(bounce_script::run(&gateway, token, &denied, action).await, status);
+            assert_eq!(read(client, &denied).await["notices"][1]["state"], state);
+        }
         for (message_id, status) in [
             (format!("<{denied}.answer@company.test>"), 200),
             (format!("{denied}.answer@company.test"), 200),
