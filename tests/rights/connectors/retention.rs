@@ -102,6 +102,21 @@ async fn postgresql_exports_and_names_retained_rows_without_erasing_them() {
     )
     .await;
     assert_eq!(fixture.server.query_value(COUNTS_SQL).await, "132");
+
+    // Swapping the names reverses the cascade without changing any constraint.
+    let add_archive = format!(
+        "DROP TABLE invoice, item, cart, receipt; CREATE TABLE archive (id int PRIMARY KEY); GRANT ALL ON archive TO \"{WORKER_ROLE}\"; \
+         ALTER TABLE customer ADD archive_id int REFERENCES archive ON DELETE CASCADE"
+    );
+    fixture.server.execute(&add_archive).await;
+    let rules = json!([{"table": "archive", "where": {"id": "customerId"}, "basis": "tax"}]);
+    let connector = fixture.connector_for_target(&with_rules(target, rules), TEST_LIMITS);
+    let subjects = [identifiers(&[("customerId", "3")])];
+    erase_ok(&*connector, &subjects).await;
+    let swap = "ALTER TABLE archive RENAME TO t; ALTER TABLE customer RENAME TO archive; ALTER TABLE t RENAME TO customer";
+    fixture.server.execute(swap).await;
+    let error = erase(&*connector, &subjects).await.unwrap_err();
+    assert!(error.detail.contains("retained rows of archive"), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -157,6 +157,7 @@ async fn shared_address_needs_selection_except_for_opt_out() {
     assert!(letters.contains("another account also uses"), "{letters}");
 
     Box::pin(restriction_applies_only_to_selected_account(&fixture)).await;
+    Box::pin(withdrawn_restriction_leaves_no_hashes(&fixture.ledger)).await;
     Box::pin(data_under_erased_account_needs_staff(&fixture)).await;
     Box::pin(form_and_import_need_only_address(&mut fixture)).await;
 
@@ -198,6 +199,20 @@ async fn restriction_applies_only_to_selected_account(fixture: &DeskFixture) {
     };
     assert!(is_listed("customerId", "-1"));
     assert!(!is_listed("customerId", "-2") && !is_listed("email", "@mail.example"));
+}
+
+async fn withdrawn_restriction_leaves_no_hashes(ledger: &LedgerFixture) {
+    let mut submission = canary_submission(PrivacyRequestKind::OptOut);
+    submission.options.purposes = vec![OptOutPurpose::Processing];
+    submission.options.resolve_at = Some("shop".to_owned());
+    let id = ledger.submit(&submission, &targets()).await;
+    let sql = "SELECT FROM ledger.suppression WHERE request = $1";
+    assert_ne!(ledger.superuser.execute(sql, &[&id]).await.unwrap(), 0);
+    let withdrawal = ledger
+        .gateway
+        .apply_action(id, "ada", &RequestAction::Withdraw);
+    withdrawal.await.unwrap();
+    assert_eq!(ledger.superuser.execute(sql, &[&id]).await.unwrap(), 0);
 }
 
 async fn data_under_erased_account_needs_staff(fixture: &DeskFixture) {

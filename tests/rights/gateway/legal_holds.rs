@@ -2,12 +2,13 @@
 
 use domicile::ledger::encryption::Keyring;
 use domicile::ledger::legal_holds::today;
+use domicile::ledger::workflow_file::Target;
 use domicile::ledger::{ClaimedStep, Ledger};
 
 use super::*;
 use crate::gateway_client::{GatewayClient, post_request};
 use crate::ledger::REGION;
-use crate::ledger::fixture::manual_target;
+use crate::ledger::fixture::{manual_target, target};
 use crate::servers::wait_until;
 
 struct Scenario {
@@ -46,6 +47,7 @@ async fn holds_suspend_and_exceptions_waive_erasures() {
         Box::pin(scenario.other_spellings_match()).await;
         Box::pin(scenario.changes_wait_for_concurrent_transactions()).await;
         Box::pin(scenario.exception_closes_a_held_request()).await;
+        Box::pin(scenario.new_target_waits_for_review_of_exception(&workflow.targets)).await;
         Box::pin(scenario.hold_outlives_its_keys(gateway)).await;
         assert_no_leak(&scenario.fixture);
     })
@@ -295,6 +297,34 @@ impl Scenario {
             .query("SELECT FROM ledger.suppression", &[])
             .await;
         assert_eq!(suppressed.unwrap().len(), 2);
+    }
+
+    async fn new_target_waits_for_review_of_exception(&mut self, targets: &[Target]) {
+        let path = format!("/v1/requests/{}/exceptions", self.submit("6").await);
+        let exception = |names: &[&str]| json!({"targets": names, "section": "Art. 17(3)(e)", "reason": "other"});
+        let confirmation = json!({"targets": []});
+        self.post(&path, &exception(&["accounts"])).await;
+        assert_eq!(self.lead.post(&path, &confirmation).await.status, 409);
+
+        let extended = [targets, &[target("archive", &[REGION])]].concat();
+        self.worker.publish_targets(2, &extended).await.unwrap();
+        let request = self.post(&path, &exception(&["sessions", "vendor"])).await;
+        assert_eq!(request.body["waitingFor"], "exception");
+        // An incomplete exception must not count as a confirmation.
+        for body in [json!({}), exception(&[])] {
+            assert_eq!(self.lead.post(&path, &body).await.status, 422, "{body}");
+        }
+        assert!(self.claim("archive").await.is_empty());
+        let request = self.post(&path, &confirmation).await.body;
+        let mut steps = request["steps"].as_array().unwrap().iter();
+        assert!(
+            steps.any(|step| step["target"] == "archive" && step["state"] == "ready"),
+            "{request}"
+        );
+        // Exceptions do not prevent a withdrawal, because nothing was erased.
+        self.post(&path.replace("exceptions", "withdraw"), &json!({}))
+            .await;
+        self.worker.publish_targets(3, targets).await.unwrap();
     }
 
     async fn hold_outlives_its_keys(&mut self, old_gateway: fixture::RunningGateway) {

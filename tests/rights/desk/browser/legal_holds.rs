@@ -5,7 +5,10 @@ use domicile::ledger::model::PrivacyRequestKind;
 use super::{BrowserFixture, files_containing};
 use crate::desk::canary_submission;
 use crate::desk::fixture::{CANARY, team_lead};
+use crate::ledger::REGION;
+use crate::ledger::fixture::{new_deletion, target};
 use crate::ledger::ledger_fixture::two_targets;
+use crate::servers::wait_until;
 use crate::with_timeout;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -44,6 +47,26 @@ async fn hold_pages_are_accessible_and_leave_no_personal_data_in_browser() {
         fixture
             .check_page("excepted", "Legal exemption: GDPR")
             .await;
+
+        let submission = new_deletion("not-held@mail.example");
+        let path = format!("/requests/{}", ledger.submit(&submission, &targets).await);
+        fixture.navigate(&path).await;
+        browser.execute_script(script).await;
+        fixture.wait_for_text("Legal exemption: GDPR").await;
+        let targets = ["a", "b", "c"].map(|name| target(name, &[REGION]));
+        ledger.worker.publish_targets(3, &targets).await.unwrap();
+        ledger.finish_steps("b", Some(true)).await;
+        fixture.navigate(&path).await;
+        fixture
+            .check_page("exception-review", "Review the exception")
+            .await;
+        let script = "document.querySelector('#exception-review button').click()";
+        browser.execute_script(script).await;
+        wait_until("the deletion completes", async || {
+            ledger.finish_steps("c", Some(true)).await;
+            ledger.state(submission.id).await.is_terminal()
+        })
+        .await;
         assert_eq!(files_containing(&fixture.browser.close().await, CANARY), "");
     })
     .await;
