@@ -10,9 +10,10 @@ use crate::{
     Connector, ExportWriter, FailureReason, Presence, Residue, Subject, SubjectResults, TargetError,
 };
 use domicile_api::rights_targets::{RetainRule, TableErasure};
+use domicile_erasure::connector::rule_error_to_finding;
 use domicile_erasure::export::TableColumns;
 use domicile_erasure::retention::{RetentionRules, SqlReader};
-use domicile_ledger::model::{Evidence, Finding, Severity};
+use domicile_ledger::model::{Evidence, Finding};
 
 /// Wraps `eraser` if there are `retain` rules. `build_reader` creates a connector to the same
 /// database that is used only to read.
@@ -105,15 +106,7 @@ impl<R: SqlReader> Connector for RetainingConnector<R> {
             let mut findings = self.eraser.check().await?;
             match self.retained_rows.read_retention(&self.all_rows, &[]).await {
                 Ok((foreign_keys, _)) => self.rules.revise_findings(&foreign_keys, &mut findings),
-                Err(error)
-                    if matches!(
-                        error.reason,
-                        FailureReason::Missing | FailureReason::Refused
-                    ) =>
-                {
-                    findings.insert(0, Finding::new(Severity::Blocking, error.detail));
-                }
-                Err(error) => return Err(error),
+                Err(error) => findings.insert(0, rule_error_to_finding(error)?),
             }
             findings.dedup();
             Ok(findings)

@@ -233,7 +233,7 @@ impl Default for ConnectorLimits {
 
 /// Converts an error in a target's rules to a blocking finding. Returns any other error unchanged,
 /// because it means that the rules could not be checked.
-pub(crate) fn rule_error_to_finding(error: TargetError) -> Result<Finding, TargetError> {
+pub fn rule_error_to_finding(error: TargetError) -> Result<Finding, TargetError> {
     match error.reason {
         FailureReason::Missing | FailureReason::Refused => {
             Ok(Finding::new(Severity::Blocking, error.detail))

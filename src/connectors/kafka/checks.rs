@@ -9,9 +9,9 @@ use super::reader::idle_partitions;
 use super::topic_rule::TopicRule;
 use super::{KafkaConnector, release_client, validate_cleanup_policy};
 use crate::legacy_text;
-use domicile_erasure::connector::DEFAULT_RESIDUE_DAYS;
+use domicile_erasure::connector::{DEFAULT_RESIDUE_DAYS, rule_error_to_finding};
 use domicile_ledger::model::{Finding, Severity};
-use domicile_shared::target_error::{FailureReason, TargetError};
+use domicile_shared::target_error::TargetError;
 
 impl KafkaConnector {
     /// Checks each topic separately, so that a missing or forbidden topic does not hide the
@@ -28,10 +28,7 @@ impl KafkaConnector {
                         findings.extend(check_idle_partitions(&mut client, topic).await?);
                     }
                 }
-                Err(e) if matches!(e.reason, FailureReason::Missing | FailureReason::Refused) => {
-                    findings.push(Finding::new(Severity::Blocking, e.detail));
-                }
-                Err(error) => return Err(error),
+                Err(e) => findings.push(rule_error_to_finding(e)?),
             }
         }
         release_client(&self.probe_client, client);

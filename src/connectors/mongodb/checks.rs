@@ -17,6 +17,7 @@ use super::error::Action;
 use super::queries::{SubjectQuery, erase_statements, only_filter_values};
 use crate::legacy_text;
 use domicile_api::rights_targets::CollectionErasure;
+use domicile_erasure::connector::rule_error_to_finding;
 use domicile_ledger::model::{Finding, Severity};
 use domicile_shared::target_error::{FailureReason, TargetError};
 
@@ -40,15 +41,7 @@ impl MongoDbConnector {
         for rule in &self.rules {
             match self.check_rule(&client, rule, &collections).await {
                 Ok(rule_findings) => findings.extend(rule_findings),
-                Err(error)
-                    if matches!(
-                        error.reason,
-                        FailureReason::Missing | FailureReason::Refused
-                    ) =>
-                {
-                    findings.push(Finding::new(Severity::Blocking, error.detail));
-                }
-                Err(error) => return Err(error),
+                Err(error) => findings.push(rule_error_to_finding(error)?),
             }
         }
         let configured_days = self.residue.map(|residue| residue.days);

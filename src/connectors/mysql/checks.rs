@@ -15,10 +15,10 @@ use super::connection::MySqlConnection;
 use super::rules::{ResolvedRule, qualified_name};
 use domicile_api::rights_targets::TableErasure;
 use domicile_erasure::cascading_deletes::multi_party_warnings;
-use domicile_erasure::connector::DEFAULT_RESIDUE_DAYS;
+use domicile_erasure::connector::{DEFAULT_RESIDUE_DAYS, rule_error_to_finding};
 use domicile_erasure::polymorphic_columns::{discriminator_column, missing_filter_finding};
 use domicile_ledger::model::{Finding, Severity};
-use domicile_shared::target_error::{FailureReason, TargetError};
+use domicile_shared::target_error::TargetError;
 
 impl MySqlConnector {
     /// Returns the findings for all rules and for the server.
@@ -43,15 +43,7 @@ impl MySqlConnector {
                 findings.extend(check_regexp_support(&mut connection, &rules).await?);
                 findings.extend(self.check_cascade_conflicts(&mut connection).await?);
             }
-            Err(failure)
-                if matches!(
-                    failure.reason,
-                    FailureReason::Missing | FailureReason::Refused
-                ) =>
-            {
-                findings.push(Finding::new(Severity::Blocking, failure.detail));
-            }
-            Err(failure) => return Err(failure),
+            Err(failure) => findings.push(rule_error_to_finding(failure)?),
         }
         let binlog = connection
             .binlog_retention(&variables)

@@ -16,9 +16,9 @@ use super::client::OpenSearchClient;
 use super::indices::ResolvedIndices;
 use crate::legacy_text;
 use domicile_api::rights_targets::IndexErasure;
-use domicile_erasure::connector::DEFAULT_RESIDUE_DAYS;
+use domicile_erasure::connector::{DEFAULT_RESIDUE_DAYS, rule_error_to_finding};
 use domicile_ledger::model::{Finding, Severity};
-use domicile_shared::target_error::{FailureReason, TargetError};
+use domicile_shared::target_error::TargetError;
 
 /// Maximum number of index names in a finding.
 const MAX_LISTED_NAMES: usize = 3;
@@ -31,15 +31,7 @@ impl OpenSearchConnector {
         for rule in &self.rules {
             match check_rule(&client, rule).await {
                 Ok(rule_findings) => findings.extend(rule_findings),
-                Err(failure)
-                    if matches!(
-                        failure.reason,
-                        FailureReason::Missing | FailureReason::Refused
-                    ) =>
-                {
-                    findings.push(Finding::new(Severity::Blocking, failure.detail));
-                }
-                Err(failure) => return Err(failure),
+                Err(failure) => findings.push(rule_error_to_finding(failure)?),
             }
         }
         if self.residue.is_none() {

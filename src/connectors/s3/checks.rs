@@ -14,9 +14,9 @@ use crate::legacy_text;
 use domicile_buckets::{
     BucketError, BucketSettings, ObjectPath, ObjectStoreClient, ProviderTerms, Setting,
 };
-use domicile_erasure::connector::DEFAULT_RESIDUE_DAYS;
+use domicile_erasure::connector::{DEFAULT_RESIDUE_DAYS, rule_error_to_finding};
 use domicile_ledger::model::{Finding, Severity};
-use domicile_shared::target_error::{FailureReason, TargetError};
+use domicile_shared::target_error::TargetError;
 
 impl S3Connector {
     /// Checks the permissions and, if they are sufficient, the bucket's settings.
@@ -205,16 +205,10 @@ fn record_rejection<T>(
 ) -> Result<Option<T>, TargetError> {
     match result {
         Ok(result) => Ok(Some(result)),
-        Err(error)
-            if matches!(
-                error.failure.reason,
-                FailureReason::Refused | FailureReason::Missing
-            ) =>
-        {
-            findings.push(Finding::new(Severity::Blocking, error.failure.detail));
+        Err(error) => {
+            findings.push(rule_error_to_finding(error.failure)?);
             Ok(None)
         }
-        Err(error) => Err(error.failure),
     }
 }
 
