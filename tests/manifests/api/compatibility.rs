@@ -16,38 +16,21 @@ use proptest::test_runner::TestRunner;
 use regex::Regex;
 use serde_json::{Value, json};
 
-/// Each release, with the plural names of its CRDs.
-const RELEASES: [(&str, &[&str]); 3] = [
-    (
-        "1344a96",
-        &[
-            "privacydatastores",
-            "regions",
-            "residencypolicies",
-            "rightsworkflows",
-        ],
-    ),
-    (
-        "79ec0e4",
-        &[
-            "backuplocations",
-            "privacydatastores",
-            "regions",
-            "residencypolicies",
-            "rightsworkflows",
-        ],
-    ),
-    (
-        "19dc5ed",
-        &[
-            "backuplocations",
-            "failoverdrills",
-            "privacydatastores",
-            "regions",
-            "residencypolicies",
-            "rightsworkflows",
-        ],
-    ),
+/// The plural names of the CRDs, in the order in which releases introduced them.
+const PLURALS: [&str; 6] = [
+    "privacydatastores",
+    "regions",
+    "residencypolicies",
+    "rightsworkflows",
+    "backuplocations",
+    "failoverdrills",
+];
+/// Each release, with the number of its CRDs.
+const RELEASES: [(&str, usize); 4] = [
+    ("1344a96", 4),
+    ("79ec0e4", 5),
+    ("19dc5ed", 6),
+    ("62968f6f", 6),
 ];
 
 /// Returns every change in the `new` CRD that is incompatible with the `old` one.
@@ -272,9 +255,9 @@ fn crds_are_compatible_with_all_releases() -> anyhow::Result<()> {
     let listed = RELEASES.map(|(release, _)| release.to_owned());
     assert_eq!(release_dirs, BTreeSet::from(listed), "{}", dir.display());
     let current_crds = super::crds();
-    for (release, plurals) in RELEASES {
+    for (release, count) in RELEASES {
         let dir = dir.join(release);
-        let found = breaking_changes_since_release(&dir, plurals, &current_crds)?;
+        let found = breaking_changes_since_release(&dir, &PLURALS[..count], &current_crds)?;
         let explained = explained_findings(release)?;
         // Format the findings as they would appear in the differences file.
         let format_difference = |findings: &BTreeSet<String>, excluded| -> String {
