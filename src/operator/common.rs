@@ -15,6 +15,7 @@
 //! - `node_list`: shares the properties of all nodes among reconciliations
 //! - `object_cache`: watches and caches pods, volumes and other objects
 //! - `owned_objects`: creates, updates and deletes the objects that a custom resource owns
+//! - `ownership`: adopts those objects, and keeps them while their owner's deletion is blocked
 //! - `pod_http`: fetches JSON from a pod
 //! - `pods`: determines whether a pod is ready, and why not
 //! - `progress`: builds the Ready, Reconciling and Stalled conditions
@@ -41,6 +42,7 @@ pub mod network_env;
 pub mod node_list;
 pub mod object_cache;
 pub mod owned_objects;
+pub mod ownership;
 pub mod pod_http;
 pub mod pods;
 pub mod progress;

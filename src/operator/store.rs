@@ -18,7 +18,8 @@
 //! The other modules, by topic:
 //!
 //! - Data between stages: `observed_state` (the input of planning), `step` (its output),
-//!   `controller_state` (kept between reconciliations), `child_kinds` (the kinds of child objects).
+//!   `controller_state` (kept between reconciliations), `child_kinds` and `child_names` (the kinds
+//!   and names of child objects).
 //! - Basis of the plan: `effective_store` (overrides of the spec), `image` (incompatible images),
 //!   `placement` (regions and zones), `instances` (each instance's pod and PVC), `primary` (the
 //!   current primary), `first_primary` (that of a new store), `predecessor` (leftovers of a deleted
@@ -49,6 +50,7 @@ pub mod build;
 pub mod ca_rotation;
 mod cached_check;
 pub mod child_kinds;
+mod child_names;
 pub mod connection_variants;
 pub mod controller_state;
 pub mod declared;
@@ -106,6 +108,7 @@ use std::time::Duration;
 use super::backup::condition;
 use super::common::context::{Context, Metrics, backoff, call_api, format_error};
 use super::common::owned_objects::report_apply_error;
+use super::common::ownership::apply::delete_remaining_anchor;
 use super::common::unparsable;
 use super::common::work_queue::{Job, ObjectKey, Priority, QueueConfig, Requeue};
 use super::coordination::agreement;
@@ -323,16 +326,17 @@ fn next_reconcile(plan: &Plan, otherwise: Requeue) -> Requeue {
 
 /// Reads a store from the API server. Returns `None` if the store is gone, or if it cannot be
 /// parsed, which is reported on the object.
-async fn get_store(
-    ctx: &Context,
-    (namespace, name): &ObjectKey,
-) -> anyhow::Result<Option<PrivacyDataStore>> {
+async fn get_store(ctx: &Context, key: &ObjectKey) -> anyhow::Result<Option<PrivacyDataStore>> {
+    let (namespace, name) = key;
     let api: Api<DeserializeGuard<PrivacyDataStore>> =
         Api::namespaced(ctx.client.clone(), namespace);
     let error = match call_api("get the store", api.get_opt(name)).await? {
         Some(DeserializeGuard(Ok(store))) => return Ok(Some(store)),
         Some(DeserializeGuard(Err(error))) => error.to_string(),
         None => {
+            let cleanup =
+                delete_remaining_anchor::<PrivacyDataStore>(ctx, key, "store", labels::STORE);
+            Box::pin(cleanup).await?;
             ctx.metrics.remove_store(namespace, name);
             return Ok(None);
         }

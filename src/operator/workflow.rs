@@ -15,6 +15,7 @@
 //! - `step`: one write in a plan
 //! - `build`: the desired Deployments, Services and supporting objects
 //! - `child_kinds` and `components`: the kinds of those objects, and their component labels
+//! - `child_names`: recognizes those objects by name, for adoption
 //! - `watches`: watches and caches those objects
 //! - `keys`: plans when encryption keys are created and destroyed
 //! - `lost_keys`: reports lost keys and plans their replacement
@@ -43,6 +44,7 @@ pub mod audit_log;
 pub mod backlog;
 pub mod build;
 pub mod child_kinds;
+mod child_names;
 pub mod clusters;
 pub mod components;
 pub mod controller_state;
@@ -79,6 +81,7 @@ use tokio::time::Instant;
 
 use super::common::context::{Context, backoff, call_api, format_error};
 use super::common::owned_objects::{ApplyError, report_apply_error};
+use super::common::ownership::apply::delete_remaining_anchor;
 use super::common::reader::Reader;
 use super::common::unparsable;
 use super::common::work_queue::{Job, ObjectKey, QueueConfig, Requeue};
@@ -281,13 +284,18 @@ async fn reconcile_live(
 /// deserialized. The latter is reported on the object.
 async fn get_workflow(
     ctx: &Context,
-    (namespace, name): &ObjectKey,
+    key: &ObjectKey,
 ) -> anyhow::Result<Option<Arc<RightsWorkflow>>> {
+    let (namespace, name) = key;
     let api: Api<DeserializeGuard<RightsWorkflow>> = Api::namespaced(ctx.client.clone(), namespace);
     let error = match call_api("get the workflow", api.get_opt(name)).await? {
         Some(DeserializeGuard(Ok(workflow))) => return Ok(Some(Arc::new(workflow))),
         Some(DeserializeGuard(Err(error))) => error.to_string(),
-        None => return Ok(None),
+        None => {
+            let cleanup =
+                delete_remaining_anchor::<RightsWorkflow>(ctx, key, "workflow", labels::WORKFLOW);
+            return Box::pin(cleanup).await.map(|()| None);
+        }
     };
     // Whether requests are open is unknown, so only the abandon annotation releases the finalizer.
     let is_abandoned = |object: &kube::api::DynamicObject| {

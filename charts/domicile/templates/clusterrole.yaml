@@ -39,7 +39,7 @@ rules:
   resources: [privacydatastores/status, rightsworkflows/status, failoverdrills/status, backuplocations/status, regions/status, residencypolicies/status]
   verbs: [patch]
 # Child objects of a store or workflow set blockOwnerDeletion in their owner reference. With the OwnerReferencesPermissionEnforcement
-# admission plugin, that requires update on the owner's finalizers.
+# admission plugin, that requires update on the owner's finalizers. Adopting an object then also requires delete on its kind.
 - apiGroups: [domicile.dev]
   resources: [privacydatastores/finalizers, rightsworkflows/finalizers]
   verbs: [update]
@@ -102,27 +102,28 @@ rules:
 # because RBAC requires it to hold every permission that it grants to instances.
 - apiGroups: [discovery.k8s.io]
   resources: [endpointslices]
-  verbs: [get, list, watch, create, patch, update]
+  verbs: [get, list, watch, create, patch, update, delete]
 # On OpenShift, the primary needs this permission to write pod addresses to those endpoints. It has no effect on other platforms.
 - apiGroups: [discovery.k8s.io]
   resources: [endpointslices/restricted]
   verbs: [create]
 # Manage attestations (STORE-attestations), signed audit log checkpoints (WORKFLOW-record), the public signing keys in the operator's
 # namespace, and the configuration of gateways and workers. The operator also creates the empty witness ConfigMap of a multi-instance store,
-# which the instances write; it holds update only to grant it to them. RBAC cannot limit this rule by label.
+# which the instances write; it holds update only to grant it to them. delete removes the anchor of a deleted store or workflow. RBAC
+# cannot limit this rule by label.
 - apiGroups: [""]
   resources: [configmaps]
-  verbs: [get, list, watch, create, patch, update]
+  verbs: [get, list, watch, create, patch, update, delete]
 # Manage the ServiceAccounts of a store's instances and of a workflow's gateways, workers and desk.
 - apiGroups: [""]
   resources: [serviceaccounts]
-  verbs: [get, list, watch, create, patch]
+  verbs: [get, list, watch, create, patch, delete]
 # Allow instances to read their own store and to write its status, its -rw and -ro endpoints and its witness. Without escalate and bind, the
 # operator can grant only permissions that it holds itself (privacydatastores get, list, watch; privacydatastores/status patch;
 # endpointslices get, patch, update; endpointslices/restricted create; configmaps get, update).
 - apiGroups: [rbac.authorization.k8s.io]
   resources: [roles, rolebindings]
-  verbs: [get, list, watch, create, patch]
+  verbs: [get, list, watch, create, patch, delete]
 # Limit evictions to one instance per store, one gateway, and one worker per region at a time. delete removes the budget of a worker pool
 # that is no longer in the spec.
 - apiGroups: [policy]

@@ -56,6 +56,7 @@ use crate::common::effective_policy::Problem;
 use crate::common::owned_objects::{OwnedObjects, is_conflict};
 use crate::common::work_queue::{ObjectKey, QueueConfig, Requeue, WorkQueue};
 use crate::coordination::CoordinationError;
+use crate::store::recorded_status::is_shutting_down;
 use crate::store::remote_clusters::select_local_cluster;
 use crate::topology::ReferenceCaches;
 use crate::workflow::controller_state::WorkflowControllerState;
@@ -165,11 +166,10 @@ fn needs_reconcile(store: &PrivacyDataStore) -> bool {
         .annotations()
         .get(labels::PAUSE_RECONCILIATION)
         .is_some_and(|v| v == "true");
-    let is_terminating = store.metadata.deletion_timestamp.is_some();
     let has_spec = store.spec.backup.is_some() || store.spec.restore.is_some();
     // The other clusters may have backups, and wait for this cluster's settings.
     let is_multi_cluster = store.spec.is_multi_cluster();
-    !paused && !is_terminating && (has_spec || has_status || is_multi_cluster)
+    !paused && !is_shutting_down(store) && (has_spec || has_status || is_multi_cluster)
 }
 
 async fn reconcile(

@@ -16,6 +16,7 @@ use kube::runtime::events::EventType;
 use kube::{Api, Resource, ResourceExt};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
+use tokio::sync::OnceCell;
 
 use super::context::{Context, call_api, format_error};
 use super::service_accounts;
@@ -126,6 +127,8 @@ pub struct OwnedObjects<'a> {
     pub meta: &'a ObjectMeta,
     /// The reference to the owner in events.
     pub reference: ObjectReference,
+    /// The UID of the owner's anchor (see `ownership`), once it has been read.
+    pub(super) anchor: OnceCell<Option<String>>,
 }
 
 impl<'a> OwnedObjects<'a> {
@@ -142,6 +145,7 @@ impl<'a> OwnedObjects<'a> {
             owner_label,
             meta: owner.meta(),
             reference: owner.object_ref(&()),
+            anchor: OnceCell::new(),
         }
     }
 
@@ -249,13 +253,22 @@ impl<'a> OwnedObjects<'a> {
     /// Creates an object. An existing object with that name is an error only if it belongs to
     /// another owner.
     pub async fn create(&self, resource: &ApiResource, value: &Value) -> anyhow::Result<()> {
-        let desired: DynamicObject = serde_json::from_value(value.clone())?;
+        let mut desired: DynamicObject = serde_json::from_value(value.clone())?;
+        self.add_anchor(&mut desired.metadata).await?;
+        self.create_unanchored(resource, &desired).await
+    }
+
+    pub(super) async fn create_unanchored(
+        &self,
+        resource: &ApiResource,
+        desired: &DynamicObject,
+    ) -> anyhow::Result<()> {
         let api = self.api(resource);
         let params = PostParams {
             field_manager: Some(names::OPERATOR_FIELD_MANAGER.to_owned()),
             ..Default::default()
         };
-        match call_api("create the object", api.create(&params, &desired)).await {
+        match call_api("create the object", api.create(&params, desired)).await {
             Ok(_) => Ok(()),
             // The object may be ours, created by a client retry or by a recent reconcile.
             Err(error) if is_already_exists(&error) => {
@@ -320,6 +333,10 @@ impl<'a> OwnedObjects<'a> {
         };
         let (api, name) = (self.api(resource), desired.name_any());
         let mut patch = serde_json::to_value(desired)?;
+        if let Some(metadata) = patch["metadata"].as_object_mut() {
+            // `ownership` maintains the references of existing objects.
+            metadata.remove("ownerReferences");
+        }
         service_accounts::clear_removed_pod_label(&mut patch);
         if resource.kind == "ServiceAccount" {
             let actual = call_api("read the ServiceAccount", api.get(&name)).await?;
@@ -345,16 +362,15 @@ impl<'a> OwnedObjects<'a> {
     /// one or is already terminating. A pod that was already deleted or replaced is not an error.
     pub async fn fence(&self, name: &str, uid: &str) -> anyhow::Result<()> {
         let pods = self.api(&ApiResource::erase::<Pod>(&()));
-        delete_with_grace(&pods, name, uid, Some(FENCE_GRACE_SECONDS))
-            .await
-            .map(drop)
+        let params = DeleteParams::default().grace_period(FENCE_GRACE_SECONDS);
+        delete_with(&pods, name, uid, params).await.map(drop)
     }
 
     /// Force-deletes the pod with this UID, as if its node had failed. Returns whether the pod
     /// existed.
     pub async fn kill(&self, name: &str, uid: &str) -> anyhow::Result<bool> {
         let pods = self.api(&ApiResource::erase::<Pod>(&()));
-        delete_with_grace(&pods, name, uid, Some(0)).await
+        delete_with(&pods, name, uid, DeleteParams::default().grace_period(0)).await
     }
 
     /// Creates a Secret or replaces its contents. Fails if the Secret belongs to another owner.
@@ -391,6 +407,7 @@ impl<'a> OwnedObjects<'a> {
                     || managed_metadata(existing) != managed_metadata(&desired);
                 if changed {
                     desired.metadata.resource_version = existing.resource_version();
+                    *desired.owner_references_mut() = existing.owner_references().to_vec();
                     let (api, params) = (self.secrets(), PostParams::default());
                     let replaced = api.replace(&name, &params, &desired);
                     call_api("update the Secret", replaced).await?;
@@ -429,7 +446,9 @@ impl<'a> OwnedObjects<'a> {
 /// Deletes the object with this UID. An object that was already deleted or replaced is not an
 /// error.
 pub async fn delete(api: &Api<DynamicObject>, name: &str, uid: &str) -> anyhow::Result<()> {
-    delete_with_grace(api, name, uid, None).await.map(drop)
+    delete_with(api, name, uid, DeleteParams::default())
+        .await
+        .map(drop)
 }
 
 /// Returns whether `OwnedObjects::fence` still has to be called for a pod that must stop. Returns
@@ -445,21 +464,17 @@ pub fn needs_fencing(pod: &Pod) -> bool {
 }
 
 /// Deletes an object with a UID precondition. Returns whether the object existed.
-async fn delete_with_grace(
+pub(super) async fn delete_with(
     api: &Api<DynamicObject>,
     name: &str,
     uid: &str,
-    grace: Option<u32>,
+    params: DeleteParams,
 ) -> anyhow::Result<bool> {
     let preconditions = Preconditions {
         uid: Some(uid.to_owned()),
         resource_version: None,
     };
-    let params = DeleteParams {
-        preconditions: Some(preconditions),
-        grace_period_seconds: grace,
-        ..DeleteParams::default()
-    };
+    let params = params.preconditions(preconditions);
     match call_api("delete the object", api.delete(name, &params)).await {
         Err(error) if is_not_found(&error) => Ok(false),
         // A conflict does not prove that the UID differs: an admission webhook can also return one.

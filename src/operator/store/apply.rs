@@ -44,6 +44,7 @@ mod secrets;
 ///   other instances.
 /// - An existing application Secret cannot be updated.
 /// - A step that only affects clients fails.
+/// - An object cannot be adopted, or the anchor cannot be created.
 pub async fn apply(
     stores: &StoreControllerState,
     store: &PrivacyDataStore,
@@ -77,6 +78,7 @@ pub async fn apply(
                     creates_pod && (error.reason == reasons::REFUSED || is_invalid(&error.source));
                 if !(has_previous_secret
                     || pod_rejected
+                    || matches!(step, Step::Ownership(step) if step.is_independent())
                     || step.is_client_access_only(&executor.name))
                 {
                     return Err(error);
@@ -107,6 +109,7 @@ impl StepExecutor<'_> {
                     .await
             }
             Step::RemoveFinalizer => self.owned.remove_finalizer(labels::STORE_FINALIZER).await,
+            Step::Ownership(step) => self.owned.apply_ownership(step).await,
             Step::RecordPrimary {
                 name,
                 term,

@@ -17,6 +17,7 @@ use kube::ResourceExt;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeLabelSet};
 
+use super::recorded_status::is_shutting_down;
 use crate::backup::metrics::SharedStoreCache;
 use crate::common::gauges::write_gauges;
 
@@ -101,9 +102,7 @@ impl Collector for StoreMetrics {
         };
         let now = Timestamp::now();
         let stores = stores.state();
-        let active = stores
-            .iter()
-            .filter(|s| s.metadata.deletion_timestamp.is_none());
+        let active = stores.iter().filter(|s| !is_shutting_down(s));
         let samples: Vec<StoreSample> = active.map(|s| sample_store(s, now)).collect();
         encode_samples(&samples, &mut encoder)
     }

@@ -9,16 +9,16 @@
 
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod, Secret};
 use k8s_openapi::api::storage::v1::StorageClass;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use kube::api::ListParams;
+use kube::api::{ApiResource, DynamicObject, ListParams};
 use kube::runtime::reflector::ObjectRef;
-use kube::{Api, ResourceExt};
+use kube::{Api, Resource, ResourceExt};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::app_secret::{self, PASSWORD_KEY, PasswordError, UnusablePassword};
 use super::build::{HASH_ANNOTATION, commits_need_all_instances};
 use super::child_kinds::ChildKind;
+use super::child_names::is_child;
 use super::connection_variants::ConnectionVariant;
 use super::controller_state::StoreControllerState;
 use super::lost_volumes::VolumeInfo;
@@ -27,8 +27,8 @@ use super::observed_state::{
     Blockers, ChildObjects, NodeTopology, ObservedSecrets, ObservedState, ObservedStorageClass,
     ResidencyInputs, StorageClasses, Workload,
 };
-use super::predecessor::is_owned_by_predecessor;
 use super::remote_clusters::select_local_cluster;
+use super::removal::blocks_deletion;
 use super::role_secrets::RoleSecrets;
 use super::shared_secret;
 use super::storage;
@@ -37,6 +37,7 @@ use super::witness_secret;
 use crate::common::certificates;
 use crate::common::context::{Context, call_api};
 use crate::common::object_cache::Owner;
+use crate::common::ownership::{LabeledObject, OwnerIdentity, Ownership};
 use crate::common::reader::Reader;
 use crate::coordination;
 use crate::topology::ReferenceCaches;
@@ -157,9 +158,9 @@ pub async fn observe(
         namespace_terminating: namespace_object
             .as_ref()
             .is_none_or(|n| n.metadata.deletion_timestamp.is_some()),
-        predecessor_objects: predecessor_objects(&store, &workload.pods, &children, &secrets),
         workflows: blocking_workflows(ctx, &store).await?,
     };
+    let ownership = assess_ownership(&store, &workload.pods, &children, &secrets);
     let secrets = ObservedSecrets {
         shared: shared_facts,
         witness,
@@ -173,6 +174,7 @@ pub async fn observe(
         workload,
         children,
         secrets,
+        ownership,
         topology,
         residency,
         storage_classes,
@@ -289,7 +291,7 @@ async fn read_password(
 }
 
 /// Returns the `RightsWorkflow`s whose ledger (database of privacy requests) is in a store that is
-/// being deleted. Entries in `status.rights` for workflows that no longer exist are ignored.
+/// being deleted.
 async fn blocking_workflows(
     ctx: &Context,
     store: &PrivacyDataStore,
@@ -298,20 +300,12 @@ async fn blocking_workflows(
         return Ok(Vec::new());
     }
     let namespace = store.namespace().unwrap_or_default();
-    let api: Api<RightsWorkflow> = Api::namespaced(ctx.client.clone(), &namespace);
-    let grants = store.status.iter().flat_map(|s| &s.rights);
-    let mut workflows = Vec::new();
-    for entry in grants.filter(|r| r.ledger) {
-        let workflow = call_api(
-            "get the RightsWorkflow",
-            api.get_metadata_opt(&entry.workflow),
-        )
-        .await?;
-        let is_rights_finalizer = |f: &String| f == labels::RIGHTS_FINALIZER;
-        if workflow.is_some_and(|w| w.finalizers().iter().any(is_rights_finalizer)) {
-            workflows.push(entry.workflow.clone());
-        }
-    }
+    // Untyped, because a workflow that cannot be parsed may have open requests too.
+    let resource = ApiResource::erase::<RightsWorkflow>(&());
+    let api: Api<DynamicObject> = Api::namespaced_with(ctx.client.clone(), &namespace, &resource);
+    let found = call_api("list RightsWorkflows", api.list(&ListParams::default())).await?;
+    let blocking = found.iter().filter(|w| blocks_deletion(w, store));
+    let mut workflows: Vec<String> = blocking.map(ResourceExt::name_any).collect();
     if let Ok(view) = coordination::view(ctx, store) {
         let remote = domicile_coordination::workflow::remote_deletions(&view)?.into_iter();
         workflows.extend(remote.map(|(name, cluster)| format!("{name} (in cluster {cluster})")));
@@ -445,25 +439,25 @@ fn class_facts(class: &StorageClass) -> StorageClassFacts {
     }
 }
 
-/// Describes the objects that belong to a deleted store of the same name.
-fn predecessor_objects(
+fn assess_ownership(
     store: &PrivacyDataStore,
     pods: &[Pod],
     children: &ChildObjects,
     secrets: &[Secret],
-) -> Vec<String> {
-    let describe = |kind: &str, object: &ObjectMeta| {
-        let name = object.name.as_deref().unwrap_or_default();
-        is_owned_by_predecessor(object, store).then(|| format!("{kind} {name}"))
+) -> Ownership {
+    let children = children.iter().map(|((kind, _), object)| LabeledObject {
+        resource: kind.resource(),
+        meta: &object.metadata,
+    });
+    // The Secrets come first, because they are the only objects that cannot be recreated.
+    let mut objects: Vec<_> = secrets.iter().map(LabeledObject::new).collect();
+    objects.extend(pods.iter().map(LabeledObject::new).chain(children));
+    let owner = OwnerIdentity {
+        kind: &PrivacyDataStore::kind(&()),
+        noun: "store",
+        meta: &store.metadata,
     };
-    let pods = pods.iter().filter_map(|p| describe("pod", &p.metadata));
-    let children = children
-        .iter()
-        .filter_map(|((kind, _), o)| describe(&format!("{kind:?}"), &o.metadata));
-    let secrets = secrets
-        .iter()
-        .filter_map(|s| describe("Secret", &s.metadata));
-    pods.chain(children).chain(secrets).collect()
+    Ownership::assess(owner, &objects, |kind, name| is_child(store, kind, name))
 }
 
 /// Extracts the facts about a store's certificates and connection Secrets, but no secret values.

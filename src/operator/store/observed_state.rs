@@ -20,6 +20,7 @@ use super::shared_secret::{SharedSecretError, SharedSecretInfo};
 use crate::common::certificates::{CaSet, CertificateInfo};
 use crate::common::effective_policy::Problem;
 use crate::common::node_list::NodeList;
+use crate::common::ownership::Ownership;
 use crate::common::settings::EnforcementLimits;
 use crate::coordination::CoordinationError;
 use domicile_api::{PrivacyDataStore, Region, ResidencyPolicy};
@@ -34,6 +35,7 @@ pub struct ObservedState {
     pub workload: Workload,
     pub children: ChildObjects,
     pub secrets: ObservedSecrets,
+    pub ownership: Ownership,
     pub topology: NodeTopology,
     pub residency: ResidencyInputs,
     pub storage_classes: StorageClasses,
@@ -58,6 +60,7 @@ impl ObservedState {
             workload: Workload::default(),
             children: ChildObjects::new(),
             secrets: ObservedSecrets::default(),
+            ownership: Ownership::default(),
             topology: NodeTopology::default(),
             residency: ResidencyInputs::default(),
             storage_classes: StorageClasses::default(),
@@ -201,8 +204,6 @@ pub struct Blockers {
     pub cluster_mismatch: Option<String>,
     /// Whether the namespace is being deleted, so that no objects can be created in it.
     pub namespace_terminating: bool,
-    /// The objects of a deleted store of the same name that still await garbage collection.
-    pub predecessor_objects: Vec<String>,
     /// The `RightsWorkflow`s whose ledger (database of privacy requests) is in the store and blocks
     /// its deletion. Read only while the store is being deleted.
     pub workflows: Vec<String>,

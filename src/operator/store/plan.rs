@@ -102,6 +102,24 @@ impl Plan {
 /// Plans one reconciliation of the observed store.
 #[must_use]
 pub fn plan(observed: &ObservedState, settings: &Settings, now: Timestamp) -> Plan {
+    let mut plan = plan_objects(observed, settings, now);
+    if !may_finalize(observed) && !observed.blockers.namespace_terminating {
+        let is_starting = plan.steps.iter().any(|s| matches!(s, Step::Create(..)));
+        let upkeep = observed.ownership.upkeep(is_starting);
+        plan.steps
+            .splice(..0, upkeep.into_iter().map(Step::Ownership));
+    }
+    plan
+}
+
+/// A deleted store is reconciled as usual while it holds a workflow's requests, which must be
+/// closed first.
+fn may_finalize(observed: &ObservedState) -> bool {
+    observed.store.metadata.deletion_timestamp.is_some() && observed.blockers.workflows.is_empty()
+}
+
+/// Plans everything except the ownership of the store's objects.
+fn plan_objects(observed: &ObservedState, settings: &Settings, now: Timestamp) -> Plan {
     if let Some(plan) = plan_if_on_hold(observed, now) {
         return plan;
     }
@@ -151,10 +169,8 @@ fn plan_if_on_hold(observed: &ObservedState, now: Timestamp) -> Option<Plan> {
         draining_nodes: &topology.draining_nodes,
         adding_temporary_standby: false,
     };
-    // A deleted store is reconciled as usual while it holds a workflow's requests, which must be
-    // closed first.
-    if store.metadata.deletion_timestamp.is_some() && blockers.workflows.is_empty() {
-        let steps = deletion_steps(store, &workload.pvcs);
+    if may_finalize(observed) {
+        let steps = deletion_steps(store, &workload.pvcs, &observed.ownership);
         return Some(Plan::on_hold(steps, assess::deleting(&availability)));
     }
     if blockers.namespace_terminating {
@@ -171,7 +187,7 @@ fn plan_if_on_hold(observed: &ObservedState, now: Timestamp) -> Option<Plan> {
             draft,
         ));
     }
-    let leftovers = PredecessorLeftovers::detect(store, workload, &blockers.predecessor_objects)?;
+    let leftovers = PredecessorLeftovers::detect(observed)?;
     let draft = assess::waiting_for_predecessor(&availability, &leftovers.message());
     Some(Plan::on_hold(leftovers.cleanup_steps(), draft))
 }

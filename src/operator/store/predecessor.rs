@@ -5,49 +5,36 @@
 //! A new store must not start on PVCs that are being deleted, or next to old pods that act as its
 //! instances.
 
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::ResourceExt;
 
-use super::observed_state::Workload;
+use super::child_kinds::ChildKind;
+use super::child_names::is_child;
+use super::observed_state::ObservedState;
 use super::primary;
 use super::pvc::is_pvc_terminating;
 use super::step::Step;
-use domicile_api::PrivacyDataStore;
 use domicile_api::privacy_data_store::InstanceStatus;
+use domicile_api::{labels, names};
 
 /// The maximum number of objects listed in the status message.
 const MAX_LISTED_OBJECTS: usize = 5;
 
-/// Returns whether an object is controlled by a store with a different UID, which means an earlier
-/// store of the same name.
-#[must_use]
-pub fn is_owned_by_predecessor(object: &ObjectMeta, store: &PrivacyDataStore) -> bool {
-    let mut owners = object.owner_references.iter().flatten();
-    owners.any(|o| {
-        o.controller == Some(true)
-            && o.kind == "PrivacyDataStore"
-            && Some(&o.uid) != store.metadata.uid.as_ref()
-    })
-}
-
 /// The leftovers that must disappear before a new store chooses its first primary.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub struct PredecessorLeftovers {
     /// The objects that have yet to be deleted.
     objects: Vec<String>,
     /// The names of old instances that no longer run, but wrote to the new store's status.
     stale_instances: Vec<String>,
+    /// The steps that delete the objects with the election state of data that no longer exists.
+    stale_state: Vec<Step>,
 }
 
 impl PredecessorLeftovers {
     /// Returns the leftovers, or `None` if there are none or the store already has a primary.
-    /// `owned_objects` describes the objects that the deleted store still owns.
     #[must_use]
-    pub fn detect(
-        store: &PrivacyDataStore,
-        workload: &Workload,
-        owned_objects: &[String],
-    ) -> Option<Self> {
+    pub fn detect(observed: &ObservedState) -> Option<Self> {
+        let (store, workload) = (&*observed.store, &observed.workload);
         if primary::current(store).is_some() {
             return None;
         }
@@ -59,8 +46,31 @@ impl PredecessorLeftovers {
         let has_pod = |name: &str| workload.pods.iter().any(|p| p.name_any() == name);
         let statuses = store.status.iter().flat_map(|s| &s.instances);
         let has_reported = |e: &&InstanceStatus| e.role.is_some() || e.system_identifier.is_some();
+        // Without volumes the terms start over, and a primary never overwrites a later term's state.
+        let stale_state = observed.children.iter().filter(|((kind, name), object)| {
+            let has_state = match kind {
+                ChildKind::EndpointSlice => object.annotations().contains_key(labels::TERM),
+                ChildKind::ConfigMap => !object.data["data"][names::WITNESS_KEY].is_null(),
+                _ => false,
+            };
+            let manager = object.labels().get(labels::MANAGED_BY);
+            has_state
+                && workload.pvcs.is_empty()
+                && manager.is_some_and(|m| m == labels::MANAGED_BY_VALUE)
+                && is_child(store, &kind.resource().kind, name)
+        });
+        let mut objects: Vec<String> = pvcs.chain(observed.ownership.leftovers.clone()).collect();
+        let mut deletions = Vec::new();
+        for ((kind, name), object) in stale_state {
+            let description = format!("{kind:?} {name}");
+            if !objects.contains(&description) {
+                objects.push(description);
+                deletions.push(Step::delete_child(*kind, object));
+            }
+        }
         let leftovers = Self {
-            objects: pvcs.chain(owned_objects.iter().cloned()).collect(),
+            objects,
+            stale_state: deletions,
             stale_instances: statuses
                 .filter(has_reported)
                 .filter(|e| !has_pod(&e.name))
@@ -72,12 +82,13 @@ impl PredecessorLeftovers {
     }
 
     /// Returns the steps that remove the old instances' status entries, which would make the new
-    /// store appear to hold data.
+    /// store appear to hold data, and their election state.
     #[must_use]
     pub fn cleanup_steps(&self) -> Vec<Step> {
         let names = self.stale_instances.iter().cloned();
         names
             .map(|name| Step::RemoveInstanceStatus { name })
+            .chain(self.stale_state.clone())
             .collect()
     }
 
@@ -97,29 +108,5 @@ impl PredecessorLeftovers {
         format!(
             "waiting for the cleanup of a deleted store with the same name: {summary} (a PVC is not removed while a pod uses it)"
         )
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use serde_json::json;
-
-    #[test]
-    fn detects_predecessor_by_owner_uid_and_ignores_orphans() {
-        let store: PrivacyDataStore = serde_json::from_value(json!({
-            "apiVersion": "domicile.dev/v1alpha1", "kind": "PrivacyDataStore", "metadata": { "name": "s", "uid": "new" },
-            "spec": { "residencyPolicyRef": { "name": "p" }, "placement": [], "storage": { "size": "1Gi" } },
-        }))
-        .unwrap();
-        let is_leftover = |owners: serde_json::Value| {
-            let object = serde_json::from_value(json!({ "ownerReferences": owners })).unwrap();
-            is_owned_by_predecessor(&object, &store)
-        };
-        let owner = |kind: &str, uid: &str| json!([{ "apiVersion": "domicile.dev/v1alpha1", "kind": kind, "name": "s", "uid": uid, "controller": true }]);
-        assert!(is_leftover(owner("PrivacyDataStore", "old")));
-        assert!(!is_leftover(owner("PrivacyDataStore", "new")));
-        assert!(!is_leftover(owner("RightsWorkflow", "old")));
-        assert!(!is_leftover(json!([])));
     }
 }

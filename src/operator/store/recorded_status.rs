@@ -12,6 +12,13 @@ pub fn instance_status<'a>(store: &'a PrivacyDataStore, name: &str) -> Option<&'
     status.instances.iter().find(|e| e.name == name)
 }
 
+/// Returns whether the store is being deleted and holds no ledger, which would keep it serving.
+#[must_use]
+pub fn is_shutting_down(store: &PrivacyDataStore) -> bool {
+    let mut grants = store.status.iter().flat_map(|s| &s.rights);
+    store.metadata.deletion_timestamp.is_some() && !grants.any(|r| r.ledger)
+}
+
 /// Returns whether the status shows that the store has ever been initialized.
 #[must_use]
 pub fn is_initialized(store: &PrivacyDataStore) -> bool {

@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::ResourceExt;
+use kube::api::DynamicObject;
 
 use super::instances::Instance;
 use super::observed_state::{ChildObjects, ObservedSecrets, Workload};
@@ -19,6 +20,7 @@ use super::residency_violations::ResidencyViolations;
 use super::step::{ObjectKind, Step};
 use super::temporary_standby::is_pvc_disposable;
 use super::validate::ValidatedSpec;
+use crate::common::ownership::Ownership;
 use crate::common::pods::is_pod_ready;
 use domicile_api::privacy_data_store::DeletionPolicy;
 use domicile_api::residency_policy::Data;
@@ -177,10 +179,28 @@ fn delete_pvcs(
         .collect()
 }
 
-/// Returns the steps for a deleted store: apply the deletion policy to its PVCs, then remove the
-/// finalizer. All other objects are garbage-collected through owner references.
+/// Returns whether a `RightsWorkflow` blocks the deletion of a store, because its ledger is there.
+///
+/// A restored store has an empty `status.rights`, so the workflow's spec counts too. For a deleted
+/// workflow only that entry counts, because its removal is what makes the operator check again.
 #[must_use]
-pub fn deletion_steps(store: &PrivacyDataStore, pvcs: &[PersistentVolumeClaim]) -> Vec<Step> {
+pub fn blocks_deletion(workflow: &DynamicObject, store: &PrivacyDataStore) -> bool {
+    let mut grants = store.status.iter().flat_map(|s| &s.rights);
+    let is_granted = grants.any(|r| r.ledger && r.workflow == workflow.name_any());
+    let is_requested = workflow.metadata.deletion_timestamp.is_none()
+        && workflow.data["spec"]["ledgerRef"]["name"] == store.name_any();
+    let mut finalizers = workflow.finalizers().iter();
+    (is_granted || is_requested) && finalizers.any(|f| f == labels::RIGHTS_FINALIZER)
+}
+
+/// Returns the steps for a deleted store: apply the deletion policy to its PVCs, release all other
+/// objects to the garbage collector, and remove the finalizer.
+#[must_use]
+pub fn deletion_steps(
+    store: &PrivacyDataStore,
+    pvcs: &[PersistentVolumeClaim],
+    ownership: &Ownership,
+) -> Vec<Step> {
     if !store
         .finalizers()
         .iter()
@@ -188,10 +208,16 @@ pub fn deletion_steps(store: &PrivacyDataStore, pvcs: &[PersistentVolumeClaim]) 
     {
         return Vec::new();
     }
+    let release = ownership.release.clone().map(Step::Ownership);
+    // Foreground propagation promises that the store outlasts its pods.
+    if ownership.awaits_dependents {
+        return Vec::from_iter(release);
+    }
     let mut steps = match store.spec.deletion_policy {
         DeletionPolicy::Delete => delete_pvcs(store, pvcs, |_| true),
         DeletionPolicy::Retain => annotate_last_primary_pvc(store, pvcs).into_iter().collect(),
     };
+    steps.extend(release);
     steps.push(Step::RemoveFinalizer);
     steps
 }

@@ -16,6 +16,7 @@ use super::child_kinds::ChildKind;
 use super::connection_variants::VariantSecret;
 use super::failover_events::FailoverEvent;
 use super::violation_mark::ViolationMark;
+use crate::common::ownership::OwnershipStep;
 use domicile_api::names;
 
 /// One write to the Kubernetes API.
@@ -25,6 +26,8 @@ pub enum Step {
     AddFinalizer,
     /// Removes the finalizer.
     RemoveFinalizer,
+    /// Maintains or ends the ownership of the store's objects.
+    Ownership(OwnershipStep),
     /// Records the first primary and its term (election number) in the store status.
     RecordPrimary {
         /// The name of the instance.
@@ -246,6 +249,7 @@ impl fmt::Display for Step {
         match self {
             Self::AddFinalizer => write!(f, "add the finalizer"),
             Self::RemoveFinalizer => write!(f, "remove the finalizer"),
+            Self::Ownership(step) => step.fmt(f),
             Self::RecordPrimary { name, term, .. } => {
                 write!(f, "record {name} as the primary in term {term}")
             }

@@ -52,10 +52,8 @@ fn region_needing_standby(
         largest_size(store, &workload.pvcs)
             .is_some_and(|size| parse_quantity(size) <= parse_quantity(MAX_VOLUME_SIZE))
     };
-    let not_deleted = store.metadata.deletion_timestamp.is_none();
     if topology.draining_nodes.is_empty()
         || is_in_node_maintenance(store)
-        || !not_deleted
         || !commits_need_all_instances(store)
         || !is_initialized(store)
         || !is_small_enough()

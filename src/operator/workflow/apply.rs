@@ -38,7 +38,7 @@ use domicile_api::{PrivacyDataStore, RightsWorkflow, labels};
 const FINALIZER_MANAGER: &str = "domicile-operator-finalizer";
 
 /// Applies `steps` in order. Stops at the first failure, because each step depends on the previous
-/// ones.
+/// ones. The exception is a failed adoption, which is returned at the end.
 pub async fn apply(
     ctx: &Context,
     workflow: &RightsWorkflow,
@@ -48,15 +48,19 @@ pub async fn apply(
         workflow,
         owned: OwnedObjects::new(ctx, workflow, "workflow", labels::WORKFLOW),
     };
+    let mut deferred_error = None;
     for step in steps {
         let (name, namespace) = (applier.owned.name(), applier.owned.namespace());
         tracing::info!(workflow = name, namespace, step = %step, "applying a reconciliation step");
-        applier
-            .apply_step(step)
-            .await
-            .map_err(|source| ApplyError::new(step.to_string(), source))?;
+        if let Err(source) = applier.apply_step(step).await {
+            let error = ApplyError::new(step.to_string(), source);
+            if !matches!(step, Step::Ownership(step) if step.is_independent()) {
+                return Err(error);
+            }
+            deferred_error.get_or_insert(error);
+        }
     }
-    Ok(())
+    deferred_error.map_or(Ok(()), Err)
 }
 
 struct StepApplier<'a> {
@@ -77,6 +81,7 @@ impl StepApplier<'_> {
                     .await
             }
             Step::RemoveFinalizer => owned.remove_finalizer(labels::RIGHTS_FINALIZER).await,
+            Step::Ownership(step) => owned.apply_ownership(step).await,
             Step::GrantAccess { store, uid, access } => {
                 self.patch_store_access(store, uid, Some(access)).await
             }

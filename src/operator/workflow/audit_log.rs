@@ -48,7 +48,7 @@ pub async fn run(controller_state: Arc<WorkflowControllerState>, references: Arc
     loop {
         let mut workflows = references.workflows.state();
         // A shadow workflow (a chaos test's temporary copy) has no user actions to audit.
-        workflows.retain(|w| !w.is_shadow() && w.metadata.deletion_timestamp.is_none());
+        workflows.retain(|w| !w.is_shadow());
         futures::stream::iter(workflows)
             .for_each_concurrent(MAX_CONCURRENT_LEDGERS, |workflow| {
                 let (controller_state, references) = (&controller_state, &references);

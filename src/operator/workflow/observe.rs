@@ -20,6 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::child_kinds::ChildKind;
+use super::child_names::is_child;
 use super::clusters::ObservedClusters;
 use super::components::{DESK, GATEWAY};
 use super::controller_state::WorkflowControllerState;
@@ -34,6 +35,7 @@ use crate::common::context::{Context, call_api};
 use crate::common::node_list::NodeList;
 use crate::common::object_cache::Owner;
 use crate::common::owned_objects::{is_forbidden, is_not_found};
+use crate::common::ownership::{LabeledObject, OwnerIdentity, Ownership};
 use crate::common::reader::Reader;
 use crate::coordination::CoordinationError;
 use crate::store::remote_clusters::select_local_cluster;
@@ -70,6 +72,7 @@ pub struct ObservedState {
     pub pods: Vec<Pod>,
     /// The workflow's other objects, by kind and name.
     pub children: BTreeMap<(ChildKind, String), DynamicObject>,
+    pub ownership: Ownership,
     /// The encryption keys, if their Secret exists.
     pub keys: Option<keys::KeyInventory>,
     /// Whether the keys Secret exists without the workflow's labels, for example after a manual
@@ -251,6 +254,7 @@ pub async fn observe(
         clusters,
         store_cas,
         pods,
+        ownership: assess_ownership(&workflow, &children, &own_secrets),
         children,
         keys: None,
         keys_unlabeled: false,
@@ -294,6 +298,32 @@ pub async fn observe(
             .strict_ledger_state(workflow.uid().as_deref());
     }
     Ok(observed)
+}
+
+fn assess_ownership(
+    workflow: &RightsWorkflow,
+    children: &BTreeMap<(ChildKind, String), DynamicObject>,
+    secrets: &[Secret],
+) -> Ownership {
+    // A shadow workflow is temporary, and its deletion is never blocked.
+    if workflow.is_shadow() {
+        return Ownership::default();
+    }
+    let children = children.iter().map(|((kind, _), object)| LabeledObject {
+        resource: kind.resource(),
+        meta: &object.metadata,
+    });
+    let objects: Vec<_> = secrets
+        .iter()
+        .map(LabeledObject::new)
+        .chain(children)
+        .collect();
+    let owner = OwnerIdentity {
+        kind: &RightsWorkflow::kind(&()),
+        noun: "workflow",
+        meta: &workflow.metadata,
+    };
+    Ownership::assess(owner, &objects, |kind, name| is_child(workflow, kind, name))
 }
 
 /// Returns the key names of a user's Secret, skipping the values during deserialization. Returns

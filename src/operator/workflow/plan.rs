@@ -86,6 +86,23 @@ pub fn plan(observed: &ObservedState, settings: &Settings, now: Timestamp) -> Pl
             },
         };
     }
+    let mut plan = plan_objects(observed, settings, now);
+    let is_starting = plan.steps.iter().any(|step| {
+        matches!(
+            step,
+            Step::Create(..) | Step::IssueCertificate(_) | Step::RenewCookieKeys { .. }
+        )
+    });
+    let upkeep = observed.ownership.upkeep(is_starting);
+    plan.steps
+        .splice(..0, upkeep.into_iter().map(Step::Ownership));
+    plan
+}
+
+/// Plans everything except the finalization and the ownership of the workflow's objects.
+fn plan_objects(observed: &ObservedState, settings: &Settings, now: Timestamp) -> Plan {
+    let workflow = &observed.workflow;
+    let deleting = workflow.metadata.deletion_timestamp.is_some();
     let paused = workflow.annotations().get(labels::PAUSE_RECONCILIATION);
     if paused.is_some_and(|v| v == "true") {
         let message = format!(

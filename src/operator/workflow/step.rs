@@ -18,6 +18,7 @@ use super::child_kinds::ChildKind;
 use super::clusters::Withdrawal;
 use super::components::{DESK, GATEWAY};
 use crate::common::certificates::CertificateUsage;
+use crate::common::ownership::OwnershipStep;
 use domicile_api::PrivacyDataStore;
 use domicile_api::names::rights as names;
 use domicile_api::privacy_data_store::RightsAccess;
@@ -29,6 +30,8 @@ pub enum Step {
     /// Adds the finalizer that blocks deletion while requests are open.
     AddFinalizer,
     RemoveFinalizer,
+    /// Maintains or ends the ownership of the workflow's objects.
+    Ownership(OwnershipStep),
     /// Requests database privileges for the workflow, by writing `access` to the status of the
     /// store with this name and UID.
     GrantAccess {
@@ -218,6 +221,7 @@ impl fmt::Display for Step {
         match self {
             Self::AddFinalizer => write!(f, "add the finalizer"),
             Self::RemoveFinalizer => write!(f, "remove the finalizer"),
+            Self::Ownership(step) => step.fmt(f),
             Self::GrantAccess { store, .. } => {
                 write!(f, "request database access in the status of store {store}")
             }

@@ -168,14 +168,14 @@ const USED_PERMISSIONS: [(&str, &str, &str, &str); 41] = [
     (
         "",
         "serviceaccounts",
-        "get list watch create patch",
-        "store/observe, store/apply, workflow/watches",
+        "get list watch create patch delete",
+        "store/observe, store/apply, workflow/watches; delete: common/ownership",
     ),
     (
         "",
         "configmaps",
-        "get list watch create patch update",
-        "store/observe, store/apply, store/attest, workflow/watches; update: granted to instances",
+        "get list watch create patch update delete",
+        "store/observe, store/apply, store/attest, workflow/watches; update: granted to instances; delete: common/ownership",
     ),
     (
         "discovery.k8s.io",
@@ -186,20 +186,20 @@ const USED_PERMISSIONS: [(&str, &str, &str, &str); 41] = [
     (
         "discovery.k8s.io",
         "endpointslices",
-        "get list watch create patch update",
-        "store, store/apply; update: granted to instances",
+        "get list watch create patch update delete",
+        "store, store/apply; update: granted to instances; delete: common/ownership",
     ),
     (
         "rbac.authorization.k8s.io",
         "roles",
-        "get list watch create patch",
-        "store/observe, store/apply",
+        "get list watch create patch delete",
+        "store/observe, store/apply; delete: common/ownership",
     ),
     (
         "rbac.authorization.k8s.io",
         "rolebindings",
-        "get list watch create patch",
-        "store/observe, store/apply",
+        "get list watch create patch delete",
+        "store/observe, store/apply; delete: common/ownership",
     ),
     (
         "policy",

@@ -83,8 +83,9 @@ pub(super) async fn capture(
         for mut object in namespace.list(&format!("{collection}?{query}")).await? {
             let is_of_run = collection.contains("NS") || name_of(&object).contains(&namespace.name);
             // Any other object belongs to a Kubernetes controller, or awaits the garbage collector.
-            let has_owners = items(&object["metadata"]["ownerReferences"])
-                .all(|owner| owners.contains(text(&owner["uid"])));
+            let references = &object["metadata"]["ownerReferences"];
+            let has_owners = references.is_null()
+                || items(references).any(|owner| owners.contains(text(&owner["uid"])));
             if !is_of_run || !has_owners || (collection == PVCS && is_terminating(&object)) {
                 continue;
             }

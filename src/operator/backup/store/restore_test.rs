@@ -37,7 +37,7 @@ use crate::store::restore_container::{self, RESTORE_CONTAINER};
 const DEADLINE_SECONDS: i64 = 24 * 3600;
 
 /// Returns the name of the restore test's pod and Secret.
-fn pod_name(store: &str) -> String {
+pub(crate) fn pod_name(store: &str) -> String {
     format!("{store}-drill")
 }
 
@@ -88,6 +88,14 @@ pub async fn collect_result(
     let Some(pod) = find_pod(owned).await? else {
         return Ok(false);
     };
+    // The store controller adopts only the objects that have the store's label.
+    if pod.owner_references().is_empty() && owned.meta.deletion_timestamp.is_none() {
+        let (pods, uid) = (
+            ApiResource::erase::<Pod>(&()),
+            pod.uid().unwrap_or_default(),
+        );
+        Box::pin(owned.adopt(&pods, &pod.name_any(), &uid)).await?;
+    }
     restore_test_volume::ensure_deleted_with_pod(owned, &pod).await?;
     if let Some(mut result) = test_result(&pod) {
         let base_backup = result.record.as_ref().map(|record| &record.backup);

@@ -6,6 +6,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::ResourceExt;
 
+use crate::common::pods::is_pod_ready;
 use crate::common::settings::Settings;
 use crate::store::assess::available::AvailabilityInput;
 use crate::store::assess::{self, AssessmentInput, StatusDraft};
@@ -113,6 +114,9 @@ impl<'a> PlanBasis<'a> {
                         assess::no_primary_candidate_message(topology, &validated, &placement);
                     return Err(HoldReason::WaitingForNode(message));
                 };
+                // A primary that has outlived an earlier store object starts no new term.
+                let is_running = is_pod_ready(workload.pods.iter().find(|p| p.name_any() == name));
+                let term = (term - i64::from(is_running)).max(1);
                 let status = store.status.as_ref();
                 let recorded_term = status.and_then(|s| s.term);
                 let term = term.max(recorded_term.map_or(0, |t| t.saturating_add(1)));

@@ -285,7 +285,7 @@ fn recreated_store_waits_for_predecessor_cleanup_and_starts_fresh() {
     for pvc in &mut new.observed.workload.pvcs {
         pvc.metadata.deletion_timestamp = Some(Time(NOW));
     }
-    new.observed.blockers.predecessor_objects = vec!["pod consumers-1".into()];
+    new.observed.ownership.leftovers = vec!["pod consumers-1".into()];
     let reports = old.observed.store.status.clone().unwrap().instances;
     new.update_store(|s| {
         let status = s.status.get_or_insert_default();
@@ -313,7 +313,7 @@ fn recreated_store_waits_for_predecessor_cleanup_and_starts_fresh() {
     );
     // The pods are deleted first, then the PVCs that they used.
     new.observed.workload.pods.clear();
-    new.observed.blockers.predecessor_objects.clear();
+    new.observed.ownership.leftovers.clear();
     new.observed.workload.pvcs.clear();
     let steps = new.plan().steps;
     let removes_status = |s: &Step| matches!(s, Step::RemoveInstanceStatus { .. });

@@ -123,7 +123,7 @@ pub(super) fn can_finalize(observed: &ObservedState) -> bool {
     }
 }
 
-/// Withdraws store access, deletes the ClusterRoleBindings and removes the finalizer.
+/// Withdraws store access, deletes the ClusterRoleBindings and the anchor, and removes the finalizer.
 ///
 /// Garbage collection deletes all other objects except the keys Secret, which the ledger still
 /// needs.
@@ -145,6 +145,7 @@ pub(super) fn finalization_steps(observed: &ObservedState) -> Vec<Step> {
         Frontend::Desk,
         observed.desk_binding.as_ref(),
     ));
+    steps.extend(observed.ownership.release.clone().map(Step::Ownership));
     steps.push(Step::RemoveFinalizer);
     steps
 }

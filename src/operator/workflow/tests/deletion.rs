@@ -3,10 +3,13 @@
 
 use kube::ResourceExt;
 
+use super::super::child_names::is_child;
 use super::super::components::GATEWAY;
 use super::super::step::Step;
 use super::fake_cluster::FakeCluster;
 use super::{cluster_with_requests, sample_cluster};
+use crate::common::ownership::OwnershipStep;
+use crate::common::ownership::tests::after_foreground_propagation;
 use domicile_api::conditions::{self, reasons};
 use domicile_api::labels;
 
@@ -139,4 +142,60 @@ fn namespace_deletion_relies_on_last_known_backlog() {
             );
         }
     }
+}
+
+#[test]
+fn keeps_its_objects_until_it_may_be_finalized() {
+    let mut cluster = cluster_with_requests(2);
+    cluster.delete_workflow();
+    cluster.settle();
+    cluster.observed.ownership = after_foreground_propagation();
+    let steps = cluster.plan().steps;
+    assert!(
+        matches!(
+            steps[..],
+            [
+                Step::Ownership(OwnershipStep::CreateMarker),
+                Step::Ownership(OwnershipStep::Adopt { .. })
+            ]
+        ),
+        "{steps:?}"
+    );
+    cluster.update_workflow(|w| {
+        let annotations = w.annotations_mut();
+        annotations.insert(labels::ABANDON_REQUESTS.into(), "true".into());
+    });
+    let steps = cluster.plan().steps;
+    assert!(
+        matches!(
+            steps[..],
+            [
+                Step::Withdraw { .. } | Step::WithdrawAccess { .. },
+                ..,
+                Step::Ownership(OwnershipStep::DeleteAnchor { .. }),
+                Step::RemoveFinalizer
+            ]
+        ),
+        "{steps:?}"
+    );
+}
+
+#[test]
+fn may_adopt_all_of_its_objects_except_the_keys() {
+    let mut cluster = sample_cluster();
+    cluster.update_workflow(|w| w.spec.desk = serde_json::from_str("{}").unwrap());
+    cluster.settle();
+    let observed = &cluster.observed;
+    let children = observed.children.keys();
+    let children = children.map(|(kind, name)| (kind.resource().kind, name));
+    let secrets = observed.secrets.keys().map(|n| ("Secret".to_owned(), n));
+    let retained: Vec<&String> = children
+        .chain(secrets)
+        .filter(|(kind, name)| !is_child(&observed.workflow, kind, name))
+        .map(|(_, name)| name)
+        .collect();
+    assert_eq!(
+        retained,
+        [&format!("{}-rights-keys", observed.workflow.name_any())]
+    );
 }

@@ -175,6 +175,7 @@ impl FakeCluster {
                 store_cas: [("main".to_owned(), store_ca())].into(),
                 pods: vec![],
                 children: BTreeMap::new(),
+                ownership: Default::default(),
                 keys: None,
                 keys_unlabeled: false,
                 certificates: BTreeMap::new(),
@@ -235,6 +236,7 @@ impl FakeCluster {
                 self.update_workflow(|w| w.finalizers_mut().push(labels::RIGHTS_FINALIZER.into()));
             }
             Step::RemoveFinalizer => self.update_workflow(|w| w.finalizers_mut().clear()),
+            Step::Ownership(_) => unreachable!("the cluster has no garbage collector"),
             Step::GrantAccess { store, access, .. } => self.update_store(&store, |s| {
                 let rights = &mut s.status.as_mut().unwrap().rights;
                 rights.retain(|r| r.workflow != access.workflow);

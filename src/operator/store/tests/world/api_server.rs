@@ -24,6 +24,7 @@ impl World {
                 self.update_store(|s| s.finalizers_mut().push(labels::STORE_FINALIZER.into()));
             }
             Step::RemoveFinalizer => self.update_store(|s| s.finalizers_mut().clear()),
+            Step::Ownership(_) => unreachable!("the world has no garbage collector"),
             Step::RecordPrimary {
                 name,
                 term,
