@@ -15,6 +15,7 @@ mod drills;
 mod fixture;
 mod operator;
 mod operator_processes;
+mod ownership;
 mod platforms;
 mod pods;
 mod reports;

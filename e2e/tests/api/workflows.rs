@@ -84,7 +84,7 @@ pub(super) async fn recreates_deleted_objects(fixture: &ApiFixture) -> Result<()
 
 /// Creates a workflow whose keys Secret already exists, so that the operator does not wait for the
 /// ledger.
-async fn create_workflow(namespace: &TestNamespace<'_>) -> Result<()> {
+pub(super) async fn create_workflow(namespace: &TestNamespace<'_>) -> Result<()> {
     let (fixture, namespace_name) = (namespace.fixture, &namespace.name);
     let permits = [
         json!({ "data": "Gateway", "regions": ["us-west"] }),
