@@ -16,7 +16,7 @@ use super::node_affinity::NodeRequirements;
 use super::observed_state::{NodeTopology, ObservedSecrets, Workload};
 use super::pending_changes::needs_replacement;
 use super::placement::sites;
-use super::pod::{is_pod_finished, is_unscheduled};
+use super::pod::{instance_pods, is_pod_finished, is_unscheduled};
 use super::primary::Leader;
 use super::pvc::{is_bound, is_pvc_terminating};
 use super::recorded_status::{instance_status, is_initialized};
@@ -227,7 +227,7 @@ pub fn revoke_safe_to_evict(input: &LifecycleInput<'_>, steps: &mut Vec<Step>) {
     if tolerates_eviction(input) || !input.validated.problems.is_empty() {
         return;
     }
-    let annotated = input.workload.pods.iter().filter(|pod| {
+    let annotated = instance_pods(input.store, &input.workload.pods).filter(|pod| {
         let value = pod.annotations().get(build::SAFE_TO_EVICT_ANNOTATION);
         value.is_some_and(|value| value == "true")
     });

@@ -14,6 +14,7 @@ use super::build::{commits_need_all_instances, is_in_node_maintenance};
 use super::instances::Instance;
 use super::node_drains::is_karpenter_node;
 use super::observed_state::{NodeTopology, Workload};
+use super::pod::instance_pods;
 use super::pvc::parse_quantity;
 use super::recorded_status::{instance_status, is_initialized};
 use super::step::Step;
@@ -81,7 +82,7 @@ fn region_needing_standby(
             && locate_node(node, regions()).region() == Some(region)
     };
     let desired = usize::try_from(store.spec.instances()).unwrap_or(usize::MAX);
-    let standby_exists = workload.pods.len() > desired;
+    let standby_exists = instance_pods(store, &workload.pods).count() > desired;
     let has_node = can_add_node(topology) || topology.nodes.iter().any(is_candidate);
     (standby_exists || has_node).then(|| region.clone())
 }
@@ -114,9 +115,14 @@ pub(super) fn is_pvc_disposable(
 
 /// Plans the removal of the annotation `domicile.dev/spare` from the PVC of a temporary standby
 /// that has become a regular instance. Must not be called while a temporary standby is needed.
-pub(super) fn make_pvcs_permanent(pods: &[Pod], instances: &[Instance<'_>], steps: &mut Vec<Step>) {
+pub(super) fn make_pvcs_permanent(
+    store: &PrivacyDataStore,
+    pods: &[Pod],
+    instances: &[Instance<'_>],
+    steps: &mut Vec<Step>,
+) {
     let is_placed = |name: &str| instances.iter().any(|i| i.name == name);
-    if !pods.iter().all(|p| is_placed(&p.name_any())) {
+    if !instance_pods(store, pods).all(|p| is_placed(&p.name_any())) {
         return;
     }
     let temporary = instances

@@ -153,7 +153,12 @@ pub(super) fn keep_or_delete_pvcs(
     steps: &mut Vec<Step>,
 ) {
     if !basis.adding_temporary_standby {
-        temporary_standby::make_pvcs_permanent(&workload.pods, &basis.instances, steps);
+        temporary_standby::make_pvcs_permanent(
+            basis.store,
+            &workload.pods,
+            &basis.instances,
+            steps,
+        );
     }
     let violations = &basis.violations;
     violations.plan_volume_deletion(basis.store, workload, residency, basis.leader(), now, steps);

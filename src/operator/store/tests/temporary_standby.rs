@@ -156,6 +156,20 @@ fn promoted_temporary_standby_becomes_permanent() {
     assert!(!world.observed.workload.pvcs.iter().any(is_temporary));
 }
 
+/// A PVC that stayed temporary would let a later scale-down delete a PVC despite `Retain`.
+#[test]
+fn unrelated_pod_with_the_store_label_keeps_no_pvc_temporary() {
+    let mut world = two_instance_world();
+    let workload = &mut world.observed.workload;
+    let mut unrelated = workload.pods[0].clone();
+    unrelated.metadata.name = Some("migration".into());
+    workload.pods.push(unrelated);
+    let annotations = workload.pvcs[1].annotations_mut();
+    annotations.insert(labels::SPARE.into(), "true".into());
+    let steps: Vec<String> = world.plan().steps.iter().map(ToString::to_string).collect();
+    assert_eq!(steps, ["mark the temporary PVC consumers-2 as permanent"]);
+}
+
 #[test]
 fn skips_standby_without_free_node_or_if_unneeded_or_too_large() {
     let assert_no_standby = |change: &dyn Fn(&mut World)| {
