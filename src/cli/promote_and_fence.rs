@@ -118,7 +118,7 @@ pub async fn promote(
     let target = match args.instance {
         Some(target) => target,
         None => best_switchover_target(&store).map(str::to_owned).context(
-            "no ready standby is eligible to be primary; run `kubectl domicile explain` for details",
+            "no ready synchronous standby is eligible to be primary; run `kubectl domicile explain` for details",
         )?,
     };
     if old_primary

@@ -62,8 +62,8 @@ pub fn count_missing_slots(store: &PrivacyDataStore, name: &str) -> i32 {
 
 /// Returns the best eligible standby for a switchover.
 ///
-/// Prefers the fewest missing failover slots, then a synchronous standby, then the primary's
-/// region.
+/// The primary accepts only a synchronous standby, so no other is proposed while the status lists
+/// any. Prefers the fewest missing failover slots, then the primary's region.
 #[must_use]
 pub fn best_switchover_target(store: &PrivacyDataStore) -> Option<&str> {
     let primary = primary::current(store).map(|l| l.name.to_owned());
@@ -75,17 +75,16 @@ pub fn best_switchover_target(store: &PrivacyDataStore) -> Option<&str> {
     };
     let primary_region = region(primary.as_deref());
     let configuration = store.status.as_ref().and_then(|s| s.configuration.as_ref());
-    let is_synchronous = |name: &str| {
-        configuration.is_some_and(|c| c.sync_members.iter().any(|m| instance_name(m) == name))
-    };
+    let synchronous = configuration.map_or(&[][..], |c| &c.sync_members);
+    let may_be_synchronous =
+        |name: &str| synchronous.is_empty() || synchronous.iter().any(|m| instance_name(m) == name);
     instance_statuses(store)
         .iter()
         .filter(|e| Some(&e.name) != primary.as_ref() && e.may_be_primary == Some(true))
-        .filter(|e| switchover_blocker(store, &e.name).is_none())
+        .filter(|e| may_be_synchronous(&e.name) && switchover_blocker(store, &e.name).is_none())
         .min_by_key(|e| {
             (
                 count_missing_slots(store, &e.name),
-                !is_synchronous(&e.name),
                 e.region != primary_region,
                 e.name.clone(),
             )
@@ -125,6 +124,20 @@ mod tests {
             [0, 1]
         );
         assert_eq!(best_switchover_target(&s), Some("s-1"));
+    }
+
+    #[test]
+    fn never_proposes_an_asynchronous_standby() {
+        let mut s = store();
+        let status = s.status.as_mut().unwrap();
+        status.configuration.as_mut().unwrap().sync_members = vec!["s-3/c".into()];
+        for instance in &mut status.instances[..2] {
+            instance.failover_slots = Some(1);
+        }
+        assert_eq!(best_switchover_target(&s), Some("s-3"));
+        s.annotations_mut()
+            .insert(labels::FENCE.into(), "s-3".into());
+        assert_eq!(best_switchover_target(&s), None);
     }
 
     #[test]
