@@ -26,7 +26,7 @@ pub use self::fault::{
 };
 pub use self::run::{
     FaultOrder, FaultState, Primary, SharedRun, StopReason, blocks_disruption, close_run,
-    current_run, leave_run, stop_run,
+    current_run, expire_runs, leave_run, stop_run,
 };
 pub use self::start::{RunRole, StartDecision, decide_start, enter_run};
 

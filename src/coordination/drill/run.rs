@@ -99,18 +99,21 @@ pub(super) fn closed_run(
     view.shared(&format!("{CLOSED_PREFIX}{drill}"))
 }
 
-/// Returns whether a run forbids replacing or evicting an instance.
-///
-/// Only the lease is parsed, so that a run from an incompatible release is respected until it
-/// expires. A record without a valid lease would never expire, and is ignored.
-#[must_use]
-pub fn blocks_disruption(view: &ClusterView, now: Timestamp) -> bool {
+/// Parses only `endsAt` of a run, so that a run from an incompatible release is respected until it
+/// expires. A record without that field would never expire, and counts as expired.
+fn has_ended_by(view: &ClusterView, record: &str, time: Timestamp) -> bool {
     #[derive(Deserialize)]
     #[serde(rename_all = "camelCase")]
     struct Lease {
         ends_at: Timestamp,
     }
-    matches!(view.shared::<Lease>(OPEN_RECORD), Ok(Some(lease)) if now < lease.ends_at)
+    !matches!(view.shared::<Lease>(record), Ok(Some(lease)) if time < lease.ends_at)
+}
+
+/// Returns whether a run forbids replacing or evicting an instance.
+#[must_use]
+pub fn blocks_disruption(view: &ClusterView, now: Timestamp) -> bool {
+    !has_ended_by(view, OPEN_RECORD, now)
 }
 
 /// Stops the run. Returns true if its fault was ordered but can now never be injected.
@@ -159,14 +162,17 @@ pub fn close_run(
     run.save(view)
 }
 
-/// Closes an expired run, and deletes the closed runs that are no longer needed.
-pub(super) fn expire_runs(view: &mut ClusterView, now: Timestamp) -> Result<(), RecordError> {
-    if let Some(run) = current_run(view)?.filter(|run| run.ends_at <= now) {
-        close_run(view, &run.name, None, now)?;
+/// Closes an expired run, and deletes the closed runs that are no longer needed. Records that cannot
+/// be parsed expire too, because they would block every later drill.
+pub fn expire_runs(view: &mut ClusterView, now: Timestamp) -> Result<(), RecordError> {
+    if has_ended_by(view, OPEN_RECORD, now) {
+        match current_run(view) {
+            Ok(Some(run)) => close_run(view, &run.name, None, now)?,
+            Ok(None) | Err(_) => view.remove_shared(OPEN_RECORD),
+        }
     }
     for record in view.record_names(CLOSED_PREFIX) {
-        let run = view.shared::<SharedRun>(&record)?;
-        if run.is_some_and(|run| now.duration_since(run.ends_at) >= CLOSED_RETENTION) {
+        if has_ended_by(view, &record, now - CLOSED_RETENTION) {
             view.remove_shared(&record);
         }
     }

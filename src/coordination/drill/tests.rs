@@ -374,3 +374,24 @@ fn a_cluster_whose_instances_are_suspended_observes_the_failover() {
     database.connected.remove("east");
     assert_eq!(merged(&database), west.status);
 }
+
+#[test]
+fn an_unparsable_run_blocks_drills_only_until_it_expires() {
+    let drill = due(FaultKind::ClusterLost);
+    let with_lease = json!({ "endsAt": "1970-01-01T00:05:00Z", "phase": "Unknown" });
+    for (record, content, blocked_minutes) in [
+        ("drill-run", &with_lease, 5),
+        ("drill-run", &json!("damaged"), 0),
+        ("drill-result/monthly", &with_lease, 25 * 60 + 5),
+    ] {
+        let mut view = Database::new(&drill, &[CENTRAL, EAST, WEST]).view(CENTRAL);
+        view.set_shared(record, content).unwrap();
+        let expires_at = Timestamp::UNIX_EPOCH + SignedDuration::from_mins(blocked_minutes);
+        if blocked_minutes > 0 {
+            expire_runs(&mut view, expires_at - SignedDuration::from_secs(1)).unwrap();
+            assert!(decide_start(&view, &drill, "west").is_err());
+        }
+        expire_runs(&mut view, expires_at).unwrap();
+        assert_eq!(decide_start(&view, &drill, "west"), Ok(StartDecision::Open));
+    }
+}

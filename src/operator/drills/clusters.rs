@@ -168,8 +168,10 @@ impl DrillController {
                 _ => None,
             })
             .collect();
-        let declaration = if drill::is_active(&cached, &due)? {
-            let run = drill::current_run(&cached)?.map(|run| run.name);
+        let mut updated = cached.clone();
+        drill::expire_runs(&mut updated, now)?;
+        let declaration = if drill::is_active(&updated, &due)? {
+            let run = drill::current_run(&updated)?.map(|run| run.name);
             Some(self.build_declaration(store, due, run).await)
         } else {
             None
@@ -179,7 +181,6 @@ impl DrillController {
             let run = status.run.as_deref().zip(status.phase);
             run.filter(|_| is_running(drill) && status.operator.as_ref() == Some(&self.process_id))
         });
-        let mut updated = cached.clone();
         drill::participate(&mut updated, declaration.as_ref(), coordinated, now)?;
         if updated == cached {
             return Ok(());
