@@ -433,4 +433,4 @@ fn record_success(
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

@@ -42,7 +42,7 @@ pub mod spans;
 pub mod target;
 pub mod target_adoption;
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -144,6 +144,16 @@ impl BackupController {
         let mut keys = self.keys.lock().unwrap_or_else(PoisonError::into_inner);
         keys.remove(&format!("{namespace}/{name}"));
     }
+
+    /// Drops the keys of a deleted store, which would survive the deletion of their Secret, and the
+    /// catalogs of all deleted stores.
+    fn forget_store(&self, namespace: &str, name: &str) {
+        self.evict_keys(namespace, name);
+        let stores = self.references.stores.state();
+        let uids: HashSet<_> = stores.iter().flat_map(|s| &s.metadata.uid).collect();
+        let mut catalogs = self.catalogs.lock().unwrap_or_else(PoisonError::into_inner);
+        catalogs.retain(|uid, _| uids.contains(uid));
+    }
 }
 
 /// Runs the controller until the process exits.
@@ -182,6 +192,7 @@ async fn reconcile(
         .stores
         .get(&ObjectRef::new(name).within(namespace));
     let Some(cached) = cached else {
+        controller.forget_store(namespace, name);
         return Ok(Requeue::Never);
     };
     let result = match needs_reconcile(&cached) {
@@ -416,4 +427,36 @@ fn on_error(ctx: &Context, (namespace, name): &ObjectKey, error: &anyhow::Error)
     let failures = ctx.metrics.count_failure(namespace, &failure_key(name));
     tracing::warn!(store = %name, %namespace, failures, error = format_error(error), "failed to reconcile backups");
     Requeue::After(backoff(failures))
+}
+
+#[cfg(test)]
+mod tests {
+    use kube::runtime::reflector::store;
+
+    use super::*;
+    use crate::store::tests::attest::{FakeApiServer, new_operator};
+
+    #[tokio::test]
+    async fn forgets_the_keys_and_the_catalog_of_a_deleted_store() {
+        let references = ReferenceCaches {
+            stores: store().0,
+            workflows: store().0,
+            namespaces: store().0,
+            admission_policies: store().0,
+            bindings: store().0,
+        };
+        let workflows = WorkflowControllerState {
+            ctx: new_operator(&FakeApiServer::default()).ctx,
+            backlogs: Default::default(),
+            scaling: Arc::default(),
+        };
+        let controller = BackupController::new(Arc::new(references), Arc::new(workflows));
+        let cached = ["ns/deleted", "ns/other"].map(|key| (key.to_owned(), PrivateKeys::new()));
+        controller.keys.lock().unwrap().extend(cached);
+        controller.put_catalog("deleted-uid", BackupCatalog::default());
+        let key = ("ns".to_owned(), "deleted".to_owned());
+        Box::pin(reconcile(&controller, &key)).await.unwrap();
+        assert!(controller.keys.lock().unwrap().keys().eq(["ns/other"]));
+        assert!(controller.catalogs.lock().unwrap().is_empty());
+    }
 }

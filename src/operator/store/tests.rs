@@ -1,7 +1,7 @@
 //! Tests the store planner by executing its plans against an in-memory cluster, including crashes
 //! between steps.
 
-mod attest;
+pub(crate) mod attest;
 mod ca_rotation;
 mod cached_check;
 mod clusters;

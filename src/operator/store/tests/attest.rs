@@ -36,7 +36,7 @@ const PUBLIC_KEYS_PATH: &str = "/api/v1/namespaces/system/configmaps/domicile-at
 
 /// An in-memory API server that stores objects by path.
 #[derive(Clone, Default)]
-pub(super) struct FakeApiServer {
+pub(crate) struct FakeApiServer {
     objects: Arc<Mutex<BTreeMap<String, Value>>>,
     resource_version: Arc<Mutex<u64>>,
     /// The paths of all writes except events.
@@ -202,7 +202,7 @@ impl FakeApiServer {
 }
 
 /// Returns the state of a newly started operator process.
-pub(super) fn new_operator(server: &FakeApiServer) -> StoreControllerState {
+pub(crate) fn new_operator(server: &FakeApiServer) -> StoreControllerState {
     let client = server.client();
     let reporter = Reporter {
         controller: "domicile.dev/operator".into(),
