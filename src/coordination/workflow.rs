@@ -60,6 +60,19 @@ pub struct DeclaredTarget {
     pub resolution: Option<Resolution>,
 }
 
+impl WorkflowDeclaration {
+    fn versions(&self) -> impl Iterator<Item = (&String, &String)> {
+        self.targets.iter().map(|(name, t)| (name, &t.version))
+    }
+}
+
+impl DeclaredTarget {
+    /// The ledger records the version of a target that no cluster has processed.
+    fn has_rules(&self, digest: &str) -> bool {
+        self.rules_digest.as_deref() == Some(digest) || self.version == digest
+    }
+}
+
 /// The settings that are in effect in all clusters.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
@@ -75,6 +88,10 @@ pub struct MergedWorkflow {
     /// has grown or the document was reset. While there are any, the ledger keeps its targets,
     /// accepted omissions and response tracking.
     pub undeclared: BTreeSet<String>,
+    /// Whether no declaration since a restore or reset has had all the rules that the ledger enforces.
+    /// Every member then counts as undeclared, because it may be about to get a newer manifest.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    awaits_all_members: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -87,8 +104,9 @@ pub struct MergedTarget {
     pub clusters: BTreeSet<String>,
     /// The known versions, oldest first.
     history: Vec<String>,
-    /// The rules digest that the ledger enforced before the target was declared, while only an
-    /// undeclared cluster can have those rules. No cluster processes the target meanwhile.
+    /// The rules digest that the ledger enforced before the target was declared, while no cluster
+    /// has those rules and the clusters do not all have the same other ones. No cluster processes the
+    /// target meanwhile.
     awaited_rules: Option<String>,
 }
 
@@ -169,7 +187,9 @@ pub fn declare(
 ) -> Result<(), RecordError> {
     let record = record(workflow);
     let replaced = declarations(view, workflow)?.remove(view.local());
-    let joining = declaration.filter(|new| replaced.is_none_or(|old| old.uid != new.uid));
+    let joining = declaration.filter(|new| replaced.as_ref().is_none_or(|old| old.uid != new.uid));
+    let is_edited = (replaced.as_ref().zip(declaration))
+        .is_some_and(|(old, new)| !old.versions().eq(new.versions()));
     match declaration {
         Some(declaration) => view.declare(&record, declaration)?,
         None => view.withdraw(&record),
@@ -179,17 +199,39 @@ pub fn declare(
         view.remove_shared(&record);
         return Ok(());
     }
+    let previous = MergedWorkflow::read(view, workflow)?;
+    let awaits_all_members = match joining {
+        Some(joining) => {
+            previous.as_ref().is_none_or(|p| p.awaits_all_members)
+                && !covers_rules(&declared, &joining.ledger_rules)
+        }
+        None => previous.as_ref().is_some_and(|p| p.awaits_all_members) && !is_edited,
+    };
     let (users, mut undeclared) = (ledger_users(view, workflow)?, view.members());
-    undeclared.retain(|c| !declared.contains_key(*c) && users.get(*c) != Some(&false));
-    let previous = MergedWorkflow::read(view, workflow)?.unwrap_or_default();
+    undeclared.retain(|c| {
+        !declared.contains_key(*c) && (awaits_all_members || users.get(*c) != Some(&false))
+    });
+    let previous = previous.unwrap_or_default();
     let undeclared = undeclared.into_iter().map(str::to_owned).collect();
     let mut merged = merge(&declared, undeclared, joining, &previous);
+    merged.awaits_all_members = awaits_all_members && !merged.undeclared.is_empty();
     let latest = previous.revision.max(bounds.published.unwrap_or(0));
     if merged == previous && latest == previous.revision {
         return Ok(());
     }
     merged.revision = latest.saturating_add(1).max(bounds.now.as_microsecond());
     view.set_shared(&record, &merged)
+}
+
+/// Returns whether each of the ledger's rules digests is that of a declared target.
+fn covers_rules(
+    declared: &BTreeMap<String, WorkflowDeclaration>,
+    ledger_rules: &BTreeMap<String, String>,
+) -> bool {
+    ledger_rules.iter().all(|(name, rules)| {
+        let mut targets = declared.values().filter_map(|d| d.targets.get(name));
+        targets.any(|target| target.has_rules(rules))
+    })
 }
 
 /// `joining` is the local declaration if it is the cluster's first.
@@ -225,6 +267,7 @@ fn merge(
         closed_requests_months: all().map(|d| d.closed_requests_months).max().unwrap_or(0),
         has_desk: all().any(|d| d.has_desk),
         undeclared,
+        awaits_all_members: false,
     }
 }
 
@@ -247,16 +290,18 @@ fn merge_target(
         }
     }
     let awaited = previous.awaited_rules.as_ref();
-    let enforced = by_cluster.values().find(|t| {
-        awaited.is_some_and(|rules| t.rules_digest.as_ref() == Some(rules) || t.version == *rules)
-    });
+    let enforced = by_cluster
+        .values()
+        .find(|t| awaited.is_some_and(|rules| t.has_rules(rules)));
     if let Some(target) = enforced {
         history.retain(|known| *known != target.version);
         history.push(target.version.clone());
     }
     let is_edited = !is_joining && versions.iter().any(|v| !previous.history.contains(v));
+    // The order in which clusters join does not show which of their versions is the newest.
+    let is_agreed = is_complete && versions.len() == 1;
     let awaited_rules = awaited
-        .filter(|_| enforced.is_none() && !is_edited && !is_complete)
+        .filter(|_| enforced.is_none() && !is_edited && !is_agreed)
         .cloned();
     // A forgotten version would count as new, so only undeclared ones are dropped.
     while history.len() > MAX_HISTORY

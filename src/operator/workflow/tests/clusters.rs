@@ -362,6 +362,51 @@ fn rules_survive_a_reset_in_any_order_of_declaration() {
     }
 }
 
+/// Returns the world after a restore of a ledger that enforces a renamed table. The store runs in all
+/// clusters, but the workflow only in the east, with the manifest from before the rename.
+fn restored_with_outdated_manifest() -> World {
+    let mut before = World::settled();
+    before.edit(&[WEST, EAST, CENTRAL], rename_table);
+    let mut world = World::new();
+    world.applied = Vec::new();
+    world.settle();
+    (world.published, world.applied) = (before.published, vec![EAST]);
+    world.settle();
+    world
+}
+
+#[test]
+fn outdated_manifest_that_is_applied_first_after_a_restore_erases_nothing() {
+    let mut world = restored_with_outdated_manifest();
+    assert_eq!(world.processors("accounts"), [""; 0]);
+    assert_eq!(
+        Vec::from_iter(&world.published.undeclared),
+        ["central", "west"]
+    );
+    world.applied = vec![WEST, EAST];
+    world.edit(&[WEST], rename_table);
+    assert_eq!(world.processors("accounts"), ["west"]);
+    assert!(world.published.undeclared.is_empty());
+}
+
+#[test]
+fn rules_that_the_restored_ledger_never_had_apply_once_agreed_or_edited() {
+    let other_table = |spec: &mut RightsWorkflowSpec| {
+        spec.targets[0].postgresql.as_mut().unwrap().erase[0].table = "other".into();
+    };
+    let mut world = restored_with_outdated_manifest();
+    world.applied = vec![WEST, EAST, CENTRAL];
+    world.edit(&[WEST, CENTRAL], other_table);
+    assert_eq!(world.processors("accounts"), [""; 0]);
+    world.edit(&[EAST], other_table);
+    assert_eq!(world.processors("accounts"), ["central", "east", "west"]);
+
+    let mut world = restored_with_outdated_manifest();
+    world.edit(&[EAST], other_table);
+    assert_eq!(world.processors("accounts"), ["east"]);
+    assert!(world.published.undeclared.is_empty());
+}
+
 #[test]
 fn first_cluster_to_declare_loosens_nothing() {
     let mut world = World::settled();
