@@ -393,6 +393,33 @@ async fn cleans_up_restore_test_without_bucket_or_backup_spec() {
 }
 
 #[tokio::test]
+async fn restore_discards_the_upload_settings_of_a_former_store() {
+    Box::pin(crate::with_timeout(async {
+        let fixture = OperatorFixture::new().await;
+        let (server, controller) = (&fixture.server, fixture.backup_controller());
+        fixture
+            .reconcile_location(&LocationController::new(fixture.ctx.clone()))
+            .await;
+        fixture.reconcile_store(&controller).await;
+        assert!(fixture.secret("s-backup").contains_key("place.json"));
+        let path = format!("{SECRETS_PATH}/s-backup");
+        server.update(&path, |secret| {
+            secret["metadata"]["ownerReferences"] = json!([]);
+        });
+        server.update("/api/v1/namespaces/n/pods", |pods| {
+            *pods = json!({ "kind": "PodList", "apiVersion": "v1", "metadata": {}, "items": [] });
+        });
+        server.update(STORE_PATH, |store| {
+            (store["metadata"]["uid"], store["status"]) = (json!("u-2"), json!({}));
+            store["spec"]["restore"] = json!({ "locationRef": { "name": "west" }, "store": "s" });
+        });
+        fixture.reconcile_store(&controller).await;
+        assert_eq!(server.get(&path), Value::Null);
+    }))
+    .await;
+}
+
+#[tokio::test]
 async fn keeps_unarchived_erasures_when_restore_spec_changes() {
     Box::pin(crate::with_timeout(async {
         let fixture = OperatorFixture::new().await;

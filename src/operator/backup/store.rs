@@ -65,7 +65,7 @@ use backup_status::BackupStatusFields;
 use catalog::BackupCatalog;
 use domicile_api::conditions::reasons;
 use domicile_api::store_backup::Restore;
-use domicile_api::{PrivacyDataStore, labels};
+use domicile_api::{PrivacyDataStore, labels, names};
 use enabled::EnabledBackups;
 use keys::PrivateKeys;
 use restore::RestoreProgress;
@@ -300,6 +300,12 @@ async fn reconcile_restore(
     restore: &Restore,
     status_update: &mut BackupStatusFields,
 ) -> anyhow::Result<()> {
+    // A Secret that was restored with the namespace would make the new primary archive its WAL as
+    // part of the former store's history.
+    let destination = secret::parse_destination(&secret::read_backup_files(owned).await?);
+    if destination.is_some_and(|d| Some(d.store_uid) != store.uid()) {
+        secret::remove(owned, &names::backup_secret(owned.name())).await?;
+    }
     let state = restore::cancel_outdated(owned, store, restore).await?;
     let references = &controller.references;
     if let Some(problem) = restore::wait_for_other_clusters(store, &state.pods) {
