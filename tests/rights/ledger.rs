@@ -20,6 +20,7 @@ pub mod ledger_fixture;
 mod omissions;
 mod operations;
 mod register;
+mod released_requests;
 mod requests;
 mod responses;
 mod roles;

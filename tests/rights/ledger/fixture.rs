@@ -29,10 +29,11 @@ use crate::postgres_server::{PORT, PostgresServer, connect};
 use crate::servers::{TestCa, postgres_bin_dir, temp_dir, wait_until};
 
 /// The released schema versions. Each file holds the changes since the previous one.
-pub const RELEASED_SCHEMAS: [(usize, &str); 3] = [
+pub const RELEASED_SCHEMAS: [(usize, &str); 4] = [
     (5, include_str!("released/5.sql")),
     (11, include_str!("released/11.sql")),
     (22, include_str!("released/22.sql")),
+    (36, include_str!("released/36.sql")),
 ];
 
 /// A PostgreSQL server and CA that belong to one test.
@@ -107,8 +108,8 @@ impl PostgresFixture {
         session
     }
 
-    /// Like [`Self::create_ledger`], but with the schema version of an earlier release: 5, 11 or
-    /// 22.
+    /// Like [`Self::create_ledger`], but with the schema version of an earlier release, one of
+    /// [`RELEASED_SCHEMAS`].
     pub async fn create_ledger_at_version(&self, workflow: &str, version: usize) -> Session {
         assert!(
             RELEASED_SCHEMAS
@@ -127,19 +128,21 @@ impl PostgresFixture {
         for (_, part) in RELEASED_SCHEMAS.iter().filter(|(part, _)| *part <= version) {
             sql.push_str(part);
         }
-        let desk_grants = [("desk", Role::Desk), ("shared", Role::Desk)];
-        let desk_grants = desk_grants.into_iter().filter(|_| version >= 22);
         // In the order of `migrate::grants_sql`, because pg_dump lists privileges in the order in which they were granted.
         let grants = [
-            ("gateway", Role::Gateway),
-            ("observer", Role::Gateway),
-            ("shared", Role::Gateway),
-            ("worker", Role::Worker),
-            ("shared", Role::Worker),
-            ("observer", Role::Observer),
-            ("shared", Role::Observer),
+            ("gateway", Role::Gateway, 5),
+            ("observer", Role::Gateway, 5),
+            ("staff", Role::Gateway, 36),
+            ("shared", Role::Gateway, 5),
+            ("worker", Role::Worker, 5),
+            ("shared", Role::Worker, 5),
+            ("observer", Role::Observer, 5),
+            ("shared", Role::Observer, 5),
+            ("desk", Role::Desk, 22),
+            ("staff", Role::Desk, 36),
+            ("shared", Role::Desk, 22),
         ];
-        for (schema, grantee) in grants.into_iter().chain(desk_grants) {
+        for (schema, grantee, _) in grants.into_iter().filter(|(.., since)| *since <= version) {
             let grantee = role(workflow, grantee);
             sql.push_str(&format!(
                 "GRANT USAGE ON SCHEMA {schema} TO \"{grantee}\"; \
@@ -158,6 +161,22 @@ impl PostgresFixture {
             _ => MigrationOutcome::UpgradedFrom(from),
         };
         assert_eq!(upgraded, expected);
+    }
+
+    /// Returns the output of `pg_dump` with these options.
+    pub async fn dump(&self, database: &str, options: &[&str]) -> String {
+        let dump = tokio::process::Command::new(postgres_bin_dir().join("pg_dump"))
+            .args(options)
+            .args(["--username=postgres", "--host"])
+            .arg(self.dir.path())
+            .arg(format!("--port={PORT}"))
+            .arg(database)
+            .output()
+            .await
+            .unwrap();
+        let stderr = String::from_utf8_lossy(&dump.stderr);
+        assert!(dump.status.success(), "{stderr}");
+        String::from_utf8(dump.stdout).unwrap()
     }
 
     async fn create_roles(&self, workflow: &str) -> Session {

@@ -10,12 +10,11 @@ use tokio_postgres::Client;
 use super::fixture::*;
 use super::ledger_fixture::found_evidence;
 use super::{LEASE_DURATION, REGION, step_result};
-use crate::servers::postgres_bin_dir;
 use crate::with_timeout;
 
-/// The SQL functions that each release calls, by schema version (commits 1344a96, 79ec0e4 and
-/// 19dc5ed). `compatible_since` guarantees that they still exist.
-const FUNCTIONS_BY_RELEASE: [(usize, &str); 3] = [
+/// The SQL functions that each release calls, by schema version (commits 1344a96, 79ec0e4,
+/// 19dc5ed and 62968f6f). `compatible_since` guarantees that they still exist.
+const FUNCTIONS_BY_RELEASE: [(usize, &str); 4] = [
     (
         5,
         "gateway.approve gateway.extend gateway.file gateway.list_ended gateway.list_open gateway.read gateway.withdraw \
@@ -39,6 +38,24 @@ const FUNCTIONS_BY_RELEASE: [(usize, &str); 3] = [
          worker.claim worker.claim_export worker.conclude worker.deliver worker.expire worker.forget worker.give_up \
          worker.hurry worker.keep worker.pace worker.renew worker.resume worker.survey worker.tell",
     ),
+    (
+        36,
+        "desk.act desk.act_on_several desk.archive desk.audit_page desk.ended desk.fetch desk.figures desk.find_by_id_suffix \
+         desk.found desk.look desk.open desk.overview desk.permit desk.person desk.pieces desk.register desk.sample desk.search \
+         desk.stopped desk.submit desk.tasks desk.view gateway.act gateway.act_tracked gateway.archive gateway.audit_page \
+         gateway.list_ended gateway.list_open gateway.look_up gateway.opt_in gateway.pieces gateway.register_hash_key \
+         gateway.retire gateway.submit gateway.view observer.adopt observer.adopt_operations observer.are_keys_pinned \
+         observer.census observer.demand observer.head observer.omissions observer.pin_keys observer.rules_digests observer.sign \
+         observer.sign_for_cluster observer.tally observer.targets shared.require_pinned_keys shared.version staff.add_note \
+         staff.assign staff.assigned_requests staff.case_files staff.complete_tasks staff.confirm_targets staff.enter_correction \
+         staff.export_queue staff.has_any_identifier staff.legal_holds staff.log_access staff.place_hold staff.record_exception \
+         staff.release_hold staff.request_key staff.review_hold staff.select_accounts staff.tasks staff.upload_export \
+         worker.accept worker.adopt worker.adopt_operations worker.claim worker.claim_contacts worker.claim_export \
+         worker.claim_notices worker.claim_operation worker.conclude worker.deliver worker.expire worker.find_partial_erasure \
+         worker.finish_notices worker.finish_resolutions worker.forget worker.give_up worker.hurry worker.keep \
+         worker.outdated_hold_keys worker.pace worker.renew worker.replace_contacts worker.replace_hold_key \
+         worker.resolution_history worker.resume worker.sample_load worker.survey worker.tell worker.track_responses",
+    ),
 ];
 
 /// Returns the parameter and result types of the named functions.
@@ -52,17 +69,7 @@ async fn signatures(superuser: &Client, names: &[&str]) -> Vec<String> {
 
 /// Returns the schema dump of a workflow's database, without the workflow's name.
 async fn dump_schema(fixture: &PostgresFixture, workflow: &str) -> String {
-    let dump = tokio::process::Command::new(postgres_bin_dir().join("pg_dump"))
-        .args(["--schema-only", "--username=postgres", "--host"])
-        .arg(fixture.dir.path())
-        .arg(format!("--port={}", crate::postgres_server::PORT))
-        .arg(database(workflow))
-        .output()
-        .await
-        .unwrap();
-    let stderr = String::from_utf8_lossy(&dump.stderr);
-    assert!(dump.status.success(), "{stderr}");
-    let text = String::from_utf8(dump.stdout).unwrap();
+    let text = fixture.dump(&database(workflow), &["--schema-only"]).await;
     // Each dump starts and ends with a `\restrict` or `\unrestrict` line that has a random key.
     let lines = text.lines().filter(|line| !line.contains("restrict "));
     let lines: Vec<&str> = lines.collect();
