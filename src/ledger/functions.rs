@@ -1,11 +1,8 @@
 //! Installs the SQL functions (`functions/*.sql`) of the ledger, the database of privacy requests.
 //! They implement all state transitions of a request.
 //!
-//! Each function has a single, current definition. The functions of an earlier schema version are
-//! replaced while clients (the API gateways and the workers) are calling them. This module changes
-//! no stored data, and [`mod@super::migrate`] decides when it runs.
-
-use std::collections::BTreeSet;
+//! Each function has a single, current definition. This module changes no stored data.
+//! [`mod@super::migrate`] decides when it runs, and holds back the clients' calls meanwhile.
 
 use tokio_postgres::{Error, Transaction};
 
@@ -38,60 +35,35 @@ const FUNCTION_FILES: [&str; 22] = [
     include_str!("functions/former.sql"),
 ];
 
-/// Lists the installed functions on which no other object depends: the name for `DROP FUNCTION`,
-/// and the parameters and result type.
-const LIST_FUNCTIONS_SQL: &str = "\
-    SELECT p.oid::regprocedure::text, concat_ws(' ', pg_get_function_arguments(p.oid), pg_get_function_result(p.oid)) \
+/// Builds the statements that drop the installed functions. Keeps those on which a table depends,
+/// and those in which clients are waiting: `shared.version` and the migration's gate functions.
+const DROP_FUNCTIONS_SQL: &str = "\
+    SELECT coalesce(string_agg(format('DROP FUNCTION %s;', p.oid::regprocedure), ''), '') \
     FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace \
-    WHERE n.nspname IN ('ledger', 'gateway', 'worker', 'observer', 'desk', 'staff', 'shared') AND NOT EXISTS ( \
-        SELECT FROM pg_depend d WHERE d.refclassid = 'pg_proc'::regclass AND d.refobjid = p.oid AND d.deptype = 'n')";
+    WHERE n.nspname IN ('ledger', 'gateway', 'worker', 'observer', 'desk', 'staff', 'shared') \
+        AND (n.nspname, p.proname) <> ('shared', 'version') AND p.proname !~ '__gate$' AND NOT EXISTS ( \
+            SELECT FROM pg_depend d WHERE d.refclassid = 'pg_proc'::regclass AND d.refobjid = p.oid AND d.deptype = 'n')";
 
-/// For each function, its name for `DROP FUNCTION`, and its parameters and result type.
-type Signatures = BTreeSet<(String, String)>;
-
-/// Replaces the installed functions with those of this release, and drops obsolete ones.
-pub(super) async fn replace_all(transaction: &mut Transaction<'_>) -> Result<(), Error> {
-    let definitions = FUNCTION_FILES.concat();
-    let installed = list_signatures(transaction).await?;
-    // A running call survives the replacement of its function, but may fail if the function is
-    // dropped. So drop only the functions that were removed, or whose parameters or result type
-    // changed. To find them, recreate all functions in a savepoint, compare the signatures and roll
-    // back.
-    let trial = transaction.savepoint("trial").await?;
-    trial
-        .batch_execute(&(drop_statements(&installed) + &definitions))
-        .await?;
-    let desired = list_signatures(&trial).await?;
-    trial.rollback().await?;
-    let outdated = installed.difference(&desired);
+/// Replaces the installed functions with those of this release.
+pub(super) async fn replace_all(transaction: &Transaction<'_>) -> Result<(), Error> {
+    let row = transaction.query_one(DROP_FUNCTIONS_SQL, &[]).await?;
+    let drops: String = row.try_get(0)?;
     transaction
-        .batch_execute(&(drop_statements(outdated) + &definitions))
+        .batch_execute(&(drops + &FUNCTION_FILES.concat()))
         .await
-}
-
-async fn list_signatures(transaction: &Transaction<'_>) -> Result<Signatures, Error> {
-    let rows = transaction.query(LIST_FUNCTIONS_SQL, &[]).await?;
-    rows.iter()
-        .map(|row| Ok((row.try_get(0)?, row.try_get(1)?)))
-        .collect()
-}
-
-fn drop_statements<'a>(functions: impl IntoIterator<Item = &'a (String, String)>) -> String {
-    let functions = functions.into_iter();
-    functions
-        .map(|(name, _)| format!("DROP FUNCTION {name};\n"))
-        .collect()
 }
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use sha2::{Digest as _, Sha256};
 
     use super::*;
     use crate::migrate::SCHEMA_VERSION;
 
     /// The current schema version and the digest of its functions.
-    const VERSION_AND_DIGEST: (i32, &str) = (36, "d707feff66dd320e");
+    const VERSION_AND_DIGEST: (i32, &str) = (37, "d707feff66dd320e");
 
     fn lines() -> impl Iterator<Item = &'static str> {
         let files = std::iter::once(TABLE_FUNCTIONS_SQL).chain(FUNCTION_FILES);

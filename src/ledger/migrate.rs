@@ -2,16 +2,23 @@
 //! lets clients check that they can use the installed schema.
 //!
 //! Migrations run forward only, in one process at a time and in one transaction: first the pending
-//! table migrations, then the current function definitions. A schema that is newer than this
-//! release is never changed.
+//! table migrations, then the current function definitions. Clients wait at the `gate` meanwhile.
+//! Slow work follows while they run again (`DEFERRED_STATEMENTS`). A schema that is newer than
+//! this release is never changed.
 //!
 //! Old workers must keep running during a migration, so an incompatible change takes two releases.
 //! The first only adds (columns with defaults, functions with new names) and leaves
 //! `compatible_since` unchanged. Once no old clients remain, the second removes the old objects and
 //! raises `compatible_since`. See docs/dev/ledger.md.
 
-use anyhow::{Context as _, bail};
-use postgres_protocol::escape::escape_identifier;
+mod gate;
+
+use std::time::Duration;
+
+use anyhow::{Context as _, bail, ensure};
+use postgres_protocol::escape::{escape_identifier, escape_literal};
+use tokio::time::{Instant, sleep};
+use tokio_postgres::types::{FromSqlOwned, ToSql};
 use tokio_postgres::{Client, GenericClient, Transaction};
 
 use super::error::{LedgerError, RESPONSE_TIMED_OUT};
@@ -28,7 +35,7 @@ struct Migration {
     compatible_since: i32,
     /// The changes to tables and data, or empty if only functions changed. May call only the
     /// functions in [`functions::TABLE_FUNCTIONS_SQL`], because the others are installed after the
-    /// last migration.
+    /// last migration. Clients wait while it runs.
     sql: &'static str,
 }
 
@@ -249,24 +256,60 @@ const MIGRATIONS: &[Migration] = &[
         compatible_since: 4,
         sql: include_str!("migrations/0036_partial_erasures.sql"),
     },
+    Migration {
+        version: 37,
+        name: "earlier_partial_erasures",
+        compatible_since: 4,
+        sql: "",
+    },
 ];
 
+/// Backfills and index builds, each with the version that it belongs to. They run in this order on
+/// the current schema, while clients use it. Each has its own transaction, so it can be `CREATE INDEX
+/// CONCURRENTLY`. After an interruption, all statements of that version are repeated.
+const DEFERRED_STATEMENTS: &[(i32, &str)] = &[(
+    37,
+    include_str!("migrations/0037_earlier_partial_erasures.deferred.sql"),
+)];
+
 /// The schema version that this release installs. The release cannot use an older schema.
-pub const SCHEMA_VERSION: i32 = 36;
+pub const SCHEMA_VERSION: i32 = 37;
 
 /// The advisory lock that serializes migrations. The value is arbitrary, but must be the same in
 /// all releases.
 const MIGRATION_LOCK_ID: i64 = 0x0064_6f6d_6963_696c;
 
-/// Creates the version table and revokes PostgreSQL's default `EXECUTE` grant to `PUBLIC`, before
-/// any function is created. Function bodies are not checked, so that functions can reference each
-/// other in any order.
+/// How long a migration waits for other sessions. Exceeds the clients' `statement_timeout`.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(35);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+const LOCK_TIMEOUT: &str = "5s";
+
+/// The settings of the session while it migrates.
+const SESSION_SETTINGS: [(&str, &str); 9] = [
+    ("search_path", "pg_catalog"),
+    // A backfill must see the rows that were committed while the migration waited for its locks.
+    ("default_transaction_isolation", "read committed"),
+    ("lock_timeout", LOCK_TIMEOUT),
+    ("statement_timeout", "60s"),
+    // The deadlock check is also what cancels an autovacuum that holds a table.
+    ("deadlock_timeout", "100ms"),
+    // Functions can then reference each other in any order.
+    ("check_function_bodies", "off"),
+    // These three shorten the time for which clients wait.
+    ("jit", "off"),
+    ("work_mem", "16MB"),
+    ("max_parallel_maintenance_workers", "0"),
+];
+
+/// Creates the tables that track migrations, and revokes PostgreSQL's default `EXECUTE` grant to
+/// `PUBLIC` before any function is created.
 const BOOTSTRAP_SQL: &str = "\
-    ALTER DEFAULT PRIVILEGES REVOKE EXECUTE ON FUNCTIONS FROM PUBLIC; SET LOCAL check_function_bodies = off; \
+    ALTER DEFAULT PRIVILEGES REVOKE EXECUTE ON FUNCTIONS FROM PUBLIC; \
     CREATE SCHEMA IF NOT EXISTS ledger; \
     CREATE TABLE IF NOT EXISTS ledger.schema_version ( \
         version integer PRIMARY KEY, name text NOT NULL, compatible_since integer NOT NULL, \
-        applied_at timestamptz NOT NULL DEFAULT now(), CHECK (compatible_since <= version))";
+        applied_at timestamptz NOT NULL DEFAULT now(), CHECK (compatible_since <= version)); \
+    CREATE TABLE IF NOT EXISTS ledger.unfinished_migration (version integer PRIMARY KEY)";
 
 /// The result of [`migrate`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -282,30 +325,92 @@ pub enum MigrationOutcome {
 /// Migrates a workflow's ledger to this release's schema version.
 ///
 /// `client` must be a superuser connection to the database that [`roles`](super::roles) created.
-/// All objects will belong to the ledger's owner role. Fails if a statement fails, or if the schema
-/// is too new for this release.
+/// All objects will belong to the ledger's owner role. Fails if a statement fails, if another session
+/// keeps a table locked, or if the schema is too new for this release. Clients can use the ledger
+/// after a failure, and the next call continues the migration.
 pub async fn migrate(client: &mut Client, workflow: &str) -> anyhow::Result<MigrationOutcome> {
     // Check without the lock first, so that the common case is cheap.
-    if let Some(outcome) = outcome_without_migration(read_version(client).await?, SCHEMA_VERSION)? {
-        return Ok(outcome);
+    match outcome_without_migration(read_version(client).await?, SCHEMA_VERSION)? {
+        Some(MigrationOutcome::UpToDate) if is_unfinished(client).await? => {}
+        Some(outcome) => return Ok(outcome),
+        None => {}
     }
-    let mut transaction = client.transaction().await.map_err(|e| redact_error(&e))?;
-    let owner = escape_identifier(&owner(workflow));
-    // The short deadlock timeout makes the migration, which is retried, lose any deadlock with a
-    // gateway.
-    let setup_sql = format!(
-        "SET LOCAL lock_timeout = '5s'; SET LOCAL statement_timeout = '60s'; SET LOCAL deadlock_timeout = '100ms'; \
-         SELECT pg_advisory_xact_lock({MIGRATION_LOCK_ID}); SET LOCAL ROLE {owner}; SET LOCAL search_path = pg_catalog"
+    lock_migrations(client).await?;
+    let outcome = migrate_exclusively(client, workflow).await;
+    let resets = SESSION_SETTINGS.map(|(name, _)| format!("RESET {name};"));
+    let release = format!(
+        "RESET ROLE; {} SELECT pg_catalog.pg_advisory_unlock({MIGRATION_LOCK_ID})",
+        resets.concat()
     );
-    execute(&transaction, &setup_sql)
+    let released = execute(client, &release).await;
+    outcome.and_then(|outcome| released.map(|()| outcome))
+}
+
+/// Returns whether a migration was interrupted after it had committed the current schema.
+async fn is_unfinished(client: &Client) -> anyhow::Result<bool> {
+    let sql = format!(
+        "SELECT EXISTS (SELECT FROM ledger.unfinished_migration) OR ({}) IS NOT NULL",
+        gate::REMOVE_SQL
+    );
+    query_value(client, &sql, &[]).await
+}
+
+/// Polls for the lock, because a waiting statement would deadlock with `CREATE INDEX CONCURRENTLY`
+/// in the session that has it.
+async fn lock_migrations(client: &Client) -> anyhow::Result<()> {
+    let deadline = Instant::now() + WAIT_TIMEOUT;
+    let sql = "SELECT pg_catalog.pg_try_advisory_lock($1)";
+    while !query_value::<bool>(client, sql, &[&MIGRATION_LOCK_ID]).await? {
+        ensure!(
+            Instant::now() < deadline,
+            "timed out after {WAIT_TIMEOUT:?} waiting for another session to finish migrating the ledger"
+        );
+        sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
+}
+
+async fn migrate_exclusively(
+    client: &mut Client,
+    workflow: &str,
+) -> anyhow::Result<MigrationOutcome> {
+    let settings =
+        SESSION_SETTINGS.map(|(name, value)| format!("SET {name} = {};", escape_literal(value)));
+    let owner = escape_identifier(&owner(workflow));
+    execute(client, &format!("{} SET ROLE {owner}", settings.concat()))
         .await
         .context("failed to start the schema migration")?;
     // Another process may have migrated the schema before the lock was acquired.
-    let installed = read_version(&transaction).await?;
-    if let Some(outcome) = outcome_without_migration(installed, SCHEMA_VERSION)? {
-        return Ok(outcome);
+    let installed = read_version(client).await?;
+    let outcome = match outcome_without_migration(installed, SCHEMA_VERSION)? {
+        Some(newer @ MigrationOutcome::Newer(_)) => return Ok(newer),
+        Some(outcome) => outcome,
+        None => {
+            let from_version = installed.map_or(0, |(version, _)| version);
+            change_schema(client, workflow, from_version).await?;
+            MigrationOutcome::UpgradedFrom(from_version)
+        }
+    };
+    run_deferred_statements(client).await?;
+    gate::remove(client, workflow).await?;
+    Ok(outcome)
+}
+
+/// Applies the pending migrations and replaces the functions, in one transaction.
+async fn change_schema(
+    client: &mut Client,
+    workflow: &str,
+    from_version: i32,
+) -> anyhow::Result<()> {
+    let has_clients = from_version > 0;
+    if has_clients {
+        gate::remove(client, workflow).await?;
+        gate::install(client, workflow).await?;
     }
-    let from_version = installed.map_or(0, |(version, _)| version);
+    let mut transaction = client.transaction().await.map_err(|e| redact_error(&e))?;
+    if has_clients {
+        gate::close(&mut transaction).await?;
+    }
     execute(&transaction, BOOTSTRAP_SQL)
         .await
         .context("failed to create the schema version table")?;
@@ -320,22 +425,22 @@ pub async fn migrate(client: &mut Client, workflow: &str) -> anyhow::Result<Migr
             )
         })?;
     }
-    functions::replace_all(&mut transaction)
+    functions::replace_all(&transaction)
         .await
         .map_err(|e| redact_error(&e))
         .context("failed to update the ledger's functions")?;
     execute(&transaction, &grants_sql(workflow))
         .await
         .context("failed to grant privileges to the ledger's roles")?;
-    transaction.commit().await.map_err(|e| redact_error(&e))?;
-    Ok(MigrationOutcome::UpgradedFrom(from_version))
+    transaction.commit().await.map_err(|e| redact_error(&e))
 }
 
 async fn apply(transaction: &Transaction<'_>, migration: &Migration) -> anyhow::Result<()> {
     execute(transaction, migration.sql).await?;
     transaction
         .execute(
-            "INSERT INTO ledger.schema_version (version, name, compatible_since) VALUES ($1, $2, $3)",
+            "WITH unfinished AS (INSERT INTO ledger.unfinished_migration VALUES ($1) ON CONFLICT DO NOTHING) \
+             INSERT INTO ledger.schema_version (version, name, compatible_since) VALUES ($1, $2, $3)",
             &[&migration.version, &migration.name, &migration.compatible_since],
         )
         .await
@@ -343,10 +448,35 @@ async fn apply(transaction: &Transaction<'_>, migration: &Migration) -> anyhow::
     Ok(())
 }
 
-async fn execute(transaction: &Transaction<'_>, sql: &str) -> anyhow::Result<()> {
-    transaction
+async fn run_deferred_statements(client: &Client) -> anyhow::Result<()> {
+    let sql = "SELECT ARRAY(SELECT version FROM ledger.unfinished_migration ORDER BY 1)";
+    for version in query_value::<Vec<i32>>(client, sql, &[]).await? {
+        for (_, statement) in DEFERRED_STATEMENTS.iter().filter(|(v, _)| *v == version) {
+            execute(client, statement)
+                .await
+                .with_context(|| format!("failed to finish migration {version}"))?;
+        }
+        let finish = format!("DELETE FROM ledger.unfinished_migration WHERE version = {version}");
+        execute(client, &finish).await?;
+    }
+    Ok(())
+}
+
+async fn execute(client: &impl GenericClient, sql: &str) -> anyhow::Result<()> {
+    client
         .batch_execute(sql)
         .await
+        .map_err(|e| redact_error(&e))
+}
+
+/// Runs a query that returns one value.
+async fn query_value<T: FromSqlOwned>(
+    client: &impl GenericClient,
+    sql: &str,
+    params: &[&(dyn ToSql + Sync)],
+) -> anyhow::Result<T> {
+    let row = client.query_one(sql, params).await;
+    row.and_then(|row| row.try_get(0))
         .map_err(|e| redact_error(&e))
 }
 
@@ -377,15 +507,8 @@ pub fn grants_sql(workflow: &str) -> String {
 
 /// Returns the schema's `version` and `compatible_since`, or `None` if the schema does not exist.
 async fn read_version(client: &impl GenericClient) -> anyhow::Result<Option<(i32, i32)>> {
-    let exists: bool = client
-        .query_one(
-            "SELECT pg_catalog.to_regclass('ledger.schema_version') IS NOT NULL",
-            &[],
-        )
-        .await
-        .and_then(|row| row.try_get(0))
-        .map_err(|e| redact_error(&e))?;
-    if !exists {
+    let exists = "SELECT pg_catalog.to_regclass('ledger.schema_version') IS NOT NULL";
+    if !query_value::<bool>(client, exists, &[]).await? {
         return Ok(None);
     }
     let row = client
@@ -435,7 +558,7 @@ pub(super) async fn check_compatibility(client: &Client) -> Result<(), LedgerErr
         "SELECT version, compatible_since FROM shared.version()",
         &[],
     );
-    let rows = tokio::time::timeout(std::time::Duration::from_secs(3), query)
+    let rows = tokio::time::timeout(Duration::from_secs(3), query)
         .await
         .map_err(|_| LedgerError::Unavailable(RESPONSE_TIMED_OUT))??;
     let row = rows.first().ok_or_else(decode_error)?;
@@ -474,6 +597,11 @@ mod tests {
             assert!(migration.compatible_since <= migration.version);
         }
         assert_eq!(MIGRATIONS.last().map(|m| m.version), Some(SCHEMA_VERSION));
+        assert!(
+            DEFERRED_STATEMENTS
+                .iter()
+                .all(|(v, _)| *v <= SCHEMA_VERSION)
+        );
     }
 
     #[test]

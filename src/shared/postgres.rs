@@ -468,6 +468,7 @@ fn describe_sqlstate(code: &str) -> String {
     let meaning = match code {
         "25006" => "the server is read-only",
         "3F000" => "a schema does not exist",
+        "40P01" => "the statement deadlocked with another session",
         "42501" => "permission denied",
         "42601" => "syntax error",
         "42703" => "a column does not exist",

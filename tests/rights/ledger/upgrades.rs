@@ -2,6 +2,7 @@
 //! preserved, and the clients of those releases keep working.
 
 use domicile::api::names::rights::{Role, database};
+use domicile::ledger::migrate::SCHEMA_VERSION;
 use domicile::ledger::model::{FinalOutcome, RequestState};
 use domicile::ledger::{ActionOutcome, AttemptResult, RequestAction};
 use serde_json::json;
@@ -9,6 +10,7 @@ use tokio_postgres::Client;
 
 use super::fixture::*;
 use super::ledger_fixture::found_evidence;
+use super::released_clients::{PUBLISH_TARGETS_SQL, erase_sql, execute, submit_sql};
 use super::{LEASE_DURATION, REGION, step_result};
 use crate::with_timeout;
 
@@ -121,6 +123,9 @@ async fn upgraded_schema_equals_new_schema() {
         )
         .await
         .unwrap();
+        // The next release's migration must be able to put a gate in front of these functions.
+        let install_gate = include_str!("../../../src/ledger/migrate/gate.sql");
+        new_ledger.batch_execute(&format!("SET ROLE \"rights-new-owner\"; {install_gate}")).await.unwrap();
     })
     .await;
 }
@@ -235,6 +240,51 @@ async fn check_upgrade_from(version: usize) {
             .collect();
         assert_eq!(worker.finish_steps(&results).await, Ok(vec![true; 4]));
         assert_eq!(states().await, [Closed, Closed, Closed, Closed, InReview]);
+    })
+    .await;
+}
+
+/// A superseded deletion can leave data under the erased account's ID.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn upgrade_records_superseded_deletions_as_partial_erasures() {
+    with_timeout(async {
+        let fixture = PostgresFixture::start(&[]).await;
+        for version in [11, 22] {
+            let workflow = format!("of-{version}");
+            let mut superuser = fixture.create_ledger_at_version(&workflow, version).await;
+            let fail_step = "SELECT worker.conclude(ARRAY[request], ARRAY[lane], ARRAY[lease], '{retry}', '{0}', '{identifier}', \
+                NULL, NULL, NULL, NULL, NULL, '{r}') FROM worker.claim('b', 'here', 'w', 1, 600)";
+            for (sql, number) in [
+                (PUBLISH_TARGETS_SQL, 0),
+                (&submit_sql(version, 1), 1),
+                (&submit_sql(version, 1), 2),
+                (&erase_sql(version, "a", 2), 0),
+                (&erase_sql(version, "b", 1), 0),
+                (fail_step, 0),
+                ("SELECT gateway.supersede(md5($1::text)::uuid, 'ada')", 2),
+            ] {
+                execute(&superuser, sql, number).await;
+            }
+            fixture.upgrade(&mut superuser, &workflow, i32::try_from(version).unwrap()).await;
+            let assert_recorded = async |superuser: &Client| {
+                let sql = "SELECT array_agg(n), (SELECT count(*) FROM ledger.partial_erasure) FROM generate_series(1, 2) n \
+                    WHERE md5(n::text)::uuid = worker.find_partial_erasure(gen_random_uuid(), \
+                        jsonb_build_array(jsonb_build_object('hashes', ARRAY[substring(sha256(('e' || n)::bytea) FOR 16)])), \
+                        '{customerId}', '{}')";
+                let row = superuser.query_one(sql, &[]).await.unwrap();
+                assert_eq!((row.get(0), row.get(1)), (Some(vec![2_i32]), 2_i64), "schema {version}");
+            };
+            assert_recorded(&superuser).await;
+
+            // The next call of `migrate` repeats the backfill after an interruption, whether or not
+            // it had committed.
+            for interruption in ["", "DELETE FROM ledger.partial_erasure;"] {
+                let sql = format!("{interruption} INSERT INTO ledger.unfinished_migration VALUES (37)");
+                superuser.batch_execute(&sql).await.unwrap();
+                fixture.upgrade(&mut superuser, &workflow, SCHEMA_VERSION).await;
+                assert_recorded(&superuser).await;
+            }
+        }
     })
     .await;
 }
