@@ -209,12 +209,14 @@ fn ledger_unavailable() -> Problem {
     )
 }
 
+/// Like [`ledger_rejected`], this cannot state that nothing changed: the gateway retries while the
+/// ledger is unavailable, and an earlier attempt may have committed without a response.
 fn ledger_full(resource: &str) -> Problem {
     Problem::retryable(
         ProblemKind::LedgerFull,
         format!(
-            "the ledger is out of resources: {resource}. No changes were made. Retry later, and notify the administrator of the store that \
-             hosts the ledger"
+            "the ledger is out of resources: {resource}. The operation may or may not have been applied. Retry later with the same \
+             Idempotency-Key, and notify the administrator of the store that hosts the ledger"
         ),
         Duration::from_secs(10),
     )
@@ -223,7 +225,8 @@ fn ledger_full(resource: &str) -> Problem {
 fn ledger_rejected() -> Problem {
     Problem::new(
         ProblemKind::Internal,
-        "the ledger rejected the gateway's query, and no changes were made. See the gateway's log for details",
+        "the ledger rejected the gateway's query; the operation may or may not have been applied. See the gateway's log for details, and \
+         use the same Idempotency-Key if you retry",
     )
 }
 
@@ -434,6 +437,23 @@ mod tests {
         assert!(problem.retry_after.is_some());
         let problem = ledger_full("its resource limits are exceeded");
         assert!(problem.detail.contains("its resource limits are exceeded"));
+    }
+
+    /// These errors can end a retry that follows a commit whose response was lost.
+    #[test]
+    fn ledger_problems_leave_the_outcome_open() {
+        for error in [
+            SubmitError::Unavailable,
+            SubmitError::ResourceExhausted("its disk is full"),
+            SubmitError::Rejected,
+        ] {
+            let detail = Problem::from(error).detail;
+            assert!(
+                detail.contains("may or may not have been applied"),
+                "{detail}"
+            );
+            assert!(detail.contains("same Idempotency-Key"), "{detail}");
+        }
     }
 
     /// The body parsers are hand-written, so their field lists can drift from the OpenAPI schemas.
