@@ -26,6 +26,7 @@ use domicile::api::privacy_data_store::{InstanceRole, InstanceStatus};
 use domicile::instance::apiserver::store_view::{ApiChannels, StatusPatch};
 use domicile::instance::config::InstanceTiming;
 use domicile::instance::postgres::postmaster::ShutdownMode;
+use domicile::instance::postgres::procfs;
 use domicile::instance::{InstanceConfig, run_with};
 use tempfile::TempDir;
 use tokio::sync::watch;
@@ -75,6 +76,14 @@ pub struct Fixture {
     hosts: BTreeMap<String, Vec<IpAddr>>,
     /// Directory of the PostgreSQL binaries.
     bin_dir: PathBuf,
+}
+
+impl Drop for Fixture {
+    /// Kills the remaining PostgreSQL processes before their directory is removed. A background
+    /// writer whose files are gone retries forever, and never notices that its postmaster has exited.
+    fn drop(&mut self) {
+        kill_processes_in(self.dir.path());
+    }
 }
 
 impl Fixture {
@@ -510,13 +519,9 @@ impl Node {
         let pid = self.postmaster_pid();
         let ports = [self.config.http, self.config.peers];
         self.task.abort();
+        // The aborted task kills the postmaster, so its children cannot be found by their parent.
+        kill_processes_in(&self.config.volume);
         if let Some(pid) = pid {
-            let send = |to, signal| nix::sys::signal::kill(nix::unistd::Pid::from_raw(to), signal);
-            // Stop the postmaster first, so that it cannot fork a child that would outlive it.
-            let _ = send(pid, nix::sys::signal::Signal::SIGSTOP);
-            for victim in pids_with_children(pid) {
-                let _ = send(victim, nix::sys::signal::Signal::SIGKILL);
-            }
             wait_until("PostgreSQL has exited", async || {
                 !Path::new(&format!("/proc/{pid}")).exists()
             })
@@ -596,6 +601,26 @@ impl Node {
 /// for a successor.
 pub async fn kill_all(nodes: impl IntoIterator<Item = Node>) {
     futures::future::join_all(nodes.into_iter().map(Node::kill)).await;
+}
+
+/// Kills the processes whose working directory is in `dir`, and waits until they have exited. All
+/// PostgreSQL processes work in their data directory.
+fn kill_processes_in(dir: &Path) {
+    let started_at = Instant::now();
+    while started_at.elapsed() < WAIT_TIMEOUT {
+        let mut processes = procfs::list_processes().unwrap();
+        processes.retain(|(process, _)| {
+            let cwd = std::fs::read_link(format!("/proc/{}/cwd", process.pid));
+            cwd.is_ok_and(|cwd| cwd.starts_with(dir))
+        });
+        if processes.is_empty() {
+            return;
+        }
+        for (process, _) in processes {
+            let _ = process.signal(nix::sys::signal::Signal::SIGKILL);
+        }
+        std::thread::sleep(Duration::from_millis(1));
+    }
 }
 
 /// Returns `pid` and the PIDs of its direct children.
