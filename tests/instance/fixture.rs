@@ -652,12 +652,11 @@ pub fn spawn_app_sql(node: &Node, sql: &str) -> JoinHandle<Result<String, String
     tokio::spawn(async move { psql(&conninfo, &sql).await })
 }
 
-/// Waits until a commit of the application is waiting for a synchronous standby. The number of such
-/// commits varies: a writer that times out reconnects and leaves its backend blocked.
+/// Waits until exactly one commit of the application is waiting for a synchronous standby.
 pub async fn wait_for_blocked_commit(node: &Node) {
-    wait_until("the commit waits for a standby", async || {
-        let sql = "SELECT count(*) > 0 FROM pg_stat_activity WHERE wait_event = 'SyncRep' AND usename = 'app'";
-        node.sql(sql).await.as_deref() == Ok("t")
+    wait_until("one commit waits for a standby", async || {
+        let sql = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep' AND usename = 'app'";
+        node.sql(sql).await.as_deref() == Ok("1")
     })
     .await;
 }

@@ -135,7 +135,12 @@ async fn surviving_instance_keeps_majority_with_witness() {
         .await;
         println!("new primary after {:?}", started.elapsed());
         // No standby is left to acknowledge commits, so they block.
-        wait_for_blocked_commit(node_at(&nodes, second)).await;
+        // Their number grows, because the writer reconnects after each timeout.
+        wait_until("commits wait for a standby", async || {
+            let sql = "SELECT count(*) > 0 FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
+            node_at(&nodes, second).sql(sql).await.as_deref() == Ok("t")
+        })
+        .await;
         wait_for_message(
             node_at(&nodes, second),
             "writes are blocked: too few synchronous standbys are streaming (0 of 1 required)",

@@ -627,19 +627,13 @@ async fn connects_to_external_database_by_url() {
         assert!(evidence_text("residue").contains("assumed"));
     }
     // Use a host name that is not in the server's certificate.
-    write_url(
-        dir.path(),
-        "shop",
-        &tls_url
-            .replace(&fixture.server.address, "localhost")
-            .replace("localhost:", "localhost.localdomain:"),
-    );
+    let host = &fixture.server.address;
+    let misnamed = format!("{}?hostaddr={host}", tls_url.replace(host, "other.example"));
+    write_url(dir.path(), "shop", &misnamed);
     let failure = erase(&*new_connector(), &subjects).await.unwrap_err();
+    assert_eq!(failure.reason, FailureReason::Credentials, "{failure}");
     assert!(
-        matches!(
-            failure.reason,
-            FailureReason::Credentials | FailureReason::Unreachable
-        ),
+        failure.detail.contains("not valid for its host name"),
         "{failure}"
     );
     write_url(dir.path(), "shop", &tls_url.replace("p%40ss", "hunter2"));
