@@ -64,6 +64,7 @@ pub struct Metrics {
     starts: Counter,
     crashes: Counter,
     client_errors: Counter,
+    canceled_commits: Counter,
     unauthorized_clients_terminated: Counter,
     job_seconds: Family<WorkLabels, FloatGauge>,
     free_bytes: Gauge,
@@ -101,6 +102,7 @@ impl Default for Metrics {
             starts: Counter::default(),
             crashes: Counter::default(),
             client_errors: Counter::default(),
+            canceled_commits: Counter::default(),
             unauthorized_clients_terminated: Counter::default(),
             job_seconds: Family::default(),
             free_bytes: Gauge::default(),
@@ -183,6 +185,11 @@ impl Default for Metrics {
             "client_errors",
             "Warnings and errors that PostgreSQL logged for client statements and connections",
             m.client_errors.clone(),
+        );
+        r.register(
+            "canceled_commits",
+            "Commits that were canceled while they waited for synchronous replication",
+            m.canceled_commits.clone(),
         );
         r.register_with_unit(
             "work_duration",
@@ -316,6 +323,12 @@ impl Metrics {
     pub fn record_client_errors(&self, errors: u64) {
         self.client_errors
             .inc_by(errors.saturating_sub(self.client_errors.get()));
+    }
+
+    /// Advances the counter of canceled commits to the running total `commits`.
+    pub fn record_canceled_commits(&self, commits: u64) {
+        self.canceled_commits
+            .inc_by(commits.saturating_sub(self.canceled_commits.get()));
     }
 
     pub fn record_job_duration(&self, job_type: &'static str, duration: Duration) {

@@ -4,6 +4,7 @@
 //! - [`process`], [`configuration`]: the PgBouncer process, from any image, and its files
 //! - [`status_poller`], [`status_client`], [`routing`]: finding the primary
 //! - [`proxy`], [`login`], [`socket`], [`termination_filter`]: connecting PgBouncer to the primary
+//! - [`canceled_commits`]: withholding the success of a commit that may not be replicated
 //! - [`console`]: draining the pools during a switchover
 //! - [`peers`]: discovering the other poolers, for cancel requests
 //! - [`health`]: probes and metrics
@@ -12,6 +13,7 @@
 //! there is no primary waits. The pooler never contacts the operator or the API server, does not
 //! read application data, and keeps no persistent state.
 
+pub mod canceled_commits;
 pub mod configuration;
 pub mod console;
 pub mod health;

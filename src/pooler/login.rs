@@ -105,6 +105,8 @@ pub struct ServerSession {
     pub stream: TlsStream<TcpStream>,
     /// PostgreSQL's raw startup messages, to be forwarded to PgBouncer.
     pub startup_response: Vec<u8>,
+    /// The process ID and secret with which a `CancelRequest` for this session ends.
+    pub cancel_key: Vec<u8>,
 }
 
 /// Why a login failed.
@@ -193,14 +195,15 @@ impl Authenticator {
     ) -> Result<ServerSession, LoginError> {
         let passwords = process::read_passwords(&self.app_secret_dir, &self.roles_dir)?;
         let Some(password) = passwords.get(role) else {
-            return Err(LoginError::Rejected(encode_login_rejection(
+            return Err(LoginError::Rejected(encode_fatal_error(
+                "28000",
                 "the role is no longer declared in the store",
             )));
         };
         let mut stream = self.start_tls(stream).await?;
         stream.write_all(packet).await?;
         stream.flush().await?;
-        let (mut startup_response, mut scram) = (Vec::new(), None);
+        let (mut startup_response, mut cancel_key, mut scram) = (Vec::new(), Vec::new(), None);
         loop {
             let kind = stream.read_u8().await?;
             let length = stream.read_u32().await?;
@@ -230,6 +233,10 @@ impl Authenticator {
                 b'S' if body == *b"in_hot_standby\0on\0" => {
                     return Err(anyhow::anyhow!("the PostgreSQL server is a standby").into());
                 }
+                b'K' => {
+                    startup_response.extend(frame());
+                    cancel_key.clone_from(&body);
+                }
                 _ => startup_response.extend(frame()),
             }
             if startup_response.len() > MAX_MESSAGE_BYTES {
@@ -242,6 +249,7 @@ impl Authenticator {
                 return Ok(ServerSession {
                     stream,
                     startup_response,
+                    cancel_key,
                 });
             }
         }
@@ -293,9 +301,10 @@ fn scram_step(
     Ok(Some(response))
 }
 
-/// Encodes a fatal `ErrorResponse` with SQLSTATE 28000 (invalid authorization specification).
-fn encode_login_rejection(message: &str) -> Vec<u8> {
-    let body = format!("SFATAL\0VFATAL\0C28000\0M{message}\0\0");
+/// Encodes a fatal `ErrorResponse`.
+#[must_use]
+pub fn encode_fatal_error(sqlstate: &str, message: &str) -> Vec<u8> {
+    let body = format!("SFATAL\0VFATAL\0C{sqlstate}\0M{message}\0\0");
     let length = u32::try_from(body.len() + 4).unwrap_or(u32::MAX);
     [b"E", &length.to_be_bytes()[..], body.as_bytes()].concat()
 }
@@ -350,7 +359,7 @@ mod tests {
 
     #[test]
     fn login_rejection_is_well_formed_message() {
-        let frame = encode_login_rejection("no");
+        let frame = encode_fatal_error("28000", "no");
         let (kind, rest) = frame.split_first().unwrap();
         assert_eq!((*kind, rest.len()), (b'E', usize::from(rest[3])));
         assert!(has_field(&rest[4..], b"C28000"));

@@ -3,11 +3,13 @@
 //!
 //! A new connection is held until a primary accepts its login. Connections to a former primary are
 //! closed as soon as another instance serves, even if the former primary hangs. After the login,
-//! the proxy inspects only message boundaries, errors and PgBouncer's reset query.
+//! the proxy inspects only message boundaries, errors, notices, command tags and PgBouncer's reset
+//! query.
 
+use std::collections::HashMap;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::anyhow;
@@ -17,13 +19,14 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, warn};
 
+use crate::canceled_commits::encode_unconfirmed_error;
 use crate::configuration::RESET_MARKER;
 use crate::login::{
     Authenticator, LoginError, ServerSession, StartupRequest, read_startup_request,
 };
 use crate::routing::Route;
 use crate::socket::{self, SocketWriter};
-use crate::termination_filter::TerminationFilter;
+use crate::termination_filter::{TerminationFilter, Verdict};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The time that PgBouncer needs to forward a response to its client.
@@ -37,14 +40,14 @@ const PASSWORD_PROPAGATION_TIMEOUT: Duration = Duration::from_secs(120);
 /// A login that keeps failing for this long may need an administrator, so it is logged as a warning
 /// at this interval.
 const WARN_INTERVAL: Duration = Duration::from_secs(10);
+/// The length field and the request code that precede the key in a `CancelRequest`.
+const CANCEL_HEADER_BYTES: usize = 8;
 
-/// Flags for requests that PgBouncer has sent since the last response.
-#[derive(Debug, Default)]
-struct PendingRequests {
-    /// PgBouncer has sent a request of any kind.
-    any: AtomicBool,
-    /// PgBouncer has sent the query that resets a session (`server_reset_query`).
-    reset: AtomicBool,
+/// The filter of each open session, by its cancel key.
+type Sessions = Mutex<HashMap<Vec<u8>, Arc<Mutex<TerminationFilter>>>>;
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Accepts and proxies connections from PgBouncer. Never returns.
@@ -53,6 +56,7 @@ pub async fn serve(
     authenticator: Authenticator,
     route: watch::Receiver<Route>,
 ) {
+    let sessions = Arc::new(Sessions::default());
     loop {
         match listener.accept().await {
             Ok((client, _)) => {
@@ -60,6 +64,7 @@ pub async fn serve(
                     client,
                     authenticator.clone(),
                     route.clone(),
+                    sessions.clone(),
                 ));
             }
             Err(e) => {
@@ -78,6 +83,7 @@ async fn proxy_connection(
     mut client: UnixStream,
     authenticator: Authenticator,
     mut route: watch::Receiver<Route>,
+    sessions: Arc<Sessions>,
 ) {
     let (packet, role) = match read_startup_request(&mut client).await {
         Ok(StartupRequest::Session { packet, role }) => (packet, role),
@@ -87,12 +93,8 @@ async fn proxy_connection(
             let primary = route.borrow().primary;
             if let Some(primary) = primary
                 && let Some(server) = connect(primary).await
-                && let Err(e) = authenticator.forward_cancel(server, &packet).await
             {
-                debug!(
-                    error = format!("{e:#}"),
-                    "failed to forward a cancel request to the primary"
-                );
+                forward_cancel(&authenticator, server, &packet, &sessions).await;
             }
             return;
         }
@@ -115,6 +117,7 @@ async fn proxy_connection(
     let ServerSession {
         stream,
         startup_response,
+        cancel_key,
     } = &mut session;
     let (mut client_reader, mut client_writer) = match socket::split(client) {
         Ok(halves) => halves,
@@ -127,11 +130,34 @@ async fn proxy_connection(
         return;
     }
     let (mut server_reader, mut server_writer) = split(stream);
-    let pending = PendingRequests::default();
+    let filter = Arc::default();
+    lock(&sessions).insert(cancel_key.clone(), Arc::clone(&filter));
     tokio::select! {
-        _ = forward_requests(&mut client_reader, &mut server_writer, &pending) => {}
-        () = forward_responses(&mut server_reader, &mut client_writer, &pending) => {}
+        _ = forward_requests(&mut client_reader, &mut server_writer, &filter) => {}
+        () = forward_responses(&mut server_reader, &mut client_writer, &filter) => {}
         _ = route.wait_for(|route| route.primary != Some(primary_addr)) => {}
+    }
+    lock(&sessions).remove(cancel_key);
+}
+
+/// Forwards a cancel request, and records it in the filter of its session.
+async fn forward_cancel(
+    authenticator: &Authenticator,
+    server: TcpStream,
+    packet: &[u8],
+    sessions: &Sessions,
+) {
+    let key = packet.get(CANCEL_HEADER_BYTES..).unwrap_or_default();
+    // The statement of a closed session may still be running.
+    let filter = lock(sessions).get(key).cloned().unwrap_or_default();
+    lock(&filter).commits.begin_cancel();
+    match authenticator.forward_cancel(server, packet).await {
+        Ok(()) => lock(&filter).commits.finish_cancel(),
+        // The request stays in flight, because it may still arrive.
+        Err(e) => debug!(
+            error = format!("{e:#}"),
+            "failed to forward a cancel request to the primary"
+        ),
     }
 }
 
@@ -211,11 +237,11 @@ async fn while_primary<T>(
     }
 }
 
-/// Forwards PgBouncer's requests to PostgreSQL, and flags them in `pending`.
+/// Forwards PgBouncer's requests to PostgreSQL, and records them in `filter`.
 async fn forward_requests(
     from: &mut (impl AsyncRead + Unpin),
     to: &mut (impl AsyncWrite + Unpin),
-    pending: &PendingRequests,
+    filter: &Mutex<TerminationFilter>,
 ) -> io::Result<()> {
     let mut buffer = vec![0; BUFFER_BYTES];
     loop {
@@ -224,12 +250,12 @@ async fn forward_requests(
             return Ok(());
         }
         let request = buffer.get(..length).unwrap_or_default();
-        pending.any.store(true, Ordering::Relaxed);
+        lock(filter).record_statement();
         // PgBouncer writes the reset query in one piece, and sends nothing more until it has the
         // response.
         let query = request.strip_suffix(b"\0").unwrap_or_default();
         if query.ends_with(RESET_MARKER.as_bytes()) {
-            pending.reset.store(true, Ordering::Relaxed);
+            lock(filter).record_reset();
         }
         to.write_all(request).await?;
         to.flush().await?;
@@ -243,18 +269,22 @@ async fn forward_requests(
 async fn forward_responses(
     from: &mut (impl AsyncRead + Unpin),
     to: &mut SocketWriter,
-    pending: &PendingRequests,
+    filter: &Mutex<TerminationFilter>,
 ) {
-    let (mut buffer, mut filter) = (vec![0; BUFFER_BYTES], TerminationFilter::default());
+    let mut buffer = vec![0; BUFFER_BYTES];
     let mut last_forwarded = Instant::now();
     while let Ok(length @ 1..) = from.read(&mut buffer).await {
-        if pending.any.swap(false, Ordering::Relaxed) {
-            filter.record_statement();
-        }
-        if pending.reset.swap(false, Ordering::Relaxed) {
-            filter.record_reset();
-        }
-        let forward_len = filter.forwardable_len(buffer.get(..length).unwrap_or_default());
+        let verdict = lock(filter).inspect(buffer.get(..length).unwrap_or_default());
+        let forward_len = match verdict {
+            Verdict::Forward => length,
+            Verdict::Close(kept) => kept,
+            Verdict::Unconfirmed(kept) => {
+                warn!("withheld the result of a canceled transaction, which may not be replicated");
+                buffer.truncate(kept);
+                buffer.extend(encode_unconfirmed_error());
+                buffer.len()
+            }
+        };
         let response = buffer.get(..forward_len).unwrap_or_default();
         if !response.is_empty() {
             if to.write_all(response).await.is_err() {
@@ -262,7 +292,7 @@ async fn forward_responses(
             }
             last_forwarded = Instant::now();
         }
-        if forward_len < length {
+        if verdict != Verdict::Forward {
             break;
         }
     }
@@ -323,7 +353,12 @@ mod tests {
             roles_dir: missing_path(),
         };
         let (mut pgbouncer, client) = UnixStream::pair().unwrap();
-        tokio::spawn(proxy_connection(client, authenticator, route));
+        tokio::spawn(proxy_connection(
+            client,
+            authenticator,
+            route,
+            Arc::default(),
+        ));
         let packet = b"\0\0\0\x12\0\x03\0\0user\0app\0\0";
         pgbouncer.write_all(packet).await.unwrap();
         for _ in 0..3 {
@@ -360,11 +395,11 @@ mod tests {
         let (postgres, mut server_reader) = tokio::io::duplex(64);
         let (_pgbouncer, client) = UnixStream::pair().unwrap();
         let (_, mut client_writer) = socket::split(client).unwrap();
-        let pending = PendingRequests::default();
+        let filter = Mutex::default();
         let mut forwarding = std::pin::pin!(forward_responses(
             &mut server_reader,
             &mut client_writer,
-            &pending
+            &filter
         ));
         assert!(
             timeout(FORWARD_GRACE_PERIOD * 2, &mut forwarding)

@@ -7,7 +7,10 @@
 //! which would lose its connection. Without the error, the client stays connected, and its next
 //! statement goes to the new primary. A termination that is the response to a statement is always
 //! forwarded.
+//!
+//! The filter also withholds the response to a [canceled commit](crate::canceled_commits).
 
+use crate::canceled_commits::{CommitTracker, TAIL_BYTES};
 use crate::login::{has_field, is_transient_error};
 
 /// Size of a message's type byte and length field.
@@ -15,23 +18,39 @@ const HEADER_BYTES: usize = 5;
 const READY_FOR_QUERY: u8 = b'Z';
 const ERROR_RESPONSE: u8 = b'E';
 
+/// What to do with a chunk of PostgreSQL's output.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    Forward,
+    /// Forward this many bytes, and close the connection.
+    Close(usize),
+    /// Forward this many bytes, which end at a message boundary, report that the commit is
+    /// unconfirmed, and close the connection.
+    Unconfirmed(usize),
+}
+
 /// Tracks message boundaries and the session state in the byte stream from PostgreSQL.
 #[derive(Debug, Default)]
 pub struct TerminationFilter {
+    /// The part of the current message's header that has been received.
+    header: Vec<u8>,
     /// Bytes remaining in the body of the current message.
     remaining: usize,
-    /// The part of the next message's header that has been received.
-    header: Vec<u8>,
+    /// The last bytes of that body that have been received.
+    tail: Vec<u8>,
     /// Whether the last message was `ReadyForQuery` and no statement has been sent since.
     idle: bool,
     /// PgBouncer's reset query is running.
     resetting: bool,
+    pub commits: CommitTracker,
 }
 
 impl TerminationFilter {
     /// Records that a statement was sent, so the next message is a response to it.
     pub fn record_statement(&mut self) {
-        self.idle = false;
+        if std::mem::take(&mut self.idle) {
+            self.commits.leave_idle();
+        }
     }
 
     /// Records that PgBouncer has sent its reset query.
@@ -39,39 +58,62 @@ impl TerminationFilter {
         self.resetting = true;
     }
 
-    /// Returns how many bytes to forward. Fewer than all means that the connection must be closed:
-    /// PostgreSQL is terminating the idle session, or the reset query failed.
-    pub fn forwardable_len(&mut self, bytes: &[u8]) -> usize {
+    /// Inspects the next chunk of the stream.
+    pub fn inspect(&mut self, bytes: &[u8]) -> Verdict {
         let mut rest = bytes;
+        // The first message boundary of the current response in this chunk.
+        let mut response_start = None;
         while !rest.is_empty() {
-            if self.remaining > 0 {
-                let (_, next) = rest.split_at(self.remaining.min(rest.len()));
-                self.remaining -= rest.len() - next.len();
-                rest = next;
-                continue;
-            }
-            if self.idle && self.header.is_empty() && is_termination(rest) {
-                return bytes.len() - rest.len();
-            }
-            let missing = HEADER_BYTES - self.header.len();
-            let (part, next) = rest.split_at(missing.min(rest.len()));
-            self.header.extend_from_slice(part);
-            rest = next;
-            if let [kind, length @ ..] = self.header.as_slice()
-                && let Ok(length) = <[u8; 4]>::try_from(length)
-            {
+            if self.header.is_empty() {
+                let offset = bytes.len() - rest.len();
+                if std::mem::take(&mut self.idle) && is_termination(rest) {
+                    return Verdict::Close(offset);
+                }
                 // A client's statement_timeout can abort the reset. PgBouncer ignores that error,
                 // and would reuse the session as it is.
-                if self.resetting && *kind == ERROR_RESPONSE {
-                    return 0;
+                if self.resetting && rest.starts_with(&[ERROR_RESPONSE]) {
+                    return Verdict::Close(0);
                 }
-                self.idle = *kind == READY_FOR_QUERY;
-                self.resetting &= !self.idle;
-                self.remaining = body_len(length);
-                self.header.clear();
+                response_start.get_or_insert(offset);
+            }
+            let Some(kind) = self.read_message(&mut rest) else {
+                break;
+            };
+            if !self.resetting && self.commits.is_unconfirmed(kind, &self.tail) {
+                // An error cannot follow a message that was forwarded in part.
+                return response_start.map_or(Verdict::Close(0), Verdict::Unconfirmed);
+            }
+            if kind == READY_FOR_QUERY {
+                (self.idle, self.resetting, response_start) = (true, false, None);
             }
         }
-        bytes.len()
+        Verdict::Forward
+    }
+
+    /// Consumes the bytes of the current message, and returns its type if it is now complete.
+    fn read_message(&mut self, bytes: &mut &[u8]) -> Option<u8> {
+        let mut take = |count: usize| {
+            let (part, rest) = bytes.split_at(count.min(bytes.len()));
+            *bytes = rest;
+            part
+        };
+        if self.header.len() < HEADER_BYTES {
+            let missing = HEADER_BYTES - self.header.len();
+            self.header.extend_from_slice(take(missing));
+            let [_, length @ ..] = *self.header.first_chunk::<HEADER_BYTES>()?;
+            self.remaining = body_len(length);
+            self.tail.clear();
+        }
+        let body = take(self.remaining);
+        self.remaining -= body.len();
+        let (_, end) = body.split_at(body.len().saturating_sub(TAIL_BYTES));
+        self.tail.extend_from_slice(end);
+        self.tail
+            .drain(..self.tail.len().saturating_sub(TAIL_BYTES));
+        if self.remaining > 0 {
+            return None;
+        }
+        self.header.drain(..).next()
     }
 }
 
@@ -106,10 +148,10 @@ mod tests {
     #[test]
     fn forwards_termination_in_response_to_statement() {
         let mut filter = TerminationFilter::default();
-        assert_eq!(filter.forwardable_len(&message(READY_FOR_QUERY, b"I")), 6);
+        filter.inspect(&message(READY_FOR_QUERY, b"I"));
         filter.record_statement();
         let termination = message(ERROR_RESPONSE, b"SFATAL\0VFATAL\0C57P01\0Mterminating\0\0");
-        assert_eq!(filter.forwardable_len(&termination), termination.len());
+        assert_eq!(filter.inspect(&termination), Verdict::Forward);
     }
 
     #[test]
@@ -128,35 +170,105 @@ mod tests {
             message(READY_FOR_QUERY, b"I"),
         ]
         .concat();
-        for (bytes, expected_len) in [
-            (
-                [response.clone(), termination.clone()].concat(),
-                response.len(),
-            ),
-            (
-                [response.clone(), statement_error.clone()].concat(),
-                response.len() + statement_error.len(),
-            ),
+        for (next, closes) in [
+            (termination.clone(), true),
+            (statement_error, false),
             // The termination interrupts a statement.
-            (
-                [response.clone(), message(b'D', b"x"), termination].concat(),
-                usize::MAX,
-            ),
+            ([message(b'D', b"x"), termination].concat(), false),
         ] {
-            assert_eq!(
-                TerminationFilter::default().forwardable_len(&bytes),
-                expected_len.min(bytes.len())
-            );
+            let bytes = [response.clone(), next].concat();
             // The result is the same for any split that leaves the termination message intact.
-            for split in 1..response.len() {
+            for split in 0..response.len() {
                 let mut filter = TerminationFilter::default();
-                assert_eq!(filter.forwardable_len(&bytes[..split]), split);
-                assert_eq!(
-                    filter.forwardable_len(&bytes[split..]) + split,
-                    expected_len.min(bytes.len()),
-                    "{split}"
-                );
+                assert_eq!(filter.inspect(&bytes[..split]), Verdict::Forward);
+                let expected = if closes {
+                    Verdict::Close(response.len() - split)
+                } else {
+                    Verdict::Forward
+                };
+                assert_eq!(filter.inspect(&bytes[split..]), expected, "{split}");
             }
+        }
+    }
+
+    /// Encodes a response that consists of these command tags and the final transaction status.
+    /// The tag `!NAME` stands for an error from PostgreSQL's function NAME.
+    fn response(tags: &[&str], status: &str) -> Vec<u8> {
+        let messages = tags.iter().map(|tag| match tag.strip_prefix('!') {
+            Some(routine) => message(b'E', format!("VERROR\0R{routine}\0\0").as_bytes()),
+            None => message(b'C', format!("{tag}\0").as_bytes()),
+        });
+        let ready = message(READY_FOR_QUERY, status.as_bytes());
+        messages.chain([ready]).flatten().collect()
+    }
+
+    #[test]
+    fn withholds_response_after_warning_in_any_language_and_at_any_split() {
+        let notice = |routine: &str| {
+            let body = format!("SWARNUNG\0C01000\0MWarten wird storniert\0R{routine}\0\0");
+            message(b'N', body.as_bytes())
+        };
+        let (earlier, success) = (response(&["SELECT 1"], "I"), response(&["COMMIT"], "I"));
+        let warning = notice("SyncRepWaitForLSN");
+        let bytes = [&earlier[..], &warning, &success].concat();
+        for split in 0..earlier.len() + warning.len() {
+            let mut filter = TerminationFilter::default();
+            assert_eq!(filter.inspect(&bytes[..split]), Verdict::Forward);
+            let expected =
+                (earlier.len().checked_sub(split)).map_or(Verdict::Close(0), Verdict::Unconfirmed);
+            assert_eq!(filter.inspect(&bytes[split..]), expected, "{split}");
+        }
+        let harmless = [notice("exec_stmt_raise"), success].concat();
+        let verdict = TerminationFilter::default().inspect(&harmless);
+        assert_eq!(verdict, Verdict::Forward);
+    }
+
+    #[test]
+    fn withholds_only_possible_commits_after_cancel_request() {
+        for (tags, status, expected) in [
+            (&["INSERT 0 1"][..], "I", Verdict::Unconfirmed(0)),
+            (&["COMMIT"], "T", Verdict::Unconfirmed(0)),
+            (&["COMMIT", "!int4div"], "I", Verdict::Unconfirmed(0)),
+            (
+                &["PREPARE TRANSACTION", "BEGIN"],
+                "T",
+                Verdict::Unconfirmed(0),
+            ),
+            (&["SET", "!ProcessInterrupts"], "I", Verdict::Forward),
+            (&["!int4div"], "I", Verdict::Forward),
+            (&["BEGIN", "INSERT 0 1"], "T", Verdict::Forward),
+            (&["ROLLBACK"], "I", Verdict::Forward),
+        ] {
+            let mut filter = TerminationFilter::default();
+            filter.commits.begin_cancel();
+            filter.commits.finish_cancel();
+            assert_eq!(
+                filter.inspect(&response(tags, status)),
+                expected,
+                "{tags:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn cancel_request_affects_next_statement_only_while_undelivered() {
+        for (tag, is_acknowledged, expected) in [
+            ("SELECT 1", true, Verdict::Forward),
+            ("!ProcessInterrupts", false, Verdict::Forward),
+            ("SELECT 1", false, Verdict::Unconfirmed(0)),
+        ] {
+            let mut filter = TerminationFilter::default();
+            filter.commits.begin_cancel();
+            assert_eq!(filter.inspect(&response(&[tag], "T")), Verdict::Forward);
+            if is_acknowledged {
+                filter.commits.finish_cancel();
+            }
+            filter.record_statement();
+            assert_eq!(
+                filter.inspect(&response(&["COMMIT"], "I")),
+                expected,
+                "{tag}"
+            );
         }
     }
 }

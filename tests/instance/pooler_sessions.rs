@@ -38,7 +38,11 @@ struct PoolerFixture {
 
 impl PoolerFixture {
     async fn start() -> Self {
-        let store = Fixture::new(1, "Preferred");
+        Self::start_in(Fixture::new(1, "Preferred")).await
+    }
+
+    /// Starts only the first instance of `store`.
+    async fn start_in(store: Fixture) -> Self {
         let node = store.start(1);
         store.wait_for_ready(1).await;
         let ca = std::fs::read(store.path(1, "tls/ca.crt")).unwrap();
@@ -97,15 +101,7 @@ impl PoolerFixture {
         let cancel = async {
             self.wait_for_backends("wait_event = 'PgSleep'", 1).await;
             before.await;
-            // Like libpq, wait for the pooler to close the connection. tokio-postgres closes it at once, which can crash PgBouncer 1.18.
-            let (sink, mut captured) = tokio::io::duplex(64);
-            let token = client.cancel_token();
-            token.cancel_query_raw(sink, NoTls).await.unwrap();
-            let mut request = [0; 16];
-            captured.read_exact(&mut request).await.unwrap();
-            let mut stream = TcpStream::connect((pooler, PORT)).await.unwrap();
-            stream.write_all(&request).await.unwrap();
-            let _ = stream.read_u8().await;
+            send_cancel_request(client, pooler).await;
         };
         let (result, ()) = tokio::join!(client.simple_query("SELECT pg_sleep(120)"), cancel);
         let error = result.expect_err("the cancel request was lost");
@@ -116,6 +112,19 @@ impl PoolerFixture {
         join_all(self.poolers.into_iter().map(Pooler::shut_down)).await;
         self.node.stop().await;
     }
+}
+
+/// Like libpq, waits for the pooler to close the connection. tokio-postgres closes it at once, which
+/// can crash PgBouncer 1.18.
+async fn send_cancel_request(client: &Client, pooler: IpAddr) {
+    let (sink, mut captured) = tokio::io::duplex(64);
+    let token = client.cancel_token();
+    token.cancel_query_raw(sink, NoTls).await.unwrap();
+    let mut request = [0; 16];
+    captured.read_exact(&mut request).await.unwrap();
+    let mut stream = TcpStream::connect((pooler, PORT)).await.unwrap();
+    stream.write_all(&request).await.unwrap();
+    let _ = stream.read_u8().await;
 }
 
 /// Returns the first value of the first row.
@@ -219,6 +228,66 @@ async fn prepared_statements_work_after_a_migration() {
             }
         }
         fixture.stop().await;
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn canceled_commit_fails_through_pooler_and_is_counted() {
+    const CANCEL_SQL: &str =
+        "SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
+    with_timeout(async {
+        // No standby is started, so every commit waits.
+        let store = Fixture::new(3, "Required").with_fixed_primary();
+        let mut fixture = PoolerFixture::start_in(store).await;
+        let create = "SET synchronous_commit = local; CREATE TABLE t (v int)";
+        fixture.node.app_sql(create).await.unwrap();
+        let silent_insert = "INSERT INTO t SELECT length(set_config('client_min_messages', 'error', true))";
+        for (host, binary) in [(20, SYSTEM_PGBOUNCER), (21, RECENT_PGBOUNCER)] {
+            let pooler = fixture.add_pooler(host, binary, &[]);
+            for (sql, is_extended, through_pooler) in [
+                ("BEGIN; INSERT INTO t VALUES (1); COMMIT", false, false),
+                ("INSERT INTO t VALUES (1)", true, false),
+                ("INSERT INTO t VALUES (1)", false, true),
+                ("BEGIN; SET LOCAL client_min_messages = error; INSERT INTO t VALUES (1); COMMIT", false, true),
+                (silent_insert, false, true),
+                (silent_insert, true, true),
+            ] {
+                let client = fixture.connect(pooler).await;
+                let commit = async {
+                    if is_extended {
+                        client.query_typed(sql, &[]).await.map(drop)
+                    } else {
+                        client.batch_execute(sql).await
+                    }
+                };
+                let cancel = async {
+                    wait_for_blocked_commit(&fixture.node).await;
+                    if through_pooler {
+                        send_cancel_request(&client, pooler).await;
+                    } else {
+                        fixture.node.sql(CANCEL_SQL).await.unwrap();
+                    }
+                };
+                let (result, ()) = tokio::join!(commit, cancel);
+                let code = result.as_ref().err().and_then(tokio_postgres::Error::code);
+                assert_eq!(code, Some(&SqlState::TRANSACTION_RESOLUTION_UNKNOWN), "{binary}: {sql}: {result:?}");
+            }
+            // Canceling any other statement leaves the connection usable.
+            let client = fixture.connect(pooler).await;
+            fixture.assert_cancels(&client, pooler, async {}).await;
+            assert_eq!(select(&client, "SELECT 1").await, "1");
+        }
+        let direct = spawn_app_sql(&fixture.node, silent_insert);
+        wait_for_blocked_commit(&fixture.node).await;
+        fixture.node.sql(CANCEL_SQL).await.unwrap();
+        direct.await.unwrap().unwrap();
+        wait_until("the pooled commits and the direct one are counted", async || {
+            let (_, metrics) = fixture.node.http_get("/metrics").await.unwrap();
+            metrics.contains("domicile_instance_canceled_commits_total 13\n")
+        })
+        .await;
+        fixture.node.kill().await;
     })
     .await;
 }

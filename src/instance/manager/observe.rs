@@ -46,9 +46,9 @@ impl Manager {
             self.disk.space = space;
             self.context.metrics.set_volume_space(space.0, space.1);
         }
-        self.context
-            .metrics
-            .record_client_errors(self.context.log_events.client_errors());
+        let (metrics, log_events) = (&self.context.metrics, &self.context.log_events);
+        metrics.record_client_errors(log_events.client_errors());
+        metrics.record_canceled_commits(log_events.canceled_commits());
         if self.postgres.is_none() && self.job.is_none() {
             self.disk.content = self.context.volume.content();
         }

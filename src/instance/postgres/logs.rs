@@ -24,6 +24,10 @@ const CLIENT_LINES_PER_SECOND: u32 = 10;
 /// The rate limit for WAL receiver messages. A receiver that its upstream rejects retries ten times
 /// per second.
 const RECEIVER_LINES_PER_SECOND: u32 = 2;
+/// The warning with which a canceled commit succeeds. It has no SQLSTATE of its own, and only a
+/// superuser can translate or suppress it in the log.
+const CANCELED_COMMIT_WARNING: &str =
+    "canceling wait for synchronous replication due to user request";
 
 /// Conditions detected in PostgreSQL's log that the manager reacts to.
 #[derive(Debug, Default)]
@@ -31,6 +35,7 @@ pub struct LogEvents {
     wal_removed_at: Mutex<Option<Instant>>,
     disk_full: AtomicBool,
     client_errors: AtomicU64,
+    canceled_commits: AtomicU64,
     last_fatal: Mutex<Option<String>>,
     /// The last LOG message with an error SQLSTATE, which may explain the next fatal message.
     last_cause: Mutex<Option<String>>,
@@ -62,6 +67,11 @@ impl LogEvents {
     /// Returns the total number of warnings and errors of client backends.
     pub fn client_errors(&self) -> u64 {
         self.client_errors.load(Ordering::Relaxed)
+    }
+
+    /// Returns the total number of commits whose wait for synchronous replication was canceled.
+    pub fn canceled_commits(&self) -> u64 {
+        self.canceled_commits.load(Ordering::Relaxed)
     }
 
     /// Returns the last FATAL or PANIC message of PostgreSQL's own processes.
@@ -235,14 +245,23 @@ fn log_client_error(record: &LogRecord<'_>, events: &LogEvents, client_limiter: 
         return;
     }
     events.client_errors.fetch_add(1, Ordering::Relaxed);
+    let is_canceled_commit = record.severity == "WARNING" && record.text == CANCELED_COMMIT_WARNING;
+    if is_canceled_commit {
+        events.canceled_commits.fetch_add(1, Ordering::Relaxed);
+    }
     // A panic stops the server, so its message is needed for diagnosis. It refers only to files and
     // pages.
     if record.severity == "PANIC" {
         log_record(record, record.text);
     } else if client_limiter.try_acquire() {
         let suppressed = std::mem::take(&mut client_limiter.suppressed);
+        let message = if is_canceled_commit {
+            "a commit was canceled while it waited for synchronous replication"
+        } else {
+            "a client statement or connection failed"
+        };
         warn!(target: "postgres", pid = record.pid, code = record.code, backend = record.backend,
-            severity = record.severity, suppressed, "a client statement or connection failed");
+            severity = record.severity, suppressed, "{message}");
     } else {
         client_limiter.suppressed += 1;
     }

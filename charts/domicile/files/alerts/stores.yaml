@@ -20,6 +20,13 @@
   annotations:
     summary: Commits in store {{ $labels.namespace }}/{{ $labels.store }} are blocked waiting for a synchronous standby
     runbook: docs/monitoring.md#storecommitswait
+- alert: StoreCommitsCanceled
+  expr: sum by (namespace, pod) (increase(domicile_instance_canceled_commits_total[15m])) > 0
+  labels:
+    severity: warning
+  annotations:
+    summary: Commits on {{ $labels.namespace }}/{{ $labels.pod }} were canceled before a synchronous standby confirmed them
+    runbook: docs/monitoring.md#storecommitscanceled
 - alert: StoreCopyMissing
   expr: >-
     max by (namespace, store) (domicile_store_instances_ready)
