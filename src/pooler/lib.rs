@@ -212,25 +212,61 @@ fn bind_proxy_socket(dir: &Path) -> anyhow::Result<UnixListener> {
 async fn reload_on_secret_changes(args: &Args, console: &AdminConsole) {
     let read_certificate = || Certificate::read(&args.tls).ok().flatten();
     let (mut certificate, mut ticker) = (read_certificate(), interval(SECRET_POLL_INTERVAL));
+    // Stays set until a reload succeeds.
+    let mut users_changed = false;
     loop {
         ticker.tick().await;
-        let users_changed = match process::write_auth_file(&args.app, &args.roles, &args.run_dir) {
-            Ok(changed) => changed,
-            Err(e) => {
-                warn!(
-                    error = format!("{e:#}"),
-                    "failed to update the PgBouncer user list"
-                );
-                false
-            }
-        };
+        match process::write_auth_file(&args.app, &args.roles, &args.run_dir) {
+            Ok(changed) => users_changed |= changed,
+            Err(e) => warn!(
+                error = format!("{e:#}"),
+                "failed to update the PgBouncer user list"
+            ),
+        }
         let latest = read_certificate();
         if !users_changed && (latest.is_none() || latest == certificate) {
             continue;
         }
         match console.execute("RELOAD").await {
-            Ok(_) => certificate = latest,
+            Ok(_) => (certificate, users_changed) = (latest, false),
             Err(e) => warn!(error = format!("{e:#}"), "failed to reload PgBouncer"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[derive(clap::Parser)]
+    struct Command {
+        #[command(flatten)]
+        args: Args,
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn repeats_failed_reload_after_password_change() {
+        let dir = tempfile::tempdir().unwrap();
+        let Command { mut args } = clap::Parser::parse_from(["pooler", "--server", "s-rw"]);
+        (args.app, args.run_dir) = (dir.path().to_owned(), dir.path().to_owned());
+        (args.roles, args.tls) = (dir.path().join("roles"), dir.path().join("tls"));
+        for (name, text) in [("username", "app"), ("password", "new")] {
+            std::fs::write(args.app.join(name), text).unwrap();
+        }
+        let listener = bind_proxy_socket(dir.path()).unwrap();
+        let console = AdminConsole {
+            socket_dir: args.run_dir.clone(),
+            port: POSTGRES_PORT,
+        };
+        let fail_two_reloads = async {
+            for _ in 0..2 {
+                drop(listener.accept().await.unwrap());
+            }
+        };
+        tokio::select! {
+            () = fail_two_reloads => {}
+            () = reload_on_secret_changes(&args, &console) => unreachable!(),
+            () = sleep(SECRET_POLL_INTERVAL * 100) => panic!("the reload was not repeated"),
         }
     }
 }
