@@ -246,12 +246,13 @@ impl PrimaryConnection {
     async fn ensure_timeline_checkpointed(&self) -> anyhow::Result<()> {
         const TIMELINE_CHECKPOINTED_SQL: &str = "SELECT lpad(upper(to_hex(timeline_id)), 8, '0') = \
             left(pg_walfile_name(pg_current_wal_lsn()), 8) FROM pg_control_checkpoint()";
-        if !self
-            .client
-            .query_one(TIMELINE_CHECKPOINTED_SQL, &[])
-            .await?
-            .try_get(0)?
-        {
+        let query = self.client.query_one(TIMELINE_CHECKPOINTED_SQL, &[]);
+        let row = tokio::time::timeout(QUERY_TIMEOUT, query)
+            .await
+            .with_context(|| {
+                format!("timed out after {QUERY_TIMEOUT:?} reading the primary's timeline")
+            })??;
+        if !row.try_get(0)? {
             tokio::time::timeout(CHECKPOINT_TIMEOUT, self.client.batch_execute("CHECKPOINT"))
                 .await
                 .with_context(|| {
