@@ -178,15 +178,6 @@ impl Manager {
         let enabled = self.slot_sync.primary.failover > 0 || kept.iter().any(|slot| slot.synced);
         self.slot_sync.local = SlotCounts::count(kept);
         self.slot_sync.standby_slots = enabled.then_some(all_standbys);
-        if enabled
-            && is_following
-            && server_status
-                .receiver
-                .as_ref()
-                .is_some_and(|r| !r.uses_slot)
-        {
-            let _ = self.channels.agent.input.send(AgentInput::UseSlot);
-        }
     }
 
     /// Allows a requested switchover to begin once its target has all failover slots. Counts the

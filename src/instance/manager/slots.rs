@@ -56,8 +56,8 @@ impl Manager {
             let can_advance = existing.is_some_and(|s| !s.active && s.reserves_wal)
                 && !self.slot_sync.is_awaited(slot);
             if due && streaming.contains(slot) && can_advance {
-                // The standby started streaming without its slot during the election, and still
-                // does not use it.
+                // A standby of an earlier release that caught up during the election keeps
+                // streaming without its slot.
                 session.query_exists(ADVANCE_SLOT_SQL, &[slot]).await?;
             }
             if let Some(lost) = existing.filter(|s| s.lost && !s.active) {
@@ -70,10 +70,7 @@ impl Manager {
             if existing.is_none_or(|s| s.lost && !s.active) {
                 info!(slot, "creating the replication slot");
                 session
-                    .query_exists(
-                        "SELECT pg_create_physical_replication_slot($1::text::name)",
-                        &[slot],
-                    )
+                    .query_exists(agent::postgres::ENSURE_SLOT_SQL, &[slot])
                     .await?;
             }
         }
@@ -113,6 +110,10 @@ impl Manager {
         // Without a stream there is no new WAL to retain, and a promotion may be imminent.
         if !server_status.is_streaming() {
             return Ok(());
+        }
+        // A standby that caught up during an election began to stream without its own slot.
+        if (server_status.receiver.as_ref()).is_some_and(|receiver| !receiver.uses_slot) {
+            let _ = self.channels.agent.input.send(agent::AgentInput::UseSlot);
         }
         let Some(session) = self.postgres.as_ref().and_then(RunningPostgres::session) else {
             return Ok(());

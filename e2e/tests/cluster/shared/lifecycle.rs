@@ -115,10 +115,10 @@ async fn places_instances_and_replicates_to_every_standby() -> Result<()> {
         .await?,
         "2"
     );
-    // A standby that began to stream during an election does not use its slot. The slot is then
-    // inactive, but must still retain WAL.
-    let retaining = "select count(restart_lsn) from pg_replication_slots where slot_name ~ '^consumers_[0-9]+$'";
-    assert_eq!(query(retaining).await?, "2");
+    // A standby that began to stream during an election switches to its slot afterward.
+    let active_slots =
+        "select count(*) from pg_replication_slots where active and slot_type = 'physical'";
+    wait_for_sql_result(&scope, &primary, active_slots, "2").await?;
 
     // Connections without TLS are rejected, as are all network connections by the superuser.
     for (options, expected) in [
