@@ -127,6 +127,23 @@ impl Fixture {
         self
     }
 
+    /// Makes PostgreSQL load the library that `source` (in C) compiles to. Call it before any
+    /// instance is started.
+    pub fn with_preloaded_library(mut self, source: &str) -> Self {
+        let dir = self.dir.path().join("bin");
+        std::fs::create_dir(&dir).unwrap();
+        std::fs::write(dir.join("preload.c"), source).unwrap();
+        // The shell writes the wrapper, because executing a file fails while a fork of this
+        // process has it open for writing.
+        let script = r#"cc -shared -fPIC -o preload.so preload.c -ldl && ln -s "$1"/* . && rm postgres &&
+            printf '#!/bin/sh\nLD_PRELOAD=%s/preload.so exec %s/postgres "$@"\n' "$PWD" "$1" >postgres && chmod +x postgres"#;
+        let mut shell = std::process::Command::new("sh");
+        shell.args(["-c", script, "sh"]).arg(&self.bin_dir);
+        assert!(shell.current_dir(&dir).status().unwrap().success());
+        self.bin_dir = dir;
+        self
+    }
+
     /// Treats every instance as if it were in a different region. Call it before any instance is
     /// started.
     pub fn multi_region(mut self) -> Self {

@@ -65,6 +65,14 @@ async fn detach_within(standby: &Node, timeout: Duration) -> anyhow::Result<Dura
     wal_receiver::detach(&standby.config.run_dir, postmaster, timeout).await
 }
 
+async fn wait_for_active_slots(primary: &Node, names: &str) {
+    let sql = "SELECT string_agg(slot_name, ' ' ORDER BY slot_name) FROM pg_replication_slots WHERE active";
+    wait_until(&format!("the active slots are {names}"), async || {
+        primary.sql(sql).await.as_deref() == Ok(names)
+    })
+    .await;
+}
+
 /// Reverts [`detach`].
 fn reattach(fixture: &Fixture, standby: &Node, instance: u32) {
     let certificate = tls::Certificate::read(&standby.config.tls)
@@ -211,10 +219,9 @@ async fn commit_waits_for_synchronous_standby() {
         assert!(!fixture.path(2, "volume/data.new").exists());
         assert_eq!(fixture.instance_status(2).system_identifier, fixture.instance_status(1).system_identifier);
         assert_ne!(fixture.instance_status(2).id, fixture.instance_status(1).id);
-        assert_eq!(
-            primary.sql("SELECT string_agg(slot_name || active, ' ') FROM pg_replication_slots WHERE active").await,
-            Ok("s_2true".into())
-        );
+        wait_for_active_slots(&primary, "s_2").await;
+        let reserving = "SELECT count(*) || ' ' || count(restart_lsn) FROM pg_replication_slots";
+        assert_eq!(primary.sql(reserving).await, Ok("2 2".into()), "the slot of s-3, which has never run, retains WAL too");
         // The application name includes the volume's ID, so an acknowledgment from another volume
         // does not count as this standby's.
         assert_eq!(
@@ -269,6 +276,79 @@ async fn commit_waits_for_synchronous_standby() {
         restarted.wait_for_http_status("/readyz", 200).await;
         last.await.unwrap().unwrap();
         kill_all([third, restarted, primary]).await;
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "make soak: fails over in two stores of three instances"]
+async fn standby_that_catches_up_during_election_uses_its_slot() {
+    with_timeout(async {
+        let new_fixture = || Fixture::new(3, "Required");
+        for fixture in [new_fixture(), new_fixture().multi_region()] {
+            fixture.update_store(|store| {
+                store.status.as_mut().unwrap().instances[2].may_be_primary = Some(false);
+            });
+            let [primary, successor, behind] = [1, 2, 3].map(|n| fixture.start(n));
+            fixture.wait_for_sync_standbys(&primary, &[2, 3]).await;
+            wait_for_active_slots(&primary, "s_2 s_3").await;
+            detach(&behind).await;
+            primary.app_sql("CREATE TABLE t (v int)").await.unwrap();
+            primary.kill().await;
+            wait_for_active_slots(&successor, "s_3").await;
+            wait_until("the new primary commits", async || {
+                successor.app_sql("INSERT INTO t VALUES (1)").await.is_ok()
+            })
+            .await;
+            kill_all([behind, successor]).await;
+        }
+    })
+    .await;
+}
+
+/// Holds the checkpointer at the start of its initialization while the file `hold` exists next to
+/// the data directory.
+const HOLD_CHECKPOINTER_SOURCE: &str = r#"
+#define _GNU_SOURCE
+#include <dlfcn.h>
+#include <errno.h>
+#include <signal.h>
+#include <string.h>
+#include <unistd.h>
+
+int sigaction(int signal, const struct sigaction *action, struct sigaction *previous) {
+    while (strstr(program_invocation_name, "checkpointer") && access("../hold", F_OK) == 0)
+        usleep(1000);
+    return ((__typeof__(&sigaction)) dlsym(RTLD_NEXT, "sigaction"))(signal, action, previous);
+}
+"#;
+
+/// Until its checkpointer has started, a release older than May 2025 acknowledges commits without
+/// a standby.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "make soak: waits until a promotion times out"]
+async fn promotion_waits_until_synchronous_replication_is_initialized() {
+    with_timeout(async {
+        let fixture = Fixture::new(3, "Required").with_fixed_primary();
+        let fixture = fixture.with_preloaded_library(HOLD_CHECKPOINTER_SOURCE);
+        let primary = fixture.start(1);
+        fixture.wait_for_ready(1).await;
+        primary.stop().await;
+        let hold = fixture.path(1, "volume/hold");
+        std::fs::write(&hold, "").unwrap();
+        let primary = fixture.start(1);
+        wait_until("the promotion times out", async || {
+            let in_recovery = primary.sql("SELECT pg_is_in_recovery()").await;
+            assert_ne!(in_recovery, Ok("f".into()), "the instance was promoted");
+            captured_logs().contains("waiting for PostgreSQL's checkpointer to start")
+        })
+        .await;
+        std::fs::remove_file(&hold).unwrap();
+        fixture.wait_for_ready(1).await;
+        let commit = spawn_app_sql(&primary, "CREATE TABLE t (v int)");
+        wait_for_blocked_commit(&primary).await;
+        primary.kill().await;
+        assert!(commit.await.unwrap().is_err());
     })
     .await;
 }

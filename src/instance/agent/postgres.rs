@@ -351,6 +351,7 @@ impl LocalPostgres {
                 );
             }
         }
+        wait_for_checkpointer(session).await?;
         self.server.mark_writable();
         let _ = session
             .query_exists("SELECT pg_promote(wait => false)", &[])
@@ -421,6 +422,24 @@ impl LocalPostgres {
             .context("not connected to PostgreSQL")
     }
 }
+
+/// Waits until the checkpointer has initialized synchronous replication. Before that, PostgreSQL
+/// releases older than May 2025 acknowledge commits without waiting for standbys. A promotion does
+/// not wait for the checkpointer by itself.
+async fn wait_for_checkpointer(session: &Session) -> anyhow::Result<()> {
+    let (started_at, timeout) = (Instant::now(), session.timeout());
+    while !session.query_exists(CHECKPOINTER_STARTED_SQL, &[]).await? {
+        if started_at.elapsed() >= timeout {
+            bail!("timed out after {timeout:?} waiting for PostgreSQL's checkpointer to start");
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
+}
+
+/// The checkpointer has these wait events only in its main loop, which follows the initialization.
+const CHECKPOINTER_STARTED_SQL: &str = "SELECT 1 FROM pg_stat_activity WHERE backend_type = 'checkpointer' \
+    AND (wait_event_type IN ('Activity', 'IO') OR wait_event = 'CheckpointWriteDelay')";
 
 pub(super) const IN_RECOVERY_SQL: &str = "SELECT pg_is_in_recovery()";
 
