@@ -36,8 +36,8 @@ logLevel: ""
 extraEnv: []
 
 proxy:
-  # URL of the proxy for HTTPS requests to external systems (see docs/proxy.md). The operator copies the proxy settings into the pod specs
-  # of stores, workers and desks, so a change restarts these pods, and users who can read them can read a password in the URL.
+  # URL of the proxy for HTTPS requests to external systems (see docs/proxy.md). The operator passes the proxy settings on to stores,
+  # workers and desks, so a change restarts their pods. A URL with a password is kept in Secrets.
   httpsProxy: ""
   # URL of the proxy for plain HTTP requests to external systems.
   httpProxy: ""

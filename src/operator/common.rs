@@ -12,6 +12,7 @@
 //! - `manifests`: hashes and compares manifests, and builds common pod settings
 //! - `mounted_files`: makes the kubelet refresh mounted Secrets and ConfigMaps
 //! - `network_env`: passes the proxy and CA variables on to pods
+//! - `proxy_secret`: keeps proxy credentials out of pod specs
 //! - `node_list`: shares the properties of all nodes among reconciliations
 //! - `object_cache`: watches and caches pods, volumes and other objects
 //! - `owned_objects`: creates, updates and deletes the objects that a custom resource owns
@@ -46,6 +47,7 @@ pub mod ownership;
 pub mod pod_http;
 pub mod pods;
 pub mod progress;
+pub mod proxy_secret;
 pub mod reader;
 pub mod selectors;
 pub mod service_accounts;

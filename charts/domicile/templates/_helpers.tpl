@@ -54,3 +54,15 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" | 
 {{- printf "%s:%s" .Values.image.repository (default .Chart.AppVersion .Values.image.tag) -}}
 {{- end -}}
 {{- end -}}
+
+{{/* The proxy URLs that contain credentials, as JSON by variable. */}}
+{{- define "domicile.secretProxies" -}}
+{{- $proxy := .Values.proxy | default dict }}
+{{- $urls := dict }}
+{{- range $name, $url := dict "HTTPS_PROXY" $proxy.httpsProxy "HTTP_PROXY" $proxy.httpProxy }}
+{{- if contains "@" ($url | default "") }}
+{{- $_ := set $urls $name $url }}
+{{- end }}
+{{- end }}
+{{- toJson $urls }}
+{{- end }}

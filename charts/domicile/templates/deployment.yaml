@@ -1,5 +1,10 @@
 {{- $podLabels := deepCopy (.Values.podLabels | default dict) }}
 {{- $podAnnotations := deepCopy (.Values.podAnnotations | default dict) }}
+{{- $secretProxies := include "domicile.secretProxies" . | fromJson }}
+{{- with $secretProxies }}
+{{- /* A change must replace the pods. Unlike sha256sum, derivePassword (scrypt) resists guessing the password. */}}
+{{- $_ := set $podAnnotations "checksum/proxy" (derivePassword 1 "maximum" (toJson .) $.Release.Namespace $.Release.Name | sha256sum) }}
+{{- end }}
 {{- with .Values.serviceAccount.annotations }}
 {{- /* Cloud providers inject an identity only into new pods, so a change must replace them. */}}
 {{- $_ := set $podAnnotations "checksum/service-account" (toJson . | sha256sum) }}
@@ -141,7 +146,13 @@ spec:
         {{- $proxy := .Values.proxy | default dict }}
         {{- $network := dict "HTTPS_PROXY" $proxy.httpsProxy "HTTP_PROXY" $proxy.httpProxy "NO_PROXY" $proxy.noProxy }}
         {{- range $name, $value := set $network "DOMICILE_EXTRA_CA_CERTS" .Values.extraCACerts }}
-        {{- if $value }}
+        {{- if hasKey $secretProxies $name }}
+        - name: {{ $name }}
+          valueFrom:
+            secretKeyRef:
+              name: {{ include "domicile.operator" $ }}-proxy
+              key: {{ $name }}
+        {{- else if $value }}
         - name: {{ $name }}
           value: {{ $value | replace "$" "$$" | quote }}
         {{- end }}

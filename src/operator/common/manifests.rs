@@ -136,6 +136,11 @@ pub fn port_rule(port: u16) -> Value {
 pub fn set_env(container: &mut Value, name: &str, value: &str) {
     // The kubelet expands `$(NAME)` and reduces `$$` to `$`.
     let variable = json!({ "name": name, "value": value.replace('$', "$$") });
+    push_env(container, variable);
+}
+
+/// Appends an entry to a container's `env`.
+pub fn push_env(container: &mut Value, variable: Value) {
     match &mut container["env"] {
         Value::Array(env) => env.push(variable),
         unset => *unset = json!([variable]),

@@ -1,6 +1,8 @@
 //! Validates the operator's proxy, CA and cloud endpoint variables, and passes them on to the pods
 //! that connect to external systems.
 
+use std::collections::BTreeMap;
+
 use anyhow::ensure;
 use domicile_cloud::environment::NETWORK_VARIABLES;
 use domicile_cloud::proxy::ProxySettings;
@@ -9,6 +11,7 @@ use hyper::Uri;
 use serde_json::Value;
 
 use super::manifests::set_env;
+use super::proxy_secret::ProxySecret;
 
 const URL_VARIABLES: [&str; 4] = [
     "AWS_ENDPOINT_URL_STS",
@@ -21,15 +24,18 @@ const URL_VARIABLES: [&str; 4] = [
 const INJECTED_DEFAULT: (&str, &str) =
     ("AZURE_AUTHORITY_HOST", "https://login.microsoftonline.com");
 
-/// The network variables that are set, in a fixed order.
+/// The network variables that are set.
 #[derive(Clone, Default)]
-pub struct NetworkEnv(Vec<(&'static str, String)>);
+pub struct NetworkEnv {
+    /// The variables without credentials, in a fixed order.
+    variables: Vec<(&'static str, String)>,
+    pub proxy_secret: ProxySecret,
+}
 
 impl std::fmt::Debug for NetworkEnv {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        // A proxy URL may contain a password.
         f.debug_list()
-            .entries(self.0.iter().map(|(name, _)| name))
+            .entries(self.variables.iter().map(|(name, _)| name))
             .finish()
     }
 }
@@ -42,7 +48,7 @@ impl NetworkEnv {
     }
 
     pub(crate) fn parse(read: impl Fn(&str) -> Option<String>) -> anyhow::Result<Self> {
-        let mut variables = Vec::new();
+        let (mut variables, mut secret_urls) = (Vec::new(), BTreeMap::new());
         for name in NETWORK_VARIABLES {
             let value = read(name).unwrap_or_default();
             if value.trim().is_empty() || (name, value.trim_end_matches('/')) == INJECTED_DEFAULT {
@@ -56,15 +62,25 @@ impl NetworkEnv {
                 !URL_VARIABLES.contains(&name) || is_http_url(&value),
                 "failed to parse {name}: use the form https://HOST"
             );
-            variables.push((name, value));
+            if name.to_ascii_uppercase().ends_with("_PROXY") && value.contains('@') {
+                secret_urls.insert(name.to_owned(), value.into_bytes());
+            } else {
+                variables.push((name, value));
+            }
         }
-        Ok(Self(variables))
+        Ok(Self {
+            variables,
+            proxy_secret: ProxySecret::new(secret_urls),
+        })
     }
 
-    pub fn apply(&self, container: &mut Value) {
-        for (name, value) in &self.0 {
+    /// Sets the variables in a container. `proxy_secret` names the Secret with the proxy's
+    /// credentials.
+    pub fn apply(&self, container: &mut Value, proxy_secret: &str) {
+        for (name, value) in &self.variables {
             set_env(container, name, value);
         }
+        self.proxy_secret.apply(container, proxy_secret);
     }
 }
 
@@ -90,15 +106,16 @@ mod tests {
 
     fn container_env(name: &str, value: &str) -> anyhow::Result<Value> {
         let mut container = json!({});
-        NetworkEnv::parse(|other| (other == name).then(|| value.to_owned()))?.apply(&mut container);
+        NetworkEnv::parse(|other| (other == name).then(|| value.to_owned()))?
+            .apply(&mut container, "s");
         Ok(container["env"].take())
     }
 
     #[test]
     fn passes_on_network_settings_but_no_identity() {
         assert_eq!(
-            container_env("HTTPS_PROXY", "http://u:a$$b@proxy.example").unwrap(),
-            json!([{ "name": "HTTPS_PROXY", "value": "http://u:a$$$$b@proxy.example" }])
+            container_env("HTTPS_PROXY", "http://proxy.example/$$").unwrap(),
+            json!([{ "name": "HTTPS_PROXY", "value": "http://proxy.example/$$$$" }])
         );
         for (name, value) in [
             ("AWS_ROLE_ARN", "operator"),

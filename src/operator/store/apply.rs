@@ -152,6 +152,7 @@ impl StepExecutor<'_> {
             Step::WriteVariantSecret(secret) => self.write_variant_secret(secret).await,
             Step::WriteRoleSecret(secret) => self.write_role_secret(secret).await,
             Step::SyncRolePasswords => self.sync_role_passwords().await,
+            Step::WriteProxySecret => self.write_proxy_secret().await,
             Step::WriteWitnessSecret => self.write_witness_secret().await,
             Step::Create(object, value) => self.owned.create(&Self::resource(*object), value).await,
             Step::Update(kind, object) => self.update(&kind.resource(), object).await,

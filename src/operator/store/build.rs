@@ -17,6 +17,7 @@ use crate::common::manifests::{
     container_security, pod_security, port_rule, resources, set_env, set_scheduling,
     to_hashed_object,
 };
+use crate::common::proxy_secret;
 use crate::common::service_accounts;
 use crate::common::settings::Settings;
 use domicile_api::names::{self, env, paths};
@@ -482,7 +483,10 @@ fn pod_spec(
     {
         set_account_env(&mut spec["containers"][0], store);
     }
-    settings.network_env.apply(&mut spec["containers"][0]);
+    settings.network_env.apply(
+        &mut spec["containers"][0],
+        &proxy_secret::name_for_store(&name),
+    );
     apply_pod_settings(&mut spec, store, settings);
     spec
 }

@@ -38,6 +38,7 @@ use crate::common::certificates;
 use crate::common::context::{Context, call_api};
 use crate::common::object_cache::Owner;
 use crate::common::ownership::{LabeledObject, OwnerIdentity, Ownership};
+use crate::common::proxy_secret;
 use crate::common::reader::Reader;
 use crate::coordination;
 use crate::topology::ReferenceCaches;
@@ -486,6 +487,8 @@ fn inspect_secrets(
             .into_iter()
             .filter_map(variant_hash)
             .collect(),
+        proxy: find(&proxy_secret::name_for_store(store))
+            .map(proxy_secret::Fingerprint::from_secret),
         ..ObservedSecrets::default()
     };
     for secret in secrets {

@@ -21,6 +21,7 @@ use crate::common::certificates::{CaSet, CertificateInfo};
 use crate::common::effective_policy::Problem;
 use crate::common::node_list::NodeList;
 use crate::common::ownership::Ownership;
+use crate::common::proxy_secret;
 use crate::common::settings::EnforcementLimits;
 use crate::coordination::CoordinationError;
 use domicile_api::{PrivacyDataStore, Region, ResidencyPolicy};
@@ -116,6 +117,8 @@ pub struct ObservedSecrets {
     /// tie-breaking voter in primary elections), or why those are unavailable. `None` if the spec
     /// names no bucket.
     pub witness: Option<Result<bool, Problem>>,
+    /// The content of the Secret with the HTTP proxy's credentials, if it exists.
+    pub proxy: Option<proxy_secret::Fingerprint>,
     /// The UIDs of the store's Secrets, by name.
     pub uids: BTreeMap<String, String>,
 }

@@ -17,6 +17,7 @@ use super::instances::Instance;
 use super::recorded_status::is_initialized;
 use super::remote_clusters::remote_bootstrap_primary;
 use crate::common::manifests::{container_security, resources};
+use crate::common::proxy_secret;
 use crate::common::settings::Settings;
 
 /// The name of the container. The operator reads the result of the restore from its status.
@@ -174,7 +175,10 @@ pub fn container(store: &PrivacyDataStore, settings: &Settings, is_restore_test:
         "resources": store.spec.resources.as_ref().map_or_else(|| json!({}), resources),
         "volumeMounts": volume_mounts(&[(REQUEST_VOLUME, paths::RESTORE), (KEYS_VOLUME, paths::BACKUP_KEYS)]),
     });
-    settings.network_env.apply(&mut container);
+    settings.network_env.apply(
+        &mut container,
+        &proxy_secret::name_for_store(&store.name_any()),
+    );
     container
 }
 

@@ -80,6 +80,8 @@ pub enum Step {
     /// Writes the Secret that gives the instances access to the bucket of the witness (a
     /// tie-breaking voter in primary elections).
     WriteWitnessSecret,
+    /// Writes the Secret with the HTTP proxy's credentials.
+    WriteProxySecret,
     /// Creates an object that must not exist yet.
     Create(ObjectKind, Box<Value>),
     /// Updates a child object to its desired state.
@@ -275,6 +277,7 @@ impl fmt::Display for Step {
                 write!(f, "write the Secret of role {}", secret.username)
             }
             Self::WriteWitnessSecret => write!(f, "write the Secret for the witness bucket"),
+            Self::WriteProxySecret => write!(f, "write the Secret for the HTTP proxy"),
             Self::SyncRolePasswords => write!(
                 f,
                 "write the Secret that passes role passwords to the instances"

@@ -27,6 +27,7 @@ use crate::common::context::{Context, call_api};
 use crate::common::owned_objects::{
     self, ApplyError, OwnedObjects, is_already_exists, is_not_found,
 };
+use crate::common::proxy_secret;
 use crate::common::status_patch::apply_status;
 use crate::coordination;
 use crate::coordination::keys::{KeySet, is_replicated, replicate};
@@ -121,6 +122,12 @@ impl StepApplier<'_> {
                 .await
             }
             Step::RenewCookieKeys { epochs } => self.renew_cookie_keys(epochs).await,
+            Step::WriteProxySecret => {
+                let name = proxy_secret::name_for_workflow(owned.name());
+                let metadata = build::metadata(self.workflow, &name, None);
+                let content = owned.ctx.settings.network_env.proxy_secret.content();
+                owned.put_secret(metadata, content).await.map(drop)
+            }
             Step::IssueCertificate(desired) => self.issue_certificate(desired).await,
             Step::UpdateCaBundle(desired) => self.update_ca_bundle(desired).await,
             Step::Create(kind, value) => owned.create(&kind.resource(), value).await,

@@ -36,6 +36,7 @@ use crate::common::node_list::NodeList;
 use crate::common::object_cache::Owner;
 use crate::common::owned_objects::{is_forbidden, is_not_found};
 use crate::common::ownership::{LabeledObject, OwnerIdentity, Ownership};
+use crate::common::proxy_secret;
 use crate::common::reader::Reader;
 use crate::coordination::CoordinationError;
 use crate::store::remote_clusters::select_local_cluster;
@@ -88,6 +89,8 @@ pub struct ObservedState {
     pub desk_binding: Option<ObservedBinding>,
     /// The desk's cookie keys, if their Secret exists.
     pub cookie_keys: Option<keys::KeyInventory>,
+    /// The content of the Secret with the HTTP proxy's credentials, if it exists.
+    pub proxy_secret: Option<proxy_secret::Fingerprint>,
     /// The key names of each referenced Secret. Secrets that the operator may not read are omitted.
     pub referenced_secrets: BTreeMap<String, SecretKeys>,
     /// The last known state of the ledger.
@@ -264,6 +267,7 @@ pub async fn observe(
             .map(|b| observe_binding(&b, Frontend::Gateway, namespace, name)),
         desk_binding: desk_binding.map(|b| observe_binding(&b, Frontend::Desk, namespace, name)),
         cookie_keys: None,
+        proxy_secret: None,
         referenced_secrets: referenced.into_iter().flatten().collect(),
         ledger: controller_state
             .backlogs
@@ -451,6 +455,8 @@ impl ObservedState {
             self.keys = Some(keys::KeyInventory::from_secret(secret));
         } else if name == names::rights::desk_cookie_keys(&self.workflow.name_any()) {
             self.cookie_keys = Some(keys::KeyInventory::from_secret(secret));
+        } else if name == proxy_secret::name_for_workflow(&self.workflow.name_any()) {
+            self.proxy_secret = Some(proxy_secret::Fingerprint::from_secret(secret));
         } else if let Some(facts) = certificates::parse_certificate(secret, "tls.crt", "tls.key") {
             self.certificates.insert(name, facts);
         }

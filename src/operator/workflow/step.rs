@@ -88,6 +88,8 @@ pub enum Step {
     RenewCookieKeys {
         epochs: BTreeSet<Date>,
     },
+    /// Writes the Secret with the HTTP proxy's credentials.
+    WriteProxySecret,
     /// Issues or renews a certificate.
     IssueCertificate(DesiredCertificate),
     /// Updates the CA bundle in a certificate Secret and keeps the certificate.
@@ -241,6 +243,7 @@ impl fmt::Display for Step {
             Self::DestroyDailyKeys { epochs, .. } => {
                 write!(f, "destroy the encryption keys for {}", format_days(epochs))
             }
+            Self::WriteProxySecret => write!(f, "write the Secret for the HTTP proxy"),
             Self::RenewCookieKeys { epochs } => {
                 write!(
                     f,

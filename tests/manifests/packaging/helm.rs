@@ -291,6 +291,7 @@ fn identity_and_network_values_are_passed_to_operator() {
         "workloadIdentity.allowedBuckets[1].bucket=*",
         "workloadIdentity.allowedBuckets[1].endpoint=https://o.example",
         "proxy.httpsProxy=http://user:a$b@proxy.example",
+        "proxy.httpProxy=http://proxy.example/$",
         "proxy.noProxy=.corp.example",
         "extraCACerts=-----BEGIN CERTIFICATE-----\nAA",
     ];
@@ -312,13 +313,22 @@ fn identity_and_network_values_are_passed_to_operator() {
             "DOMICILE_SERVICE_ACCOUNT",
             "domicile-system/domicile-operator",
         ),
-        ("HTTPS_PROXY", "http://user:a$$b@proxy.example"),
+        ("HTTP_PROXY", "http://proxy.example/$$"),
         ("NO_PROXY", ".corp.example"),
         ("DOMICILE_EXTRA_CA_CERTS", "-----BEGIN CERTIFICATE-----\nAA"),
     ] {
         let variable = json!({ "name": name, "value": value });
         assert!(environment.contains(&variable), "{name}");
     }
+    let secret = rendered.iter().find(|o| o["kind"] == "Secret");
+    let secret = secret.expect("a Secret for the URL with a password");
+    let url = k8s_openapi::ByteString(b"http://user:a$b@proxy.example".to_vec());
+    assert_eq!(secret["data"], json!({ "HTTPS_PROXY": url }));
+    let reference = json!({ "name": secret["metadata"]["name"], "key": "HTTPS_PROXY" });
+    let variable = json!({ "name": "HTTPS_PROXY", "valueFrom": { "secretKeyRef": reference } });
+    assert!(environment.contains(&variable));
+    assert!(!pod.to_string().contains("user:a"));
+    assert!(pod["metadata"]["annotations"]["checksum/proxy"].is_string());
 }
 
 #[test]

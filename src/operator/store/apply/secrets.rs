@@ -16,6 +16,7 @@ use super::StepExecutor;
 use crate::common::certificates::{self, CertKeyPair, keys, read_secret_text};
 use crate::common::context::call_api;
 use crate::common::owned_objects::NameConflictError;
+use crate::common::proxy_secret;
 use crate::coordination::transact;
 use crate::store::app_secret::{self, AppSecret, PASSWORD_KEY, PasswordError};
 use crate::store::build;
@@ -214,6 +215,13 @@ impl StepExecutor<'_> {
         let files = files.map_err(|problem| anyhow::Error::msg(problem.message))?;
         let metadata = build::metadata(self.store, &names::witness(&self.name), &[]);
         self.owned.put_secret(metadata, files).await?;
+        Ok(())
+    }
+
+    pub(super) async fn write_proxy_secret(&self) -> anyhow::Result<()> {
+        let metadata = build::metadata(self.store, &proxy_secret::name_for_store(&self.name), &[]);
+        let content = self.ctx.settings.network_env.proxy_secret.content();
+        self.owned.put_secret(metadata, content).await?;
         Ok(())
     }
 

@@ -7,6 +7,7 @@ use kube::ResourceExt;
 use kube::api::DynamicObject;
 
 use crate::common::manifests;
+use crate::common::proxy_secret::{self, SecretChange};
 use crate::common::settings::Settings;
 use crate::store::app_secret::AppSecret;
 use crate::store::build;
@@ -43,6 +44,18 @@ pub(super) struct ChildrenInput<'a> {
 pub(super) fn ensure_children(input: &ChildrenInput<'_>, now: Timestamp, steps: &mut Vec<Step>) {
     ensure_objects(input, now, steps);
     ensure_secrets_and_poolers(input, now, steps);
+    steps.extend(plan_proxy_secret(input));
+}
+
+fn plan_proxy_secret(input: &ChildrenInput<'_>) -> Option<Step> {
+    let name = proxy_secret::name_for_store(&input.store.name_any());
+    let desired = &input.settings.network_env.proxy_secret;
+    Some(
+        match desired.plan(&name, input.secrets.proxy, input.pods)? {
+            SecretChange::Write => Step::WriteProxySecret,
+            SecretChange::Delete => Step::delete_secret(&name, input.secrets.uids.get(&name)?),
+        },
+    )
 }
 
 /// Plans the child objects other than Secrets.

@@ -85,19 +85,21 @@ fn injected_identity_is_not_drift_but_an_edited_annotation_is() {
 #[test]
 fn instance_and_restore_containers_get_proxy_and_account_name() {
     let mut world = sample_world();
-    let read = |name: &str| (name == "HTTPS_PROXY").then(|| "proxy.example".to_owned());
+    let read = |name: &str| (name == "HTTPS_PROXY").then(|| "u:hunter2@proxy.example".to_owned());
     world.settings.network_env = NetworkEnv::parse(read).unwrap();
     annotate(&mut world, &json!({ CLIENT_ID: "id" }));
     let restore = json!({ "locationRef": { "name": "west" }, "store": "old" });
     world.update_store(|s| s.spec.restore = serde_json::from_value(restore.clone()).unwrap());
     let (pod, _) = &created_pods(&mut world)[0];
+    assert!(!pod.to_string().contains("hunter2"));
+    assert!(world.observed.secrets.proxy.is_some());
     for container in [
         &pod["spec"]["containers"][0],
         &pod["spec"]["initContainers"][1],
     ] {
         let env = container["env"].to_string();
         assert!(
-            env.contains("proxy.example") && env.contains("/consumers-instance"),
+            env.contains("consumers-instance-proxy") && env.contains("/consumers-instance"),
             "{env}"
         );
     }

@@ -12,6 +12,7 @@ use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 
 use super::{BuildInput, is_autoscaled, metadata, parent_dir, selector, workflow_labels};
+use crate::common::proxy_secret;
 use crate::common::{manifests, service_accounts};
 use crate::store::node_affinity::NodeRequirements;
 use crate::workflow::components::{GATEWAY, WORKER};
@@ -169,7 +170,10 @@ pub fn worker_deployment(input: &BuildInput<'_>, pool: &WorkerPool, config: &str
     let mut worker_labels = workflow_labels(&name, Some(WORKER));
     worker_labels.insert(labels::REGION.to_owned(), pool.region.clone());
     let container = &mut pod["containers"][0];
-    input.settings.network_env.apply(container);
+    input
+        .settings
+        .network_env
+        .apply(container, &proxy_secret::name_for_workflow(&name));
     if workflow.spec.targets.iter().any(uses_workload_identity) {
         let namespace = workflow.namespace().unwrap_or_default();
         let account = format!("{namespace}/{}", names::workers(&name));

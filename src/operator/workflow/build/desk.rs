@@ -16,6 +16,7 @@ use super::{
     workflow_labels,
 };
 use crate::common::manifests;
+use crate::common::proxy_secret;
 use crate::workflow::child_kinds::ChildKind;
 use crate::workflow::components::DESK;
 use domicile_api::labels;
@@ -181,7 +182,10 @@ fn deployment(input: &BuildInput<'_>, desk: &DeskSpec, config: &str) -> Value {
         &desk.tolerations,
         desk.priority_class_name.as_deref(),
     );
-    input.settings.network_env.apply(&mut pod["containers"][0]);
+    input.settings.network_env.apply(
+        &mut pod["containers"][0],
+        &proxy_secret::name_for_workflow(&name),
+    );
     let spread = |key: &str| deployments::spread_constraint(&name, DESK, key);
     pod["topologySpreadConstraints"] = json!([
         spread(input.settings.region_topology_key()),

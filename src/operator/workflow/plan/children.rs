@@ -10,6 +10,7 @@ use serde_json::json;
 
 use super::certificates::desired_certificates;
 use crate::common::manifests;
+use crate::common::proxy_secret::{self, SecretChange};
 use crate::common::settings::Settings;
 use crate::workflow::build::{self, deployments};
 use crate::workflow::child_kinds::ChildKind;
@@ -82,6 +83,10 @@ pub(super) fn ensure_children(
         frontends_stopped,
         draining,
     };
+    let is_deployment = |(kind, _): &(ChildKind, String)| *kind == ChildKind::Deployment;
+    if may_create || observed.children.keys().any(is_deployment) {
+        steps.extend(plan_proxy_secret(observed, settings));
+    }
     let desired = build::children(&input);
     for (kind, desired) in &desired {
         match observed.children.get(&(*kind, desired.name_any())) {
@@ -109,6 +114,21 @@ pub(super) fn ensure_children(
     if input.config.is_some() {
         delete_obsolete(observed, validated, &desired, spared_pods, steps);
     }
+}
+
+fn plan_proxy_secret(observed: &ObservedState, settings: &Settings) -> Option<Step> {
+    let name = proxy_secret::name_for_workflow(&observed.workflow.name_any());
+    let desired = &settings.network_env.proxy_secret;
+    Some(
+        match desired.plan(&name, observed.proxy_secret, &observed.pods)? {
+            SecretChange::Write => Step::WriteProxySecret,
+            SecretChange::Delete => Step::Delete {
+                object: ObjectKind::Secret,
+                uid: observed.secrets.get(&name)?.clone(),
+                name,
+            },
+        },
+    )
 }
 
 /// Returns whether an autoscaled gateway Deployment has zero replicas. The HPA treats zero as a

@@ -306,13 +306,14 @@ fn service_settings_reach_services_without_changing_pods() {
 #[test]
 fn desk_and_workers_get_the_proxy_but_gateways_do_not() {
     let mut cluster = cluster_with_desk(&desk_spec());
-    let read = |name: &str| (name == "HTTPS_PROXY").then(|| "proxy.example".to_owned());
+    let read = |name: &str| (name == "HTTPS_PROXY").then(|| "u:hunter2@proxy.example".to_owned());
     cluster.settings.network_env = NetworkEnv::parse(read).unwrap();
     cluster.settle();
+    assert!(cluster.observed.proxy_secret.is_some());
     let has_proxy = |name| {
-        child(&cluster, ChildKind::Deployment, name)
-            .to_string()
-            .contains("proxy.example")
+        let deployment = child(&cluster, ChildKind::Deployment, name).to_string();
+        assert!(!deployment.contains("hunter2"));
+        deployment.contains("consumers-rights-proxy")
     };
     assert!(has_proxy(names::desk("consumers")));
     assert!(has_proxy(names::worker("consumers", "us-east")));

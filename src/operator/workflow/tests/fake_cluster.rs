@@ -183,6 +183,7 @@ impl FakeCluster {
                 gateway_binding: None,
                 desk_binding: None,
                 cookie_keys: None,
+                proxy_secret: None,
                 referenced_secrets: [("sessions".to_owned(), Some(["address".to_owned()].into()))]
                     .into(),
                 ledger: LedgerState::Unread,
@@ -312,6 +313,9 @@ impl FakeCluster {
                 );
                 keys.epochs.retain(|day| !epochs.contains(day));
                 keys.version = uid;
+            }
+            Step::WriteProxySecret => {
+                self.observed.proxy_secret = self.settings.network_env.proxy_secret.fingerprint();
             }
             Step::RenewCookieKeys { epochs } => {
                 let secret = names::desk_cookie_keys("consumers");

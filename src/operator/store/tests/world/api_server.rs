@@ -164,6 +164,9 @@ impl World {
                 self.observed.secrets.roles.passwords_synced = false;
             }
             Step::SyncRolePasswords => self.observed.secrets.roles.passwords_synced = true,
+            Step::WriteProxySecret => {
+                self.observed.secrets.proxy = self.settings.network_env.proxy_secret.fingerprint();
+            }
             Step::WriteWitnessSecret => self.observed.secrets.witness = Some(Ok(true)),
             Step::Create(object, mut value) => {
                 value["metadata"]["uid"] = json!(uid);
