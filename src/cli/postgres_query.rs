@@ -14,12 +14,13 @@ use tokio::process::Command;
 
 use super::{ClusterArgs, errors, psql};
 use domicile_api::PrivacyDataStore;
+use domicile_shared::postgres::pinned;
 
 /// Total time allowed for the API server, the pod and PostgreSQL. A busy server can take seconds to
 /// start a session.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(30);
 
-const PGOPTIONS_ENV: &str = "PGOPTIONS=-c search_path=pg_catalog -c statement_timeout=20s -c TimeZone=UTC -c pg_stat_statements.track=none";
+const SESSION_OPTIONS: &str = "-c statement_timeout=20s -c pg_stat_statements.track=none";
 
 /// Selects the instance that a command queries.
 #[derive(Clone, Debug, Default, clap::Args)]
@@ -34,7 +35,7 @@ pub struct InstanceArgs {
 #[must_use]
 pub fn psql_command(database: &str, sql: &str) -> Vec<String> {
     let mut argv: Vec<String> = psql::psql_env(database).into();
-    argv.push(PGOPTIONS_ENV.to_owned());
+    argv.push(format!("PGOPTIONS={}", pinned::options(SESSION_OPTIONS)));
     argv.extend(
         [
             "psql",
@@ -45,6 +46,7 @@ pub fn psql_command(database: &str, sql: &str) -> Vec<String> {
         ]
         .map(str::to_owned),
     );
+    argv.push(format!("--command={}", pinned::any_version_sql(false)));
     argv.push(format!("--command={sql}"));
     argv
 }

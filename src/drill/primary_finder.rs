@@ -54,7 +54,8 @@ impl PrimaryFinder {
                 run,
                 identity,
                 "domicile-drill",
-            )?,
+            )?
+            .with_options("-c search_path=public"),
             primary_found: AtomicBool::new(false),
             attempt_lock: Mutex::default(),
         })

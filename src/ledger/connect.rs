@@ -34,7 +34,7 @@ use self::spares::SpareConnections;
 use super::error::{CONNECTION_FAILED, LedgerError};
 use domicile_shared::backoff::Backoff;
 use domicile_shared::postgres::addresses::{TlsConnection, connect_to_any, resolve};
-use domicile_shared::postgres::{StoreDatabase, tls_client_config};
+use domicile_shared::postgres::{StoreDatabase, pinned, tls_client_config};
 use domicile_shared::tls::Certificate;
 
 /// The timeout of one connection attempt, including TLS and authentication.
@@ -57,11 +57,10 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 /// The minimum time for which an abandoned connection waits for the response to its last statement.
 const MIN_LINGER: Duration = Duration::from_secs(60);
 
-/// Session settings, sent in the startup packet so that they precede every statement.
-/// `statement_timeout` is a backstop for statements that the client has abandoned.
-const SESSION_OPTIONS: &str = "-c search_path=pg_catalog -c client_min_messages=warning -c statement_timeout=30s \
-    -c lock_timeout=10s -c idle_in_transaction_session_timeout=10s -c default_transaction_isolation=read\\ committed \
-    -c default_transaction_read_only=off -c TimeZone=UTC -c DateStyle=ISO -c jit=off";
+/// Overrides of the pinned session settings. `statement_timeout` is a backstop for statements that
+/// the client has abandoned.
+const SESSION_OPTIONS: &str =
+    "-c statement_timeout=30s -c lock_timeout=10s -c idle_in_transaction_session_timeout=10s";
 
 /// Returns a primary's timeline, and null on a standby.
 const TIMELINE_SQL: &str = "SELECT CASE WHEN NOT pg_is_in_recovery() \
@@ -166,7 +165,7 @@ impl PrimaryConnector {
             .dbname(&database.name)
             .user(user)
             .application_name(application_name)
-            .options(SESSION_OPTIONS)
+            .options(pinned::options(SESSION_OPTIONS))
             .ssl_mode(SslMode::Require)
             .connect_timeout(CONNECT_TIMEOUT)
             .tcp_user_timeout(TCP_USER_TIMEOUT)
@@ -195,8 +194,8 @@ impl PrimaryConnector {
     /// Names the client's Kubernetes cluster in every session. The name is a DNS label, so it needs
     /// no escaping.
     pub(super) fn set_cluster(&mut self, cluster: &str) {
-        self.config
-            .options(format!("{SESSION_OPTIONS} -c domicile.cluster={cluster}"));
+        let overrides = format!("{SESSION_OPTIONS} -c domicile.cluster={cluster}");
+        self.config.options(pinned::options(&overrides));
     }
 
     /// Makes the next caller search all hosts immediately, unless another primary is already known.
@@ -377,7 +376,7 @@ impl PrimaryConnector {
             let mut config = self.config.clone();
             let name = self.hosts.get(host).map_or("", String::as_str);
             config.host(name);
-            connect_to_any(&config, &resolve(name).await, tls).await
+            pin_settings(connect_to_any(&config, &resolve(name).await, tls).await?).await
         };
         let connected = timeout_at(deadline, connect).await.map_err(timed_out)??;
         if self.allows_standby {
@@ -413,6 +412,19 @@ impl PrimaryConnector {
 }
 
 type ClientAndConnection = (Client, TlsConnection);
+
+/// Pins the settings that cannot be startup options.
+async fn pin_settings(
+    (client, mut connection): ClientAndConnection,
+) -> Result<ClientAndConnection, LedgerError> {
+    if let Some(sql) = pinned::after_login_sql(connection.parameter("server_version")) {
+        tokio::select! {
+            result = client.batch_execute(sql) => result?,
+            _ = &mut connection => return Err(LedgerError::Unavailable(CONNECTION_FAILED)),
+        }
+    }
+    Ok((client, connection))
+}
 
 /// Returns the timeline of a primary, or `None` for a standby.
 async fn query_timeline(

@@ -47,6 +47,13 @@ pub fn ensure_roles_sql(workflow: &str) -> String {
     format!("DO {}", escape_literal(&body))
 }
 
+/// Defaults of the client roles, for settings that only a superuser can pin at login. Foreign keys
+/// and triggers depend on the first, and the cleanup after an erasure depends on the second.
+const PRIVILEGED_SETTINGS: &[(&str, &str)] = &[
+    ("session_replication_role", "origin"),
+    ("track_counts", "on"),
+];
+
 /// Appends SQL that creates a role or resets its attributes. `client` is the component that logs in
 /// with the role, if any.
 fn push_ensure_role(body: &mut String, name: &str, client: Option<Role>) {
@@ -76,6 +83,12 @@ fn push_ensure_role(body: &mut String, name: &str, client: Option<Role>) {
             AND rolpassword IS NULL) \
          THEN ALTER ROLE {quoted} {login} {no_bypass} {ROLE_ATTRIBUTES}; END IF; "
     ));
+    for (name, value) in client.map_or(&[][..], |_| PRIVILEGED_SETTINGS) {
+        body.push_str(&format!(
+            "IF NOT EXISTS (SELECT FROM pg_catalog.pg_roles WHERE rolname = {literal} AND '{name}={value}' = ANY (rolconfig)) \
+             THEN ALTER ROLE {quoted} SET {name} = '{value}'; END IF; "
+        ));
+    }
 }
 
 /// Returns a query that yields a row if the ledger's database exists.

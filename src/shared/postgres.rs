@@ -3,7 +3,7 @@
 //! which personal data is erased or exported.
 //!
 //! `PgConnector` holds the connection settings and opens a `Session`. The child module `url` parses
-//! `postgresql://` URLs.
+//! `postgresql://` URLs, and `pinned` lists the settings that sessions do not inherit.
 //!
 //! All hosts are tried concurrently, because a hung server still accepts TCP connections and would
 //! delay sequential attempts. TCP connections use TLS unless the URL sets `sslmode=disable`, and
@@ -11,6 +11,7 @@
 //! quote values, or the URL, which contains a password.
 
 pub mod addresses;
+pub mod pinned;
 mod tls;
 mod url;
 
@@ -116,6 +117,8 @@ pub struct PgConnector {
     hosts: Vec<NamedHost>,
     /// Whether each host is one instance. The name of an external host may cover several servers.
     is_store: bool,
+    /// Whether sessions have the [`pinned`] settings.
+    is_pinned: bool,
     tls: Option<MakeRustlsConnect>,
     /// The hint to include in an error about an unknown CA.
     unknown_ca_remedy: &'static str,
@@ -222,6 +225,7 @@ impl PgConnector {
             .user(role)
             .dbname(&database.name)
             .application_name(application_name)
+            .options(pinned::APPLICATION_OPTIONS.as_str())
             .ssl_mode(SslMode::Require);
         let hosts = database.hosts.iter().map(|name| NamedHost {
             name: name.clone(),
@@ -232,6 +236,7 @@ impl PgConnector {
             config,
             hosts: hosts.collect(),
             is_store: true,
+            is_pinned: true,
             tls: Some(tls_connector(tls_config)),
             unknown_ca_remedy: "check that ca.crt contains the store's CA certificate",
             tokens: None,
@@ -279,6 +284,7 @@ impl PgConnector {
             config,
             hosts,
             is_store: false,
+            is_pinned: false,
             tls,
             unknown_ca_remedy: "put the CA certificate (PEM) in a Secret and reference its key in caFrom",
             tokens: None,
@@ -299,6 +305,7 @@ impl PgConnector {
             .user(role)
             .dbname(database)
             .application_name(application_name)
+            .options(pinned::APPLICATION_OPTIONS.as_str())
             .ssl_mode(SslMode::Disable);
         Self {
             config,
@@ -309,6 +316,7 @@ impl PgConnector {
                 port,
             }],
             is_store: false,
+            is_pinned: true,
             tls: None,
             unknown_ca_remedy: "",
             tokens: None,
@@ -338,10 +346,12 @@ impl PgConnector {
         self
     }
 
-    /// Sets the startup options (`-c name=value ...`), replacing any from the URL.
+    /// Uses [`pinned::options`] with these overrides (`-c name=value ...`), instead of any options
+    /// from the URL.
     #[must_use]
-    pub fn with_options(mut self, options: &str) -> Self {
-        self.config.options(options);
+    pub fn with_options(mut self, overrides: &str) -> Self {
+        self.config.options(pinned::options(overrides));
+        self.is_pinned = true;
         self
     }
 
@@ -391,7 +401,7 @@ impl PgConnector {
             config.password(token);
         }
         let map_error = |e| classify_connect_error(&e, host, self);
-        match &self.tls {
+        let (pin_sql, session) = match &self.tls {
             Some(tls) => {
                 let resolved = if self.is_store {
                     addresses::resolve(&host.name).await
@@ -401,14 +411,20 @@ impl PgConnector {
                 // Boxed because the TLS handshake's future is large.
                 let connecting = Box::pin(addresses::connect_to_any(&config, &resolved, tls));
                 let (client, connection) = connecting.await.map_err(map_error)?;
-                Ok(spawn_session(client, connection, host))
+                let pin_sql = pinned::after_login_sql(connection.parameter("server_version"));
+                (pin_sql, spawn_session(client, connection, host))
             }
             None => {
                 let connecting = Box::pin(config.connect(NoTls));
                 let (client, connection) = connecting.await.map_err(map_error)?;
-                Ok(spawn_session(client, connection, host))
+                let pin_sql = pinned::after_login_sql(connection.parameter("server_version"));
+                (pin_sql, spawn_session(client, connection, host))
             }
+        };
+        if let Some(sql) = pin_sql.filter(|_| self.is_pinned) {
+            session.client.batch_execute(sql).await.map_err(map_error)?;
         }
+        Ok(session)
     }
 }
 

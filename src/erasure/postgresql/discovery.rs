@@ -141,9 +141,10 @@ impl PostgreSqlConnector {
         let client = &connection.session.client;
         // Right after a migration, stale statistics would make the planner rescan whole catalogs.
         let begin_sql = format!(
-            "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; SET LOCAL search_path = pg_catalog, pg_temp; SET LOCAL jit = off; \
-             SET LOCAL enable_seqscan = off; SET LOCAL statement_timeout = {}",
-            server_timeout_ms(self.limits.response)
+            "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; SET LOCAL search_path = pg_catalog, pg_temp; \
+             SET LOCAL enable_seqscan = off; SET LOCAL statement_timeout = {}; {}",
+            server_timeout_ms(self.limits.response),
+            *domicile_shared::postgres::pinned::TRANSACTION_SQL
         );
         self.await_query(client.batch_execute(&begin_sql), ACTION)
             .await?;

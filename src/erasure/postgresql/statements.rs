@@ -13,6 +13,8 @@
 //! schema-qualified, because the search path is left unchanged for the application's triggers,
 //! which may rely on it.
 
+use domicile_shared::postgres::pinned;
+
 /// Quotes a SQL identifier, so that it is taken literally and case-sensitively.
 #[must_use]
 pub fn quote_ident(name: &str) -> String {
@@ -34,8 +36,8 @@ pub fn begin_erasure_sql(lock_timeout_ms: u128, statement_timeout_ms: u128) -> S
          SET LOCAL synchronous_commit = remote_apply; SET LOCAL row_security = off; \
          SET LOCAL lock_timeout = {lock_timeout_ms}; SET LOCAL statement_timeout = {statement_timeout_ms}; \
          SET LOCAL idle_in_transaction_session_timeout = {statement_timeout_ms}; \
-         SET LOCAL log_parameter_max_length_on_error = 0; SET LOCAL client_min_messages = warning; \
-         SET LOCAL jit = off; SET LOCAL random_page_cost = 1.1"
+         SET LOCAL log_parameter_max_length_on_error = 0; SET LOCAL random_page_cost = 1.1; {}",
+        *pinned::TRANSACTION_SQL
     )
 }
 
@@ -51,7 +53,8 @@ pub fn begin_read_only_sql(lock_timeout_ms: u128, statement_timeout_ms: u128) ->
         "BEGIN ISOLATION LEVEL READ COMMITTED READ ONLY; SET LOCAL row_security = off; \
          SET LOCAL lock_timeout = {lock_timeout_ms}; SET LOCAL statement_timeout = {statement_timeout_ms}; \
          SET LOCAL idle_in_transaction_session_timeout = {statement_timeout_ms}; \
-         SET LOCAL log_parameter_max_length_on_error = 0; SET LOCAL jit = off; SET LOCAL random_page_cost = 1.1"
+         SET LOCAL log_parameter_max_length_on_error = 0; SET LOCAL random_page_cost = 1.1; {}",
+        *pinned::TRANSACTION_SQL
     )
 }
 
@@ -66,9 +69,9 @@ pub fn begin_export_sql(lock_timeout_ms: u128, statement_timeout_ms: u128) -> St
         "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; SET LOCAL row_security = off; \
          SET LOCAL lock_timeout = {lock_timeout_ms}; SET LOCAL statement_timeout = {statement_timeout_ms}; \
          SET LOCAL idle_in_transaction_session_timeout = {statement_timeout_ms}; \
-         SET LOCAL log_parameter_max_length_on_error = 0; SET LOCAL jit = off; \
-         SET LOCAL max_parallel_workers_per_gather = 0; SET LOCAL extra_float_digits = 1; SET LOCAL TimeZone = 'UTC'; \
-         SET LOCAL DateStyle = 'ISO'; SET LOCAL bytea_output = 'hex'"
+         SET LOCAL log_parameter_max_length_on_error = 0; \
+         SET LOCAL max_parallel_workers_per_gather = 0; SET LOCAL TimeZone = 'UTC'; {}",
+        *pinned::TRANSACTION_SQL
     )
 }
 

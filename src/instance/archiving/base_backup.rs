@@ -32,6 +32,7 @@ use domicile_backup::{codec, retention};
 use domicile_shared::backoff::Backoff;
 use domicile_shared::encryption::encrypting_writer;
 use domicile_shared::files;
+use domicile_shared::postgres::pinned::REPLICATION_OPTIONS;
 
 /// Number of chunks that are uploaded concurrently.
 const UPLOAD_CONCURRENCY: usize = 2;
@@ -155,6 +156,7 @@ async fn upload_backup(
         // This application name keeps the connection from being treated as an unauthorized
         // replication client.
         .env("PGAPPNAME", names::BASE_BACKUP)
+        .env("PGOPTIONS", REPLICATION_OPTIONS)
         .stderr(Stdio::piped());
     let mut child = command.spawn()?;
     // PostgreSQL sends no faster than this process reads, so the lower priority throttles it too.

@@ -10,6 +10,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use domicile_api::names;
+use domicile_shared::postgres::pinned::{self, REPLICATION_OPTIONS};
 
 /// The database to which the replication role connects, and in which it may read the primary's
 /// files.
@@ -51,15 +52,24 @@ pub const DIRECT_TLS_SINCE: u32 = 17;
 #[must_use]
 pub fn render(upstream: &Upstream, downstream: &Downstream) -> String {
     // Physical replication ignores the database. The slot sync worker uses the same string and connects to it.
-    render_database(upstream, downstream, DATABASE)
+    render_tcp(upstream, downstream, DATABASE, REPLICATION_OPTIONS)
 }
 
 /// Returns the connection string for SQL queries to `database`.
 #[must_use]
 pub fn render_database(upstream: &Upstream, downstream: &Downstream, database: &str) -> String {
+    render_tcp(upstream, downstream, database, &pinned::options(""))
+}
+
+fn render_tcp(
+    upstream: &Upstream,
+    downstream: &Downstream,
+    database: &str,
+    options: &str,
+) -> String {
     let timeout = downstream.timeout_seconds.max(2);
     let idle = (timeout / 3).max(1).to_string();
-    let pairs: [(&str, String); 18] = [
+    let pairs: [(&str, String); 19] = [
         ("host", upstream.name.clone()),
         ("hostaddr", upstream.address.to_string()),
         ("port", upstream.port.to_string()),
@@ -79,6 +89,7 @@ pub fn render_database(upstream: &Upstream, downstream: &Downstream, database: &
         ("keepalives_interval", idle),
         ("keepalives_count", "3".to_owned()),
         ("tcp_user_timeout", (timeout * 1000).to_string()),
+        ("options", options.to_owned()),
     ];
     let mut out = String::new();
     for (key, value) in pairs {
@@ -112,6 +123,7 @@ pub fn render_relay(
         ("gssencmode", "disable".to_owned()),
         ("application_name", application_name.to_owned()),
         ("connect_timeout", timeout_seconds.max(2).to_string()),
+        ("options", REPLICATION_OPTIONS.to_owned()),
     ];
     let pairs = pairs.map(|(key, value)| format!("{key}={}", quote(&value)));
     pairs.join(" ")
@@ -165,7 +177,7 @@ mod tests {
              dbname='postgres' sslmode='verify-full' sslrootcert='/run/ca.crt' sslcert='/run/tls.crt' \
              sslkey='/run/tls.key' gssencmode='disable' application_name='consumers-2' connect_timeout='6' \
              keepalives='1' keepalives_idle='2' keepalives_interval='2' keepalives_count='3' \
-             tcp_user_timeout='6000'"
+             tcp_user_timeout='6000' options='-c client_encoding=UTF8 -c idle_session_timeout=0 -c statement_timeout=0'"
         );
     }
 
@@ -174,7 +186,8 @@ mod tests {
         assert_eq!(
             render_relay(Path::new("/run/relay/s-1"), 5432, "s-2/v", 6),
             "host='/run/relay/s-1' port='5432' user='domicile_replication' dbname='postgres' \
-             gssencmode='disable' application_name='s-2/v' connect_timeout='6'"
+             gssencmode='disable' application_name='s-2/v' connect_timeout='6' \
+             options='-c client_encoding=UTF8 -c idle_session_timeout=0 -c statement_timeout=0'"
         );
     }
 

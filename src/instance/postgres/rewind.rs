@@ -41,6 +41,7 @@ use super::binaries;
 use super::conninfo::{self, DATABASE, Upstream};
 use super::data_directory;
 use super::jobs::{self, CloneSource, JobContext};
+use super::session::query_timeout_message;
 use super::stat_statements;
 use super::volume::{self, RewindState};
 use super::wal;
@@ -48,15 +49,15 @@ use crate::peers;
 use domicile_api::names::REPLICATION_ROLE;
 use domicile_failover::{Era, EraHistory, Lsn};
 use domicile_shared::lsn::{format_lsn, parse_lsn};
+use domicile_shared::postgres::pinned;
 use domicile_shared::{files, tls};
 
 const QUERY_TIMEOUT: Duration = Duration::from_secs(20);
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(600);
 /// How much of a WAL segment is fetched per query.
 const FETCH_CHUNK_BYTES: u64 = 1 << 20;
-/// The session must not wait for synchronous standbys, and must stay open while `pg_rewind` runs.
-const SESSION_OPTIONS: &str = "-c search_path=pg_catalog -c synchronous_commit=local -c statement_timeout=0 \
-    -c idle_session_timeout=0";
+/// The session must not wait for synchronous standbys.
+const SESSION_OPTIONS: &str = "-c synchronous_commit=local";
 /// Appended to the instance name to form the session's `application_name`.
 const APPLICATION_NAME_SUFFIX: &str = "rewind";
 
@@ -222,7 +223,7 @@ impl PrimaryConnection {
             .user(REPLICATION_ROLE)
             .dbname(DATABASE)
             .application_name(format!("{}/{APPLICATION_NAME_SUFFIX}", source.instance))
-            .options(SESSION_OPTIONS)
+            .options(pinned::options(SESSION_OPTIONS))
             .ssl_mode(SslMode::Require)
             .connect_timeout(QUERY_TIMEOUT);
         let tls = MakeRustlsConnect::new(peers::tls_client_config(certificate)?);
@@ -232,13 +233,20 @@ impl PrimaryConnection {
                 format!("timed out after {QUERY_TIMEOUT:?} connecting to the primary")
             })?
             .context("failed to connect to the primary")?;
+        let pin_sql = pinned::after_login_sql(connection.parameter("server_version"));
         let driver = tokio::spawn(async move {
             // A connection failure surfaces as an error of the next query.
             let _ = connection.await;
         });
+        let driver = AbortOnDropHandle::new(driver);
+        if let Some(sql) = pin_sql {
+            tokio::time::timeout(QUERY_TIMEOUT, client.batch_execute(sql))
+                .await
+                .with_context(|| query_timeout_message(QUERY_TIMEOUT))??;
+        }
         Ok(Self {
             client,
-            _driver: AbortOnDropHandle::new(driver),
+            _driver: driver,
         })
     }
 

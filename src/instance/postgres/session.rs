@@ -17,14 +17,19 @@ use tokio_postgres::{Client, NoTls, Row, Statement};
 use tokio_util::task::AbortOnDropHandle;
 
 use domicile_api::names::SUPERUSER;
+use domicile_shared::postgres::pinned;
 
-/// The settings of the manager's sessions. They are sent in the startup packet, so they override
-/// the user's parameters.
-const SESSION_OPTIONS: &str = "-c search_path=pg_catalog -c synchronous_commit=local \
-    -c default_transaction_read_only=off -c statement_timeout=0 -c lock_timeout=2s \
-    -c idle_in_transaction_session_timeout=0 -c log_statement=none -c log_min_error_statement=panic \
-    -c log_min_duration_statement=-1 -c client_min_messages=warning -c DateStyle=ISO \
-    -c pg_stat_statements.track=none -c temp_file_limit=-1";
+/// What the manager's sessions set in addition to the pinned settings, or differently.
+const SESSION_OPTIONS: &str = "-c synchronous_commit=local -c lock_timeout=2s -c max_parallel_workers_per_gather=0 \
+    -c log_statement=none -c log_min_error_statement=panic -c log_min_duration_statement=-1 \
+    -c pg_stat_statements.track=none -c temp_file_limit=-1 -c session_replication_role=origin \
+    -c session_preload_libraries=";
+
+/// Returns the startup options of a superuser session, followed by `overrides`.
+#[must_use]
+pub fn superuser_options(overrides: &str) -> String {
+    pinned::options(&format!("{SESSION_OPTIONS} {overrides}"))
+}
 
 /// The size of the prepared statement cache. There are about a dozen fixed queries. The limit keeps
 /// dynamically built SQL from filling PostgreSQL's memory.
@@ -57,23 +62,6 @@ impl LocalConnection {
         options: &str,
         timeout: Duration,
     ) -> anyhow::Result<Self> {
-        Self::open(
-            run_dir,
-            port,
-            database,
-            &format!("{SESSION_OPTIONS} {options}"),
-            timeout,
-        )
-        .await
-    }
-
-    async fn open(
-        run_dir: &Path,
-        port: u16,
-        database: &str,
-        options: &str,
-        timeout: Duration,
-    ) -> anyhow::Result<Self> {
         let mut config = tokio_postgres::Config::new();
         config
             .host_path(run_dir)
@@ -81,19 +69,23 @@ impl LocalConnection {
             .user(SUPERUSER)
             .dbname(database)
             .application_name("domicile")
-            .options(options)
+            .options(superuser_options(options))
             .connect_timeout(timeout);
         let (client, connection) = tokio::time::timeout(timeout, config.connect(NoTls))
             .await
             .with_context(|| format!("timed out after {timeout:?} connecting to PostgreSQL"))??;
+        let pin_sql = pinned::after_login_sql(connection.parameter("server_version"));
         let driver = tokio::spawn(async move {
             // A connection failure surfaces as an error of the next statement.
             let _ = connection.await;
         });
-        Ok(Self {
-            client,
-            driver: AbortOnDropHandle::new(driver),
-        })
+        let driver = AbortOnDropHandle::new(driver);
+        if let Some(sql) = pin_sql {
+            tokio::time::timeout(timeout, client.batch_execute(sql))
+                .await
+                .with_context(|| query_timeout_message(timeout))??;
+        }
+        Ok(Self { client, driver })
     }
 }
 
@@ -107,7 +99,7 @@ impl Session {
         timeout: Duration,
     ) -> anyhow::Result<Self> {
         let LocalConnection { client, driver } =
-            LocalConnection::open(run_dir, port, database, SESSION_OPTIONS, timeout).await?;
+            LocalConnection::connect(run_dir, port, database, "", timeout).await?;
         Ok(Self {
             client,
             prepared: Mutex::default(),

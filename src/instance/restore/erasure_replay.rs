@@ -562,6 +562,7 @@ async fn create_role(client: &Client, database: &str) -> anyhow::Result<()> {
     let sql = format!(
         "DROP ROLE IF EXISTS {RESTORE_ROLE}; \
          CREATE ROLE {RESTORE_ROLE} LOGIN BYPASSRLS IN ROLE pg_read_all_data, pg_write_all_data; \
+         ALTER ROLE {RESTORE_ROLE} SET session_replication_role = origin; \
          GRANT CONNECT ON DATABASE {} TO {RESTORE_ROLE};",
         escape_identifier(database)
     );

@@ -18,7 +18,7 @@ use super::selection::{self, SelectedBackup};
 use super::{RestoreContext, SQL_TIMEOUT, open_lineage};
 use crate::postgres::binaries;
 use crate::postgres::jobs::{JobContext, run_tool};
-use crate::postgres::session::{LocalConnection, redact_error};
+use crate::postgres::session::{LocalConnection, redact_error, superuser_options};
 use crate::postgres::volume::OLD_DATA_DIR;
 use domicile_api::names::{POSTGRES_PORT, SUPERUSER, rights};
 use domicile_backup::base_backup::RecoveryTarget;
@@ -169,5 +169,6 @@ fn add_connection_args(
         .arg(format!("--port={POSTGRES_PORT}"))
         .arg(format!("--username={SUPERUSER}"))
         .arg(format!("--dbname={database}"))
-        .arg("--no-password");
+        .arg("--no-password")
+        .env("PGOPTIONS", superuser_options(""));
 }

@@ -23,9 +23,8 @@ const READ_TIMEOUT: Duration = Duration::from_secs(3);
 /// Every instance and operator holds the document in memory.
 const MAX_DOCUMENT_BYTES: usize = 8 << 20;
 /// Overrides the store's parameters. The idle timeout ends the session of a lost operator.
-const SESSION_OPTIONS: &str = "-c search_path=pg_catalog -c synchronous_commit=on -c idle_session_timeout=15s \
-    -c statement_timeout=5s -c lock_timeout=5s -c default_transaction_read_only=off \
-    -c default_transaction_isolation=read\\ committed -c client_min_messages=warning";
+const SESSION_OPTIONS: &str =
+    "-c idle_session_timeout=15s -c statement_timeout=5s -c lock_timeout=5s";
 
 impl From<tokio_postgres::Error> for CoordinationError {
     fn from(error: tokio_postgres::Error) -> Self {

@@ -63,8 +63,7 @@ const BACKLOG_QUERIES: [&str; 3] = [
 ///
 /// The session is not read-only, because the primary is identified by being read-write. The role's
 /// privileges restrict it instead.
-const SESSION_OPTIONS: &str = "-c search_path=pg_catalog -c statement_timeout=4s -c lock_timeout=1s \
-    -c client_min_messages=warning";
+const SESSION_OPTIONS: &str = "-c statement_timeout=4s -c lock_timeout=1s";
 
 /// Polls all ledgers until the process exits, and triggers reconciliations through `queue`.
 pub async fn run(

@@ -183,10 +183,10 @@ async fn only_worker_role_tracks_function_calls_from_first_session() {
         let fixture = PostgresFixture::start(&[]).await;
         fixture.create_ledger("w").await;
         let superuser = fixture.superuser("postgres").await;
-        let settings = "SELECT rolname::text, rolconfig FROM pg_roles WHERE rolname LIKE 'rights-w-%' AND rolconfig IS NOT NULL";
+        let settings = "SELECT rolname::text, rolconfig FROM pg_roles WHERE rolname LIKE 'rights-w-%' AND 'track_functions=all' = ANY (rolconfig)";
         let row = superuser.query_one(settings, &[]).await.unwrap();
         assert_eq!(row.get::<_, String>(0), role("w", Role::Worker));
-        assert_eq!(row.get::<_, Vec<String>>(1), ["track_functions=all"]);
+        assert_eq!(row.get::<_, Vec<String>>(1), ["track_functions=all", "session_replication_role=origin", "track_counts=on"]);
     })
     .await;
 }

@@ -13,6 +13,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _};
 
 use domicile_failover::Lsn;
 use domicile_shared::lsn::{format_lsn, parse_lsn};
+use domicile_shared::postgres::pinned::REPLICATION_OPTIONS;
 
 /// Limits a single frame, not the stream. The largest expected frame is a timeline history.
 pub const MAX_FRAME_SIZE: usize = 4 << 20;
@@ -185,6 +186,7 @@ pub fn encode_startup(user: &str, application_name: &str) -> Bytes {
         ("database", "replication"),
         ("replication", "true"),
         ("application_name", application_name),
+        ("options", REPLICATION_OPTIONS),
     ] {
         for text in [key, value] {
             body.put_slice(text.as_bytes());

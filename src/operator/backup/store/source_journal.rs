@@ -28,9 +28,7 @@ use crate::common::effective_policy::Problem;
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// The space for journal entries in the restore Secret, which leaves room for its other contents.
 const MAX_JOURNAL_BYTES: usize = 700 << 10;
-/// Restricts `search_path` so that the queries cannot call application-defined functions.
-const SESSION_OPTIONS: &str =
-    "-c search_path=pg_catalog -c statement_timeout=4s -c lock_timeout=1s";
+const SESSION_OPTIONS: &str = "-c statement_timeout=4s -c lock_timeout=1s";
 const JOURNAL_EXISTS_SQL: &str = "SELECT to_regclass('domicile.erased') IS NOT NULL";
 /// Selects entries that are not uploaded, with their cumulative size and total count, so that the
 /// caller can keep only as many as fit in a Secret. The column `sealed` is the encrypted entry, and
