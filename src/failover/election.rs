@@ -395,7 +395,7 @@ impl<I: VoterId> Node<I> {
         let term = election.term;
         self.report(FailoverMilestone::Fenced { term });
         let Some(own_wal) = self.own_wal() else {
-            return self.abort_election(now, "the data directory of this instance is incomplete");
+            return self.abort_election(now, self.missing_wal_reason());
         };
         match compare_wal(&own_wal.history, own_wal.end, &tally.source_wal.history) {
             WalRelation::Diverged => {
@@ -523,6 +523,15 @@ impl<I: VoterId> Node<I> {
         match &self.role {
             Role::Electing(election) => election.votes.get(&self.me)?.wal.clone(),
             _ => None,
+        }
+    }
+
+    /// Returns why this candidate's own vote has no WAL position.
+    pub(super) fn missing_wal_reason(&self) -> &'static str {
+        if self.persistent.rebuilding {
+            "this instance has not caught up with a primary since it was cloned, rewound or restored"
+        } else {
+            "PostgreSQL on this instance has not reported its WAL position yet"
         }
     }
 }

@@ -286,7 +286,7 @@ impl<I: VoterId> Node<I> {
             return;
         };
         if self.own_wal().is_none() {
-            return self.abort_election(now, "the data directory of this instance is incomplete");
+            return self.abort_election(now, self.missing_wal_reason());
         }
         // The accepted configuration may predate a policy change that permits this instance.
         let desired = self.desired.as_ref();
