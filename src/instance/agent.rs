@@ -10,7 +10,7 @@
 //! - `desired_configuration`: derives which instances should vote and may be elected
 //! - `effects`: executes the effects
 //! - `operations`, `outcomes`: queue operations on PostgreSQL, and interpret their results
-//! - [`postgres`], `enforce_quorum`, `clean_shutdown`: implement those operations
+//! - [`postgres`], `enforce_quorum`, `clean_shutdown`, `restart`: implement those operations
 //! - `upstream`, `early_receiver`: point a standby's WAL receiver at its upstream
 //! - `state_file`: stores the votes on disk
 //! - `lease_guard`: has PostgreSQL killed when the primary's lease (its time limit for serving)
@@ -48,6 +48,7 @@ mod polls;
 pub mod postgres;
 mod publish;
 mod requests;
+mod restart;
 mod shutdown_state;
 mod state_file;
 mod upstream;

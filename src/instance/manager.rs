@@ -12,7 +12,8 @@
 //!   instances in remote clusters.
 //! - `archiver` supervises the process that uploads WAL and base backups.
 //! - `job` runs long operations in the background and wakes the loop when they finish.
-//! - `parameters` validates the user's PostgreSQL parameters.
+//! - `parameters` validates the user's PostgreSQL parameters, and `minimums` changes those that a
+//!   standby must match.
 //! - `stat_statements` sets up `pg_stat_statements`.
 //! - `store_cache` and `secrets` hold the latest store and the contents of the mounted Secrets.
 //! - `running_postgres` holds the state of the running server.
@@ -27,6 +28,7 @@ mod job;
 mod lifecycle;
 mod logical_slots;
 mod maintenance;
+mod minimums;
 mod observe;
 mod parameters;
 pub mod plan;

@@ -285,9 +285,9 @@ async fn invalid_parameter_does_not_affect_the_others() {
         // A change that is reverted before a restart is no longer pending, although `pg_settings`
         // still flags it.
         let buffers = ("shared_buffers", "16MB");
-        fixture.set_parameters(&[buffers, ("huge_pages", "on")]);
+        fixture.set_parameters(&[buffers, ("max_files_per_process", "900")]);
         fixture
-            .wait_for_message(1, "pending restart: huge_pages")
+            .wait_for_message(1, "pending restart: max_files_per_process")
             .await;
         fixture.set_parameters(&[buffers, ("work_mem", "8MB")]);
         wait_until("no restart is pending", async || {
@@ -295,7 +295,8 @@ async fn invalid_parameter_does_not_affect_the_others() {
             (entry.message, entry.pending_restart) == (None, None)
         })
         .await;
-        let pending = "SELECT pending_restart FROM pg_settings WHERE name = 'huge_pages'";
+        let pending =
+            "SELECT pending_restart FROM pg_settings WHERE name = 'max_files_per_process'";
         assert_eq!(node.sql(pending).await, Ok("t".into()));
 
         // The new fingerprint and the pending restart appear in the same status update.
@@ -346,45 +347,11 @@ async fn invalid_parameter_does_not_affect_the_others() {
         })
         .await;
         node.stop().await;
-        let mut node = fixture.start(1);
+        let node = fixture.start(1);
         wait_until("the restart has applied shared_buffers", async || {
             node.app_sql("SHOW shared_buffers").await == Ok("24MB".into())
         })
         .await;
-
-        // `max_connections` can be raised but not lowered.
-        for (requested, message) in [("120", None), ("110", Some("max_connections stays at 120"))] {
-            let fingerprint = fixture.set_parameters(&[("max_connections", requested)]);
-            wait_until("the value is in postgresql.conf", async || {
-                let path = node.config.run_dir.join("conf/postgresql.conf");
-                let line = format!("max_connections = '{requested}'\n");
-                std::fs::read_to_string(path).is_ok_and(|conf| conf.contains(&line))
-            })
-            .await;
-            wait_until("the value is loaded", async || {
-                fixture.instance_status(1).parameters.as_ref() == Some(&fingerprint)
-            })
-            .await;
-            // No restart is requested for a change that a restart would not apply.
-            let pending_restart = fixture.instance_status(1).pending_restart;
-            assert_eq!(
-                pending_restart,
-                message.is_none().then_some(true),
-                "{requested}"
-            );
-            node.stop().await;
-            node = fixture.start(1);
-            wait_until("the higher value applies after the restart", async || {
-                // The instance records the settings that it runs with only after its promotion.
-                let requested =
-                    "SELECT current_setting('max_connections') || ' ' || pg_is_in_recovery()";
-                node.app_sql(requested).await == Ok("120 false".into())
-            })
-            .await;
-            if let Some(message) = message {
-                fixture.wait_for_message(1, message).await;
-            }
-        }
         node.stop().await;
     })
     .await;

@@ -432,6 +432,11 @@ pub struct InstanceStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pending_restart: Option<bool>,
 
+    /// Whether a parameter such as `max_connections` stays higher than requested until the primary has restarted with the lower value.
+    /// Reported by the instance.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pending_decrease: Option<bool>,
+
     /// Fingerprint of the `spec.postgres.parameters` that PostgreSQL last loaded. Empty if PostgreSQL failed to start with the requested
     /// parameters and runs with different ones. Reported by the instance.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -12,6 +12,7 @@ use tokio::time::sleep;
 use tracing::warn;
 
 use super::postgres::LocalPostgres;
+use crate::poolers::SwitchoverNotice;
 use crate::postgres::process_kind;
 use crate::postgres::process_tree;
 use crate::postgres::procfs::ProcessId;
@@ -82,9 +83,18 @@ impl LocalPostgres {
         timeout: Duration,
         successor: Option<String>,
     ) -> Option<Lsn> {
+        self.shut_down_with_notice(timeout, successor).await.0
+    }
+
+    /// Like [`Self::shut_down_cleanly`], but also returns the notice that keeps the poolers paused.
+    pub(super) async fn shut_down_with_notice(
+        &self,
+        timeout: Duration,
+        successor: Option<String>,
+    ) -> (Option<Lsn>, Option<SwitchoverNotice>) {
         let started_at = Instant::now();
         let mut senders = WalSenders::default();
-        let _notice = {
+        let notice = {
             let mut usable_session = None;
             let mut session_guard = self.session.lock().await;
             if let Ok(session) = self.ensure_session(&mut session_guard).await {
@@ -105,7 +115,7 @@ impl LocalPostgres {
         };
         let stopped = self.server.begin_agent_stop(None);
         let Some(mut process_tree) = stopped.filter(|f| f.postmaster().is_alive()) else {
-            return wal::shutdown_end_lsn(&self.data_dir);
+            return (wal::shutdown_end_lsn(&self.data_dir), notice);
         };
         let process = process_tree.postmaster();
         let _ = process.signal(Signal::SIGINT);
@@ -118,7 +128,7 @@ impl LocalPostgres {
             if started_at.elapsed() >= timeout {
                 warn!(timeout = ?timeout, "fast shutdown of PostgreSQL timed out; forcing an immediate shutdown");
                 let _ = self.stop_immediately().await;
-                return None;
+                return (None, notice);
             }
             senders.terminate_others_when_done(|| wal::shutdown_end_lsn(&self.data_dir).is_some());
             if self.has_only_unauthenticated_backends(process)
@@ -131,7 +141,7 @@ impl LocalPostgres {
             }
             sleep(EXIT_POLL_INTERVAL).await;
         }
-        wal::shutdown_end_lsn(&self.data_dir)
+        (wal::shutdown_end_lsn(&self.data_dir), notice)
     }
 
     /// Returns whether all WAL is on disk and on the standbys, and the only remaining backends

@@ -12,6 +12,7 @@ use tracing::{debug, info, warn};
 
 use super::desired_configuration::desired_configuration;
 use super::envelope::Envelope;
+use super::operations::Operation;
 use super::view::AgentInput;
 use super::witness::WitnessEvent;
 use super::{Agent, voter_ids};
@@ -20,7 +21,7 @@ use crate::multi_cluster::report::ClusterReport;
 use crate::peers::PeerEvent;
 use crate::postgres::settings;
 use domicile_api::PrivacyDataStore;
-use domicile_failover::{DesiredConfiguration, Event, Node};
+use domicile_failover::{DesiredConfiguration, Effect, Event, Node, Role};
 use domicile_shared::clock::boottime_ms;
 
 impl Agent {
@@ -117,7 +118,25 @@ impl Agent {
                 }
                 self.certificate.send_replace(Some(new));
             }
-            AgentInput::Started => self.polls.poll_immediately(),
+            AgentInput::Started => {
+                self.polls.poll_immediately();
+                // A restarted primary stays suspended until the watchdog guards it.
+                if let Role::Primary(primary) = self.node.role()
+                    && self.operations.is_restarting()
+                {
+                    let until = primary.lease_expiry;
+                    self.apply_effect(Effect::ExtendLease { until }).await;
+                }
+            }
+            AgentInput::RestartPrimary => {
+                if self.node.serving_configuration().is_some()
+                    && !self.is_busy()
+                    && !self.operations.is_restarting()
+                {
+                    info!("restarting PostgreSQL on this primary to lower parameters");
+                    self.operations.push(Operation::Restart);
+                }
+            }
             AgentInput::Exited {
                 postmaster,
                 by_agent,

@@ -30,6 +30,8 @@ pub(super) enum Operation {
     Promote,
     /// Shuts down so that the given successor, or every standby if there is none, receives all WAL.
     ShutDownCleanly(Option<String>),
+    /// Restarts the primary's PostgreSQL as a primary.
+    Restart,
     /// Waits until a standby without an upstream has replayed all its WAL.
     WaitForReplay,
     /// Queries the LSN that has been received from the given upstream.
@@ -50,6 +52,7 @@ pub(super) enum OperationOutcome {
     Promoted(u32, u64),
     /// Holds the end of the WAL, if the shutdown was clean.
     Stopped(Option<u64>),
+    Restarted,
     /// Holds the LSN at which replay ended.
     Replayed(u64),
     /// Holds the upstream's voter ID, and the LSN received from it.
@@ -64,6 +67,7 @@ pub(super) enum OperationOutcome {
 pub(super) enum FailedOperation {
     EnforceQuorum,
     Promote,
+    Restart,
     WaitForReplay,
     QueryReceivedLsn,
     QueryStandbys,
@@ -100,6 +104,10 @@ impl OperationQueue {
     /// the new setting may be in effect.
     pub(super) fn is_changing_quorum(&self) -> bool {
         self.any(|operation| matches!(operation, Operation::EnforceQuorum(_)))
+    }
+
+    pub(super) fn is_restarting(&self) -> bool {
+        self.any(|operation| *operation == Operation::Restart)
     }
 
     fn any(&self, predicate: impl Fn(&Operation) -> bool) -> bool {
@@ -202,6 +210,11 @@ async fn run_operation(postgres: &LocalPostgres, operation: Operation) -> Operat
                 .shut_down_cleanly(CLEAN_SHUTDOWN_TIMEOUT, successor)
                 .await,
         ),
+        Operation::Restart => Box::pin(postgres.restart_primary(CLEAN_SHUTDOWN_TIMEOUT))
+            .await
+            .map_or_else(failed(FailedOperation::Restart), |()| {
+                OperationOutcome::Restarted
+            }),
         Operation::WaitForReplay => {
             if let Err(e) = postgres.ensure_no_upstream() {
                 return OperationOutcome::Failed(FailedOperation::WaitForReplay, e);

@@ -39,6 +39,11 @@ impl Agent {
                 self.lease_guard.release();
                 Some(Event::StoppedCleanly { end })
             }
+            OperationOutcome::Restarted => {
+                self.polls.record_response();
+                self.polls.reset_standbys();
+                None
+            }
             OperationOutcome::Replayed(end) => Some(Event::StandbyStarted { end }),
             OperationOutcome::Received(from, end) => Some(Event::WalReceived { from, end }),
             OperationOutcome::Standbys(status) => {
@@ -71,6 +76,17 @@ impl Agent {
                     error, "failed to read this instance's WAL position; retrying"
                 );
                 return;
+            }
+            FailedOperation::Restart => {
+                error!(
+                    error,
+                    "stopping PostgreSQL: failed to restart it as the primary"
+                );
+                let postmaster = self.postgres.server.last_postmaster();
+                return self
+                    .operations
+                    .cancel_and_terminate(postmaster, &mut self.postgres)
+                    .await;
             }
             FailedOperation::Promote => warn!(error, "failed to promote PostgreSQL"),
             FailedOperation::EnforceQuorum => {

@@ -49,6 +49,8 @@ pub enum AgentInput {
     /// The named instance, the target of a requested switchover, has all of the primary's failover
     /// slots.
     SlotsReadyOn(String),
+    /// The primary must restart PostgreSQL to lower a parameter. Ignored during a role change.
+    RestartPrimary,
     /// The instance is shutting down. A primary must switch over first.
     Shutdown,
 }

@@ -7,20 +7,23 @@ use std::os::unix::process::ExitStatusExt as _;
 use std::process::ExitStatus;
 use std::time::{Duration, Instant};
 
+use anyhow::Context as _;
 use tracing::{info, warn};
 
 use super::Manager;
 use super::maintenance::MaintenanceState;
 use super::running_postgres::RunningPostgres;
 use crate::agent::AgentInput;
-use crate::postgres::binaries::PostgresBinaries;
+use crate::postgres::hba;
 use crate::postgres::postmaster::{Postmaster, RunMode, ShutdownMode, accepts_connections};
 use crate::postgres::process_state::PostgresExit;
 use crate::postgres::server_status::{self, ServerStatus};
 use crate::postgres::session::Session;
-use crate::postgres::{binaries, hba};
 use crate::replication::{overlapping_wal, synchronous_standbys, wal_receiver};
 use domicile_shared::files;
+
+/// Part of PostgreSQL's fatal error if a parameter is lower than on the server that wrote the WAL.
+const BELOW_MINIMUMS_MESSAGE: &str = "insufficient parameter settings";
 
 impl Manager {
     /// Returns the status polled in this tick, if PostgreSQL responded.
@@ -52,12 +55,14 @@ impl Manager {
         // Always start without an upstream. However this instance voted in earlier elections, it
         // must not stream until the current primary is known.
         wal_receiver::clear_upstream(&self.context.config.run_dir)?;
-        // Always start with a quorum that no standby can satisfy, so that an accidentally promoted
-        // standby cannot acknowledge commits.
-        synchronous_standbys::write_conf(
-            &self.context.config.run_dir,
-            synchronous_standbys::UNSATISFIABLE_QUORUM,
-        )?;
+        // Start with a quorum that no standby can satisfy, so that an accidentally promoted standby
+        // cannot acknowledge commits. A restarted primary keeps its quorum.
+        if mode != RunMode::Primary {
+            synchronous_standbys::write_conf(
+                &self.context.config.run_dir,
+                synchronous_standbys::UNSATISFIABLE_QUORUM,
+            )?;
+        }
         if mode == RunMode::Standby {
             // PostgreSQL would refuse to start too, but in the meantime a hung WAL receiver could
             // keep acknowledging writes to a segment that is removed below.
@@ -69,7 +74,6 @@ impl Manager {
                 files::replace_durably(&standby_signal, b"", 0o600)?;
             }
             let data = self.context.volume.pgdata();
-            self.read_primary_minimums(&binaries).await;
             match overlapping_wal::remove_short_segments(&binaries, &data, &self.context.children)
                 .await
             {
@@ -86,40 +90,34 @@ impl Manager {
             }
         }
         self.maintenance.stat_statements_enabled = self.prepare_stat_statements(&binaries);
+        self.prepare_minimums(mode).await;
         self.write_conf(mode)?;
-        self.parameters.record_start();
-        let process = Postmaster::start(
-            &binaries,
-            &self.context.volume.pgdata(),
-            &self.context.config.run_dir,
-            mode,
-            &self.context.log_events,
-            &self.context.children,
-        )?;
+        self.parameters
+            .record_start(&self.maintenance.primary_minimums);
+        let (context, server) = (&self.context, &self.channels.agent.server);
+        let start = || -> anyhow::Result<Postmaster> {
+            let data = context.volume.pgdata();
+            let process = Postmaster::start(
+                &binaries,
+                &data,
+                &context.config.run_dir,
+                mode,
+                &context.log_events,
+                &context.children,
+            )?;
+            server.record_start(process.pid(), &data, mode != RunMode::Standby);
+            Ok(process)
+        };
+        let process = match mode {
+            RunMode::Primary => server
+                .with_primary_permit(start)
+                .context("this instance is no longer the primary")??,
+            RunMode::Standby | RunMode::Bootstrap => start()?,
+        };
         self.context.metrics.record_postgres_start();
-        self.channels.agent.server.record_start(
-            process.pid(),
-            &self.context.volume.pgdata(),
-            mode == RunMode::Bootstrap,
-        );
         let _ = self.channels.agent.input.send(AgentInput::Started);
         self.postgres = Some(RunningPostgres::new(process));
         Ok(())
-    }
-
-    /// Reads from `pg_control` the primary's values of the parameters that a standby must match or
-    /// exceed.
-    pub(super) async fn read_primary_minimums(&mut self, binaries: &PostgresBinaries) {
-        let data = self.context.volume.pgdata();
-        match binaries::control_settings(binaries, &data, &self.context.children).await {
-            Ok(minimums) => self.maintenance.primary_minimums = minimums,
-            Err(e) => {
-                warn!(
-                    error = format!("{e:#}"),
-                    "failed to read from pg_control the primary's settings that a standby must match or exceed, such as max_connections"
-                );
-            }
-        }
     }
 
     /// Polls PostgreSQL's status, connecting first if necessary.
@@ -224,10 +222,17 @@ impl Manager {
         });
         let running = self.postgres.take();
         let requested = by_agent || running.as_ref().is_some_and(|p| p.stopping_since.is_some());
+        let is_primary = running
+            .as_ref()
+            .is_some_and(|p| p.process.mode() == RunMode::Primary);
         let responding_since = running.and_then(|p| p.responding_since);
         let killed =
             status.is_some_and(|s| s.signal() == Some(nix::sys::signal::Signal::SIGKILL as i32));
         let status = status.map_or_else(|| "unknown exit status".to_owned(), |s| s.to_string());
+        if is_primary && responding_since.is_none() {
+            let reason = self.context.log_events.last_fatal();
+            self.parameters.failed_decrease = Some(reason.unwrap_or_else(|| status.clone()));
+        }
         if requested {
             info!(%status, "PostgreSQL stopped");
             return;
@@ -251,7 +256,11 @@ impl Manager {
         self.context.metrics.record_postgres_crash();
         let disk_full = self.context.log_events.take_disk_full() || self.disk.space.0 < (16 << 20);
         let fatal_message = self.context.log_events.last_fatal();
-        if responding_since.is_none() {
+        // The next start has the higher minimums that PostgreSQL has just replayed.
+        let was_below_minimums = fatal_message
+            .as_ref()
+            .is_some_and(|m| m.contains(BELOW_MINIMUMS_MESSAGE));
+        if responding_since.is_none() && !was_below_minimums {
             self.retry.failed_starts += 1;
             let failed_twice = self.retry.failed_starts.is_multiple_of(2);
             if failed_twice && !disk_full {

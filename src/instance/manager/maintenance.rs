@@ -75,11 +75,12 @@ pub(super) struct MaintenanceState {
     /// The fingerprint that PostgreSQL reports once it has loaded `conf`.
     conf_fingerprint: String,
     /// Whether PostgreSQL has loaded `conf`.
-    conf_loaded: bool,
+    pub(super) conf_loaded: bool,
     journal_key: JournalKeyState,
     reload_requested_at: Option<Instant>,
     /// The primary's values of the parameters that a standby must match or exceed.
     pub(super) primary_minimums: BTreeMap<String, u64>,
+    pub(super) minimums_checked_at: Option<Instant>,
     /// When inactive replication slots were last advanced.
     pub(super) slots_advanced_at: Option<Instant>,
     /// When each streaming standby started to stream, by name.
@@ -139,7 +140,7 @@ impl Manager {
     /// Runs one tick of maintenance.
     pub(super) async fn maintain_postgres(&mut self, mode: RunMode) {
         let Some(server_status) = self.server_status().cloned() else {
-            return;
+            return self.reconfigure_unresponsive(mode);
         };
         self.clear_rewind_marker();
         if mode != RunMode::Bootstrap {
@@ -214,6 +215,25 @@ impl Manager {
         }
         self.poll_loaded_configuration().await;
         self.poll_usage().await;
+        if mode != RunMode::Bootstrap {
+            self.reconcile_minimums(mode, &server_status).await;
+        }
+    }
+
+    /// Applies changed parameters to a server that does not respond, because the old ones may be
+    /// the cause. Restarts the server if it keeps rejecting queries after the reload.
+    fn reconfigure_unresponsive(&mut self, mode: RunMode) {
+        self.update_conf(mode);
+        let is_overdue = |at: Instant| at.elapsed() >= CONFIG_POLL_INTERVAL;
+        let polled_at = self.postgres.as_ref().and_then(|p| p.polled_at);
+        if self.maintenance.last_error.is_some()
+            && self.parameters.has_changed_since_start()
+            && !self.maintenance.conf_loaded
+            && self.maintenance.reload_requested_at.is_some_and(is_overdue)
+            && polled_at.is_none_or(is_overdue)
+        {
+            self.stop_postgres("PostgreSQL does not respond, and its parameters have changed");
+        }
     }
 
     fn sync_coordination(&mut self, is_primary: bool) {
@@ -386,7 +406,8 @@ impl Manager {
             self.maintenance.pending_restart = pending;
         }
         if self.maintenance.conf_loaded {
-            self.parameters.record_loaded();
+            self.parameters
+                .record_loaded(&self.maintenance.primary_minimums);
             self.maintenance.journal_key = self.maintenance.journal_key.after_reload();
         } else if take_if_due(
             &mut self.maintenance.reload_requested_at,

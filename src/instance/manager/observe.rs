@@ -70,13 +70,10 @@ impl Manager {
         self.collect_job();
         if self.parameters.finish_validation() {
             self.retry.failed_starts = 0;
-            // Refresh the primary's parameter values that a standby must match or exceed, so that a
-            // value that cannot be lowered does not cause a restart.
+            // Without the current minimums, a lowered parameter would cause a useless restart.
             let run_mode = self.postgres.as_ref().map(|p| p.process.mode());
-            if run_mode.is_some_and(|mode| mode != RunMode::Bootstrap)
-                && let Some(Ok(binaries)) = self.disk.binaries.clone()
-            {
-                self.read_primary_minimums(&binaries).await;
+            if run_mode.is_some_and(|mode| mode != RunMode::Bootstrap) {
+                self.refresh_minimums().await;
             }
         }
         if let (Some(store), Some(job_context)) = (&self.store_cache.store, self.job_context()) {
@@ -108,6 +105,9 @@ impl Manager {
         }
         match &view.desired_mode {
             DesiredMode::Stopped => AssignedRole::Fenced,
+            DesiredMode::Primary if self.channels.agent.server.may_start_primary() => {
+                AssignedRole::RestartingPrimary
+            }
             DesiredMode::Primary => AssignedRole::Primary,
             // The agent has been notified of the finished clone but has not updated its view yet.
             // Do not clone again for the same request.

@@ -25,6 +25,14 @@ pub(super) struct ParameterState {
     pub(super) in_use: BTreeMap<String, String>,
     /// The parameters that PostgreSQL was last started with.
     started_with: BTreeMap<String, String>,
+    /// The values that replaced those of `started_with` to match the primary.
+    started_raised: BTreeMap<&'static str, u64>,
+    /// Whether the configuration that PostgreSQL has loaded has such values.
+    is_decrease_pending: bool,
+    /// PostgreSQL's error, if it failed to restart as a primary with the lowered parameters.
+    pub(super) failed_decrease: Option<String>,
+    /// Why the primary does not attempt that restart.
+    pub(super) decrease_blocker: Option<String>,
     /// The validation that is in progress, if any.
     pub(super) validation_task: Option<BackgroundTask<ValidatedParameters>>,
     /// The result of the last validation.
@@ -84,17 +92,22 @@ impl ParameterState {
         };
         self.in_use = validated.accepted.clone();
         self.fallback_reason = None;
+        self.failed_decrease = None;
+        self.decrease_blocker = None;
         self.validated = Some(validated);
         true
     }
 
     /// Records that PostgreSQL is being started with `in_use`.
-    pub(super) fn record_start(&mut self) {
+    pub(super) fn record_start(&mut self, minimums: &BTreeMap<String, u64>) {
         self.started_with = self.in_use.clone();
+        self.started_raised = settings::raised_parameters(&self.in_use, minimums);
+        self.decrease_blocker = None;
     }
 
     /// Records that PostgreSQL has loaded `in_use`.
-    pub(super) fn record_loaded(&mut self) {
+    pub(super) fn record_loaded(&mut self, minimums: &BTreeMap<String, u64>) {
+        self.is_decrease_pending = !settings::raised_parameters(&self.in_use, minimums).is_empty();
         self.loaded_fingerprint = match &self.validated {
             Some(validated) if self.fallback_reason.is_none() => fingerprint(&validated.requested),
             _ => String::new(),
@@ -107,8 +120,38 @@ impl ParameterState {
 
     /// Returns whether a restart would apply the `pending` parameters. It would not if PostgreSQL
     /// was already started with the same values.
-    pub(super) fn needs_restart(&self, pending: &[String]) -> bool {
-        !pending.is_empty() && self.in_use != self.started_with
+    pub(super) fn needs_restart(
+        &self,
+        pending: &[String],
+        minimums: &BTreeMap<String, u64>,
+    ) -> bool {
+        !pending.is_empty()
+            && (self.has_changed_since_start()
+                || settings::raised_parameters(&self.in_use, minimums) != self.started_raised)
+    }
+
+    pub(super) fn has_changed_since_start(&self) -> bool {
+        self.in_use != self.started_with
+    }
+
+    /// Returns whether PostgreSQL was started with a value below one of the primary's `minimums`.
+    pub(super) fn runs_below(&self, minimums: &BTreeMap<String, u64>) -> bool {
+        let raised = settings::raised_parameters(&self.started_with, minimums);
+        let mut raised = raised.iter();
+        raised.any(|(name, minimum)| self.started_raised.get(name) < Some(minimum))
+    }
+
+    pub(super) fn is_decrease_pending(&self) -> bool {
+        self.is_decrease_pending
+    }
+
+    /// Returns whether the primary may restart to lower parameters. A mistyped value is skipped,
+    /// and must not lower its parameter to the default.
+    pub(super) fn allows_decrease(&self) -> bool {
+        let is_valid = |v: &ValidatedParameters| v.rejected.is_empty() && v.too_low.is_empty();
+        self.validated.as_ref().is_some_and(is_valid)
+            && self.fallback_reason.is_none()
+            && self.failed_decrease.is_none()
     }
 
     /// Saves the parameters that PostgreSQL started with to the volume, as the fallback for later
@@ -150,9 +193,8 @@ impl ParameterState {
         }
     }
 
-    /// Describes the parameters that are not applied and need user action. `minimums` holds the
-    /// primary's values that a standby must match.
-    pub(super) fn errors(&self, minimums: &BTreeMap<String, u64>) -> Vec<String> {
+    /// Describes the parameters that are not applied and need user action.
+    pub(super) fn errors(&self) -> Vec<String> {
         let mut errors = Vec::new();
         if let Some(reason) = &self.fallback_reason {
             errors.push(format!(
@@ -177,14 +219,19 @@ impl ParameterState {
                 missing.join(", ")
             ));
         }
-        for (name, minimum) in settings::raised_parameters(&self.in_use, minimums) {
-            if self.in_use.contains_key(name) {
-                errors.push(format!(
-                    "{name} stays at {minimum}: it can be raised but not lowered, because a standby cannot start with a lower value than \
-                     its primary had"
-                ));
-            }
+        for (name, (lowest, effect)) in self.validated.iter().flat_map(|v| &v.too_low) {
+            errors.push(format!(
+                "{name} is not applied, because a value below {lowest} {effect}"
+            ));
         }
+        if let Some(reason) = self
+            .failed_decrease
+            .as_ref()
+            .filter(|_| self.is_decrease_pending)
+        {
+            errors.push(format!("PostgreSQL failed to start with the lowered parameters and is using the previous values: {reason}"));
+        }
+        errors.extend(self.decrease_blocker.clone());
         errors
     }
 
@@ -197,17 +244,13 @@ impl ParameterState {
         let mut names: BTreeSet<&str> = pending.iter().map(String::as_str).collect();
         if let Some(validated) = &self.validated {
             names.extend(validated.rejected.iter().map(String::as_str));
+            names.extend(validated.too_low.keys().copied());
             names.extend((!validated.missing_libraries.is_empty()).then_some(LIBRARIES));
             let all_names = validated.accepted.keys().chain(self.in_use.keys());
             let differs = |name: &&String| validated.accepted.get(*name) != self.in_use.get(*name);
             names.extend(all_names.filter(differs).map(String::as_str));
         }
-        let raised = settings::raised_parameters(&self.in_use, minimums);
-        names.extend(
-            raised
-                .into_keys()
-                .filter(|name| self.in_use.contains_key(*name)),
-        );
+        names.extend(settings::raised_parameters(&self.in_use, minimums).into_keys());
         names.len()
     }
 
@@ -266,6 +309,20 @@ mod tests {
     }
 
     #[test]
+    fn standby_restarts_when_primary_changes_its_minimums() {
+        let minimums = |connections: u64| [("max_connections".to_owned(), connections)].into();
+        let pending = ["max_connections".to_owned()];
+        let mut parameters = ParameterState::default();
+        parameters.record_start(&minimums(200));
+        parameters.record_loaded(&minimums(200));
+        assert!(parameters.is_decrease_pending());
+        assert!(!parameters.needs_restart(&pending, &minimums(200)));
+        assert!(parameters.needs_restart(&pending, &minimums(100)));
+        let runs_below = [100, 200, 201].map(|n| parameters.runs_below(&minimums(n)));
+        assert_eq!(runs_below, [false, false, true]);
+    }
+
+    #[test]
     fn falls_back_to_last_working_parameters_then_retries_requested() {
         let dir = tempfile::tempdir().unwrap();
         let volume = Volume::open(dir.path()).unwrap();
@@ -281,14 +338,14 @@ mod tests {
             accepted: requested.clone(),
             ..ValidatedParameters::default()
         });
-        parameters.record_start();
-        parameters.record_loaded();
+        parameters.record_start(&BTreeMap::new());
+        parameters.record_loaded(&BTreeMap::new());
         assert_eq!(parameters.loaded_fingerprint(), fingerprint(&requested));
 
         parameters.toggle_fallback(&volume, "no memory");
         assert_eq!(parameters.in_use, last_working);
-        parameters.record_start();
-        parameters.record_loaded();
+        parameters.record_start(&BTreeMap::new());
+        parameters.record_loaded(&BTreeMap::new());
         assert_eq!(
             parameters.loaded_fingerprint(),
             "",
@@ -302,16 +359,16 @@ mod tests {
             not_applied(&["work_mem".to_owned(), "max_connections".to_owned()]),
             3
         );
-        let errors = parameters.errors(&BTreeMap::new());
+        let errors = parameters.errors();
         assert!(errors[0].ends_with("no memory"), "{errors:?}");
         // PostgreSQL was started with these parameters, so a restart would change nothing.
-        assert!(!parameters.needs_restart(&["shared_buffers".to_owned()]));
+        assert!(!parameters.needs_restart(&["shared_buffers".to_owned()], &BTreeMap::new()));
 
         parameters.toggle_fallback(&volume, "no disk");
         assert_eq!(parameters.in_use, requested);
-        assert!(parameters.errors(&BTreeMap::new()).is_empty());
+        assert!(parameters.errors().is_empty());
         assert_eq!(parameters.count_not_applied(&BTreeMap::new(), &[]), 0);
-        assert!(parameters.needs_restart(&["huge_pages".to_owned()]));
-        assert!(!parameters.needs_restart(&[]));
+        assert!(parameters.needs_restart(&["huge_pages".to_owned()], &BTreeMap::new()));
+        assert!(!parameters.needs_restart(&[], &BTreeMap::new()));
     }
 }

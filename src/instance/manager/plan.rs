@@ -12,8 +12,8 @@
 //! - A data directory with a foreign system identifier is never started or replaced.
 //! - A data directory is replaced only after the failover protocol has marked it as invalid.
 //! - Clients are not accepted until the store's status records the system identifier.
-//! - PostgreSQL is never started as a primary, except for the bootstrap, which uses only the Unix
-//!   socket.
+//! - PostgreSQL is started as a primary only for the bootstrap, which uses only the Unix socket, and
+//!   while the failover agent restarts the elected primary.
 //! - No step is taken while a failover drill (a chaos test) has frozen the instance.
 
 use std::time::Duration;
@@ -64,6 +64,8 @@ pub enum AssignedRole {
     Standby,
     /// The instance is the primary or is being promoted.
     Primary,
+    /// The instance is the primary, and the failover agent has stopped PostgreSQL to restart it.
+    RestartingPrimary,
     /// The data directory is no longer valid and must be rewound or re-cloned.
     Rebuild {
         /// Whether a primary is available as the source.
@@ -369,6 +371,7 @@ fn plan_existing_data(
             }
         }
         AssignedRole::Unknown | AssignedRole::Standby => Ok(RunMode::Standby),
+        AssignedRole::RestartingPrimary => Ok(RunMode::Primary),
         AssignedRole::Primary => match observed.server {
             ServerState::Running(mode @ (RunMode::Standby | RunMode::Primary)) => Ok(mode),
             _ => Err(NextStep::Wait(

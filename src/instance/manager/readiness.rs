@@ -209,7 +209,7 @@ fn check_standby_ready(
     if server_status.replay_paused {
         return Err(NotReadyError::new(
             "WAL replay is paused because one of these parameters is higher on the primary than on this standby: max_connections, \
-             max_prepared_transactions, max_worker_processes, max_locks_per_transaction. Delete this pod to restart the standby",
+             max_prepared_transactions, max_worker_processes, max_locks_per_transaction. The standby restarts with the higher value",
         ));
     }
     Ok(())

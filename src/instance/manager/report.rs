@@ -313,8 +313,13 @@ impl Manager {
         }
         drop(view);
         warnings.extend(self.slot_sync.pending_message());
-        warnings.extend(self.parameters.errors(&self.maintenance.primary_minimums));
+        warnings.extend(self.parameters.errors());
         warnings.extend(self.parameters.warnings(self.wal_budget()));
+        for (name, value) in self.raised_parameters() {
+            warnings.push(format!(
+                "{name} stays at {value} until the primary has restarted with the lower value"
+            ));
+        }
         let pending = self.pending_restart();
         if !pending.is_empty() {
             warnings.push(format!(
@@ -333,12 +338,16 @@ impl Manager {
         }
     }
 
+    /// Returns whether the operator must restart this instance to apply its parameters.
+    pub(super) fn needs_restart(&self) -> bool {
+        let minimums = &self.maintenance.primary_minimums;
+        self.parameters
+            .needs_restart(self.pending_restart(), minimums)
+    }
+
     /// Describes the parameters that cannot be applied without user action.
     fn parameters_error(&self) -> Option<String> {
-        let errors = self
-            .parameters
-            .errors(&self.maintenance.primary_minimums)
-            .join("; ");
+        let errors = self.parameters.errors().join("; ");
         (!errors.is_empty()).then(|| errors.chars().take(MAX_MESSAGE_CHARS).collect())
     }
 
@@ -440,11 +449,8 @@ impl Manager {
             failed_backup: self.archiving.failed_backup(),
             records_erasures: self.records_erasures().then_some(true),
             signed_by: self.secrets.signed_by.clone(),
-            pending_restart: (self.postgres.is_some()
-                && self
-                    .parameters
-                    .needs_restart(&self.maintenance.pending_restart))
-            .then_some(true),
+            pending_restart: self.needs_restart().then_some(true),
+            pending_decrease: self.parameters.is_decrease_pending().then_some(true),
             parameters: Some(self.parameters.loaded_fingerprint().to_owned()),
             parameters_trouble: self.parameters_error(),
             feature_level: Some(feature_level::CURRENT),

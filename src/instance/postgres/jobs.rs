@@ -7,6 +7,7 @@
 //! may run.
 
 use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -22,7 +23,7 @@ use super::conninfo::{self, Downstream, Upstream};
 use super::data_directory::VolumeContent;
 use super::reaper::ChildRegistry;
 use super::{data_directory, settings, volume};
-use domicile_api::parameters::LIBRARIES;
+use domicile_api::parameters::{LIBRARIES, SUPERUSER_CONNECTIONS};
 use domicile_shared::tls;
 
 /// The WAL segment size in MiB.
@@ -48,6 +49,7 @@ pub struct JobContext {
 pub async fn initdb(context: &JobContext) -> anyhow::Result<()> {
     let new_dir = context.volume_root.join("data.new");
     let mut result = Err(anyhow!("failed to run initdb: no locale is available"));
+    let no_huge_pages = disable_huge_pages(context).await?;
     for locale in locale_candidates(context.binaries.major) {
         remove_leftovers(&context.volume_root).await?;
         let mut command = binaries::command(&context.binaries.dir, "initdb");
@@ -57,6 +59,7 @@ pub async fn initdb(context: &JobContext) -> anyhow::Result<()> {
             .args(["--data-checksums", "--encoding=UTF8", "--username=postgres"])
             .args(["--auth-local=peer", "--auth-host=scram-sha-256"])
             .arg(format!("--wal-segsize={WAL_SEGMENT_MIB}"))
+            .args(&no_huge_pages)
             .args(locale.iter());
         // initdb writes only tens of megabytes, so ten minutes is enough on the slowest disk.
         result = run_tool(command, "initdb", context, None, Duration::from_secs(600)).await;
@@ -70,6 +73,40 @@ pub async fn initdb(context: &JobContext) -> anyhow::Result<()> {
     }
     volume::publish_staged(&context.volume_root)
         .context("failed to move the new data directory into place")
+}
+
+/// Returns the arguments that make the servers of `initdb` run with [`settings::NO_HUGE_PAGES`].
+async fn disable_huge_pages(context: &JobContext) -> anyhow::Result<[OsString; 2]> {
+    const SAMPLE_FILE: &str = "postgresql.conf.sample";
+    let (name, value) = settings::NO_HUGE_PAGES;
+    if context.binaries.major >= 16 {
+        return Ok(["--set".into(), format!("{name}={value}").into()]);
+    }
+    // PostgreSQL 15 takes settings only from the sample among its input files, so mirror those.
+    let mirror = context.run_dir.join("initdb");
+    let mut command = binaries::command(&context.binaries.dir, "initdb");
+    command.arg("--show").arg("-D").arg(&mirror);
+    let (_, shown) =
+        binaries::run_unchecked(command, Duration::from_secs(60), &context.children).await?;
+    let share = shown.lines().find_map(|l| l.strip_prefix("share_path="));
+    let share = Path::new(share.with_context(|| format!("initdb failed: {}", shown.trim()))?);
+    let write_mirror = || -> std::io::Result<()> {
+        let _ = std::fs::remove_dir_all(&mirror);
+        tls::create_private_dir(&mirror)?;
+        for entry in std::fs::read_dir(share)? {
+            let file = entry?.file_name();
+            if file != SAMPLE_FILE {
+                std::os::unix::fs::symlink(share.join(&file), mirror.join(&file))?;
+            }
+        }
+        let sample = std::fs::read_to_string(share.join(SAMPLE_FILE))?;
+        std::fs::write(
+            mirror.join(SAMPLE_FILE),
+            format!("{sample}\n{name} = {value}\n"),
+        )
+    };
+    write_mirror().context("failed to prepare the input files of initdb")?;
+    Ok(["-L".into(), mirror.into()])
 }
 
 /// Returns the locale arguments for `initdb`, in order of preference.
@@ -242,9 +279,23 @@ pub struct ValidatedParameters {
     pub reserved: Vec<String>,
     /// The names of parameters that PostgreSQL rejects.
     pub rejected: Vec<String>,
+    /// The parameters that violate [`LOWEST_VALUES`], with the lowest value and the effect.
+    pub too_low: BTreeMap<&'static str, (u64, &'static str)>,
     /// The requested libraries that are not in the image.
     pub missing_libraries: Vec<String>,
 }
+
+/// Limits that are stricter than PostgreSQL's: the parameter, its lowest value other than zero, and
+/// the effect of a lower one.
+const LOWEST_VALUES: [(&str, u64, &str); 2] = [
+    (
+        "max_connections",
+        SUPERUSER_CONNECTIONS + 1,
+        "leaves no connection for applications",
+    ),
+    // The timeout already runs during authentication, before a session can override it.
+    ("transaction_timeout", 100, "milliseconds interrupts logins"),
+];
 
 /// Validates the user's parameters together and, if PostgreSQL rejects the set, one at a time. A
 /// mistake thus disables one parameter instead of taking down the store.
@@ -266,6 +317,24 @@ pub async fn validate_parameters(
         reserved,
         ..ValidatedParameters::default()
     };
+    // PostgreSQL also accepts units, octal and hexadecimal numbers, so let it convert the values
+    // that the manager computes with.
+    let minimums = settings::PRIMARY_MINIMUM_PARAMETERS.map(|(name, ..)| name);
+    for name in minimums.into_iter().chain(["transaction_timeout"]) {
+        if let Some(value) = candidates.get_mut(name) {
+            let single = BTreeMap::from([(name.to_owned(), value.clone())]);
+            if let Some(number) = show_parameter(context, &single, name).await {
+                *value = number;
+            }
+        }
+    }
+    for (name, lowest, effect) in LOWEST_VALUES {
+        let value = candidates.get(name).and_then(|value| value.parse().ok());
+        if value.is_some_and(|value: u64| (1..lowest).contains(&value)) {
+            candidates.remove(name);
+            result.too_low.insert(name, (lowest, effect));
+        }
+    }
     if candidates.is_empty() || postgres_accepts(context, &candidates).await {
         result.accepted = candidates;
         return result;
@@ -287,10 +356,18 @@ pub async fn validate_parameters(
     result
 }
 
-/// Returns whether PostgreSQL accepts `parameters`. `postgres -C` parses the configuration file as
-/// a real start would, and then exits. It needs a directory that resembles PGDATA, but does not
-/// modify it.
 async fn postgres_accepts(context: &JobContext, parameters: &BTreeMap<String, String>) -> bool {
+    show_parameter(context, parameters, "port").await.is_some()
+}
+
+/// Returns the value of `name` under `parameters`, or `None` if PostgreSQL rejects them. `postgres
+/// -C` parses the configuration file as a real start would, and then exits. It needs a directory
+/// that resembles PGDATA, but does not modify it.
+async fn show_parameter(
+    context: &JobContext,
+    parameters: &BTreeMap<String, String>,
+    name: &str,
+) -> Option<String> {
     let build_command = || -> std::io::Result<Command> {
         let dir = context.run_dir.join("trial");
         tls::create_private_dir(&dir)?;
@@ -305,15 +382,15 @@ async fn postgres_accepts(context: &JobContext, parameters: &BTreeMap<String, St
             0o600,
         )?;
         let mut command = binaries::command(&context.binaries.dir, "postgres");
-        command.arg("-D").arg(&dir).args(["-C", "port"]);
+        command.arg("-D").arg(&dir).args(["-C", name]);
         Ok(command)
     };
-    match build_command() {
-        Ok(command) => binaries::run_checked(command, Duration::from_secs(20), &context.children)
-            .await
-            .is_ok(),
-        Err(_) => false,
-    }
+    let shown = binaries::run_checked(
+        build_command().ok()?,
+        Duration::from_secs(20),
+        &context.children,
+    );
+    Some(shown.await.ok()?.trim().to_owned())
 }
 
 /// Kills a process group when dropped, because `initdb` and `pg_basebackup` have child processes.

@@ -40,7 +40,8 @@ const LOG_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// The mode in which PostgreSQL runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RunMode {
-    /// Accepts writes after a promotion. PostgreSQL is never started in this mode.
+    /// Accepts writes after a promotion. PostgreSQL is started in this mode only when the failover
+    /// agent restarts the primary, and is then suspended until the agent resumes it.
     Primary,
     /// Accepts writes, but only on the Unix socket. Used for a newly initialized data directory.
     Bootstrap,
@@ -102,6 +103,9 @@ impl Postmaster {
             .arg(format!("log_line_prefix={}", settings::LOG_LINE_PREFIX));
         let mut child = children.spawn(command)?;
         let guard = children.guard(&child);
+        if let (RunMode::Primary, Some(pid)) = (mode, child.id()) {
+            kill(Pid::from_raw(pid.try_into()?), Signal::SIGSTOP)?;
+        }
         let id = child.id().and_then(|id| id.try_into().ok());
         if let Some(id) = id.and_then(rustix::process::Pid::from_raw) {
             // The priority is only an optimization.

@@ -14,7 +14,21 @@ use domicile_shared::clock::boottime_ms;
 
 /// A handle to the shared state of the PostgreSQL process.
 #[derive(Clone, Debug, Default)]
-pub struct PostgresProcess(Arc<Mutex<ProcessState>>);
+pub struct PostgresProcess {
+    state: Arc<Mutex<ProcessState>>,
+    /// Whether the manager may start PostgreSQL as a primary. Locked for the whole of such a start.
+    may_start_primary: Arc<Mutex<bool>>,
+}
+
+/// Lets the manager start PostgreSQL as a primary once. When the permit has been dropped, that start
+/// is either recorded or impossible.
+pub(crate) struct PrimaryStartPermit<'a>(&'a PostgresProcess);
+
+impl Drop for PrimaryStartPermit<'_> {
+    fn drop(&mut self) {
+        *self.0.permission() = false;
+    }
+}
 
 #[derive(Debug, Default)]
 struct ProcessState {
@@ -41,7 +55,28 @@ pub struct PostgresExit {
 
 impl PostgresProcess {
     fn state(&self) -> MutexGuard<'_, ProcessState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn permission(&self) -> MutexGuard<'_, bool> {
+        let permission = self.may_start_primary.lock();
+        permission.unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn permit_primary_start(&self) -> PrimaryStartPermit<'_> {
+        *self.permission() = true;
+        PrimaryStartPermit(self)
+    }
+
+    #[must_use]
+    pub fn may_start_primary(&self) -> bool {
+        *self.permission()
+    }
+
+    /// Uses up the [`PrimaryStartPermit`] and calls `start`. Returns `None` if there is no permit.
+    pub(crate) fn with_primary_permit<T>(&self, start: impl FnOnce() -> T) -> Option<T> {
+        let mut permission = self.permission();
+        std::mem::take(&mut *permission).then(start)
     }
 
     /// Records a newly started postmaster, replacing the state of the previous one. `writable` is
@@ -151,6 +186,16 @@ mod tests {
             .unwrap();
         let process = ProcessId::from_pid(child.id()).unwrap();
         (child, process)
+    }
+
+    #[test]
+    fn primary_starts_only_once_and_only_while_permitted() {
+        let server = PostgresProcess::default();
+        drop(server.permit_primary_start());
+        assert_eq!(server.with_primary_permit(|| ()), None);
+        let _permit = server.permit_primary_start();
+        assert_eq!(server.with_primary_permit(|| ()), Some(()));
+        assert_eq!(server.with_primary_permit(|| ()), None);
     }
 
     #[test]

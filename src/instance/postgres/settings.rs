@@ -18,15 +18,18 @@ use domicile_api::parameters::{self, LIBRARIES, LOGGING_LIBRARIES};
 
 pub use domicile_api::parameters::{RESERVED, is_reserved};
 
-/// The parameters that a standby must set at least as high as its primary, named as in
-/// `pg_controldata`.
-pub const PRIMARY_MINIMUM_PARAMETERS: &[&str] = &[
-    "max_connections",
-    "max_worker_processes",
-    "max_wal_senders",
-    "max_prepared_xacts",
-    "max_locks_per_xact",
+/// The user's parameters that a standby must set at least as high as its primary: the name, the
+/// name in `pg_controldata`, and the default.
+pub const PRIMARY_MINIMUM_PARAMETERS: [(&str, &str, u64); 4] = [
+    ("max_connections", "max_connections", 100),
+    ("max_locks_per_transaction", "max_locks_per_xact", 64),
+    ("max_prepared_transactions", "max_prepared_xacts", 0),
+    ("max_worker_processes", "max_worker_processes", 8),
 ];
+
+/// A pod cannot use its node's huge pages unless it requests them. With PostgreSQL's default, `try`,
+/// the allocation succeeds on a node that has them, and the first access raises SIGBUS.
+pub const NO_HUGE_PAGES: (&str, &str) = ("huge_pages", "off");
 
 /// PostgreSQL's `log_line_prefix`, which `logs` parses.
 pub const LOG_LINE_PREFIX: &str = "domicile %p %e [%b] ";
@@ -97,8 +100,8 @@ pub struct ConfigurationInput<'a> {
     pub backups: Option<&'a BackupSettings>,
     /// The user's parameters that passed validation.
     pub user_parameters: &'a BTreeMap<String, String>,
-    /// The primary's values of [`PRIMARY_MINIMUM_PARAMETERS`], if this instance was started as a
-    /// standby.
+    /// The primary's values of [`PRIMARY_MINIMUM_PARAMETERS`] and `max_wal_senders`, by their names
+    /// in `pg_controldata`.
     pub primary_minimums: &'a BTreeMap<String, u64>,
     /// Whether to load `pg_stat_statements`.
     pub stat_statements_enabled: bool,
@@ -130,6 +133,7 @@ pub fn filter_user_parameters(
             .any(|(managed, _)| *managed == lower);
         if managed
             || is_reserved(&lower)
+            || lower.starts_with("domicile.")
             || !is_valid_parameter_name(name)
             || value.contains(['\n', '\r', '\0'])
         {
@@ -177,6 +181,7 @@ pub fn render(input: &ConfigurationInput<'_>) -> String {
         ("max_wal_size", max_wal_size.as_str()),
         ("min_wal_size", min_wal_size.as_str()),
         ("temp_file_limit", temp_file_limit.as_str()),
+        NO_HUGE_PAGES,
     ] {
         if !input.user_parameters.contains_key(name) {
             set(name, value);
@@ -231,22 +236,29 @@ pub fn raised_parameters(
     user: &BTreeMap<String, String>,
     minimums: &BTreeMap<String, u64>,
 ) -> BTreeMap<&'static str, u64> {
-    minimums
-        .iter()
-        .filter_map(|(name, minimum)| {
-            let (name, default) = match name.as_str() {
-                "max_prepared_xacts" => ("max_prepared_transactions", 0),
-                "max_locks_per_xact" => ("max_locks_per_transaction", 64),
-                "max_worker_processes" => ("max_worker_processes", 8),
-                "max_connections" => ("max_connections", 100),
-                _ => return None,
-            };
+    PRIMARY_MINIMUM_PARAMETERS
+        .into_iter()
+        .filter_map(|(name, control_name, default)| {
+            let minimum = minimums.get(control_name)?;
             let configured = user
                 .get(name)
                 .map_or(Some(default), |v| v.trim().parse().ok())?;
             (*minimum > configured).then_some((name, *minimum))
         })
         .collect()
+}
+
+/// Returns the higher of the two values of each parameter.
+#[must_use]
+pub fn highest_minimums(
+    mut minimums: BTreeMap<String, u64>,
+    others: &BTreeMap<String, u64>,
+) -> BTreeMap<String, u64> {
+    for (name, other) in others {
+        let minimum = minimums.entry(name.clone()).or_default();
+        *minimum = (*minimum).max(*other);
+    }
+    minimums
 }
 
 /// Returns `reserved_connections` for the effective `max_connections`, which is never below the

@@ -5,6 +5,7 @@
 //! that connect to other servers. It runs with `fsync` off, because an interrupted restore starts
 //! over.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -95,15 +96,13 @@ async fn run_recovery(
     // history file that the bucket lacks.
     let timeline = source.wal.latest_timeline();
     let wal_server = WalServer::serve(source, run_dir, pgdata)?;
-    let minimum_settings =
-        binaries::control_settings(&tools.binaries, pgdata, &tools.children).await?;
-    let minimum_settings =
-        settings::raised_parameters(&std::collections::BTreeMap::new(), &minimum_settings);
+    let read_minimums = || binaries::control_settings(&tools.binaries, pgdata, &tools.children);
+    let mut minimums = read_minimums().await?;
     let mut ended_early = false;
     let postmaster = loop {
         let target = (!ended_early).then_some(recovery_target);
         let mut conf = render_config(run_dir, &wal_server.restore_command(), timeline, target);
-        for (name, value) in &minimum_settings {
+        for (name, value) in settings::raised_parameters(&BTreeMap::new(), &minimums) {
             let _ = writeln!(conf, "{name} = {value}");
         }
         write_auth_config(run_dir)?;
@@ -112,16 +111,19 @@ async fn run_recovery(
             conf.as_bytes(),
             0o600,
         )?;
-        match start_and_wait(tools, pgdata, run_dir).await? {
+        let exit = match start_and_wait(tools, pgdata, run_dir).await? {
             Ok(postmaster) => break postmaster,
-            Err(exit) if !ended_early && exit.message.contains(TARGET_NOT_REACHED_MESSAGE) => {
-                info!(
-                    "the WAL archive ends before the recovery target; replaying all available WAL"
-                );
-                ended_early = true;
-            }
-            Err(exit) => bail!(wal_server.last_error().unwrap_or(exit.message)),
+            Err(exit) => exit,
+        };
+        // The WAL may have raised a parameter such as `max_prepared_transactions`, and then used it.
+        let highest = settings::highest_minimums(read_minimums().await?, &minimums);
+        if !ended_early && exit.message.contains(TARGET_NOT_REACHED_MESSAGE) {
+            info!("the WAL archive ends before the recovery target; replaying all available WAL");
+            ended_early = true;
+        } else if highest == minimums {
+            bail!(wal_server.last_error().unwrap_or(exit.message));
         }
+        minimums = highest;
     };
     let connection =
         LocalConnection::connect(run_dir, POSTGRES_PORT, "postgres", "", SQL_TIMEOUT).await?;
@@ -235,6 +237,7 @@ fn render_config(
     let fixed = [
         ("recovery_target_action", "promote"),
         ("timezone", "UTC"),
+        settings::NO_HUGE_PAGES,
         ("wal_level", "logical"),
         // No client connects before recovery has finished.
         ("hot_standby", "off"),

@@ -25,6 +25,8 @@ pub enum PendingChange {
     Reload,
     /// Some parameters take effect only after a restart.
     Restart,
+    /// Some parameters can be lowered only after the primary has restarted itself.
+    Decrease,
     /// The parameters cannot be applied. Holds the instance's error message.
     Rejected(String),
 }
@@ -36,6 +38,7 @@ impl PendingChange {
             Self::PodOutdated => "the pod is outdated and waiting to be replaced",
             Self::Reload => "waiting for PostgreSQL to reload the changed parameters",
             Self::Restart => "waiting for a restart to apply the changed parameters",
+            Self::Decrease => "waiting for the primary to restart with the lowered parameters",
             Self::Rejected(message) => message,
         }
     }
@@ -67,7 +70,10 @@ pub fn pending_change(
     // Older instance managers report a pending restart indefinitely, even for parameters that a
     // restart does not apply.
     let restart_helps = status.parameters.is_some() || predates_parameters(store, pod);
-    (status.pending_restart == Some(true) && restart_helps).then_some(PendingChange::Restart)
+    if status.pending_restart == Some(true) && restart_helps {
+        return Some(PendingChange::Restart);
+    }
+    (status.pending_decrease == Some(true)).then_some(PendingChange::Decrease)
 }
 
 /// Returns whether an instance's pod must be replaced in the rolling update.

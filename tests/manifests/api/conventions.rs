@@ -82,7 +82,7 @@ type ConventionCheck = fn(&SchemaNode<'_>) -> Option<String>;
 
 /// Boolean fields that will never need a third value, each with the reason. A path that starts
 /// with a dot stands for every field of that name.
-const ALLOWED_BOOLEANS: [(&str, &str); 25] = [
+const ALLOWED_BOOLEANS: [(&str, &str); 26] = [
     (
         ".recordsErasures",
         "an observation: PostgreSQL has loaded the erasure journal's settings or has not",
@@ -170,6 +170,10 @@ const ALLOWED_BOOLEANS: [(&str, &str); 25] = [
     (
         "PrivacyDataStore.status.instances[].pendingRestart",
         "an observation: as in PostgreSQL's pg_settings",
+    ),
+    (
+        "PrivacyDataStore.status.instances[].pendingDecrease",
+        "an observation: a parameter is higher than requested or none is",
     ),
     (
         "PrivacyDataStore.status.instances[].rightsTroubles[].blocks",

@@ -259,6 +259,8 @@ fn bootstrap_completes_once_status_has_system_identifier() {
     assert_eq!(next_step(&instance), NextStep::Start(RunMode::Standby));
     instance.role = AssignedRole::Primary;
     assert!(is_wait(&next_step(&instance)), "never started as a primary");
+    let restarting = with_role(AssignedRole::RestartingPrimary, instance.clone());
+    assert_eq!(next_step(&restarting), NextStep::Start(RunMode::Primary));
     for mode in [RunMode::Standby, RunMode::Primary] {
         instance.server = ServerState::Running(mode);
         assert_eq!(next_step(&instance), NextStep::Serve(mode));

@@ -115,6 +115,24 @@ fn ready_waits_for_parameters_and_primary_restarts_last_and_once() {
 }
 
 #[test]
+fn ready_waits_for_primary_to_lower_parameter_without_replacing_pods() {
+    let mut world = world_with_changed_parameter();
+    report_status(&mut world, &INSTANCES, |e, hash| {
+        mark_applied(e, hash);
+        e.pending_decrease = Some(true);
+    });
+    assert!(reconcile(&mut world).is_empty());
+    let (status, reason, _) = ready_condition(&world);
+    assert_eq!(
+        (status.as_str(), reason.as_str()),
+        ("False", reasons::UPDATING)
+    );
+    report_status(&mut world, &INSTANCES, |e, _| e.pending_decrease = None);
+    report_status(&mut world, &INSTANCES[1..], mark_pending_restart);
+    assert_eq!(reconcile(&mut world), ["Pod consumers-2"]);
+}
+
+#[test]
 fn parameters_that_fail_on_standby_are_not_tried_on_primary() {
     let mut world = world_with_changed_parameter();
     report_status(&mut world, &INSTANCES, mark_pending_restart);

@@ -1,0 +1,53 @@
+//! The failover agent's restart of the primary's PostgreSQL without an election, which is the only
+//! way to lower parameters such as `max_connections`.
+//!
+//! The agent keeps its lease, and PostgreSQL keeps its timeline and its quorum. To the failover
+//! protocol, the restart is therefore only a pause. The instance manager starts the new postmaster
+//! suspended, and only while this operation runs. A detach thus either prevents the start or finds
+//! the process, and the process never runs unless the watchdog guards it.
+
+use std::time::Duration;
+
+use anyhow::Context as _;
+use nix::sys::signal::Signal;
+use tokio::time::sleep;
+
+use super::postgres::LocalPostgres;
+use crate::postgres::postmaster;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// How long the standbys wait for the restart before they may elect another primary.
+const START_TIMEOUT: Duration = Duration::from_secs(30);
+
+impl LocalPostgres {
+    /// Shuts PostgreSQL down, and waits until it accepts writes again.
+    pub async fn restart_primary(&self, shutdown_timeout: Duration) -> anyhow::Result<()> {
+        // Poolers hold their clients' transactions until the notice is dropped.
+        let (_, _notice) = self.shut_down_with_notice(shutdown_timeout, None).await;
+        tokio::time::timeout(START_TIMEOUT, self.wait_for_start())
+            .await
+            .with_context(|| {
+                format!("timed out after {START_TIMEOUT:?} waiting for PostgreSQL to start")
+            })?
+    }
+
+    async fn wait_for_start(&self) -> anyhow::Result<()> {
+        while !self.server.has_fully_exited()? {
+            sleep(POLL_INTERVAL).await;
+        }
+        let previous = self.server.last_postmaster();
+        let _permit = self.server.permit_primary_start();
+        let started = loop {
+            let started = self.server.live_postmaster();
+            match started.filter(|started| Some(*started) != previous) {
+                Some(started) if self.server.lease_deadline().is_some() => break started,
+                _ => sleep(POLL_INTERVAL).await,
+            }
+        };
+        started.signal(Signal::SIGCONT)?;
+        while !postmaster::accepts_writes(&self.data_dir, u32::try_from(started.pid)?) {
+            sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+}
