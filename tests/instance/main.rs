@@ -35,6 +35,7 @@ mod logical_slots;
 mod minio;
 mod multi_cluster;
 mod multi_cluster_backups;
+mod parameters;
 mod pooler_failover;
 mod pooler_sessions;
 mod released;
