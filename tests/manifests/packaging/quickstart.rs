@@ -58,17 +58,35 @@ fn spreadsheet_has_one_unambiguous_request() {
     assert_eq!(parsed.requests().len(), 1);
 }
 
+/// Returns the commands of each shell block of the README, without their comments.
+fn readme_commands() -> Vec<Vec<String>> {
+    let readme = read_repo_file("README.md");
+    let without_comment = |line: &str| {
+        line.split(" #")
+            .next()
+            .expect("a first part")
+            .trim_end()
+            .to_owned()
+    };
+    let blocks = readme.split("```sh\n").skip(1);
+    let blocks = blocks.map(|rest| rest.split_once("```").expect("the block ends").0);
+    blocks
+        .map(|block| block.lines().map(without_comment).collect())
+        .collect()
+}
+
+#[test]
+fn readme_starts_with_commands_for_fresh_machine() {
+    assert_eq!(readme_commands()[0], ["make demo", "make test"]);
+}
+
 /// Only the commands of the manual page are run by a test.
 #[test]
 fn readme_shows_only_commands_of_manual_page() {
-    let (readme, page) = (
-        read_repo_file("README.md"),
-        read_repo_file("docs/quickstart.md"),
-    );
-    let (_, rest) = readme.split_once("```sh\n").unwrap();
-    let (commands, _) = rest.split_once("```").unwrap();
-    assert!(commands.contains("config/quickstart"), "{commands}");
-    for command in commands.lines() {
+    let page = read_repo_file("docs/quickstart.md");
+    let commands = readme_commands()[1..].concat();
+    assert!(commands.iter().any(|c| c.contains("config/quickstart")));
+    for command in commands {
         assert!(page.lines().any(|line| line == command), "{command}");
     }
 }
