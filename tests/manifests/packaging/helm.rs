@@ -377,8 +377,28 @@ fn rendered_output_has_no_template_syntax_and_sets_namespaces() {
             );
         }
     }
-    assert!(
-        read_repo_file("charts/domicile/templates/NOTES.txt")
-            .contains("config/samples/10-regions.yaml")
-    );
+}
+
+/// `scripts/release-test` follows the notes in a real release.
+#[test]
+fn notes_name_only_files_of_release() {
+    let notes = read_repo_file("charts/domicile/templates/NOTES.txt")
+        .replace("{{ .Chart.AppVersion }}", "VERSION");
+    let release_files = read_repo_file("docs/dev/releasing.md");
+    let find_all = |pattern: &str| {
+        let pattern = regex::Regex::new(pattern).unwrap();
+        Vec::from_iter(pattern.find_iter(&notes).map(|found| found.as_str()))
+    };
+    let archives = find_all(r"\S+\.tar\.gz");
+    assert_eq!(archives.len(), 2, "the manifests and the plugin");
+    for archive in archives {
+        let row = format!("\n| `{archive}` |");
+        assert!(release_files.contains(&row), "{archive}");
+    }
+    let paths = find_all(r"\b(charts|config|crds|docs)/[\w./-]*");
+    assert!(paths.contains(&"config/samples/10-regions.yaml"));
+    for path in paths {
+        let is_archived = path.starts_with("config/") || path.starts_with("crds/");
+        assert!(is_archived && repo_path(path).exists(), "{path}");
+    }
 }
