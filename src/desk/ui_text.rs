@@ -13,7 +13,7 @@ use domicile_api::rights_workflow::Regime;
 use domicile_ledger::StepState;
 use domicile_ledger::compliance_metrics::Disposition;
 use domicile_ledger::desk::{RequestBlocker, RequestRow, TASK_COUNT_LIMIT, TaskKind};
-use domicile_ledger::model::{Channel, PrivacyRequestKind, RequestState};
+use domicile_ledger::model::{Channel, PrivacyRequestKind, RequestState, is_pending_grant};
 use domicile_rules::deadlines::rules;
 use serde::Deserialize as _;
 use serde::de::value::{Error, StrDeserializer};
@@ -358,7 +358,7 @@ pub struct BlockerText {
 
 /// Describes the failure code `reason` of a target, or of the work for a request at that target.
 #[must_use]
-pub fn describe_blocker(target: Option<&str>, reason: &str) -> BlockerText {
+pub fn describe_blocker(target: Option<&str>, reason: &str, detail: Option<&str>) -> BlockerText {
     let has_target = target.is_some();
     let target = target.unwrap_or("a system");
     let (problem, remedy) = match reason {
@@ -376,6 +376,10 @@ pub fn describe_blocker(target: Option<&str>, reason: &str) -> BlockerText {
             "Submit a replacement request with the identifier that this system uses.",
         ),
         "timeout" => (format!("operations on {target} time out"), CONTACT_TARGET_ADMIN),
+        "refused" if detail.is_some_and(is_pending_grant) => (
+            format!("Domicile's access to the data in {target} is still pending"),
+            "Processing normally resumes by itself within a minute.",
+        ),
         "refused" => (format!("{target} rejects the operation"), CONTACT_TARGET_ADMIN),
         "locked" => (format!("the data in {target} is locked by other clients"), CONTACT_TARGET_ADMIN),
         "still-there" => (
@@ -415,9 +419,10 @@ const CONTACT_WORKFLOW_ADMIN: &str = "Contact the workflow administrator.";
 /// Returns the message that a user can forward to an administrator. It contains no personal data.
 #[must_use]
 pub fn admin_message(blocker: &RequestBlocker, workflow: &str, due: Option<&str>) -> String {
-    let problem = describe_blocker(blocker.target.as_deref(), &blocker.reason).problem;
+    let (target, detail) = (blocker.target.as_deref(), blocker.detail.as_deref());
+    let problem = describe_blocker(target, &blocker.reason, detail).problem;
     let deadline_note = due.map(|due| format!(" (earliest response deadline: {due})"));
-    let detail = blocker.detail.as_deref().map(|d| format!(" {d}."));
+    let detail = detail.map(|d| format!(" {d}."));
     format!(
         "{} blocked in workflow {workflow}{}: {problem}.{} Reason code: {}",
         request_count(blocker.waiting),
@@ -503,13 +508,20 @@ mod tests {
         let codes = reasons.map(FailureReason::as_str);
         let others = ["lease-expired", "no-worker", "retired", "rules-leave-out"];
         for reason in codes.into_iter().chain(others) {
-            let problem = describe_blocker(Some("mail"), reason).problem;
+            let problem = describe_blocker(Some("mail"), reason, None).problem;
             assert_ne!(
                 problem,
-                describe_blocker(Some("mail"), "a new word").problem,
+                describe_blocker(Some("mail"), "a new word", None).problem,
                 "{reason}"
             );
         }
+    }
+
+    #[test]
+    fn pending_grant_needs_no_administrator() {
+        let remedy = |detail| describe_blocker(Some("shop"), "refused", Some(detail)).remedy;
+        assert!(remedy(domicile_ledger::model::PENDING_GRANT).contains("resumes by itself"));
+        assert_eq!(remedy("GRANT DELETE on the table"), CONTACT_TARGET_ADMIN);
     }
 
     #[test]

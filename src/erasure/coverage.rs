@@ -354,10 +354,10 @@ fn cascade_advice(graph: &RuleGraph<'_>) -> Vec<String> {
         .unreadable
         .into_iter();
     advice.extend(unreadable.map(|table| {
-        format!(
-            "exports omit {table}, although an erasure deletes its rows through ON DELETE CASCADE. Grant the worker SELECT on {table} \
-             and on the tables that link it to the data subject"
-        )
+        let remedy = graph.grantor.choose_remedy(
+            "grant the worker SELECT on that table and on the tables that link it to the data subject",
+        );
+        format!("exports omit {table}, although an erasure deletes its rows through ON DELETE CASCADE: {remedy}")
     }));
     advice
 }

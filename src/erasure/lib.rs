@@ -9,6 +9,7 @@
 //! - [`opt_out`]: applies opt-outs in a SQL database
 //! - [`tenants`]: rules for the same table in many schemas
 //! - [`credentials`]: a target's mounted Secrets
+//! - [`grantor`]: the remedy for a missing SQL privilege
 //! - [`rds_iam`]: login tokens for Amazon RDS and Aurora
 //! - [`bisection`]: erases in batches, and isolates the data subject that makes a batch fail
 //! - [`identifier_formats`]: the spellings of an identifier to search for
@@ -40,6 +41,7 @@ pub mod dry_run;
 pub mod enums;
 pub mod export;
 pub mod export_values;
+pub mod grantor;
 pub mod identifier_formats;
 pub mod identifiers;
 pub mod joins;

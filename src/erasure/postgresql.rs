@@ -87,6 +87,7 @@ use crate::connector::{
 };
 use crate::credentials::{CredentialsVersion, read_secret, read_target_ca};
 use crate::export::{ExportWriter, TableColumns};
+use crate::grantor::Grantor;
 use crate::opt_out::{SqlOptOuts, apply_opt_outs, check_opt_outs};
 use crate::rds_iam::{RdsLogin, UrlLogin};
 use crate::tenants::{ExpandedRules, TenantSchemas};
@@ -231,6 +232,15 @@ impl PostgreSqlConnector {
 
     fn is_inspection(&self) -> bool {
         matches!(self.source, ConnectionSource::Inspection(_))
+    }
+
+    fn grantor(&self) -> Grantor {
+        match self.source {
+            ConnectionSource::Store { .. } => Grantor::Store,
+            ConnectionSource::Url { .. }
+            | ConnectionSource::Socket(_)
+            | ConnectionSource::Inspection(_) => Grantor::Administrator,
+        }
     }
 
     fn from_rules(
@@ -498,6 +508,7 @@ impl PostgreSqlConnector {
         for table in catalog.tables.values_mut() {
             table.may_delete |= self.is_read_only || self.writes_opt_outs;
         }
+        catalog.set_grantor(self.grantor());
         let mut rules = resolve_rules(listed, &catalog).map_err(ConnectorError::for_batch)?;
         for column in rules.iter_mut().flat_map(|rule| &mut rule.cleared_columns) {
             column.overwrites_null = self.writes_opt_outs;

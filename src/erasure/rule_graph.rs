@@ -11,6 +11,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use crate::grantor::Grantor;
 use crate::table_name_matching::is_named_after;
 use domicile_api::rights_targets::TableErasure;
 use domicile_api::table_name::split_or;
@@ -101,6 +102,7 @@ pub struct TableRule<'a> {
 pub struct RuleGraph<'a> {
     /// The rules, in the order of the workflow. A rule is identified by its index here.
     pub rules: Vec<TableRule<'a>>,
+    pub grantor: Grantor,
     default_schema: &'a str,
     /// Rule indexes by `(schema, table name)`.
     by_name: BTreeMap<(String, String), Vec<usize>>,
@@ -122,6 +124,7 @@ impl<'a> RuleGraph<'a> {
     ) -> Self {
         let mut graph = Self {
             rules: Vec::new(),
+            grantor: Grantor::default(),
             default_schema,
             by_name: BTreeMap::new(),
             by_table: BTreeMap::new(),

@@ -348,6 +348,16 @@ impl Evidence {
     }
 }
 
+/// Takes the place of the remedy in a finding or failure that is due to a privilege which the
+/// target's store grants by itself.
+pub const PENDING_GRANT: &str = "the store's grant is pending, and takes up to a minute";
+
+/// Returns whether the finding or failure with this `detail` resolves without a user's action.
+#[must_use]
+pub fn is_pending_grant(detail: &str) -> bool {
+    detail.contains(PENDING_GRANT)
+}
+
 /// A problem with a target's rules, found by inspecting the target.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Finding {

@@ -35,6 +35,7 @@ mod postgres_discover_command;
 mod postgres_draft;
 mod postgres_erasure_journal;
 mod postgres_export;
+mod postgres_grants;
 mod postgres_matching;
 mod postgres_related_rows;
 mod postgres_row_security;

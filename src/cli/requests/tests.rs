@@ -118,6 +118,28 @@ fn shows_target_failures_and_required_actions() {
 }
 
 #[test]
+fn shows_grant_of_store_as_pending() {
+    let remedy = domicile_ledger::model::PENDING_GRANT;
+    let detail = format!("the worker's role cannot delete from customer: {remedy}");
+    let failure = json!({ "reason": "refused", "detail": detail });
+    let mut counts = legacy_counts();
+    counts["targets"] = json!([
+        target_counts("a", &json!({ "heldUp": failure })),
+        target_counts("b", &json!({ "lastFailure": failure })),
+    ]);
+    counts["findings"] =
+        json!([{ "target": "a", "region": "us-west", "weight": "fails", "detail": detail }]);
+    let text = render(&snapshot("consumers", Ok(counts)), now());
+    for start in [
+        "target a is waiting",
+        "target b is waiting",
+        "rules of target a (us-west): pending",
+    ] {
+        assert!(text.contains(&format!("{start}: {detail}\n")), "{text}");
+    }
+}
+
+#[test]
 fn lists_requests_that_need_manual_action() {
     let mut counts = legacy_counts();
     let state = |state: &str, count: u64| json!({ "state": state, "count": count, "overdue": 0, "withinDay": 0, "withinWeek": 0, "withinMonth": 0 });

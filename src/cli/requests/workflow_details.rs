@@ -14,6 +14,7 @@ use super::{RequestsSnapshot, format_duration, unhealthy_conditions};
 use crate::terminal_text::TerminalText;
 use domicile_api::names;
 use domicile_gateway::api_types::{HeldUp, RequestCounts, TargetCounts};
+use domicile_ledger::model::is_pending_grant;
 
 /// Renders the snapshot as text. Falls back to the workflow's status if no gateway responded.
 #[must_use]
@@ -147,6 +148,10 @@ fn target_problems(
         lines.extend(retire_command(&target.target, snapshot));
         return lines;
     }
+    let failure = target.held_up.as_ref().or(target.last_failure.as_ref());
+    if let Some(failure) = failure.filter(|failure| is_pending_grant(&failure.detail)) {
+        return vec![format!("target {name} is waiting: {}", failure.detail)];
+    }
     if let Some(HeldUp { reason, detail }) = &target.held_up {
         let retry_note = match reason.as_str() {
             "no-worker" => "",
@@ -228,6 +233,7 @@ fn write_manual_actions(out: &mut TerminalText, counts: &RequestCounts) {
 fn write_findings(out: &mut TerminalText, counts: &RequestCounts) {
     for finding in &counts.findings {
         let severity = match (finding.weight.as_str(), &finding.accepted, &finding.about) {
+            _ if is_pending_grant(&finding.detail) => "pending".to_owned(),
             ("fails", ..) => "error".to_owned(),
             ("leaves-out", _, Some(about)) if finding.is_pending_review() => {
                 format!(

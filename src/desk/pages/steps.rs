@@ -4,7 +4,7 @@
 use domicile_ledger::desk::PERSISTENT_FAILURE_THRESHOLD;
 use domicile_ledger::exceptions::RetainedTable;
 use domicile_ledger::manual_tasks::TaskResult;
-use domicile_ledger::model::{Acceptance, Evidence, FinalOutcome, Omission};
+use domicile_ledger::model::{Acceptance, Evidence, FinalOutcome, Omission, is_pending_grant};
 use domicile_ledger::operations::{Operation, WaitingFor};
 use domicile_ledger::{StepState, StepView};
 use jiff::Timestamp;
@@ -118,10 +118,16 @@ impl StepRow {
             (None, Some("identifier")) => Some("identifier"),
             (None, last) => last.filter(|_| step.failures >= PERSISTENT_FAILURE_THRESHOLD),
         };
-        let blocker = reason.map(|reason| ui_text::describe_blocker(Some(&step.target), reason));
         let target_failure = step.target_failure.as_ref().map(|h| h.detail.clone());
+        let detail = reason.and(target_failure.or(step.detail));
+        let blocker = reason
+            .map(|reason| ui_text::describe_blocker(Some(&step.target), reason, detail.as_deref()));
         Self {
             status: match blocker {
+                Some(_) if detail.as_deref().is_some_and(is_pending_grant) => ui_text::Badge {
+                    label: "Pending",
+                    tone: "neutral",
+                },
                 Some(_) => ui_text::Badge {
                     label: "Blocked",
                     tone: "danger",
@@ -133,7 +139,7 @@ impl StepRow {
             residue_expires: residue_expires.map(DisplayTime::from),
             read_at: evidence.read_at.map(DisplayTime::from),
             evidence,
-            detail: blocker.as_ref().and(target_failure.or(step.detail)),
+            detail,
             next_retry: step
                 .due_at
                 .filter(|at| step.state == StepState::Waiting && !step.retired && *at > now)

@@ -95,7 +95,11 @@ impl BlockerRow {
             };
             generic_context.due_date(nearest, now)
         });
-        let description = ui_text::describe_blocker(blocker.target.as_deref(), &blocker.reason);
+        let description = ui_text::describe_blocker(
+            blocker.target.as_deref(),
+            &blocker.reason,
+            blocker.detail.as_deref(),
+        );
         let workflow = format!("{}/{}", desk.namespace, desk.workflow_name);
         let day = due.as_ref().map(|due| due.day.as_str());
         Self {

@@ -113,10 +113,10 @@ pub(super) fn add_exclusions(
             let name = graph.table_name(key.child);
             if key.constraint.access == ReadAccess::None {
                 return Err(JoinError::new(format!(
-                    "failed to check whether rows of {} are shared: the worker's role cannot read {} in all rows of {name}. Grant \
-                     SELECT on those columns",
+                    "failed to check whether rows of {} are shared: the worker's role cannot read {} in all rows of {name}: {}",
                     listed.rule.table,
-                    key.columns.join(", ")
+                    key.columns.join(", "),
+                    graph.grantor.choose_remedy("GRANT SELECT on those columns")
                 )));
             }
             // A rule that depends on this one cannot be evaluated first. Its rows count as sharing,

@@ -11,6 +11,7 @@ use std::collections::HashMap;
 use tokio_postgres::Row;
 
 use super::statements::quote_ident;
+use crate::grantor::Grantor;
 pub use crate::rule_graph::KeyConstraint;
 use crate::rule_graph::ReadAccess;
 use domicile_api::rights_targets::TableErasure;
@@ -31,6 +32,7 @@ pub struct CatalogTable {
     pub has_schema_usage: bool,
     /// Whether the worker's role has `DELETE` on the table.
     pub may_delete: bool,
+    pub grantor: Grantor,
     /// The columns that the rules name, by name.
     pub columns: HashMap<String, CatalogColumn>,
 }
@@ -148,6 +150,12 @@ pub const ALL_COLUMNS_SQL: &str = "SELECT a.attname::pg_catalog.text, a.attlen O
        AND a.attnum OPERATOR(pg_catalog.>) 0 AND NOT a.attisdropped ORDER BY a.attnum";
 
 impl Catalog {
+    pub fn set_grantor(&mut self, grantor: Grantor) {
+        for table in self.tables.values_mut() {
+            table.grantor = grantor;
+        }
+    }
+
     /// Treats every privilege as granted, for a catalog that was not read as the worker's role.
     /// PostgreSQL still rejects a query on rows that the connected role cannot see.
     pub fn assume_privileges(&mut self) {
@@ -195,6 +203,7 @@ impl Catalog {
                 row_security_active: row.try_get(3)?,
                 has_schema_usage: row.try_get(4)?,
                 may_delete: row.try_get(5)?,
+                grantor: Grantor::default(),
                 columns: by_oid.get(&oid).cloned().unwrap_or_default(),
             };
             // `WITH ORDINALITY` counts from 1.

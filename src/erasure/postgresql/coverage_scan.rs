@@ -265,7 +265,8 @@ impl PostgreSqlConnector {
             inheriting.remove(root);
         }
         keys.retain(|key| !inheriting.contains(&key.table));
-        let graph = table_joins::build_graph(&self.rules, roots.into_values(), &keys);
+        let mut graph = table_joins::build_graph(&self.rules, roots.into_values(), &keys);
+        graph.grantor = self.grantor();
         let parents = Vec::from_iter(coverage::unlisted_parents(&graph));
         let params = [(&parents as _, Type::OID_ARRAY)];
         let columns: Vec<snapshot::ColumnNames> = self

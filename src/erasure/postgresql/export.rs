@@ -205,8 +205,10 @@ impl PostgreSqlConnector {
             }
             if !readable {
                 return Err(ConnectorError::for_batch(refused_error(format!(
-                    "the worker's role cannot read {}.{name}, so the export would be incomplete: GRANT SELECT on the whole table",
-                    rule.name
+                    "the worker's role cannot read {}.{name}, so the export would be incomplete: {}",
+                    rule.name,
+                    self.grantor()
+                        .choose_remedy("GRANT SELECT on the whole table")
                 ))));
             }
             let encoding = match (is_bytea, is_varlena) {

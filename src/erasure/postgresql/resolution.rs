@@ -91,6 +91,7 @@ impl PostgreSqlConnector {
             // The lookup does not need this privilege.
             table.may_delete = true;
         }
+        catalog.set_grantor(self.grantor());
         let rules = resolve_rules(&rules, &catalog).map_err(ConnectorError::for_batch)?;
         let rule = rules
             .into_iter()

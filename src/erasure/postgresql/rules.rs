@@ -139,7 +139,10 @@ fn add_joins(
     rules: &mut [ResolvedRule],
     catalog: &Catalog,
 ) -> Result<(), TargetError> {
-    let graph = build_graph(specs, rules.iter().map(|rule| rule.oid), &catalog.keys);
+    let mut graph = build_graph(specs, rules.iter().map(|rule| rule.oid), &catalog.keys);
+    if let Some(table) = catalog.tables.values().next() {
+        graph.grantor = table.grantor;
+    }
     let resolved = joins::resolve(&graph)?;
     let oids: Vec<u32> = rules.iter().map(|rule| rule.oid).collect();
     for (index, ((rule, spec), joins)) in rules.iter_mut().zip(specs).zip(resolved).enumerate() {
@@ -234,14 +237,16 @@ fn check_table(rule: &TableErasure, table: &CatalogTable) -> Result<(), TargetEr
     }
     if table.row_security_active {
         return Err(refused_error(format!(
-            "row-level security on {name} may hide rows from the worker's role, so an erasure cannot be verified: the role needs \
-             BYPASSRLS. A PrivacyDataStore sets this attribute automatically within a minute. In any other database, run ALTER ROLE … \
-             BYPASSRLS"
+            "row-level security on {name} may hide rows from the worker's role, which needs BYPASSRLS to verify an erasure: {}",
+            table.grantor.choose_remedy("run ALTER ROLE … BYPASSRLS")
         )));
     }
     if !table.has_schema_usage {
         return Err(refused_error(format!(
-            "the worker's role cannot use schema {schema}: GRANT USAGE ON SCHEMA to the role"
+            "the worker's role cannot use schema {schema}: {}",
+            table
+                .grantor
+                .choose_remedy("GRANT USAGE ON SCHEMA to the role")
         )));
     }
     if !rule.selects_rows() {
@@ -251,7 +256,10 @@ fn check_table(rule: &TableErasure, table: &CatalogTable) -> Result<(), TargetEr
     }
     if rule.clear_columns.is_empty() && !table.may_delete && table.relkind != "m" {
         return Err(refused_error(format!(
-            "the worker's role cannot delete from {name}: GRANT DELETE on the table to the role"
+            "the worker's role cannot delete from {name}: {}",
+            table
+                .grantor
+                .choose_remedy("GRANT DELETE on the table to the role")
         )));
     }
     Ok(())
@@ -276,7 +284,10 @@ fn readable_column<'t>(
         return Ok(definition);
     }
     Err(refused_error(format!(
-        "the worker's role cannot read {name}.{column}, so an erasure cannot be verified: GRANT SELECT on the column to the role"
+        "the worker's role cannot read {name}.{column}, so an erasure cannot be verified: {}",
+        table
+            .grantor
+            .choose_remedy("GRANT SELECT on the column to the role")
     )))
 }
 
@@ -394,7 +405,10 @@ fn resolve_cleared_column(
     let definition = readable_column(name, table, column)?;
     if !definition.may_update {
         return Err(refused_error(format!(
-            "the worker's role cannot update {name}.{column}: GRANT UPDATE on the column to the role"
+            "the worker's role cannot update {name}.{column}: {}",
+            table
+                .grantor
+                .choose_remedy("GRANT UPDATE on the column to the role")
         )));
     }
     if definition.generated {

@@ -20,7 +20,7 @@ use crate::store::primary;
 use domicile_api::conditions::{ConditionDraft, reasons};
 use domicile_api::{PrivacyDataStore, RightsWorkflow, conditions, labels};
 use domicile_coordination::workflow::{self as records, MergedTarget, MergedWorkflow};
-use domicile_ledger::model::Severity;
+use domicile_ledger::model::{Severity, is_pending_grant};
 
 /// An issue that keeps requests from completing.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -201,6 +201,13 @@ fn is_worker(pod: &Pod) -> bool {
 }
 
 fn failure_issue(failure: &TargetFailure, reason: &'static str, scope: &str) -> TargetIssue {
+    if is_pending_grant(&failure.detail) {
+        return TargetIssue {
+            blocks_readiness: false,
+            reason: reasons::TARGET_NOT_READY,
+            message: format!("target {}: {}", failure.target, failure.detail),
+        };
+    }
     TargetIssue {
         blocks_readiness: false,
         reason,

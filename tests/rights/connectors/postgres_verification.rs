@@ -68,12 +68,12 @@ async fn rejects_missing_inaccessible_or_unsupported_tables() {
         (
             rule("blind", "id", "id", &[]),
             FailureReason::Refused,
-            "GRANT SELECT",
+            "cannot read blind.id",
         ),
         (
             rule("kept", "id", "id", &[]),
             FailureReason::Refused,
-            "GRANT DELETE",
+            "cannot delete from kept",
         ),
         (
             rule("seen", "id", "id", &[]),
@@ -93,7 +93,7 @@ async fn rejects_missing_inaccessible_or_unsupported_tables() {
         (
             rule("closed.t", "id", "id", &[]),
             FailureReason::Refused,
-            "GRANT USAGE",
+            "cannot use schema closed",
         ),
         (
             rule("nothing", "id", "id", &[]),

@@ -8,6 +8,7 @@ use super::fake_cluster::FakeCluster;
 use super::settled_cluster;
 use domicile_api::conditions::{READY, STALLED, TARGETS_READY, reasons};
 use domicile_api::privacy_data_store::{InstanceRole, RightsTrouble};
+use domicile_ledger::model::PENDING_GRANT;
 
 fn set_secret_keys(cluster: &mut FakeCluster, keys: Option<&[&str]>) {
     let keys = keys.map(|names| names.iter().map(|k| (*k).to_owned()).collect());
@@ -154,6 +155,24 @@ fn reports_errors_from_store_primary() {
             "store main: erasures in database app cannot be verified"
         )
     );
+}
+
+#[test]
+fn does_not_report_pending_grant_as_failure() {
+    let mut cluster = settled_cluster();
+    let detail = format!("the worker's role cannot delete from customer: {PENDING_GRANT}");
+    cluster.ledger.failing = vec![TargetFailure {
+        target: "sessions".into(),
+        reason: "refused".into(),
+        detail: detail.clone(),
+    }];
+    cluster.tick();
+    let (status, reason, message) = settled_condition(&mut cluster, TARGETS_READY);
+    assert_eq!(
+        (status.as_str(), reason.as_str()),
+        ("False", reasons::TARGET_NOT_READY)
+    );
+    assert_eq!(message, format!("target sessions: {detail}"));
 }
 
 #[test]
