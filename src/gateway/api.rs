@@ -106,51 +106,58 @@ pub type SharedGateway = Arc<Gateway>;
 impl Gateway {
     /// Authenticates the caller, checks that it has the RBAC verb `verb`, and applies its rate
     /// limit.
-    async fn admit(
+    fn admit(
         &self,
-        headers: &HeaderMap,
-        peer: Option<&Peer>,
+        request: &Request,
         verb: Verb,
-    ) -> Result<Caller, Problem> {
-        let caller = self.authorize(headers, peer, verb).await?;
-        self.limiter
-            .check_rate(&caller, std::num::NonZeroU32::MIN)?;
-        Ok(caller)
+    ) -> impl Future<Output = Result<Caller, Problem>> + Send {
+        let caller = self.authorize(request, verb);
+        async move {
+            let caller = caller.await?;
+            self.limiter
+                .check_rate(&caller, std::num::NonZeroU32::MIN)?;
+            Ok(caller)
+        }
     }
 
-    async fn authorize(
+    fn authorize(
         &self,
-        headers: &HeaderMap,
-        peer: Option<&Peer>,
+        request: &Request,
         verb: Verb,
-    ) -> Result<Caller, Problem> {
-        // Unreachable: the server attaches a `Peer` to every request.
-        let peer = peer.ok_or_else(|| {
-            Problem::new(
-                ProblemKind::Internal,
-                "failed to determine the client address of the connection",
-            )
-        })?;
-        self.authenticator.authorize(headers, peer, verb).await
+    ) -> impl Future<Output = Result<Caller, Problem>> + Send {
+        // The body is not `Sync`, so the future must not borrow the whole request.
+        let (headers, peer) = (request.headers(), request.extensions().get::<Peer>());
+        async move {
+            // Unreachable: the server attaches a `Peer` to every request.
+            let peer = peer.ok_or_else(|| {
+                Problem::new(
+                    ProblemKind::Internal,
+                    "failed to determine the client address of the connection",
+                )
+            })?;
+            Box::pin(self.authenticator.authorize(headers, peer, verb)).await
+        }
     }
 
     /// Authorizes and rate-limits a submission through [`Self::admit`] with the verb `create`. Also
     /// fails while the workflow is being deleted.
-    async fn admit_submission(
+    fn admit_submission(
         &self,
-        headers: &HeaderMap,
-        peer: Option<&Peer>,
-    ) -> Result<Caller, Problem> {
-        let caller = self.admit(headers, peer, Verb::Create).await?;
-        if self.rejects_new_requests {
-            return Err(Problem::retryable(
-                ProblemKind::WorkflowDeleted,
-                "nothing was submitted: the workflow is being deleted and does not accept new requests. If its administrator reverts \
-                 the deletion, retry with the same Idempotency-Key",
-                DELETING_RETRY_AFTER,
-            ));
+        request: &Request,
+    ) -> impl Future<Output = Result<Caller, Problem>> + Send {
+        let caller = self.admit(request, Verb::Create);
+        async move {
+            let caller = caller.await?;
+            if self.rejects_new_requests {
+                return Err(Problem::retryable(
+                    ProblemKind::WorkflowDeleted,
+                    "nothing was submitted: the workflow is being deleted and does not accept new requests. If its administrator \
+                     reverts the deletion, retry with the same Idempotency-Key",
+                    DELETING_RETRY_AFTER,
+                ));
+            }
+            Ok(caller)
         }
-        Ok(caller)
     }
 }
 

@@ -38,9 +38,7 @@ async fn admit_action(
     id: &str,
     request: HttpRequest,
 ) -> Result<(Caller, Uuid), Problem> {
-    let caller = gateway
-        .admit(request.headers(), request.extensions().get(), Verb::Update)
-        .await?;
+    let caller = gateway.admit(&request, Verb::Update).await?;
     RequestLimiter::reject_large_body(&request)?;
     Ok((caller, parse_request_id(id)?))
 }
@@ -183,9 +181,7 @@ pub async fn close(
     Path(id): Path<String>,
     request: HttpRequest,
 ) -> ActionResponse {
-    let caller = gateway
-        .admit(request.headers(), request.extensions().get(), Verb::Update)
-        .await?;
+    let caller = gateway.admit(&request, Verb::Update).await?;
     let id = parse_request_id(&id)?;
     let view = get_request(&gateway, id).await?;
     record_request_id(id);
@@ -308,9 +304,7 @@ pub async fn extend(
     Path(id): Path<String>,
     request: HttpRequest,
 ) -> ActionResponse {
-    let caller = gateway
-        .admit(request.headers(), request.extensions().get(), Verb::Update)
-        .await?;
+    let caller = gateway.admit(&request, Verb::Update).await?;
     let id = parse_request_id(&id)?;
     let (body, _body_permit) = gateway.limiter.read_json(request, MAX_BODY_BYTES).await?;
     let view = get_request(&gateway, id).await;

@@ -66,9 +66,7 @@ pub async fn appeal(
     Path(id): Path<String>,
     request: HttpRequest,
 ) -> Result<Response, Problem> {
-    let caller = gateway
-        .admit_submission(request.headers(), request.extensions().get())
-        .await?;
+    let caller = gateway.admit_submission(&request).await?;
     let id = parse_request_id(&id)?;
     let (body, _body_permit) = gateway.limiter.read_json(request, MAX_BODY_BYTES).await?;
     reject_unknown_fields(body.clone())?;

@@ -49,9 +49,7 @@ pub async fn fetch(
     Path(id): Path<String>,
     request: HttpRequest,
 ) -> Result<Response, Problem> {
-    let caller = gateway
-        .admit(request.headers(), request.extensions().get(), Verb::Fetch)
-        .await?;
+    let caller = gateway.admit(&request, Verb::Fetch).await?;
     RequestLimiter::reject_large_body(&request)?;
     let id = parse_request_id(&id)?;
     let view = with_ledger(&gateway.settings, |ledger| async move {

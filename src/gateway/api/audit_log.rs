@@ -27,9 +27,7 @@ pub async fn fetch(
     State(gateway): State<SharedGateway>,
     request: HttpRequest,
 ) -> Result<Response, Problem> {
-    gateway
-        .admit(request.headers(), request.extensions().get(), Verb::Audit)
-        .await?;
+    gateway.admit(&request, Verb::Audit).await?;
     RequestLimiter::reject_large_body(&request)?;
     let settings = gateway.settings.clone();
     let fetch = move |after| {

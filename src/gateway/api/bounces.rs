@@ -43,9 +43,7 @@ pub async fn report(
     State(gateway): State<SharedGateway>,
     request: HttpRequest,
 ) -> Result<Json<api_types::Request>, Problem> {
-    let caller = gateway
-        .admit(request.headers(), request.extensions().get(), Verb::Update)
-        .await?;
+    let caller = gateway.admit(&request, Verb::Update).await?;
     let (body, _body_permit) = gateway.limiter.read_json(request, MAX_BODY_BYTES).await?;
     let message_id: String = parse_body(body, &["messageId"], |fields, faults| {
         fields.take_typed("messageId", "the Message-ID of the email", faults)

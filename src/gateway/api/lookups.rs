@@ -82,9 +82,7 @@ pub async fn look_up(
     State(gateway): State<SharedGateway>,
     request: HttpRequest,
 ) -> Result<Json<LookupResponse>, Problem> {
-    let caller = gateway
-        .authorize(request.headers(), request.extensions().get(), Verb::Lookup)
-        .await?;
+    let caller = gateway.authorize(&request, Verb::Lookup).await?;
     let limiter = &gateway.lookup_limiter;
     let _permit = limiter.try_acquire()?;
     // The first value is charged before parsing, so that invalid calls are limited too.

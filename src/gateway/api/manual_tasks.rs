@@ -107,9 +107,7 @@ pub async fn list(
     Path(name): Path<String>,
     request: HttpRequest,
 ) -> Result<Json<TaskPage>, Problem> {
-    gateway
-        .admit(request.headers(), request.extensions().get(), Verb::List)
-        .await?;
+    gateway.admit(&request, Verb::List).await?;
     RequestLimiter::reject_large_body(&request)?;
     let target = find_target(&gateway, &name)?;
     let params = parse_list_query(request.uri())?;

@@ -52,9 +52,7 @@ pub async fn record(
     request: HttpRequest,
 ) -> Result<StatusCode, Problem> {
     let now = Timestamp::now();
-    let caller = gateway
-        .admit(request.headers(), request.extensions().get(), Verb::Update)
-        .await?;
+    let caller = gateway.admit(&request, Verb::Update).await?;
     let (body, _body_permit) = gateway.limiter.read_json(request, MAX_BODY_BYTES).await?;
     let workflow = gateway.settings.workflow();
     let body = parse_body(

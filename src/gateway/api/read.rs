@@ -49,9 +49,7 @@ pub async fn get_request(
     Path(id): Path<String>,
     request: HttpRequest,
 ) -> Result<Json<api_types::Request>, Problem> {
-    gateway
-        .admit(request.headers(), request.extensions().get(), Verb::Get)
-        .await?;
+    gateway.admit(&request, Verb::Get).await?;
     RequestLimiter::reject_large_body(&request)?;
     let id = parse_request_id(&id)?;
     let view = with_ledger(&gateway.settings, |ledger| async move {
@@ -89,9 +87,7 @@ pub async fn list(
     State(gateway): State<SharedGateway>,
     request: HttpRequest,
 ) -> Result<Json<Page>, Problem> {
-    let caller = gateway
-        .admit(request.headers(), request.extensions().get(), Verb::List)
-        .await?;
+    let caller = gateway.admit(&request, Verb::List).await?;
     RequestLimiter::reject_large_body(&request)?;
     let params = parse_list_query(request.uri())?;
     let actor: &str = &caller.name;
@@ -133,9 +129,7 @@ pub async fn counts(
     State(gateway): State<SharedGateway>,
     request: HttpRequest,
 ) -> Result<Json<RequestCounts>, Problem> {
-    gateway
-        .admit(request.headers(), request.extensions().get(), Verb::List)
-        .await?;
+    gateway.admit(&request, Verb::List).await?;
     RequestLimiter::reject_large_body(&request)?;
     // Hold the lock during the query, so that concurrent callers share its result.
     let mut cached = timeout(LEDGER_TIMEOUT, gateway.counts_cache.lock())

@@ -44,9 +44,7 @@ pub async fn refuse(
     Path(id): Path<String>,
     request: HttpRequest,
 ) -> Result<Json<api_types::Request>, Problem> {
-    let caller = gateway
-        .admit(request.headers(), request.extensions().get(), Verb::Update)
-        .await?;
+    let caller = gateway.admit(&request, Verb::Update).await?;
     caller.authorize_decision()?;
     let id = parse_request_id(&id)?;
     let (body, _body_permit) = gateway.limiter.read_json(request, MAX_BODY_BYTES).await?;

@@ -22,8 +22,7 @@ pub(super) fn admit_casework(
     request: &HttpRequest,
     verb: Verb,
 ) -> impl Future<Output = Result<Casework, Problem>> + Send {
-    // The body is not `Sync`, so the future must not borrow the whole request.
-    let caller = gateway.admit(request.headers(), request.extensions().get(), verb);
+    let caller = gateway.admit(request, verb);
     async move {
         Ok(Casework {
             actor: caller.await?.name.to_string(),

@@ -151,9 +151,7 @@ pub async fn submit_request(
     request: HttpRequest,
 ) -> Result<Response, Problem> {
     let started_at = Instant::now();
-    let caller = gateway
-        .admit_submission(request.headers(), request.extensions().get())
-        .await?;
+    let caller = gateway.admit_submission(&request).await?;
     let key = single_header(request.headers(), "idempotency-key")?
         .map(validate::parse_idempotency_key)
         .transpose()
@@ -251,9 +249,7 @@ pub async fn submit_bulk(
     request: HttpRequest,
 ) -> Result<Json<BulkResult>, Problem> {
     let started_at = Instant::now();
-    let caller = gateway
-        .admit_submission(request.headers(), request.extensions().get())
-        .await?;
+    let caller = gateway.admit_submission(&request).await?;
     let (body, body_permit) = gateway
         .limiter
         .read_json(request, MAX_BULK_BODY_BYTES)

@@ -48,9 +48,7 @@ pub async fn retire(
     Path(name): Path<String>,
     request: HttpRequest,
 ) -> Result<Json<api_types::Retired>, Problem> {
-    let caller = gateway
-        .admit(request.headers(), request.extensions().get(), Verb::Update)
-        .await?;
+    let caller = gateway.admit(&request, Verb::Update).await?;
     let (body, _body_permit) = gateway.limiter.read_json(request, MAX_BODY_BYTES).await?;
     if !is_valid_target_name(&name) {
         return Err(Problem::new(
