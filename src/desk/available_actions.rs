@@ -12,7 +12,6 @@ use domicile_ledger::{RequestView, StepState, StepView};
 use jiff::Timestamp;
 
 use crate::dates::DeadlineContext;
-use crate::letters::extension_notice_time;
 use crate::user::Permissions;
 
 /// A button that closes a request that is waiting for a user.
@@ -123,11 +122,11 @@ fn retry_label(view: &RequestView, task: Option<TaskKind>) -> Option<&'static st
 
 /// Returns the formatted deadline after an extension, or `None` if the deadline cannot be extended.
 fn extended_due_date(details: &RequestDetails, now: Timestamp) -> Option<String> {
-    let (view, notified_at) = (&details.view, extension_notice_time(&details.history, now));
+    let view = &details.view;
     if view.extended_to.is_some() {
         return None;
     }
-    let new_deadline = extended_deadline(view, notified_at, notified_at).ok()?;
+    let new_deadline = extended_deadline(view, now, now).ok()?;
     let context = DeadlineContext {
         kind: view.kind,
         regimes: &view.regimes,
@@ -164,24 +163,23 @@ fn has_erased_nothing(view: &RequestView) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::{Value, json};
+    use serde_json::json;
 
     /// The law requires only that the notice is sent in time, and the audit log shows when it was
     /// sent.
     #[test]
     fn allows_late_extension_if_notice_was_sent_in_time() {
-        let can_extend = |history: Value| {
+        let can_extend = |notice_at: Option<&str>| {
             let details = json!({
                 "id": "019b2f0e-6c3a-7d10-8a55-2f7f6a1f3c11", "kind": "deletion", "regimes": ["eu-gdpr"], "channel": "api", "state": "open",
-                "received_at": "2026-11-02T10:00:00Z", "answer_by": "2026-12-02T21:59:59Z", "steps": [], "deeds": history, "last_entry": 0,
+                "received_at": "2026-11-02T10:00:00Z", "answer_by": "2026-12-02T21:59:59Z", "steps": [], "deeds": [], "last_entry": 0,
+                "extension_notice_at": notice_at,
             });
             let now = "2026-12-10T10:00:00Z".parse().unwrap();
             extended_due_date(&serde_json::from_value(details).unwrap(), now).is_some()
         };
-        let notice_at =
-            |at: &str| json!([{ "at": at, "act": "letter", "details": { "letter": "extension" } }]);
-        assert!(can_extend(notice_at("2026-11-20T10:00:00Z")));
-        assert!(!can_extend(notice_at("2026-12-09T10:00:00Z")));
-        assert!(!can_extend(json!([])));
+        assert!(can_extend(Some("2026-11-20T10:00:00Z")));
+        assert!(!can_extend(Some("2026-12-09T10:00:00Z")));
+        assert!(!can_extend(None));
     }
 }

@@ -33,6 +33,9 @@ pub enum DeadlineExtensionError {
 
 /// Returns the extended deadline of a request that has not been extended yet, given that the data
 /// subject was notified at `notified_at`.
+///
+/// A notice in the audit log takes precedence. It cannot be backdated, so it also permits an
+/// extension that is requested after the initial period.
 pub fn extended_deadline(
     view: &RequestView,
     notified_at: Timestamp,
@@ -60,5 +63,7 @@ pub fn extended_deadline(
         extended_to: None,
         ..computed
     };
-    Ok(extend_deadline(&as_submitted, notified_at, now)?.effective_deadline())
+    let logged = view.extension_notice_at.map(|at| (at, at));
+    let (notified_at, recorded_at) = logged.unwrap_or((notified_at, now));
+    Ok(extend_deadline(&as_submitted, notified_at, recorded_at)?.effective_deadline())
 }

@@ -271,6 +271,9 @@ pub struct RequestView {
     pub extended_to: Option<Timestamp>,
     #[serde(default)]
     pub extension_reason: Option<String>,
+    /// When the audit log recorded the open request's extension notice as sent.
+    #[serde(default)]
+    pub extension_notice_at: Option<Timestamp>,
     /// When the export expires.
     #[serde(default)]
     pub fetch_by: Option<Timestamp>,

@@ -255,12 +255,6 @@ pub fn find_sent_event(history: &[AuditEvent], letter: Letter) -> Option<&AuditE
         .find(|event| event.action == "letter" && event.details["letter"] == letter_name)
 }
 
-/// Returns when the extension notice was sent, or `now` if it has not been sent yet.
-#[must_use]
-pub fn extension_notice_time(history: &[AuditEvent], now: Timestamp) -> Timestamp {
-    find_sent_event(history, Letter::Extension).map_or(now, |event| event.at)
-}
-
 fn opening_sentence(view: &RequestView) -> String {
     let purpose = match view.kind {
         PrivacyRequestKind::Deletion => "to delete your personal data",

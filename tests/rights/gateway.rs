@@ -4,6 +4,7 @@ mod appeals;
 mod auth;
 mod casework;
 mod exports;
+mod extensions;
 mod failover;
 mod fake_api_server;
 pub mod fixture;

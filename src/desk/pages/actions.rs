@@ -30,7 +30,6 @@ use super::{
     page_not_found, redirect, request, request_not_found,
 };
 use crate::audit_events;
-use crate::letters::extension_notice_time;
 use crate::state::Desk;
 use crate::ui_text;
 use crate::user::{Permissions, User};
@@ -235,12 +234,11 @@ async fn build_extension(
         Ok(result) => result.value.ok_or_else(|| Box::new(request_not_found()))?,
         Err(e) => return Err(Box::new(ledger_unavailable(&e))),
     };
-    // The audit log may show that the extension notice was sent earlier.
-    let notified_at = extension_notice_time(&details.history, Timestamp::now());
+    let now = Timestamp::now();
     let new_deadline = match details.view.extended_to {
         // The ledger distinguishes a resubmitted form from a second extension.
         Some(new_deadline) => new_deadline,
-        None => extended_deadline(&details.view, notified_at, notified_at).map_err(|error| {
+        None => extended_deadline(&details.view, now, now).map_err(|error| {
             let error = format!("The response deadline cannot be extended: {error}.");
             Box::new(conflict(id, error))
         })?,

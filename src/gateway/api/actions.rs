@@ -284,6 +284,7 @@ pub async fn record_response(
 /// Extends the deadline by as much as the applicable laws permit. A deadline can be extended only once, and only if you notified the data
 /// subject of the extension within the period that the laws set. Pass the time of that notice in `noticeSentAt`. If Domicile emails the
 /// request's letters, you can omit `noticeSentAt`. Domicile then sends the notice, and sets `extendedTo` once the relay has accepted it.
+/// After the original deadline, the call succeeds only if the notice was marked as sent at the desk before that deadline.
 #[utoipa::path(
     post, path = "/v1/requests/{id}/extend", tag = "requests", operation_id = "extendRequest",
     params(("id" = Uuid, Path, description = "The request ID")),
@@ -331,6 +332,12 @@ pub async fn extend(
         None => RequestAction::AnnounceExtension { to, reason },
     };
     let action_outcome = apply_action(&gateway, id, &caller, &action).await?;
+    let conflict_detail = match view.extended_to.or(notice_sent_at) {
+        None if view.answer_by < now => {
+            "it is too late to email an extension notice. Pass the time of the earlier notice in noticeSentAt"
+        }
+        _ => conflict_detail,
+    };
     action_response(&gateway, id, action_outcome, conflict_detail).await
 }
 

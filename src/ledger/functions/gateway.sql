@@ -178,6 +178,7 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
         'id', r.id, 'kind', r.kind, 'regimes', to_jsonb(r.regimes), 'channel', r.channel, 'state', r.state,
         'received_at', r.received_at, 'acknowledge_by', r.acknowledge_by, 'answer_by', r.answer_by,
         'extended_to', r.extended_to, 'extension_reason', r.extension_reason, 'fetch_by', ledger.fetch_by(r),
+        'extension_notice_at', ledger.extension_notice_time(r.id),
         'assignee', r.assignee, 'note_count', cardinality(r.notes),
         'waiting_for', ledger.waiting_for(r), 'purposes', ledger.purposes_of(r.kind, r.purposes), 'source', r.source,
         'appeal', ledger.appeal_view(r.id),

@@ -25,6 +25,20 @@ BEGIN
 END
 $$;
 
+-- Returns when the audit log first recorded the extension notice as sent, or null if it has not. A
+-- notice that bounced afterward does not count.
+CREATE OR REPLACE FUNCTION ledger.extension_notice_time(wanted uuid) RETURNS timestamptz
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off AS $$
+BEGIN
+    RETURN (
+        WITH event AS (
+            SELECT r.id, r.at, r.entry::jsonb ->> 'act' AS act FROM ledger.record r
+            WHERE r.request = wanted AND r.entry::jsonb #>> '{details,letter}' = 'extension')
+        SELECT min(e.at) FROM event e
+        WHERE e.act = 'letter' AND NOT EXISTS (SELECT FROM event b WHERE b.act = 'bounce' AND b.id > e.id));
+END
+$$;
+
 -- Like gateway.act, in a workflow with a desk. Enables response tracking for the same reason as
 -- desk.act.
 CREATE OR REPLACE FUNCTION gateway.act_tracked(wanted uuid, who text, deed jsonb) RETURNS text

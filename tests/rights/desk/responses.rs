@@ -241,6 +241,35 @@ async fn overdue_acknowledgment_is_late_task_until_recorded() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn overdue_request_is_extended_only_after_timely_notice() {
+    with_timeout(async {
+        let mut fixture = DeskFixture::new().await;
+        fixture.set_user(team_lead("ada"));
+        let id = fixture.submit_correction(&LAWS, days_ago(38)).await;
+        let letter = Letter::Extension;
+        fixture.apply(id, &RequestAction::Letter { letter }).await;
+        let path = format!("/requests/{id}");
+        let action = format!("{path}/extend");
+        assert!(!fixture.get(&path).await.text.contains(&action));
+
+        let backdate = "UPDATE ledger.record SET at = at - interval '20 days'";
+        fixture
+            .ledger
+            .superuser
+            .batch_execute(backdate)
+            .await
+            .unwrap();
+        let page = fixture.get(&path).await;
+        let response = fixture
+            .submit_form(&page, &action, "reason=complexity")
+            .await;
+        assert_eq!(response.status, 303, "{response:?}");
+        assert!(fixture.ledger.get_request(id).await.extended_to.is_some());
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_law_counts_late_requests_by_its_own_deadline() {
     with_timeout(async {
         let fixture = DeskFixture::new().await;
