@@ -76,6 +76,7 @@ pub async fn run(config: InstanceConfig) -> anyhow::Result<()> {
             });
         }
     });
+    domicile_shared::root_cas::log_default_roots();
     let (api, _tasks) = apiserver::connect(&config);
     Box::pin(run_with(config, api, stop_rx)).await
 }

@@ -10,7 +10,7 @@ use domicile_test_support::harness::{
     DEFAULT_TIMEOUT, Harness, Instance, POLICY, condition, instances,
 };
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod, Service};
-use kube::api::{DeleteParams, EvictParams, ListParams};
+use kube::api::{DeleteParams, EvictParams, ListParams, LogParams};
 use kube::runtime::wait::await_condition;
 use kube::runtime::wait::conditions::is_deleted;
 use kube::{Api, Client, ResourceExt};
@@ -119,6 +119,14 @@ async fn places_instances_and_replicates_to_every_standby() -> Result<()> {
     let active_slots =
         "select count(*) from pg_replication_slots where active and slot_type = 'physical'";
     wait_for_sql_result(&scope, &primary, active_slots, "2").await?;
+
+    // The PostgreSQL image has no public root CAs, which the buckets of a cloud need.
+    let pods = scope.api::<Pod>();
+    let log = pods.logs(&primary, &LogParams::default()).await?;
+    let mut lines = log.lines();
+    let roots = lines.find(|line| line.contains("loaded the root CAs"));
+    let roots: serde_json::Value = serde_json::from_str(roots.context("no root CAs in the log")?)?;
+    assert!(roots["public"].as_u64() > Some(50), "{roots}");
 
     // Connections without TLS are rejected, as are all network connections by the superuser.
     for (options, expected) in [
