@@ -237,8 +237,8 @@ impl Target {
             let erase = t.erase.clone();
             System::OpenSearch { erase }
         } else if let Some(t) = &self.redis {
-            let keys = t.keys.clone();
-            System::Redis { keys }
+            let (keys, managed) = (t.keys.clone(), t.managed);
+            System::Redis { keys, managed }
         } else if let Some(t) = &self.nats {
             let streams = targets.iter().filter_map(|t| t.nats.as_ref());
             System::Nats {
@@ -307,6 +307,12 @@ pub struct RedisTarget {
         validation = Rule::new("self.all(k, !k.matches('[*][{][^{]|[{][a-z][A-Za-z0-9]*[}]([*]|[{][^{])'))").message("put a separator between a placeholder and an adjacent '*' or placeholder: for customer 12, \"session:{customerId}*\" would also erase the sessions of customer 123, so use \"session:{customerId}:*\"")
     )]
     pub keys: Vec<String>,
+
+    /// Declares that a managed service, such as Memorystore, controls the server's snapshots and backups. Workers then do not wait for a
+    /// new snapshot, and report residual data for `residueDays` days. ElastiCache, MemoryDB, Redis Cloud and Redis Software are detected
+    /// without this field. Do not set it for a server that you run yourself, because a restart could restore erased keys from a snapshot.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub managed: bool,
 }
 
 /// A NATS JetStream target. Erasure purges all messages on the matching subjects.

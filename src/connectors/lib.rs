@@ -98,7 +98,7 @@ pub fn build_connector(
             credentials_dir,
             limits,
         )?),
-        System::Redis { keys } => Box::new(redis::RedisConnector::new(
+        System::Redis { keys, .. } => Box::new(redis::RedisConnector::new(
             target,
             keys,
             credentials_dir,

@@ -58,7 +58,7 @@ use domicile_erasure::connector::{
 };
 use domicile_erasure::export::ExportWriter;
 use domicile_ledger::model::{Evidence, Finding};
-use domicile_ledger::workflow_file::{Target, TargetLogin};
+use domicile_ledger::workflow_file::{System, Target, TargetLogin};
 use domicile_shared::target_error::TargetError;
 
 /// Replicas report their offset once per second, or on demand during `WAIT`.
@@ -69,6 +69,8 @@ pub struct RedisConnector {
     /// The directory that holds `url` and optionally `ca.crt`.
     credentials: PathBuf,
     login: TargetLogin,
+    /// Whether the target sets `managed`.
+    is_declared_managed: bool,
     templates: Vec<Template>,
     /// Rejects identifiers that could match another data subject's keys.
     guard: IdentifierGuard,
@@ -96,6 +98,7 @@ impl RedisConnector {
         Ok(Self {
             credentials: credentials.join(&target.name),
             login: target.login.clone(),
+            is_declared_managed: matches!(target.system, System::Redis { managed: true, .. }),
             guard: IdentifierGuard::from_templates(&templates),
             templates,
             residue: declared_residue(target),
@@ -194,6 +197,10 @@ impl RedisConnector {
         let started_at = Instant::now();
         let timeout = self.limits.replication.min(self.limits.response / 2);
         let mut caught_up = server.replicas_at_offset(server.repl_offset);
+        // A managed service may reject WAIT. The probe checks its replicas instead.
+        if server.is_managed {
+            return Ok(caught_up);
+        }
         if caught_up < replica_count {
             // WAIT makes the replicas report their offsets at once, but only if this connection has
             // written something. Its result is ignored, because it counts every replica as caught

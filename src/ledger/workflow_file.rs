@@ -263,6 +263,7 @@ impl Target {
         !self.withhold.is_empty()
             || !login.is_unset()
             || is_cloud_bucket
+            || matches!(self.system, System::Redis { managed: true, .. })
             || table_rules.iter().any(is_v2)
             || self.system.is_manual()
             || self.system.handles(RequestKind::OptOut)

@@ -453,7 +453,10 @@ mod tests {
             residue_days: Some(2),
             withhold: Vec::new(),
             login: Default::default(),
-            system: System::Redis { keys: Vec::new() },
+            system: System::Redis {
+                keys: Vec::new(),
+                managed: false,
+            },
         };
         let m = metrics.for_target(&target, "eu");
         m.init(Some(Duration::from_secs(172_800)));

@@ -61,6 +61,7 @@ mod tests {
                 withhold: Vec::new(),
                 login: Default::default(),
                 system: System::Redis {
+                    managed: false,
                     keys: if extra_key {
                         vec!["a:{id}".to_owned(), "b:{id}".to_owned()]
                     } else {

@@ -70,6 +70,8 @@ spec:
     type: Redis
     region: germany
     settleSeconds: 2
+    # Must cover the retention period of the cache's automatic and manual backups.
+    residueDays: 35
     redis:
       urlFrom: {secretKeyRef: {name: sessions, key: url}}
       keys: ["session:{customerId}:*"]

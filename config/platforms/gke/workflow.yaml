@@ -50,7 +50,11 @@ spec:
     type: Redis
     region: germany
     settleSeconds: 2
+    # Must cover the instance's snapshot period, and the retention period of its exports.
+    residueDays: 35
     redis:
+      # Workers cannot detect Memorystore.
+      managed: true
       urlFrom: {secretKeyRef: {name: sessions, key: url}}
       caFrom: {secretKeyRef: {name: sessions, key: ca.crt}}
       keys: ["session:{customerId}:*"]

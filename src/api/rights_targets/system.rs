@@ -60,6 +60,9 @@ pub enum System<Store> {
     Redis {
         /// Key patterns with identifier placeholders.
         keys: Vec<String>,
+        /// Whether the target declares that a managed service controls the server's files.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        managed: bool,
     },
     /// A NATS JetStream stream, reached at the URL in the target's credentials.
     #[serde(rename = "NATS")]
@@ -165,7 +168,7 @@ impl<Store> System<Store> {
                     .map(|r| r.fields.values().cloned().collect())
                     .collect()
             }
-            Self::Redis { keys } => placeholders(keys),
+            Self::Redis { keys, .. } => placeholders(keys),
             Self::Nats { subjects, .. } => placeholders(subjects),
             // Topics that are erased by retention have no key, so they need no identifier.
             Self::Kafka(cluster) => {
@@ -216,7 +219,7 @@ impl<Store> System<Store> {
             Self::OpenSearch { erase } => json!(erase),
             // Only the URL in the Secret identifies the server, so a change of server is not
             // detected here.
-            Self::Redis { keys } => json!(keys),
+            Self::Redis { keys, .. } => json!(keys),
             Self::Nats {
                 stream, subjects, ..
             } => json!([stream, subjects]),

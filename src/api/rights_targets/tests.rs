@@ -49,6 +49,7 @@ fn each_index_needs_the_identifiers_of_its_fields() {
 #[test]
 fn each_key_needs_its_placeholders() {
     let system = ExternalSystem::Redis {
+        managed: false,
         keys: vec![
             "s:{customerId}:*".into(),
             "{b}:x:{a}".into(),

@@ -86,7 +86,7 @@ impl RedisConnector {
                 ),
             ));
         }
-        if !server.replica_offsets.is_empty() {
+        if !server.is_managed && !server.replica_offsets.is_empty() {
             pipeline.cmd("WAIT").arg(0).arg(1);
             attempts.push((
                 "WAIT",
@@ -170,7 +170,7 @@ fn check_persistence(server: &ServerInfo, has_residue_days: bool) -> Vec<Finding
                 "Redis cannot write its append-only file, so a restart would restore erased keys; check the Redis logs",
             );
         }
-    } else if snapshot.may_exist && snapshot.outdated && !snapshot.assumed {
+    } else if !server.is_managed && snapshot.may_exist && snapshot.outdated && !snapshot.assumed {
         let age = server
             .time
             .as_second()
@@ -184,7 +184,7 @@ fn check_persistence(server: &ServerInfo, has_residue_days: bool) -> Vec<Finding
             report_failure(
                 "the latest Redis RDB snapshot is more than two hours old, so a restart would restore the keys erased since then. \
                  Requests stay open until the next snapshot. Configure hourly snapshots (save 3600 1), allow the target's ACL user to \
-                 run BGSAVE, or run BGSAVE manually",
+                 run BGSAVE, or run BGSAVE manually. If a managed service controls the snapshots, set managed: true and residueDays",
             );
         }
     }
@@ -192,7 +192,7 @@ fn check_persistence(server: &ServerInfo, has_residue_days: bool) -> Vec<Finding
         findings.push(Finding::new(
             Severity::Advice,
             format!(
-                "this managed Redis service does not report its replicas, persistence files or backups, which can retain erased keys. \
+                "this managed Redis service keeps its own replicas, persistence files and backups, which can retain erased keys. \
                  Set residueDays to the number of days that the service keeps erased keys. Without residueDays, Domicile assumes \
                  {DEFAULT_RESIDUE_DAYS} days"
             ),

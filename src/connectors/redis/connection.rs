@@ -32,6 +32,7 @@ pub struct ConnectionSettings {
     info: ConnectionInfo,
     version: Arc<CredentialsVersion>,
     tls: bool,
+    is_declared_managed: bool,
     limits: ConnectorLimits,
 }
 
@@ -44,12 +45,14 @@ pub struct Connection {
     context: String,
     /// Set once `CONFIG GET` has failed. Retrying would only fill the server's ACL log.
     config_denied: bool,
+    is_declared_managed: bool,
 }
 
 impl ConnectionSettings {
     pub fn read(
         credentials: &Path,
         login: &TargetLogin,
+        is_declared_managed: bool,
         limits: ConnectorLimits,
     ) -> Result<Self, TargetError> {
         let version = Arc::new(CredentialsVersion::read(credentials));
@@ -94,6 +97,7 @@ impl ConnectionSettings {
             info,
             version,
             tls,
+            is_declared_managed,
             limits,
         })
     }
@@ -118,6 +122,7 @@ impl ConnectionSettings {
             credentials: Arc::clone(&self.version),
             context,
             config_denied: false,
+            is_declared_managed: self.is_declared_managed,
         })
     }
 
@@ -199,7 +204,8 @@ impl Connection {
 
     /// Fails if the server is not a primary.
     pub async fn read_server_info(&mut self) -> Result<ServerInfo, TargetError> {
-        ServerInfo::parse(&self.read_info().await?, Timestamp::now())
+        let info = self.read_info().await?;
+        ServerInfo::parse(&info, Timestamp::now(), self.is_declared_managed)
     }
 
     pub async fn read_topology(&mut self) -> Result<Topology, TargetError> {

@@ -120,7 +120,7 @@ fn describe_shard(server: &ServerInfo, checkpoint: &ErasureCheckpoint) -> Map<St
         json!(describe_disk_state(server, checkpoint)),
     );
     let lagging = lagging_replica_count(server, checkpoint);
-    if !server.is_managed && (lagging > 0 || !server.replica_offsets.is_empty()) {
+    if !server.hides_replicas && (lagging > 0 || !server.replica_offsets.is_empty()) {
         let caught_up = server.replicas_at_offset(checkpoint.counted.written);
         // `haveIt` counts the replicas that applied the erasure, `awayOrBehind` the others.
         let replicas = json!({"haveIt": caught_up, "awayOrBehind": lagging});

@@ -198,8 +198,8 @@ pub fn assess_residue(
     }
 }
 
-/// Assesses a managed server that reports neither files nor replicas. Assumes that replicas apply
-/// writes at once and that writes reach the disk soon.
+/// Assesses a managed server, whose files and backups cannot be inspected. Assumes that writes soon
+/// reach the disk and any replicas that the service hides.
 fn assess_managed_server(
     server: &ServerInfo,
     checkpoint: Option<&ErasureCheckpoint>,
@@ -210,13 +210,16 @@ fn assess_managed_server(
     let since_erasure = server.time.duration_since(checkpoint.erased_at);
     let since_erasure =
         Duration::try_from(since_erasure.max(SignedDuration::ZERO)).unwrap_or_default();
-    if since_erasure >= WRITEBACK_DELAY {
+    let replica_lags = !server.hides_replicas && lagging_replica_count(server, checkpoint) > 0;
+    let recheck_after = if since_erasure < WRITEBACK_DELAY {
+        (WRITEBACK_DELAY - since_erasure).max(Duration::from_secs(1))
+    } else if replica_lags && since_erasure < MAX_RECHECK_DELAY {
+        since_erasure
+    } else {
         return ResidueState::Files;
-    }
+    };
     ResidueState::MayReappear {
-        recheck_after: WRITEBACK_DELAY
-            .saturating_sub(since_erasure)
-            .max(Duration::from_secs(1)),
+        recheck_after,
         snapshot_overdue: false,
     }
 }
@@ -224,8 +227,11 @@ fn assess_managed_server(
 /// Describes the state of the server's persistence files for the evidence.
 #[must_use]
 pub fn describe_disk_state(server: &ServerInfo, checkpoint: &ErasureCheckpoint) -> &'static str {
-    if server.is_managed {
+    if server.hides_replicas {
         return "unknown: the managed service does not report its persistence files or replicas";
+    }
+    if server.is_managed {
+        return "unknown: the managed service's snapshots and backups may predate the erasure";
     }
     let files = [
         (

@@ -23,9 +23,11 @@ pub struct ServerInfo {
     pub replica_disconnected: bool,
     pub snapshot: RdbStatus,
     pub aof: AofStatus,
-    /// Whether the endpoint is a managed service that has replicas and persistence files but does
-    /// not report them.
+    /// Whether a managed service controls the persistence files and keeps its own backups. The
+    /// fields on snapshots then prove nothing, and clients cannot request a snapshot.
     pub is_managed: bool,
+    /// Whether the endpoint is a managed service that does not report its real nodes and replicas.
+    pub hides_replicas: bool,
 }
 
 /// The state of the RDB snapshot file.
@@ -70,8 +72,12 @@ const STARTUP_TOLERANCE_SECS: i64 = 2;
 
 impl ServerInfo {
     /// Parses an `INFO` reply that was received at `now`. Fails if the server is a replica or
-    /// does not report its role.
-    pub fn parse(info: &str, now: Timestamp) -> Result<Self, TargetError> {
+    /// does not report its role. `is_declared_managed` covers services that `INFO` does not reveal.
+    pub fn parse(
+        info: &str,
+        now: Timestamp,
+        is_declared_managed: bool,
+    ) -> Result<Self, TargetError> {
         let field = |name: &str| {
             info.lines()
                 .filter_map(|line| line.split_once(':'))
@@ -84,12 +90,14 @@ impl ServerInfo {
         let hosted = build.len() > 1 && build.bytes().all(|b| b == b'0');
         let connected = number("connected_slaves").and_then(|n| usize::try_from(n).ok());
         // MemoryDB keeps data in a transaction log that `INFO` does not describe.
-        let is_managed = hosted
+        let hides_replicas = hosted
             || connected.is_none()
             || field("aof_enabled").is_none()
             || field_is("os", "Amazon MemoryDB");
+        let is_managed =
+            is_declared_managed || hides_replicas || field_is("os", "Amazon ElastiCache");
         // The virtual node of a serverless cluster is not a process, and need not have an ID.
-        let run_id = field("run_id").or((is_managed && is_cluster_node(info)).then_some("0"));
+        let run_id = field("run_id").or((hides_replicas && is_cluster_node(info)).then_some("0"));
         let (Some(role), Some(run_id)) = (field("role"), run_id) else {
             return Err(TargetError::new(
                 FailureReason::Protocol,
@@ -108,8 +116,8 @@ impl ServerInfo {
         let mut replicas: Vec<Option<u64>> =
             info.lines().filter_map(parse_replica_offset).collect();
         replicas.resize(replicas.len().max(connected.unwrap_or(0)), None);
-        if is_managed {
-            // The listed replicas may be virtual, and the service may reject `WAIT`.
+        if hides_replicas {
+            // The listed replicas may be virtual.
             replicas.clear();
         }
         let in_progress = !field_is("rdb_bgsave_in_progress", "0");
@@ -164,6 +172,7 @@ impl ServerInfo {
                 rewrite_count: number("aof_rewrites"),
             },
             is_managed,
+            hides_replicas,
         })
     }
 

@@ -58,11 +58,16 @@ impl RedisConnector {
     /// Opens new connections with the current credentials. In a cluster, the URL may point to any
     /// node. The order of the shards is stable.
     pub(super) async fn discover_shards(&self) -> Result<Vec<Shard>, TargetError> {
-        let settings = ConnectionSettings::read(&self.credentials, &self.login, self.limits)?;
+        let settings = ConnectionSettings::read(
+            &self.credentials,
+            &self.login,
+            self.is_declared_managed,
+            self.limits,
+        )?;
         let mut connection = settings.connect(None).await?;
         let info = connection.read_info().await?;
         if !is_cluster_node(&info) {
-            let server = ServerInfo::parse(&info, Timestamp::now())?;
+            let server = ServerInfo::parse(&info, Timestamp::now(), self.is_declared_managed)?;
             return Ok(vec![Shard {
                 connection,
                 server,
@@ -95,7 +100,7 @@ impl Shard {
         }
         let server = connection.read_server_info().await?;
         // The proxy of a managed service may serve several shards, or one virtual shard.
-        if !server.is_managed && !topology.primaries.get(index).is_some_and(|p| p.is_myself) {
+        if !server.hides_replicas && !topology.primaries.get(index).is_some_and(|p| p.is_myself) {
             let message = format!(
                 "a Redis Cluster primary announces the address {}, which leads to another node; give each node its own address",
                 announced.address

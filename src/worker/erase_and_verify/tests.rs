@@ -193,7 +193,10 @@ async fn run_with_lease(
         residue_days: None,
         withhold: Vec::new(),
         login: Default::default(),
-        system: System::Redis { keys: Vec::new() },
+        system: System::Redis {
+            keys: Vec::new(),
+            managed: false,
+        },
     };
     let stop = CancellationToken::new();
     let target_metrics = metrics.for_target(&target, "r");

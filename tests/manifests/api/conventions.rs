@@ -82,7 +82,7 @@ type ConventionCheck = fn(&SchemaNode<'_>) -> Option<String>;
 
 /// Boolean fields that will never need a third value, each with the reason. A path that starts
 /// with a dot stands for every field of that name.
-const ALLOWED_BOOLEANS: [(&str, &str); 26] = [
+const ALLOWED_BOOLEANS: [(&str, &str); 27] = [
     (
         ".recordsErasures",
         "an observation: PostgreSQL has loaded the erasure journal's settings or has not",
@@ -90,6 +90,10 @@ const ALLOWED_BOOLEANS: [(&str, &str); 26] = [
     (
         ".workloadIdentity",
         "every other authentication method has its own fields",
+    ),
+    (
+        "RightsWorkflow.spec.targets[].redis.managed",
+        "a declaration: a provider controls the server's snapshots or does not",
     ),
     (
         "RightsWorkflow.spec.targets[].kafka.tls",

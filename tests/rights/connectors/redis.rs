@@ -202,6 +202,7 @@ pub fn target(name: &str, keys: &[&str]) -> Target {
         withhold: Vec::new(),
         login: Default::default(),
         system: System::Redis {
+            managed: false,
             keys: keys.iter().map(|k| (*k).to_owned()).collect(),
         },
     }

@@ -1,16 +1,20 @@
 //! Tests erasure against Redis snapshots, append-only files and replicas. A subject counts as
 //! absent only when none of them can bring the data back.
 
+use std::path::Path;
 use std::time::Duration;
 
-use domicile::connectors::{Connector, Presence};
+use domicile::api::rights_targets;
+use domicile::connectors::{Connector, Presence, build_connector};
 use domicile::ledger::model::{Evidence, Identifiers};
 use jiff::{SignedDuration, Timestamp};
 use nix::sys::signal::Signal;
 use serde_json::json;
 
-use super::redis::RedisFixture;
-use super::suite::{LAGGING_REPLICA_LIMITS, TargetFixture, erase_ok, probe, test_subject};
+use super::redis::{KEY_TEMPLATES, RedisFixture, target};
+use super::suite::{
+    LAGGING_REPLICA_LIMITS, TEST_LIMITS, TargetFixture, erase_ok, probe, test_subject,
+};
 use crate::servers::wait_until;
 
 /// Probes a single subject.
@@ -387,4 +391,45 @@ async fn evicted_subject_remains_in_snapshot() {
         fixture.count_remaining(&subjects[0]).await > 0,
         "the snapshot was read"
     );
+}
+
+/// Memorystore reports an ordinary server, but only the service can write a snapshot.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn declared_managed_service_needs_no_snapshot_and_always_has_residue() {
+    let mut args = vec!["--rename-command", "SAVE", "SERVICE-BACKUP"];
+    for command in ["BGSAVE", "BGREWRITEAOF", "CONFIG", "LASTSAVE", "WAIT"] {
+        args.extend(["--rename-command", command, ""]);
+    }
+    let fixture = RedisFixture::with_args(&args).await;
+    let subjects = [test_subject(1)];
+    fixture.seed(&subjects[0]).await;
+    fixture.server.run_command(&["SERVICE-BACKUP"]).await;
+    let url = json!({"secretKeyRef": {"name": "cache", "key": "url"}});
+    let redis = json!({"urlFrom": url, "keys": KEY_TEMPLATES, "managed": true});
+    let declared: rights_targets::Target =
+        serde_json::from_value(json!({"name": "cache", "type": "Redis", "redis": redis})).unwrap();
+    let mut target = target("cache", &[]);
+    target.system = declared.system(None, &[]).unwrap();
+    target.residue_days = Some(7);
+    let credentials = fixture.credentials.path();
+    let connector =
+        build_connector(&target, Path::new("/"), credentials, "x", TEST_LIMITS).unwrap();
+
+    let evidence = erase_ok(&*connector, &subjects).await;
+    assert_eq!(fixture.count_remaining(&subjects[0]).await, 0);
+    assert_eq!(connector.check().await.unwrap(), []);
+    expect_not_durable(&*connector, &subjects, &evidence).await;
+    let evidence = backdate(&evidence, 2);
+    expect_not_durable(&*fixture.connector(), &subjects, &evidence).await;
+    // A newer backup does not replace the older ones.
+    for _ in 0..2 {
+        let (proof, until) = expect_absent(&*connector, &subjects, &evidence).await;
+        let read_at: Timestamp = serde_json::from_value(proof.0["readAt"].clone()).unwrap();
+        assert_eq!(until, Some(read_at + SignedDuration::from_hours(7 * 24)));
+        assert_eq!(
+            proof.0["disk"],
+            "unknown: the managed service's snapshots and backups may predate the erasure"
+        );
+        fixture.server.run_command(&["SERVICE-BACKUP"]).await;
+    }
 }

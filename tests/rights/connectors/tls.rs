@@ -133,6 +133,7 @@ fn system_config(kind: &str, port: u16) -> System {
             System::OpenSearch { erase: vec![rule] }
         }
         "Redis" => System::Redis {
+            managed: false,
             keys: vec!["a:{id}".into()],
         },
         "NATS" => System::Nats {

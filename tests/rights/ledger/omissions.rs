@@ -199,7 +199,10 @@ async fn rule_that_covers_omission_runs_before_request_closes() {
 
         let keys = vec!["history".to_owned()];
         let extended = Target {
-            system: System::Redis { keys },
+            system: System::Redis {
+                keys,
+                managed: false,
+            },
             ..a.clone()
         };
         fixture
@@ -281,7 +284,10 @@ async fn erasure_that_would_orphan_rows_waits_for_rules_or_acceptance() {
         let [a, b] = targets;
         let keys = vec!["address".to_owned()];
         let complete = Target {
-            system: System::Redis { keys },
+            system: System::Redis {
+                keys,
+                managed: false,
+            },
             ..a
         };
         fixture
@@ -419,6 +425,7 @@ async fn new_finding_kinds_are_deferred_until_rules_change_after_upgrade() {
         assert!(fixture.is_held(held).await, "the earlier kinds still hold requests");
 
         targets[0].system = System::Redis {
+            managed: false,
             keys: vec!["changed:{email}".into()],
         };
         fixture.worker.publish_targets(2, &targets).await.unwrap();

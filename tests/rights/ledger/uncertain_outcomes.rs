@@ -18,7 +18,10 @@ use crate::with_timeout;
 fn redis_target(keys: &[&str]) -> Target {
     let keys = keys.iter().map(|key| (*key).to_owned()).collect();
     Target {
-        system: System::Redis { keys },
+        system: System::Redis {
+            keys,
+            managed: false,
+        },
         ..target("a", &[REGION])
     }
 }

@@ -43,6 +43,11 @@ fn reports_server_that_would_restore_erased_keys() {
         summarize_findings(&[snapshot, failed], false),
         [(Severity::Blocking, "RDB snapshot failed")]
     );
+    let elasticache = ("run_id:abc", "run_id:abc\r\nos:Amazon ElastiCache");
+    assert_eq!(
+        summarize_findings(&[snapshot, hours_later, elasticache], true),
+        []
+    );
     // Nothing has changed since the snapshot.
     assert_eq!(
         summarize_findings(

@@ -76,6 +76,31 @@ fn managed_server_always_has_residue() {
 }
 
 #[test]
+fn elasticache_waits_for_replicas_but_not_for_snapshots_and_is_never_clean() {
+    let os = (
+        "run_id:abc",
+        "run_id:abc\r\nos:Amazon ElastiCache\r\nredis_build_id:0",
+    );
+    let after = |seconds, changes: &[(&str, &str)]| {
+        let (old, new) = advance_clock(seconds);
+        let at_erasure = [&[os], changes].concat();
+        residue_state(&at_erasure, &[&at_erasure[..], &[(old, &new)]].concat())
+    };
+    assert_eq!(expect_may_reappear(after(0, &[])), (60, false));
+    assert_eq!(after(60, &[]), ResidueState::Files);
+    assert_eq!(after(60, &[WITH_SNAPSHOT]), ResidueState::Files);
+    let replica = |offset| format!("connected_slaves:1\r\nslave0:state=online,offset={offset}");
+    let (current, lagging) = (replica(90), replica(89));
+    let none = "connected_slaves:0";
+    assert_eq!(after(60, &[(none, &current)]), ResidueState::Files);
+    assert_eq!(
+        expect_may_reappear(after(120, &[(none, &lagging)])),
+        (120, false)
+    );
+    assert_eq!(after(3600, &[(none, &lagging)]), ResidueState::Files);
+}
+
+#[test]
 fn snapshot_must_start_after_erasure() {
     let saves = |n: &'static str| ("rdb_saves:0", n);
     let running = ("in_progress:0\r\nrdb_last", "in_progress:1\r\nrdb_last");

@@ -15,7 +15,7 @@ pub const INFO: &str = "# Server\r\nredis_version:7.0.15\r\nrun_id:abc\r\nserver
 
 /// Parses `INFO` after applying these text replacements.
 pub fn server_with(changes: &[(&str, &str)]) -> ServerInfo {
-    ServerInfo::parse(&info(changes), Timestamp::UNIX_EPOCH).unwrap()
+    ServerInfo::parse(&info(changes), Timestamp::UNIX_EPOCH, false).unwrap()
 }
 
 fn info(changes: &[(&str, &str)]) -> String {
@@ -45,7 +45,7 @@ fn accepts_only_primary() {
             "INFO",
         ),
     ] {
-        let failure = ServerInfo::parse(&info, Timestamp::UNIX_EPOCH).unwrap_err();
+        let failure = ServerInfo::parse(&info, Timestamp::UNIX_EPOCH, false).unwrap_err();
         assert_eq!(failure.reason, reason);
         assert!(failure.detail.contains(expected), "{failure}");
     }
@@ -101,7 +101,7 @@ fn detects_managed_service() {
     assert!(!server_with(&[]).is_managed && !is_managed_build("ae4d7c971a948f0"));
     // The build ID of Redis Cloud.
     assert!(is_managed_build(&"0".repeat(40)));
-    // Amazon's servers have the build ID 0 and report all fields.
+    // A build ID of 0 alone identifies no service.
     assert!(!is_managed_build("0"));
     assert!(server_with(&[("redis_version:7.0.15", "os:Amazon MemoryDB")]).is_managed);
     for omitted_field in ["connected_slaves:0\r\n", "aof_enabled:0\r\n"] {
