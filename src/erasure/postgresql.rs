@@ -26,6 +26,7 @@
 //! - `column_types`, `parameters`: convert identifiers into statement parameters
 //! - `statement_groups`: splits an erasure with many rules into several statements
 //! - `statements`: the fixed SQL for transactions and for the server's state
+//! - `wal_functions`: detects a server that rejects the WAL functions
 //! - `connection`: one session and its prepared statements
 //! - `error`: classifies errors by SQLSTATE
 //!
@@ -60,6 +61,7 @@ mod statements;
 mod table_columns;
 mod table_joins;
 mod tenants;
+mod wal_functions;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
@@ -115,6 +117,9 @@ pub struct PostgreSqlConnector {
     limits: ConnectorLimits,
     erase_connection: Mutex<Option<TargetConnection>>,
     probe_connection: Mutex<Option<TargetConnection>>,
+    /// Shared by both connections, so that a probe reads the kind of position that the erasure
+    /// recorded.
+    detected_wal_statements: Mutex<Option<&'static statements::WalStatements>>,
     /// Whether erasures process the tables in reverse order. See [`queries::erase_sql`].
     reverse_order: AtomicBool,
     scan_cache: Arc<coverage_scan::ScanCache>,
@@ -289,6 +294,7 @@ impl PostgreSqlConnector {
             limits,
             erase_connection: Mutex::new(None),
             probe_connection: Mutex::new(None),
+            detected_wal_statements: Mutex::new(None),
             reverse_order: AtomicBool::new(false),
             scan_cache: Arc::default(),
             key_cache: keys::KeyCache::default(),
@@ -437,7 +443,14 @@ impl PostgreSqlConnector {
         let mut slot = slot.lock().await;
         loop {
             let (connection, reused) = self.acquire_connection(&mut slot, client_name).await?;
+            // A new connection may lead to another server, and so may an old one through a pooler.
+            if !reused {
+                *self.detected_wal_statements.lock().await = None;
+            }
             let (result, mut connection) = Box::pin(operation(connection)).await;
+            if result.is_err() {
+                *self.detected_wal_statements.lock().await = None;
+            }
             let is_usable = match result.as_ref().err() {
                 None => true,
                 Some(error) if reused && error.allows_reconnect() => continue,

@@ -41,6 +41,7 @@ const LABELS: &[(&str, &str)] = &[
     // Erasure.
     ("unanswered", "response from the target was lost"),
     ("position", "WAL position (LSN)"),
+    ("transactionId", "transaction ID"),
     ("system", "PostgreSQL system identifier"),
     ("shards", "shards"),
     ("server", "server ID"),

@@ -41,6 +41,7 @@ mod postgres_related_rows;
 mod postgres_row_security;
 mod postgres_tenants;
 mod postgres_verification;
+mod postgres_without_wal;
 mod quoted_names;
 mod random_schemas;
 mod rds_proxy;

@@ -19,7 +19,7 @@ use super::connection::{Parameter, TargetConnection};
 use super::erasure_journal::{self, EncryptedJournalEntry, JOURNAL_ENTRY_KEY};
 use super::error::ConnectorError;
 use super::parameters::{BatchParameters, MAX_BATCH_SIZE};
-use super::probe::{LSN_KEY, SYSTEM_IDENTIFIER_KEY};
+use super::probe::{LSN_KEY, SYSTEM_IDENTIFIER_KEY, XID_KEY};
 use super::queries::{self, ParameterLayout};
 use super::rules::ResolvedRule;
 use super::{BatchItem, PostgreSqlConnector, server_timeout_ms, statements, with_timeout};
@@ -47,9 +47,8 @@ impl PostgreSqlConnector {
         if self.rules.iter().any(|rule| !rule.referenced_by.is_empty()) {
             begin_sql = format!("{begin_sql}; {}", statements::LOCK_SHARED_ROWS_SQL);
         }
-        let transaction = self
-            .begin(connection, &begin_sql, statements::FORCE_WAL_WRITE_SQL)
-            .await?;
+        let wal = self.wal_statements(connection).await?;
+        let transaction = self.begin(connection, &begin_sql, wal.force_write).await?;
         let rules = self.with_declared_names(transaction.rules, transaction.expansion.as_ref());
         let xid = transaction.initial_value;
         let journal_entry = self.journal_entry(batch, transaction.journal_recipient.as_deref())?;
@@ -67,7 +66,7 @@ impl PostgreSqlConnector {
             );
             counts.extend(erased.await?);
         }
-        let committed = self.commit(connection, &xid).await?;
+        let committed = self.commit(connection, &xid, wal.commit_status).await?;
         let mut rows = vec![serde_json::Map::new(); batch.len()];
         for (rule_index, rule) in rules.iter().enumerate() {
             for (position, rows) in rows.iter_mut().enumerate() {
@@ -89,7 +88,10 @@ impl PostgreSqlConnector {
             let found = found.contains(item.subject.identifiers);
             evidence.insert(Evidence::FOUND.into(), json!(found));
             evidence.insert("rows".into(), rows.into());
-            evidence.insert(LSN_KEY.into(), json!(committed.lsn));
+            match &committed.lsn {
+                Some(lsn) => evidence.insert(LSN_KEY.into(), json!(lsn)),
+                None => evidence.insert(XID_KEY.into(), json!(xid)),
+            };
             evidence.insert(
                 SYSTEM_IDENTIFIER_KEY.into(),
                 json!(committed.system_identifier),
@@ -198,6 +200,7 @@ impl PostgreSqlConnector {
         &self,
         connection: &TargetConnection,
         xid: &str,
+        status_sql: &'static str,
     ) -> Result<CommitInfo, ConnectorError> {
         let (session, client) = (&connection.session, &connection.session.client);
         session.take_unreplicated();
@@ -206,7 +209,7 @@ impl PostgreSqlConnector {
         let pipeline = async {
             join!(
                 client.batch_execute(statements::COMMIT_ERASURE_SQL),
-                connection.query_one(statements::COMMIT_STATUS_SQL, &status),
+                connection.query_one(status_sql, &status),
             )
         };
         let pipeline = with_timeout(self.limits.response, pipeline, action).await;
@@ -308,7 +311,8 @@ fn missed_rows_error(table: &str) -> ConnectorError {
 
 /// The WAL position, server and time of a commit.
 struct CommitInfo {
-    lsn: String,
+    /// `None` if the server has no WAL functions.
+    lsn: Option<String>,
     system_identifier: String,
     committed_at: Timestamp,
 }

@@ -6,7 +6,8 @@
 //!
 //! A probe never reads from a standby. It counts as proof only if the server has the same system
 //! identifier as the one that ran the erasure, and a WAL position at or after the erasure's commit.
-//! The wait for standbys has a timeout.
+//! On a server without WAL functions, transaction IDs take the place of WAL positions. The wait for
+//! standbys has a timeout.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -47,6 +48,8 @@ const REPLAY_POLL_BACKOFF: Backoff =
 const BACKUPS_SUSPENDED_TEXT: &str = "the data remains in the existing backups until the store resumes taking backups or the existing ones are deleted";
 /// The evidence key for the WAL position after the erasure's commit.
 pub(super) const LSN_KEY: &str = "position";
+/// The evidence key for the erasure's transaction ID, on a server without WAL functions.
+pub(super) const XID_KEY: &str = "transactionId";
 /// The evidence key for the server's system identifier.
 pub(super) const SYSTEM_IDENTIFIER_KEY: &str = "system";
 
@@ -62,8 +65,10 @@ struct ReplayProgress {
 /// The result of probing a batch, and the state of the server at that time.
 struct BatchProbe {
     system_identifier: String,
-    lsn: u64,
-    lsn_text: String,
+    /// `None` if the server has no WAL functions.
+    lsn: Option<String>,
+    /// One more than the highest ID of any completed transaction.
+    next_xid: u64,
     read_at: Timestamp,
     /// Whether `synchronous_standby_names` is set.
     has_sync_standbys: bool,
@@ -107,6 +112,7 @@ impl PostgreSqlConnector {
         batch: &[BatchItem<'_>],
     ) -> Result<BatchProbe, ConnectorError> {
         let client = &connection.session.client;
+        let wal = self.wal_statements(connection).await?;
         let begin_sql = statements::begin_read_only_sql(
             self.limits.lock.as_millis(),
             server_timeout_ms(self.statement_timeout()),
@@ -139,10 +145,7 @@ impl PostgreSqlConnector {
             }
         }
         let action = "read the primary's WAL position";
-        let server_state = self.await_query(
-            connection.query_one(statements::SERVER_STATE_SQL, &[]),
-            action,
-        );
+        let server_state = self.await_query(connection.query_one(wal.server_state, &[]), action);
         let server_state = server_state.await?;
         self.await_query(
             client.batch_execute("COMMIT"),
@@ -151,18 +154,18 @@ impl PostgreSqlConnector {
         .await?;
         let to_error = |e| ConnectorError::from_postgres(&e, action);
         let is_standby: bool = server_state.try_get(0).map_err(to_error)?;
-        let lsn_text: Option<String> = server_state.try_get(1).map_err(to_error)?;
+        let next_xid: &str = server_state.try_get(7).map_err(to_error)?;
         let backup_days: Option<&str> = server_state.try_get(5).map_err(to_error)?;
-        let (Some(lsn_text), false) = (lsn_text, is_standby) else {
+        if is_standby {
             return Err(ConnectorError::for_batch(TargetError::new(
                 FailureReason::Protocol,
                 "failed to verify the erasure: the server is a standby, and only the primary can confirm an erasure",
             )));
-        };
+        }
         Ok(BatchProbe {
             system_identifier: server_state.try_get(2).map_err(to_error)?,
-            lsn: parse_lsn(&lsn_text).unwrap_or(0),
-            lsn_text,
+            lsn: server_state.try_get(1).map_err(to_error)?,
+            next_xid: next_xid.parse().unwrap_or(0),
             read_at: server_state.try_get(3).map_err(to_error)?,
             has_sync_standbys: server_state.try_get(4).map_err(to_error)?,
             backup_residue_days: backup_days.and_then(|days| days.parse().ok()),
@@ -219,7 +222,10 @@ impl PostgreSqlConnector {
             .await?;
         let mut replay_progress = None;
         // The store counts each call of `domicile.replayed` as an erasure, and then rewrites tables.
-        if self.expected_standbys().is_some() && !self.writes_opt_outs {
+        if self.expected_standbys().is_some()
+            && !self.writes_opt_outs
+            && let Some(probe_lsn) = &probe.lsn
+        {
             // Use the LSN of the latest erasure, or the LSN at the time of the probe if that of any
             // erasure is unknown.
             let target_lsn = batch
@@ -231,7 +237,7 @@ impl PostgreSqlConnector {
                 })
                 .collect::<Option<Vec<&str>>>()
                 .and_then(|lsns| lsns.into_iter().max_by_key(|p| parse_lsn(p)))
-                .unwrap_or(&probe.lsn_text);
+                .unwrap_or(probe_lsn);
             replay_progress = Some(self.wait_for_replay(connection, target_lsn).await?);
         }
         Ok((probe, replay_progress, unarchived))
@@ -367,13 +373,23 @@ impl BatchProbe {
                  erasure must be repeated",
             ));
         }
-        let erased = erased
-            .and_then(|e| evidence_str(e, LSN_KEY))
-            .and_then(parse_lsn);
-        if erased.is_some_and(|p| p > self.lsn) {
+        let recorded = |key| erased.and_then(|e| evidence_str(e, key));
+        let erased_lsn = recorded(LSN_KEY).and_then(parse_lsn);
+        let erased_xid = recorded(XID_KEY).and_then(|xid| xid.parse::<u64>().ok());
+        let cause = match (erased_lsn, self.lsn.as_deref().and_then(parse_lsn)) {
+            (Some(_), None) => Some("the server no longer reports its WAL position"),
+            (Some(erased), Some(current)) if erased > current => {
+                Some("the server's WAL position is behind the commit of the erasure")
+            }
+            _ if erased_xid.is_some_and(|xid| xid >= self.next_xid) => {
+                Some("the server's latest transaction is behind that of the erasure")
+            }
+            _ => None,
+        };
+        if let Some(cause) = cause {
             return Err(TargetError::new(
                 FailureReason::Protocol,
-                "failed to verify the erasure: the server's WAL position is behind the commit of the erasure. The erasure must be repeated",
+                format!("failed to verify the erasure: {cause}. The erasure must be repeated"),
             ));
         }
         Ok(())
@@ -389,11 +405,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn probe_requires_same_system_and_later_lsn() {
+    fn probe_requires_same_system_and_later_position() {
         let probe = BatchProbe {
             system_identifier: "1".into(),
-            lsn: 0x10,
-            lsn_text: "0/10".into(),
+            lsn: Some("0/10".into()),
+            next_xid: 8,
             read_at: Timestamp::UNIX_EPOCH,
             has_sync_standbys: false,
             backup_residue_days: None,
@@ -417,5 +433,12 @@ mod tests {
             let failure = probe.check_follows_erasure(Some(&other)).unwrap_err();
             assert_eq!(failure.reason, FailureReason::Protocol);
         }
+
+        let probe = BatchProbe { lsn: None, ..probe };
+        let follows = |key: &str, value: &str| {
+            let erased = Evidence([(key.to_owned(), json!(value))].into_iter().collect());
+            probe.check_follows_erasure(Some(&erased)).is_ok()
+        };
+        assert!(follows(XID_KEY, "7") && !follows(XID_KEY, "8") && !follows(LSN_KEY, "0/1"));
     }
 }

@@ -86,8 +86,19 @@ pub const COMMIT_ERASURE_SQL: &str = "SET LOCAL statement_timeout = 0; COMMIT";
 /// It also writes a WAL record, so that the commit waits for the standbys even if no row is
 /// changed. The rows may have been erased by an earlier commit whose replication was never
 /// confirmed.
-pub const FORCE_WAL_WRITE_SQL: &str = "SELECT pg_catalog.pg_current_xact_id()::pg_catalog.text, \
+const FORCE_WAL_WRITE_SQL: &str = "SELECT pg_catalog.pg_current_xact_id()::pg_catalog.text, \
      pg_catalog.current_setting('domicile.sealed_for', true) FROM pg_catalog.pg_logical_emit_message(true, 'domicile', '')";
+
+/// Like [`FORCE_WAL_WRITE_SQL`], for a server without WAL functions. Creating and deleting a large
+/// object writes WAL and needs no privilege.
+const FORCE_CATALOG_WRITE_SQL: &str = "SELECT pg_catalog.pg_current_xact_id()::pg_catalog.text, \
+     pg_catalog.current_setting('domicile.sealed_for', true), \
+     CASE WHEN pg_catalog.current_setting('synchronous_standby_names') OPERATOR(pg_catalog.<>) '' \
+     THEN pg_catalog.lo_unlink(pg_catalog.lo_create(0)) END";
+
+/// Calls each WAL function that the connector uses. The caller must roll the transaction back.
+pub const TRY_WAL_FUNCTIONS_SQL: &str = "BEGIN READ WRITE; SELECT pg_catalog.pg_current_wal_flush_lsn() \
+     FROM pg_catalog.pg_logical_emit_message(true, 'domicile', '')";
 
 /// Inserts an erasure journal entry, from which the restore of an older backup replays the erasure.
 /// The column `sealed` holds the encrypted entry.
@@ -107,23 +118,49 @@ pub const NO_OP_SQL: &str = "SELECT ''::pg_catalog.text";
 /// The initial query of an export. Returns whether the server is a standby.
 pub const IS_STANDBY_SQL: &str = "SELECT pg_catalog.pg_is_in_recovery()::pg_catalog.text";
 
-/// Selects whether a transaction has committed, the WAL flush LSN, the system identifier and the
-/// current time.
-pub const COMMIT_STATUS_SQL: &str = "SELECT pg_catalog.pg_xact_status($1::pg_catalog.text::pg_catalog.xid8) = 'committed', \
-     pg_catalog.pg_current_wal_flush_lsn()::pg_catalog.text, s.system_identifier::pg_catalog.text, \
-     pg_catalog.clock_timestamp() FROM pg_catalog.pg_control_system() AS s";
+/// The statements that use WAL functions, or their substitutes.
+pub struct WalStatements {
+    /// The initial query of an erasure.
+    pub force_write: &'static str,
+    /// Selects whether a transaction has committed, the WAL flush LSN, the system identifier and
+    /// the current time.
+    pub commit_status: &'static str,
+    /// Selects the server state for a probe: whether it is a standby, its WAL flush LSN, its system
+    /// identifier, the current time, and whether it has synchronous standbys. For a store with
+    /// backups, also selects the days after which no backup can restore data that is erased now,
+    /// and whether backups are suspended. The last column is one more than the highest ID of any
+    /// completed transaction.
+    pub server_state: &'static str,
+}
 
-/// Selects the server state for a probe: whether it is a standby, its WAL flush LSN, its system
-/// identifier, the current time, and whether it has synchronous standbys. For a store with backups,
-/// also selects the days after which no backup can restore data that is erased now, and whether
-/// backups are suspended.
-pub const SERVER_STATE_SQL: &str = "SELECT pg_catalog.pg_is_in_recovery(), \
-     CASE WHEN pg_catalog.pg_is_in_recovery() THEN NULL ELSE pg_catalog.pg_current_wal_flush_lsn()::pg_catalog.text END, \
-     s.system_identifier::pg_catalog.text, pg_catalog.clock_timestamp(), \
-     pg_catalog.current_setting('synchronous_standby_names') OPERATOR(pg_catalog.<>) '', \
-     pg_catalog.current_setting('domicile.backups_gone_after_days', true), \
-     COALESCE(pg_catalog.current_setting('domicile.backups_rest', true), '') OPERATOR(pg_catalog.<>) '' \
-     FROM pg_catalog.pg_control_system() AS s";
+macro_rules! wal_statements {
+    ($force_write:expr, $lsn:literal) => {
+        WalStatements {
+            force_write: $force_write,
+            commit_status: concat!(
+                "SELECT pg_catalog.pg_xact_status($1::pg_catalog.text::pg_catalog.xid8) = 'committed', ",
+                $lsn,
+                "::pg_catalog.text, s.system_identifier::pg_catalog.text, \
+                 pg_catalog.clock_timestamp() FROM pg_catalog.pg_control_system() AS s"
+            ),
+            server_state: concat!(
+                "SELECT pg_catalog.pg_is_in_recovery(), CASE WHEN pg_catalog.pg_is_in_recovery() THEN NULL ELSE ",
+                $lsn,
+                "::pg_catalog.text END, s.system_identifier::pg_catalog.text, pg_catalog.clock_timestamp(), \
+                 pg_catalog.current_setting('synchronous_standby_names') OPERATOR(pg_catalog.<>) '', \
+                 pg_catalog.current_setting('domicile.backups_gone_after_days', true), \
+                 COALESCE(pg_catalog.current_setting('domicile.backups_rest', true), '') OPERATOR(pg_catalog.<>) '', \
+                 pg_catalog.pg_snapshot_xmax(pg_catalog.pg_current_snapshot())::pg_catalog.text \
+                 FROM pg_catalog.pg_control_system() AS s"
+            ),
+        }
+    };
+}
+
+pub const WITH_WAL_FUNCTIONS: WalStatements =
+    wal_statements!(FORCE_WAL_WRITE_SQL, "pg_catalog.pg_current_wal_flush_lsn()");
+/// Selects NULL in place of each LSN.
+pub const WITHOUT_WAL_FUNCTIONS: WalStatements = wal_statements!(FORCE_CATALOG_WRITE_SQL, "NULL");
 
 /// Selects how many standbys are streaming, and how many have replayed up to an LSN. The store's
 /// instance manager creates the function, because the underlying view hides some of its columns

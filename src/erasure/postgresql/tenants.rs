@@ -97,6 +97,7 @@ impl PostgreSqlConnector {
             limits: self.limits,
             erase_connection: None.into(),
             probe_connection: None.into(),
+            detected_wal_statements: None.into(),
             reverse_order: false.into(),
             scan_cache: Arc::clone(&self.scan_cache),
             key_cache: KeyCache::default(),

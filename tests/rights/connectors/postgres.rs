@@ -307,7 +307,7 @@ impl PostgresFixture {
 
     /// Sets a server parameter, or resets it if `value` is `None`, and waits until `SHOW` returns
     /// `expected`.
-    async fn set_parameter(&self, name: &str, value: Option<&str>, expected: &str) {
+    pub async fn set_parameter(&self, name: &str, value: Option<&str>, expected: &str) {
         let sql = match value {
             Some(value) => format!("ALTER SYSTEM SET {name} = {value}"),
             None => format!("ALTER SYSTEM RESET {name}"),

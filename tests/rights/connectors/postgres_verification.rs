@@ -311,7 +311,7 @@ async fn locked_row_blocks_only_its_subject() {
 }
 
 /// Returns the evidence and the residue period, in days, of a probe result that must be `Absent`.
-fn expect_absent(presence: &Result<Presence, TargetError>) -> (&Evidence, i64) {
+pub fn expect_absent(presence: &Result<Presence, TargetError>) -> (&Evidence, i64) {
     let Ok(Presence::Absent {
         evidence,
         residue_until: Some(residue_until),
