@@ -22,6 +22,8 @@ pub const AVAILABLE: &str = "Available";
 pub const RESIDENT: &str = "Resident";
 /// Acknowledged commits survive the loss of an instance.
 pub const DURABLE: &str = "Durable";
+/// The instances are placed so that the store keeps accepting writes after the loss of any one node or zone.
+pub const FAULT_TOLERANT: &str = "FaultTolerant";
 /// The latest residency attestation is signed and stored.
 pub const ATTESTED: &str = "Attested";
 
@@ -147,6 +149,10 @@ pub mod reasons {
     pub const PAUSED: &str = "Paused";
     /// Too few standbys are streaming from the primary.
     pub const STANDBYS_MISSING: &str = "StandbysMissing";
+    /// The loss of one node would stop the store from accepting writes.
+    pub const DEPENDS_ON_NODE: &str = "DependsOnNode";
+    /// The loss of one zone would stop the store from accepting writes.
+    pub const DEPENDS_ON_ZONE: &str = "DependsOnZone";
     /// The object is being deleted.
     pub const DELETING: &str = "Deleting";
     /// No node matches the Region's criteria.

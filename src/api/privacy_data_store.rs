@@ -265,6 +265,20 @@ pub struct RegionPlacement {
     /// Number of instances in this region. The operator spreads them across the region's zones and nodes.
     #[schemars(range(min = 1, max = 9))]
     pub instances: i32,
+
+    /// Zones over which new instances are spread, as values of the node label `topology.kubernetes.io/zone`. An instance is assigned to a
+    /// listed zone even if the zone has no node, so that an autoscaler adds one. The node must still belong to the Region. Instances that
+    /// have a volume do not move. Defaults to the zones in which the Region has a usable node.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(
+        length(max = 9),
+        inner(
+            length(min = 1, max = 63),
+            regex(pattern = r"^[A-Za-z0-9]([-A-Za-z0-9_.]*[A-Za-z0-9])?$")
+        )
+    )]
+    #[x_kube(merge_strategy = ListMerge::Set)]
+    pub zones: Vec<String>,
 }
 
 /// PostgreSQL image and configuration.

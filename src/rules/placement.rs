@@ -4,8 +4,8 @@
 //!
 //! The Kubernetes scheduler picks the node within the assigned region and zone. The assignment is
 //! deterministic and never moves an instance that has a volume. It uses only requested regions, and
-//! only zones with a usable node. Callers check the requested regions against the residency policy
-//! beforehand.
+//! only zones that are requested or have a usable node. Callers check the requested regions against
+//! the residency policy beforehand.
 
 pub mod tolerations;
 
@@ -16,6 +16,8 @@ use std::collections::{BTreeMap, BTreeSet};
 pub struct RegionRequest {
     pub region: String,
     pub instances: u32,
+    /// The zones to use, even those without a node. If empty, all zones with a usable node.
+    pub zones: Vec<String>,
 }
 
 /// The location of a node whose region has been verified.
@@ -92,11 +94,16 @@ pub fn assign_slots_from(
     by_slot.sort();
 
     for request in requests {
-        let mut zones: BTreeMap<&str, u32> = nodes
+        let with_node: BTreeSet<&str> = nodes
             .iter()
             .filter(|s| s.usable && s.region == request.region)
-            .map(|s| (s.zone.as_str(), 0))
+            .map(|s| s.zone.as_str())
             .collect();
+        let mut zones: BTreeMap<&str, u32> = if request.zones.is_empty() {
+            with_node.iter().map(|zone| (*zone, 0)).collect()
+        } else {
+            request.zones.iter().map(|z| (z.as_str(), 0)).collect()
+        };
         let mut in_region: Vec<&ExistingInstance> = by_slot
             .iter()
             .filter(|e| e.region == request.region)
@@ -138,7 +145,7 @@ pub fn assign_slots_from(
             missing = missing.saturating_sub(1);
         }
         for e in displaced {
-            let zone = take_emptiest_zone(&mut zones).unwrap_or_else(|| e.zone.clone());
+            let zone = take_emptiest_zone(&mut zones, &with_node).unwrap_or_else(|| e.zone.clone());
             placement.assignments.push(SlotAssignment {
                 slot: e.slot,
                 region: e.region.clone(),
@@ -146,7 +153,7 @@ pub fn assign_slots_from(
             });
         }
         for _ in 0..missing {
-            let Some(zone) = take_emptiest_zone(&mut zones) else {
+            let Some(zone) = take_emptiest_zone(&mut zones, &with_node) else {
                 *placement.waiting.entry(request.region.clone()).or_default() += 1;
                 continue;
             };
@@ -184,11 +191,15 @@ impl Placement {
     }
 }
 
-/// Returns the zone with the fewest instances and increments its count. Ties are broken by name.
-fn take_emptiest_zone(zones: &mut BTreeMap<&str, u32>) -> Option<String> {
+/// Returns the zone with the fewest instances and increments its count. Ties are broken in favor
+/// of a zone that has a node, and then by name.
+fn take_emptiest_zone(
+    zones: &mut BTreeMap<&str, u32>,
+    with_node: &BTreeSet<&str>,
+) -> Option<String> {
     let zone = zones
         .iter()
-        .min_by_key(|(name, count)| (**count, **name))
+        .min_by_key(|(name, count)| (**count, !with_node.contains(**name), **name))
         .map(|(name, _)| *name)?;
     *zones.entry(zone).or_default() += 1;
     Some(zone.to_owned())

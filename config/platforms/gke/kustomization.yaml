@@ -6,3 +6,5 @@ resources:
 - ../base
 - infrastructure.yaml
 - workflow.yaml
+patches:
+- path: store.yaml

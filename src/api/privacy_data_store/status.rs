@@ -19,6 +19,7 @@ pub struct PrivacyDataStoreStatus {
     /// Conditions of the store. `Ready`: the store matches its spec. `Reconciling`: the operator is applying the spec. `Stalled`: manual
     /// intervention is required. `Available`: the primary accepts writes, and commits are not blocked by a missing standby. `Resident`: the
     /// residency policy permits the location of every data copy. `Durable`: acknowledged commits survive the loss of an instance.
+    /// `FaultTolerant`: the instances are placed so that the store keeps accepting writes after the loss of any one node or zone.
     /// `Attested`: the latest residency attestation is signed and stored in the ConfigMap `STORE-attestations`. `Certified`: the instance
     /// certificates are valid and not about to expire. `Provisioned`: the volumes match `spec.storage`. `BackedUp`: point-in-time recovery
     /// is possible for the last `spec.backup.keepDays` days. `Declared`: the databases, roles and extensions in the spec exist. `PoolsFit`:

@@ -3,6 +3,7 @@
 //!
 //! - `ready`: the `Ready`, `Reconciling` and `Stalled` conditions
 //! - `available`: the `Available` and `Durable` conditions
+//! - `fault_tolerance`: the `FaultTolerant` condition
 //! - `on_hold`: the status of a store whose reconciliation is on hold
 //! - `instance_statuses`: the entries of `status.instances`
 //! - `retained_volumes`: the PVCs of removed instances
@@ -12,6 +13,7 @@
 //! dead instance leaves a stale report.
 
 pub mod available;
+mod fault_tolerance;
 mod instance_statuses;
 mod on_hold;
 mod ready;
@@ -161,6 +163,7 @@ pub fn assess(input: &AssessmentInput<'_>) -> StatusDraft {
         available_condition(store, pods, Some(leader.name)),
         input.violations.resident_condition(store, validated),
         durable_condition(&availability, Some(leader.name)),
+        fault_tolerance::condition(store, instances, &input.topology.nodes),
     ]);
     conditions.extend(declared::declared_condition(
         store,

@@ -20,8 +20,9 @@ pub enum PendingWork {
     Other,
 }
 
-const HEALTH_CONDITIONS: [&str; 5] = [
+const HEALTH_CONDITIONS: [&str; 6] = [
     conditions::DURABLE,
+    conditions::FAULT_TOLERANT,
     conditions::READY,
     conditions::AVAILABLE,
     conditions::RECONCILING,

@@ -165,8 +165,8 @@ fn cap_at_existing(
     requested
         .iter()
         .map(|w| placement::RegionRequest {
-            region: w.region.clone(),
             instances: w.instances.min(count(&w.region)),
+            ..w.clone()
         })
         .collect()
 }

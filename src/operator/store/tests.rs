@@ -28,6 +28,7 @@ mod volumes;
 mod without_node_labels;
 mod workload_identity;
 mod world;
+mod zones;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::ResourceExt;

@@ -122,6 +122,7 @@ pub fn validate(
             Ok(()) => validated.placements.push(RegionRequest {
                 region: placement.region.clone(),
                 instances: u32::try_from(placement.instances).unwrap_or(0),
+                zones: placement.zones.clone(),
             }),
             Err(refusal) => {
                 validated.problems.push(Problem {

@@ -19,6 +19,7 @@ fn request(region: &str, instances: u32) -> RegionRequest {
     RegionRequest {
         region: region.into(),
         instances,
+        zones: Vec::new(),
     }
 }
 
@@ -61,6 +62,18 @@ fn spreads_sample_store_over_zones_and_regions() {
             (3, "us-east", "a")
         ]
     );
+}
+
+#[test]
+fn uses_exactly_the_listed_zones_and_starts_with_one_that_has_a_node() {
+    let request = RegionRequest {
+        zones: ["a", "b", "c"].map(String::from).into(),
+        ..request("r", 3)
+    };
+    let nodes = [node_in("r", "b"), node_in("r", "d"), node_in("other", "a")];
+    let placement = assign_slots(&[request], &nodes, &[], None);
+    let zones = Vec::from_iter(placement.assignments.iter().map(|p| p.zone.as_str()));
+    assert_eq!(zones, ["b", "a", "c"]);
 }
 
 #[test]

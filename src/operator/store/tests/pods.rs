@@ -23,6 +23,7 @@ fn app_secret_lists_primary_eligible_hosts_first() {
         &[("us-east", 1), ("us-west", 1)].map(|(r, n)| domicile_rules::placement::RegionRequest {
             region: r.into(),
             instances: n,
+            zones: Vec::new(),
         }),
         &sites(&world.observed.topology),
         &[],
