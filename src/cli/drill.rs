@@ -45,7 +45,14 @@ pub struct DrillCommand {
 impl DrillCommand {
     pub(crate) async fn execute(self) -> anyhow::Result<ExitCode> {
         let (client, namespace) = self.cluster.connect().await?;
-        Box::pin(run(client, &namespace, &self.store, self.args)).await
+        Box::pin(run(
+            client,
+            &self.cluster,
+            &namespace,
+            &self.store,
+            self.args,
+        ))
+        .await
     }
 }
 
@@ -134,6 +141,7 @@ const EXIT_DRILL_FAILED: u8 = 3;
 /// Asks for confirmation, creates the drill and monitors it until it ends.
 pub async fn run(
     client: Client,
+    cluster: &ClusterArgs,
     namespace: &str,
     store: &str,
     args: DrillArgs,
@@ -169,7 +177,8 @@ pub async fn run(
         OutputFormat::Text => Screen::new(is_terminal),
         OutputFormat::Json => Screen::Stderr(Vec::new()),
     };
-    let drill_monitor = DrillMonitor::new(client, namespace, &target_store, created, screen);
+    let drill_monitor =
+        DrillMonitor::new(client, cluster, namespace, &target_store, created, screen);
     let outcome = Box::pin(drill_monitor.run(interrupts)).await?;
     Ok(exit_code(outcome))
 }

@@ -9,7 +9,7 @@
 //! - `annotations`: requests an action by annotating a resource
 //! - `watch`: waits until a resource meets a condition
 //! - `availability`: checks for a serving primary
-//! - `pod_proxy`: queries a pod's HTTP port through the API server
+//! - `pod_proxy`: queries a pod's HTTP port through the API server's proxy or a port-forward
 //! - `port_forward`: forwards a local port to a pod or Service
 //! - `gateway_session`: connects to the HTTPS API for privacy requests
 //! - `postgres_query`: runs one SQL query in a PostgreSQL pod

@@ -3,7 +3,7 @@
 use std::process::Stdio;
 use std::time::Duration;
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, bail};
 use tokio::io::{AsyncBufReadExt as _, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};
 
@@ -26,6 +26,27 @@ pub async fn start_port_forward(
     remote_port: u16,
     cluster: &ClusterArgs,
 ) -> anyhow::Result<(PortForward, u16)> {
+    start(namespace, resource, remote_port, cluster, Stdio::inherit()).await
+}
+
+/// Like [`start_port_forward`], but returns kubectl's error instead of letting kubectl print it.
+/// For a port-forward that is dropped after its first failure, because later errors are not read.
+pub async fn start_quiet_port_forward(
+    namespace: &str,
+    resource: &str,
+    remote_port: u16,
+    cluster: &ClusterArgs,
+) -> anyhow::Result<(PortForward, u16)> {
+    start(namespace, resource, remote_port, cluster, Stdio::piped()).await
+}
+
+async fn start(
+    namespace: &str,
+    resource: &str,
+    remote_port: u16,
+    cluster: &ClusterArgs,
+    stderr: Stdio,
+) -> anyhow::Result<(PortForward, u16)> {
     let mut kubectl = Command::new("kubectl");
     let mut child = kubectl
         .args(cluster.kubectl_flags())
@@ -34,6 +55,7 @@ pub async fn start_port_forward(
         .arg(format!(":{remote_port}"))
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
+        .stderr(stderr)
         .kill_on_drop(true)
         .spawn()
         .context("failed to run `kubectl port-forward`; check that kubectl is on your PATH")?;
@@ -49,12 +71,17 @@ pub async fn start_port_forward(
             START_TIMEOUT.as_secs()
         )
     })??;
-    // kubectl has already printed the cause to standard error.
-    ensure!(
-        line.is_some(),
-        "failed to start a port-forward to {resource}; check that the pod is running"
-    );
-    let port = line.as_deref().and_then(parse_local_port);
+    let Some(line) = line else {
+        // Empty if kubectl has already printed the cause to the terminal.
+        let stderr = child.wait_with_output().await?.stderr;
+        match String::from_utf8_lossy(&stderr).lines().last() {
+            Some(cause) => bail!("{cause}"),
+            None => {
+                bail!("failed to start a port-forward to {resource}; check that the pod is running")
+            }
+        }
+    };
+    let port = parse_local_port(&line);
     let port =
         port.context("failed to parse the local port from the output of `kubectl port-forward`")?;
     let forward = PortForward {

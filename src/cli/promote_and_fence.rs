@@ -11,6 +11,7 @@ use std::fmt::Write as _;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
+use futures::future::join_all;
 use kube::{Api, Client, ResourceExt};
 
 use super::ClusterArgs;
@@ -20,7 +21,7 @@ use super::errors::FetchError;
 use super::explain;
 use super::lookup::get_store;
 use super::output::print_text;
-use super::pod_proxy::fetch_pod_status;
+use super::pod_proxy::PodClient;
 use super::watch::await_condition;
 use domicile_api::instance_status::Status;
 use domicile_api::privacy_data_store::InstanceStatus;
@@ -49,7 +50,16 @@ pub struct PromoteCommand {
 impl PromoteCommand {
     pub(crate) async fn execute(self) -> anyhow::Result<()> {
         let (client, namespace) = self.cluster.connect().await?;
-        print_text(&Box::pin(promote(client, &namespace, &self.store, self.args)).await?)
+        print_text(
+            &Box::pin(promote(
+                client,
+                &self.cluster,
+                &namespace,
+                &self.store,
+                self.args,
+            ))
+            .await?,
+        )
     }
 }
 
@@ -106,13 +116,14 @@ fn instances(store: &PrivacyDataStore) -> &[InstanceStatus] {
 /// result.
 pub async fn promote(
     client: Client,
+    cluster: &ClusterArgs,
     namespace: &str,
     name: &str,
     args: PromoteArgs,
 ) -> anyhow::Result<String> {
     let store = get_store(&client, namespace, name).await?;
     if args.accept_data_loss {
-        return Box::pin(force_promote(client, namespace, store, args)).await;
+        return Box::pin(force_promote(client, cluster, namespace, store, args)).await;
     }
     let old_primary = primary::current(&store).map(|l| (l.name.to_owned(), l.term));
     let target = match args.instance {
@@ -268,6 +279,7 @@ fn most_advanced_instance(
 /// waits for a primary in a later term. Fails if the store has a serving primary.
 async fn force_promote(
     client: Client,
+    cluster: &ClusterArgs,
     namespace: &str,
     store: PrivacyDataStore,
     args: PromoteArgs,
@@ -280,13 +292,13 @@ async fn force_promote(
             primary.unwrap_or_default()
         );
     }
-    let mut statuses = Vec::new();
-    for instance_status in instances(&store) {
-        statuses.push((
-            instance_status.name.clone(),
-            fetch_pod_status(&client, namespace, &instance_status.name).await,
-        ));
-    }
+    // Concurrently, because each lost instance costs a timeout.
+    let pods = &PodClient::new(&client, cluster);
+    let statuses = instances(&store).iter().map(|instance| async move {
+        let status = pods.fetch_status(namespace, &instance.name).await;
+        (instance.name.clone(), status)
+    });
+    let statuses = join_all(statuses).await;
     let target = match args.instance {
         Some(target) => target,
         None => most_advanced_instance(&store, &statuses).context(

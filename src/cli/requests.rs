@@ -40,7 +40,7 @@ use super::errors::FetchError;
 use super::gateway_session::GatewaySession;
 use super::lookup::get_workflow;
 use super::output::{OutputArgs, OutputFormat, print_text};
-use super::pod_proxy::fetch_pod_counts;
+use super::pod_proxy::PodClient;
 use domicile_api::rights_workflow::RightsWorkflow;
 use domicile_api::{conditions, labels};
 use domicile_gateway::api_types::{Request, RequestCounts};
@@ -105,9 +105,11 @@ impl RequestsCommand {
                 let gateway = open_gateway(workflow, account).await?;
                 save_audit_log(&gateway, file, format).await?
             }
-            (Some(workflow), ..) => run(client, &namespace, workflow, format).await?,
-            (None, ..) if self.all_namespaces => list(client, None, format).await?,
-            (None, ..) => list(client, Some(&namespace), format).await?,
+            (Some(workflow), ..) => {
+                run(client, &self.cluster, &namespace, workflow, format).await?
+            }
+            (None, ..) if self.all_namespaces => list(client, &self.cluster, None, format).await?,
+            (None, ..) => list(client, &self.cluster, Some(&namespace), format).await?,
         };
         print_text(&text)
     }
@@ -124,12 +126,13 @@ pub struct RequestsSnapshot {
 /// Fetches one workflow and renders its request counts.
 pub async fn run(
     client: Client,
+    cluster: &ClusterArgs,
     namespace: &str,
     name: &str,
     format: OutputFormat,
 ) -> anyhow::Result<String> {
     let workflow = get_workflow(&client, namespace, name).await?;
-    let counts = fetch_counts(&client, namespace, name).await;
+    let counts = fetch_counts(&client, cluster, namespace, name).await;
     let snapshot = RequestsSnapshot { workflow, counts };
     Ok(format.render(
         || render(&snapshot, Timestamp::now()),
@@ -197,6 +200,7 @@ pub async fn save_audit_log(
 /// Renders a summary of all workflows in `namespace`, or in all namespaces if it is `None`.
 pub async fn list(
     client: Client,
+    cluster: &ClusterArgs,
     namespace: Option<&str>,
     format: OutputFormat,
 ) -> anyhow::Result<String> {
@@ -210,7 +214,7 @@ pub async fn list(
             let client = client.clone();
             async move {
                 let namespace = workflow.namespace().unwrap_or_default();
-                let counts = fetch_counts(&client, &namespace, &workflow.name_any()).await;
+                let counts = fetch_counts(&client, cluster, &namespace, &workflow.name_any()).await;
                 RequestsSnapshot { workflow, counts }
             }
         })
@@ -226,6 +230,7 @@ pub async fn list(
 /// Returns the counts from the first gateway pod that responds, or the last error.
 async fn fetch_counts(
     client: &Client,
+    cluster: &ClusterArgs,
     namespace: &str,
     workflow: &str,
 ) -> Result<RequestCounts, FetchError> {
@@ -237,8 +242,12 @@ async fn fetch_counts(
     let pods: Api<Pod> = Api::namespaced(client.clone(), namespace);
     let pods = pods.list(&ListParams::default().labels(&selector)).await?;
     let mut last_error = FetchError::new("no gateway pod is running");
+    let gateways = PodClient::new(client, cluster);
     for pod in pods {
-        match fetch_pod_counts(client, namespace, &pod.name_any()).await {
+        match gateways
+            .fetch_json(namespace, &pod.name_any(), "/counts")
+            .await
+        {
             Ok(counts) => return Ok(counts),
             Err(e) => last_error = e,
         }

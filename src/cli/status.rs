@@ -14,7 +14,7 @@ use super::ClusterArgs;
 use super::errors::FetchError;
 use super::lookup::get_store;
 use super::output::{OutputArgs, OutputFormat, condition_json, print_text};
-use super::pod_proxy::fetch_pod_status;
+use super::pod_proxy::PodClient;
 use super::text_table::format_table;
 use domicile_api::instance_status::{Replica, Status};
 use domicile_api::privacy_data_store::InstanceStatus;
@@ -37,7 +37,16 @@ pub struct StatusCommand {
 impl StatusCommand {
     pub(crate) async fn execute(self) -> anyhow::Result<()> {
         let (client, namespace) = self.cluster.connect().await?;
-        print_text(&run(client, &namespace, &self.store, self.output.format).await?)
+        print_text(
+            &run(
+                client,
+                &self.cluster,
+                &namespace,
+                &self.store,
+                self.output.format,
+            )
+            .await?,
+        )
     }
 }
 
@@ -55,16 +64,18 @@ pub struct StoreSnapshot {
 /// Fetches a store and renders its status.
 pub async fn run(
     client: Client,
+    cluster: &ClusterArgs,
     namespace: &str,
     name: &str,
     format: OutputFormat,
 ) -> anyhow::Result<String> {
-    let snapshot = load_snapshot(client, namespace, name).await?;
+    let snapshot = load_snapshot(client, cluster, namespace, name).await?;
     Ok(format.render(|| render(&snapshot), || to_json(&snapshot)))
 }
 
 async fn load_snapshot(
     client: Client,
+    cluster: &ClusterArgs,
     namespace: &str,
     name: &str,
 ) -> anyhow::Result<StoreSnapshot> {
@@ -84,7 +95,11 @@ async fn load_snapshot(
                 "primary {primary} is in another Kubernetes cluster; run this command there to see the replication lag"
             )))
         }
-        Some(primary) => fetch_pod_status(&client, namespace, &primary).await,
+        Some(primary) => {
+            PodClient::new(&client, cluster)
+                .fetch_status(namespace, &primary)
+                .await
+        }
         None => Err(FetchError::new("the store has no primary yet")),
     };
     Ok(StoreSnapshot {

@@ -8,6 +8,7 @@ mod api_reference;
 mod cli;
 mod manual;
 mod packaging;
+mod pod_queries;
 mod public_names;
 mod signed_files;
 mod site;

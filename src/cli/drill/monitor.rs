@@ -21,9 +21,10 @@ use super::screen::Screen;
 use super::view::{
     DrillState, final_verdict, has_started, progress_lines, render_result, result_json, title,
 };
+use crate::ClusterArgs;
 use crate::errors::FetchError;
 use crate::output::print_json;
-use crate::pod_proxy::fetch_pod_status;
+use crate::pod_proxy::PodClient;
 use domicile_api::drill_progress::Progress;
 use domicile_api::failover_drill::DrillVerdict;
 use domicile_api::{FailoverDrill, PrivacyDataStore};
@@ -51,6 +52,7 @@ type ProgressUpdate = Option<Result<Progress, FetchError>>;
 /// Displays the progress of one drill.
 pub(super) struct DrillMonitor {
     client: Client,
+    cluster: ClusterArgs,
     namespace: String,
     drills: Api<FailoverDrill>,
     stores: Api<PrivacyDataStore>,
@@ -62,6 +64,7 @@ impl DrillMonitor {
     /// Creates a monitor for a newly created drill.
     pub(super) fn new(
         client: Client,
+        cluster: &ClusterArgs,
         namespace: &str,
         store: &PrivacyDataStore,
         drill: FailoverDrill,
@@ -71,6 +74,7 @@ impl DrillMonitor {
             drills: Api::namespaced(client.clone(), namespace),
             stores: Api::namespaced(client.clone(), namespace),
             client,
+            cluster: cluster.clone(),
             namespace: namespace.to_owned(),
             state: DrillState {
                 drill,
@@ -109,7 +113,7 @@ impl DrillMonitor {
                 && let Some(progress_tx) = progress_tx.take()
             {
                 tokio::spawn(poll_progress(
-                    self.client.clone(),
+                    PodClient::new(&self.client, &self.cluster),
                     self.namespace.clone(),
                     pod,
                     progress_tx,
@@ -261,13 +265,13 @@ fn permanent_error(watch_error: watcher::Error) -> Option<Error> {
 
 /// Polls the drill's client pod until the receiver is dropped.
 async fn poll_progress(
-    client: Client,
+    pods: PodClient,
     namespace: String,
     pod: String,
     progress_tx: watch::Sender<ProgressUpdate>,
 ) {
     while !progress_tx.is_closed() {
-        let update = fetch_pod_status::<Progress>(&client, &namespace, &pod).await;
+        let update = pods.fetch_status::<Progress>(&namespace, &pod).await;
         progress_tx.send_replace(Some(update));
         tokio::time::sleep(POLL_INTERVAL).await;
     }

@@ -14,7 +14,7 @@ use serde_json::Value;
 use super::{postgres, redaction};
 use crate::errors::{FetchError, format_error};
 use crate::output::OutputFormat;
-use crate::pod_proxy::proxy_request;
+use crate::pod_proxy::PodClient;
 use crate::postgres_query::{InstanceArgs, query_json};
 use crate::status;
 use crate::text_table::format_table;
@@ -54,7 +54,13 @@ pub(super) async fn collect_all(
     let per_instance = instances
         .into_iter()
         .map(|i| collect_instance(client, namespace, store, i, cluster));
-    let summary = status::run(client.clone(), namespace, &name, OutputFormat::Text);
+    let summary = status::run(
+        client.clone(),
+        cluster,
+        namespace,
+        &name,
+        OutputFormat::Text,
+    );
     let (summary, per_instance) = join(summary, join_all(per_instance)).await;
     let mut sections = vec![
         Section::new("status summary", summary),
@@ -90,7 +96,7 @@ async fn collect_instance(
     );
     let (query_result, diagnostics) = join(
         query_result,
-        collect_metrics_and_logs(client, namespace, instance),
+        collect_metrics_and_logs(client, namespace, instance, cluster),
     )
     .await;
     let settings = query_result.and_then(|query_result| Ok(serde_yaml::to_string(&query_result)?));
@@ -107,8 +113,9 @@ async fn collect_metrics_and_logs(
     client: &Client,
     namespace: &str,
     instance: &str,
+    cluster: &ClusterArgs,
 ) -> Vec<Section> {
-    let metrics = fetch_metrics(client, namespace, instance).await;
+    let metrics = fetch_metrics(&PodClient::new(client, cluster), namespace, instance).await;
     let current_log = fetch_log(client, namespace, instance, false).await;
     let mut sections = vec![
         Section::new(format!("metrics of {instance}"), metrics),
@@ -122,11 +129,9 @@ async fn collect_metrics_and_logs(
     sections
 }
 
-async fn fetch_metrics(client: &Client, namespace: &str, pod: &str) -> anyhow::Result<String> {
-    let request = proxy_request(namespace, pod, "/metrics")?;
-    Ok(redaction::strip_metric_comments(
-        &client.request_text(request).await?,
-    ))
+async fn fetch_metrics(pods: &PodClient, namespace: &str, pod: &str) -> anyhow::Result<String> {
+    let metrics = Box::pin(pods.fetch_text(namespace, pod, "/metrics")).await?;
+    Ok(redaction::strip_metric_comments(&metrics))
 }
 
 /// Returns the redacted end of a pod's log. `previous` selects the log from before the container's
@@ -290,7 +295,8 @@ mod tests {
     #[tokio::test]
     async fn forbidden_section_does_not_affect_others() {
         let client = mock_api_server();
-        let sections = collect_metrics_and_logs(&client, "shelf", "books-1").await;
+        let sections =
+            collect_metrics_and_logs(&client, "shelf", "books-1", &ClusterArgs::default()).await;
         let sections: Vec<_> = sections
             .iter()
             .map(|p| (p.title.as_str(), p.content.as_deref().unwrap()))
