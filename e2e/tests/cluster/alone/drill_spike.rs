@@ -3,11 +3,11 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use domicile_benchmarks::rights::workflow::{query_ledger, wait_for_workflow_condition, workflows};
 use domicile_test_support::harness::{Harness, POLICY, TestNamespace, wait_for};
 use k8s_openapi::api::core::v1::{Pod, Secret};
-use kube::api::{DynamicObject, ListParams};
+use kube::api::{DynamicObject, ListParams, LogParams};
 use kube::core::{ApiResource, GroupVersionKind};
 use kube::{Api, ResourceExt};
 use serde_json::{Value, json};
@@ -35,7 +35,10 @@ async fn synthetic_request_spike_completes_and_cleans_up() -> Result<()> {
     wait_for_workflow_condition(&scope, "consumers", "Ready", "True").await?;
 
     let status = run_drill(&scope).await?;
-    ensure!(status["verdict"] == "Passed", "{status}");
+    if status["verdict"] != "Passed" {
+        print_failover_history(&scope).await?;
+        bail!("{status}");
+    }
     let requests = &status["requests"];
     assert_eq!(requests["accepted"], SPIKE_REQUESTS, "{requests}");
     for count in ["open", "lost", "doubled", "left"] {
@@ -93,6 +96,21 @@ async fn run_drill(scope: &TestNamespace) -> Result<Value> {
     let ended = tokio::time::timeout(DRILL_TIMEOUT, ended).await;
     let drill = ended.map_err(|_| anyhow::anyhow!("the drill did not end: {last_status}"))??;
     Ok(drill.data["status"].clone())
+}
+
+/// Shows in which phase of the failover the time was spent. The test bed is removed after the run.
+async fn print_failover_history(scope: &TestNamespace) -> Result<()> {
+    let store = scope.stores().get("consumers").await?;
+    println!("{}", store.data["status"]["lastFailover"]);
+    let parameters = LogParams {
+        timestamps: true,
+        ..LogParams::default()
+    };
+    for pod in ["consumers-1", "consumers-2", "consumers-3"] {
+        let log = scope.api::<Pod>().logs(pod, &parameters).await;
+        println!("{pod}:\n{}", log.unwrap_or_else(|error| error.to_string()));
+    }
+    Ok(())
 }
 
 async fn ensure_no_leftovers(scope: &TestNamespace) -> Result<()> {
