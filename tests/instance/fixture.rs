@@ -75,7 +75,7 @@ pub struct Fixture {
     /// Addresses of the instances in other Kubernetes clusters, by host name.
     hosts: BTreeMap<String, Vec<IpAddr>>,
     /// Directory of the PostgreSQL binaries.
-    bin_dir: PathBuf,
+    pub bin_dir: PathBuf,
 }
 
 impl Drop for Fixture {

@@ -8,10 +8,7 @@ use crate::volume::TmpfsVolume;
 #[tokio::test]
 async fn oversized_sort_fails_before_filling_volume() {
     let fixture = Fixture::new(1, "Preferred");
-    let Some(_volume) = TmpfsVolume::mount(&fixture.path(1, "volume"), 256) else {
-        println!("skipped: mounting a small volume is not permitted here");
-        return;
-    };
+    let _volume = TmpfsVolume::mount(&fixture.path(1, "volume"), 256);
     let node = fixture.start(1);
     fixture.wait_for_ready(1).await;
     let sort = "SELECT count(*) FROM (SELECT repeat('x', 1000) || g FROM generate_series(1, 900000) g ORDER BY 1 OFFSET 0) s";
@@ -24,10 +21,7 @@ async fn oversized_sort_fails_before_filling_volume() {
 async fn temporary_files_do_not_count_towards_volume_growth() {
     let dir = crate::servers::temp_dir();
     let root = dir.path().join("volume");
-    let Some(_mount) = TmpfsVolume::mount(&root, 64) else {
-        println!("skipped: mounting a small volume is not permitted here");
-        return;
-    };
+    let _mount = TmpfsVolume::mount(&root, 64);
     let volume = InstanceVolume::open(&root).unwrap();
     let write_8_mib = |name: &str| {
         let path = volume.pgdata().join(name);

@@ -31,10 +31,7 @@ async fn show_setting(node: &Node, name: &str) -> String {
 #[ignore = "make soak: loads 800 MB"]
 async fn bulk_load_of_half_the_volume_fits() {
     let fixture = Fixture::new(1, "Preferred");
-    let Some(_volume) = TmpfsVolume::mount(&fixture.path(1, "volume"), 1024) else {
-        println!("skipped: mounting a small volume is not permitted here");
-        return;
-    };
+    let _volume = TmpfsVolume::mount(&fixture.path(1, "volume"), 1024);
     fixture.set_parameters(&[("shared_buffers", "16MB"), ("max_wal_size", "1GB")]);
     let node = fixture.start(1);
     fixture.wait_for_ready(1).await;

@@ -71,12 +71,8 @@ async fn connectors() {
     let runs = env_or("RUNS", 5);
     let mut results: Vec<BenchResult> = Vec::new();
     for kind in KINDS {
-        if !selected(&format!("ratio/{}", kind.name)) {
-            continue;
-        }
-        match kind.missing_env_var() {
-            Some(variable) => println!("{} is skipped: {variable} is not set", kind.name),
-            None => results.push(bulk::measure_ratio(&kind, runs as usize).await),
+        if selected(&format!("ratio/{}", kind.name)) {
+            results.push(bulk::measure_ratio(&kind, runs as usize).await);
         }
     }
     if selected("everywhere") {

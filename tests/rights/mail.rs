@@ -40,9 +40,7 @@ async fn read(client: &mut GatewayClient, id: &str) -> Value {
 async fn letters_reach_only_their_recipient() {
     with_timeout(async {
         let ledger = GatewayFixture::new().await;
-        let Some(fixture) = MailFixture::new(&ledger, ledger.workflow()).await else {
-            return;
-        };
+        let fixture = MailFixture::new(&ledger, ledger.workflow()).await;
         fixture.write("letters/subject", "Your data");
         fixture.write("letters/answer-correction", "Corrected: {reference}");
         ledger.kube.grant("lead", &["create", "get", "update", "approve"]);
@@ -153,9 +151,7 @@ async fn letters_reach_only_their_recipient() {
 async fn wrong_settings_keep_the_letter_queued() {
     with_timeout(async {
         let ledger = GatewayFixture::new().await;
-        let Some(mut fixture) = MailFixture::new(&ledger, ledger.workflow()).await else {
-            return;
-        };
+        let mut fixture = MailFixture::new(&ledger, ledger.workflow()).await;
         fixture.set_sender("other@company.test");
         let gateway = ledger.start_gateway(&[]).await;
         let superuser = ledger.superuser().await;

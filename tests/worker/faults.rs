@@ -133,10 +133,7 @@ pub async fn inject(fixture: &WorkerFixture, fault: Fault) {
         FaultKind::PartitionShop(n) => partition(&fixture.shop_relays[n], fault_end).await,
         FaultKind::PartitionRedis(n) => partition(&fixture.redis_relays[n], fault_end).await,
         FaultKind::FillLedgerDisk => {
-            let Some(volume) = &fixture.volume else {
-                println!("  skipped filling the ledger's volume: mounting is not permitted here");
-                return;
-            };
+            let volume = &fixture.volume;
             tokio::task::block_in_place(|| volume.fill());
             fault_end.await;
             volume.free_space();

@@ -47,9 +47,8 @@ pub struct WorkerFixture {
     pub ledger_relay: Relay,
     pub shop_relays: Vec<Relay>,
     pub redis_relays: Vec<Relay>,
-    /// The volume that holds the ledger, or `None` if mounting is not permitted in this
-    /// environment.
-    pub volume: Option<TmpfsVolume>,
+    /// The volume that holds the ledger.
+    pub volume: TmpfsVolume,
     /// A ledger client with the gateway's role, for submitting requests without a gateway.
     pub ledger_client: Ledger,
     pub waker: WorkNotifier,

@@ -422,10 +422,7 @@ async fn releases_leases_on_sigterm() {
 async fn does_not_reject_requests_while_ledger_disk_is_full() {
     let target_specs = serde_json::json!([cache_target(0)]);
     let fixture = WorkerFixture::new(1, &target_specs).await;
-    let Some(volume) = &fixture.volume else {
-        println!("skipped: mounting a volume is not permitted here");
-        return;
-    };
+    let volume = &fixture.volume;
     fixture.gateway.start();
     let mut client = fixture.gateway_client();
     let (subjects, _) = generate_subjects("full", 2);

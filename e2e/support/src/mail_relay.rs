@@ -40,10 +40,10 @@ pub struct TestRelay {
 }
 
 impl TestRelay {
-    /// Returns `None` if the tests were not started as root, which Postfix requires.
-    pub async fn start(ca: &TestCa, dir: TempDir) -> Option<Self> {
+    pub async fn start(ca: &TestCa, dir: TempDir) -> Self {
+        let has_helper = POSTFIX_HELPER.lock().unwrap().is_some();
+        assert!(has_helper, "failed to start Postfix: run the tests as root");
         let subnet = Subnet::new();
-        POSTFIX_HELPER.lock().unwrap().as_ref()?;
         let address = subnet.address(1);
         ca.write_tls_secret_for(dir.path(), &[&address.to_string(), &HOST.to_string()]);
         let mut relay = Self {
@@ -54,7 +54,7 @@ impl TestRelay {
         };
         relay.set_fault(None).await;
         relay.restart_postfix().await;
-        Some(relay)
+        relay
     }
 
     /// Returns an address at which pods on the test bed reach the STARTTLS port.

@@ -56,11 +56,22 @@ pub fn postgres_bin_dir() -> PathBuf {
         .expect("PostgreSQL 15 to 18: install the package postgresql")
 }
 
+/// Returns the binary directory of one major version, from Debian or from `make setup`.
+pub fn postgres_major_bin_dir(major: u32) -> PathBuf {
+    let candidates = [
+        format!("/usr/lib/postgresql/{major}/bin"),
+        format!("/opt/domicile/postgresql-{major}/bin"),
+    ];
+    let mut dirs = candidates.into_iter().map(PathBuf::from);
+    dirs.find(|dir| dir.join("postgres").exists())
+        .unwrap_or_else(|| panic!("PostgreSQL {major} is not installed: run make setup"))
+}
+
 /// Returns the binary directory of PostgreSQL 17 or later, for features that older versions lack.
 pub fn postgres_17_bin_dir() -> PathBuf {
-    let candidates = [postgres_bin_dir(), "/opt/domicile/postgresql-17/bin".into()];
-    let found = (candidates.into_iter()).find(|dir| dir.join("pg_createsubscriber").exists());
-    found.expect("PostgreSQL 17 or later: run make setup")
+    Some(postgres_bin_dir())
+        .filter(|dir| dir.join("pg_createsubscriber").exists())
+        .unwrap_or_else(|| postgres_major_bin_dir(17))
 }
 
 /// A self-signed CA that issues certificates for test servers and clients.

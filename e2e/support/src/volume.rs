@@ -71,14 +71,18 @@ pub struct TmpfsVolume {
 }
 
 impl TmpfsVolume {
-    /// Mounts a volume on an empty directory. Returns `None` if mounting is not permitted in this
-    /// environment.
-    pub fn mount(dir: &Path, size_mib: u32) -> Option<Self> {
+    /// Mounts a volume on an empty directory. Panics if mounting is not permitted.
+    pub fn mount(dir: &Path, size_mib: u32) -> Self {
         std::fs::create_dir_all(dir).unwrap();
-        send_command("mount", size_mib, dir).then(|| Self {
+        assert!(
+            send_command("mount", size_mib, dir),
+            "failed to mount a tmpfs on {}: run the tests as root, with the capability CAP_SYS_ADMIN",
+            dir.display()
+        );
+        Self {
             dir: dir.to_owned(),
             size_mib,
-        })
+        }
     }
 
     /// Writes a filler file until the volume is full.

@@ -26,7 +26,6 @@ async fn holds_opt_outs_tasks_and_emails_survive_the_loss_of_a_cluster() -> Resu
     start_postfix_helper();
     let ca = TestCa::new();
     let relay = TestRelay::start(&ca, tempfile::tempdir()?).await;
-    let relay = relay.context("failed to start Postfix")?;
     let features = Features {
         workflow: true,
         subjects: 4,

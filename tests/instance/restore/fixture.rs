@@ -16,7 +16,7 @@ use tokio::process::Command;
 use super::BACKUP_ID;
 use crate::backup::{STORE_PREFIX, request_backup};
 use crate::bucket_access::BucketAccess;
-use crate::fixture::{Fixture, Node, domicile_binary, postgres_bin_dir, wait_until};
+use crate::fixture::{Fixture, Node, domicile_binary, wait_until};
 use crate::minio::Minio;
 use crate::subnet::Subnet;
 
@@ -201,7 +201,7 @@ impl BackupFixture {
             ("--run-dir", destination.path(1, "run")),
             ("--restore", restore),
             ("--keys", keys),
-            ("--bin", postgres_bin_dir()),
+            ("--bin", destination.bin_dir.clone()),
             ("--report", report.clone()),
         ] {
             command.arg(option).arg(path);

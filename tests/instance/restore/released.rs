@@ -6,16 +6,16 @@
 
 use std::collections::BTreeMap;
 use std::io::{Cursor, Read as _, Write as _};
+use std::path::PathBuf;
 
 use domicile::api::privacy_data_store::RightsAccess;
 use domicile::ledger::migrate::SCHEMA_VERSION;
-use tokio::process::Command;
 use zip::write::SimpleFileOptions;
 use zip::{CompressionMethod, ZipArchive, ZipWriter};
 
 use super::*;
 use crate::backup::STORE_PREFIX;
-use crate::fixture::postgres_bin_dir;
+use crate::servers::{postgres_bin_dir, postgres_major_bin_dir};
 
 const KEY_ENTRY: &str = "key.txt";
 const TARGET_ENTRY: &str = "recovery-target.txt";
@@ -109,7 +109,8 @@ async fn create_archive() -> Vec<u8> {
     archive.finish().unwrap().into_inner()
 }
 
-async fn assert_restores(archive: &[u8]) {
+/// `bin_dir` must hold the major version of PostgreSQL that created the base backup.
+async fn assert_restores(archive: &[u8], bin_dir: PathBuf) {
     let mut archive = ZipArchive::new(Cursor::new(archive)).unwrap();
     let mut entries = BTreeMap::new();
     for index in 0..archive.len() {
@@ -119,7 +120,8 @@ async fn assert_restores(archive: &[u8]) {
         entries.insert(entry.name().to_owned(), content);
     }
     let text = |name: &str| String::from_utf8(entries[name].clone()).unwrap();
-    let fixture = Fixture::new(1, "Preferred");
+    let mut fixture = Fixture::new(1, "Preferred");
+    fixture.bin_dir = bin_dir;
     let backups = BackupFixture::new(&fixture, 0).await;
     let bucket = backups.access.bucket(STORE_PREFIX);
     for (name, content) in &entries {
@@ -157,15 +159,8 @@ async fn assert_restores(archive: &[u8]) {
 
 #[tokio::test]
 async fn backup_from_19dc5ed_restores_and_replays_erasure_journal() {
-    let version = Command::new(postgres_bin_dir().join("postgres"))
-        .arg("--version")
-        .output()
-        .await;
-    if !String::from_utf8_lossy(&version.unwrap().stdout).contains("(PostgreSQL) 15.") {
-        eprintln!("skipped: this base backup needs PostgreSQL 15; set DOMICILE_TEST_POSTGRES_BIN");
-        return;
-    }
-    assert_restores(include_bytes!("../released/19dc5ed/backup.zip")).await;
+    let archive = include_bytes!("../released/19dc5ed/backup.zip");
+    assert_restores(archive, postgres_major_bin_dir(15)).await;
 }
 
 #[tokio::test]
@@ -175,5 +170,5 @@ async fn backup_fixture_of_current_code_restores() {
     if let Some(path) = std::env::var_os("DOMICILE_RECORD_BACKUP") {
         std::fs::write(path, &archive).unwrap();
     }
-    assert_restores(&archive).await;
+    assert_restores(&archive, postgres_bin_dir()).await;
 }

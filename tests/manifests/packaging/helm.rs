@@ -1,5 +1,4 @@
-//! Tests the rendered Helm chart. The tests run only if `DOMICILE_HELM` names the Helm binary, as
-//! in `make test`.
+//! Tests the rendered Helm chart. `DOMICILE_HELM` names the Helm binary, and the scripts set it.
 
 use std::collections::BTreeMap;
 use std::process::Command;
@@ -8,19 +7,9 @@ use serde_json::{Value, json};
 
 use super::{file_names, kustomize, parse_documents, read_repo_file, repo_path};
 
-/// Returns the Helm binary, or `None` if `DOMICILE_HELM` is unset. Panics if it is set but the
-/// binary does not run.
-fn helm_binary() -> Option<String> {
-    let Ok(binary) = std::env::var("DOMICILE_HELM") else {
-        eprintln!("skipped: DOMICILE_HELM is not set");
-        return None;
-    };
-    let version = Command::new(&binary).args(["version", "--short"]).output();
-    assert!(
-        version.is_ok_and(|output| output.status.success()),
-        "DOMICILE_HELM={binary} is not a working Helm binary: fix the path, or unset it to skip these tests"
-    );
-    Some(binary)
+fn helm_binary() -> String {
+    std::env::var("DOMICILE_HELM")
+        .expect("DOMICILE_HELM is not set: run the test with scripts/cargo")
 }
 
 /// Runs Helm and returns its stdout, or its stderr if it fails.
@@ -79,7 +68,7 @@ fn normalize_objects(objects: Vec<Value>) -> BTreeMap<String, Value> {
 
 #[test]
 fn chart_passes_lint() {
-    let Some(binary) = helm_binary() else { return };
+    let binary = helm_binary();
     let chart = repo_path("charts/domicile").display().to_string();
     if let Err(error) = run_helm(&binary, &["lint", "--strict", &chart]) {
         panic!("{error}");
@@ -88,7 +77,7 @@ fn chart_passes_lint() {
 
 #[test]
 fn config_matches_chart_rendered_with_defaults() {
-    let Some(binary) = helm_binary() else { return };
+    let binary = helm_binary();
     let chart = normalize_objects(render_chart(&binary, &[]).expect("the defaults"));
     let mut config = normalize_objects(kustomize("config"));
     config
@@ -102,7 +91,7 @@ fn config_matches_chart_rendered_with_defaults() {
 
 #[test]
 fn crds_are_templated_and_kept_on_uninstall() {
-    let Some(binary) = helm_binary() else { return };
+    let binary = helm_binary();
     let with_crds = render_chart(&binary, &[]).expect("the defaults");
     let crds: Vec<&Value> = with_crds
         .iter()
@@ -126,7 +115,7 @@ fn crds_are_templated_and_kept_on_uninstall() {
 
 #[test]
 fn toggles_add_and_remove_their_objects() {
-    let Some(binary) = helm_binary() else { return };
+    let binary = helm_binary();
     let defaults = render_chart(&binary, &[]).expect("the defaults");
     for (setting, removed_kinds) in [
         (
@@ -208,7 +197,7 @@ fn toggles_add_and_remove_their_objects() {
 
 #[test]
 fn values_are_applied_to_deployment() {
-    let Some(binary) = helm_binary() else { return };
+    let binary = helm_binary();
     let rendered = render_chart(
         &binary,
         &[
@@ -249,7 +238,7 @@ fn values_are_applied_to_deployment() {
 
 #[test]
 fn platform_values_are_passed_to_operator() {
-    let Some(binary) = helm_binary() else { return };
+    let binary = helm_binary();
     let settings = [
         "assignedUsers=true",
         "networkPolicy.workloads=true",
@@ -282,7 +271,7 @@ fn platform_values_are_passed_to_operator() {
 
 #[test]
 fn identity_and_network_values_are_passed_to_operator() {
-    let Some(binary) = helm_binary() else { return };
+    let binary = helm_binary();
     let settings = [
         r"serviceAccount.annotations.azure\.workload\.identity/client-id=id",
         "workloadIdentity.allowedBuckets[0].namespace=*",
@@ -333,7 +322,7 @@ fn identity_and_network_values_are_passed_to_operator() {
 
 #[test]
 fn rejects_unknown_or_mistyped_values() {
-    let Some(binary) = helm_binary() else { return };
+    let binary = helm_binary();
     for setting in [
         "replica=3",
         "image.tags=x",
@@ -350,7 +339,7 @@ fn rejects_unknown_or_mistyped_values() {
 
 #[test]
 fn rendered_output_has_no_template_syntax_and_sets_namespaces() {
-    let Some(binary) = helm_binary() else { return };
+    let binary = helm_binary();
     let chart = repo_path("charts/domicile").display().to_string();
     let text =
         run_helm(&binary, &["template", "x", &chart, "--namespace", "y"]).expect("another name");

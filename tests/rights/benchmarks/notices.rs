@@ -30,15 +30,15 @@ async fn wait_for_count(pair: &FailoverPair<'_>, condition: &str, is_done: impl 
     .await;
 }
 
-/// Returns the numbers of lost and of duplicate letters, or `None` without root.
-async fn count_lost_and_duplicates(failovers: usize, batch_size: usize) -> Option<[usize; 2]> {
+/// Returns the numbers of lost and of duplicate letters.
+async fn count_lost_and_duplicates(failovers: usize, batch_size: usize) -> [usize; 2] {
     let ledger = GatewayFixture::new().await;
     let quiet = "ALTER SYSTEM SET log_min_duration_statement = -1";
     ledger.superuser().await.batch_execute(quiet).await.unwrap();
     let mut pair = FailoverPair::start_synchronous(&ledger.postgres, &ledger.ca).await;
     let mut workflow = ledger.workflow();
     workflow.ledger.hosts = pair.hosts();
-    let mut fixture = MailFixture::new(&ledger, workflow).await?;
+    let mut fixture = MailFixture::new(&ledger, workflow).await;
     let (gateway, _worker) = fixture.start().await;
 
     let mut expected = BTreeSet::new();
@@ -76,18 +76,17 @@ async fn count_lost_and_duplicates(failovers: usize, batch_size: usize) -> Optio
     let messages = fixture.relay.messages();
     let received: BTreeSet<String> = messages.iter().map(message_id).collect();
     assert!(received.is_subset(&expected));
-    Some([
+    [
         expected.len() - received.len(),
         messages.len() - received.len(),
-    ])
+    ]
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn letters_survive_a_disconnect_and_a_failover() {
     with_timeout(async {
-        if let Some([lost, _]) = count_lost_and_duplicates(1, 10).await {
-            assert_eq!(lost, 0);
-        }
+        let [lost, _] = count_lost_and_duplicates(1, 10).await;
+        assert_eq!(lost, 0);
     })
     .await;
 }
@@ -95,9 +94,7 @@ async fn letters_survive_a_disconnect_and_a_failover() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "make bench-rights"]
 async fn lost_letters() {
-    let [lost, duplicates] = count_lost_and_duplicates(10, 1_000)
-        .await
-        .expect("Postfix needs root");
+    let [lost, duplicates] = count_lost_and_duplicates(10, 1_000).await;
     let results = [("notices/lost", lost), ("notices/duplicates", duplicates)]
         .map(|(name, count)| BenchResult::new(name, "letters", &[count as f64]).unwrap());
     print!("\n{}", format_table(&results));

@@ -53,9 +53,6 @@ pub struct SystemKind {
     pub name: &'static str,
     /// The number of data subjects to erase, chosen so that a run takes about a second.
     pub subject_count: u32,
-    /// The environment variable that holds the server's directory, if `make setup` does not install
-    /// the server.
-    server_dir_var: Option<&'static str>,
     start: StartFn,
 }
 
@@ -63,72 +60,56 @@ pub const KINDS: [SystemKind; 10] = [
     SystemKind {
         name: "postgresql",
         subject_count: 8_192,
-        server_dir_var: None,
         start: |at, name| postgresql::start(at, name).boxed_local(),
     },
     SystemKind {
         name: "mysql",
         subject_count: 4_096,
-        server_dir_var: None,
         start: |at, name| mysql::start(at, name).boxed_local(),
     },
     SystemKind {
         name: "redis",
         subject_count: 32_768,
-        server_dir_var: None,
         start: |at, name| redis::start(at, name).boxed_local(),
     },
     SystemKind {
         name: "nats",
         subject_count: 2_048,
-        server_dir_var: None,
         start: |at, name| nats::start(at, name).boxed_local(),
     },
     SystemKind {
         name: "s3",
         subject_count: 512,
-        server_dir_var: None,
         start: |at, name| s3::start(at, name, false).boxed_local(),
     },
     SystemKind {
         name: "s3-folders",
         subject_count: 256,
-        server_dir_var: None,
         start: |at, name| s3::start(at, name, true).boxed_local(),
     },
     SystemKind {
         name: "webhook",
         subject_count: 2_048,
-        server_dir_var: None,
         start: |at, name| webhook::start(at, name).boxed_local(),
     },
     SystemKind {
         name: "mongodb",
         subject_count: 4_096,
-        server_dir_var: Some("DOMICILE_TEST_MONGODB"),
         start: |at, name| mongodb::start(at, name).boxed_local(),
     },
     SystemKind {
         name: "opensearch",
         subject_count: 2_048,
-        server_dir_var: Some("DOMICILE_TEST_OPENSEARCH"),
         start: |at, name| opensearch::start(at, name).boxed_local(),
     },
     SystemKind {
         name: "kafka",
         subject_count: 2_048,
-        server_dir_var: Some("DOMICILE_TEST_KAFKA"),
         start: |at, name| kafka::start(at, name).boxed_local(),
     },
 ];
 
 impl SystemKind {
-    /// Returns the name of the environment variable that this system needs, if it is unset.
-    pub fn missing_env_var(&self) -> Option<&'static str> {
-        self.server_dir_var
-            .filter(|variable| std::env::var_os(variable).is_none())
-    }
-
     /// Starts a new system whose target is named after the kind.
     pub async fn start(&self, credentials: &Path) -> Box<dyn BenchmarkSystem> {
         (self.start)(credentials, self.name).await

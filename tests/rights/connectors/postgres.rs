@@ -327,13 +327,10 @@ impl PostgresFixture {
         self.server.query_value(&sql).await;
     }
 
-    /// Moves a table to a small volume and fills that volume. Returns false if mounting is not
-    /// permitted in this environment.
-    async fn fill_disk(&self) -> bool {
+    /// Moves a table to a small volume and fills that volume.
+    async fn fill_disk(&self) {
         let dir = self.server.path("small");
-        let Some(volume) = TmpfsVolume::mount(&dir, 1) else {
-            return false;
-        };
+        let volume = TmpfsVolume::mount(&dir, 1);
         let create_tablespace = format!("CREATE TABLESPACE small LOCATION '{}'", dir.display());
         self.server.execute(&create_tablespace).await;
         let move_table = "ALTER TABLE shop.invoices SET TABLESPACE small";
@@ -350,7 +347,6 @@ impl PostgresFixture {
             assert_eq!(error.code().unwrap().code(), "53100", "{error}");
         }
         *self.volume.lock().unwrap() = Some(volume);
-        true
     }
 
     /// Returns a connector to this server with the given rules.
@@ -597,7 +593,7 @@ impl TargetFixture for PostgresFixture {
                 let name = "default_transaction_read_only";
                 self.set_parameter(name, Some("on"), "on").await;
             }
-            InjectedFault::DiskFull => return self.fill_disk().await,
+            InjectedFault::DiskFull => self.fill_disk().await,
             InjectedFault::LimitReached => return false,
             InjectedFault::Busy => {
                 let sql = format!("ALTER ROLE \"{WORKER_ROLE}\" CONNECTION LIMIT 0");

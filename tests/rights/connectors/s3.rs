@@ -14,6 +14,7 @@ use domicile::connectors::{Connector, ConnectorLimits, build_connector};
 use domicile::ledger::model::{Evidence, Identifiers};
 use domicile::ledger::workflow_file::{ObjectStore, Target};
 use domicile_test_support::cloud_storage::CloudServices;
+use domicile_test_support::environment::is_rerun;
 use http_body_util::BodyExt as _;
 use hyper::client::conn::http1::handshake;
 use hyper_util::rt::TokioIo;
@@ -328,13 +329,10 @@ impl S3Fixture {
         self.data_dir.lock().unwrap().join(BUCKET)
     }
 
-    /// Moves the server's data to a small volume and fills that volume. Returns false if the test
-    /// process may not mount one.
-    async fn fill_disk(&self) -> bool {
+    /// Moves the server's data to a small volume and fills that volume.
+    async fn fill_disk(&self) {
         let mount_point = self.dir.path().join("small");
-        let Some(volume) = TmpfsVolume::mount(&mount_point, 16) else {
-            return false;
-        };
+        let volume = TmpfsVolume::mount(&mount_point, 16);
         self.kill();
         let source = self.data_dir.lock().unwrap().join(".");
         clusters::run_checked(Command::new("cp").arg("-r").args([&source, &mount_point]));
@@ -342,7 +340,6 @@ impl S3Fixture {
         self.spawn().await;
         volume.fill();
         *self.volume.lock().unwrap() = Some(volume);
-        true
     }
 
     async fn set_legal_hold(&self, subject: &Identifiers, status: &str) {
@@ -523,7 +520,13 @@ impl TargetFixture for S3Fixture {
                 );
                 true
             }
-            InjectedFault::DiskFull => self.fill_disk().await,
+            // A rerun with a cloud identity starts without root, so it cannot mount a volume. The
+            // run with an access key covers this fault.
+            InjectedFault::DiskFull if is_rerun() => false,
+            InjectedFault::DiskFull => {
+                self.fill_disk().await;
+                true
+            }
             InjectedFault::LimitReached | InjectedFault::Busy => false,
         }
     }

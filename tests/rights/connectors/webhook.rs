@@ -80,7 +80,7 @@ pub struct WebhookFixture {
     pub address: String,
     /// The volume that holds the database, or `None` if the test process may not mount one.
     /// Declared before `dir`, which contains it, so that it is dropped first.
-    volume: Option<TmpfsVolume>,
+    volume: TmpfsVolume,
     dir: TempDir,
     process: Mutex<Child>,
     sql_shell: Mutex<(Child, ChildStdin, BufReader<ChildStdout>)>,
@@ -315,18 +315,18 @@ impl TargetFixture for WebhookFixture {
     }
 
     async fn inject_fault(&self, fault: InjectedFault) -> bool {
-        match (fault, &self.volume) {
-            (InjectedFault::ReadOnly, _) => self.set_mode(0o444),
-            (InjectedFault::DiskFull, Some(volume)) => volume.fill(),
+        match fault {
+            InjectedFault::ReadOnly => self.set_mode(0o444),
+            InjectedFault::DiskFull => self.volume.fill(),
             _ => return false,
         }
         true
     }
 
     async fn clear_fault(&self, fault: InjectedFault) {
-        match (fault, &self.volume) {
-            (InjectedFault::ReadOnly, _) => self.set_mode(0o644),
-            (InjectedFault::DiskFull, Some(volume)) => volume.free_space(),
+        match fault {
+            InjectedFault::ReadOnly => self.set_mode(0o644),
+            InjectedFault::DiskFull => self.volume.free_space(),
             _ => {}
         }
     }

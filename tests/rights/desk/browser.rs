@@ -1,8 +1,7 @@
 //! Tests the desk in Chromium: layout, accessibility, keyboard navigation, and what the browser
 //! stores on disk. Chromium is slow, so `make test` runs one journey and `make soak` runs the rest.
 //!
-//! `DOMICILE_AXE` names the axe-core script, and `make test` sets it. Without it, the journeys
-//! skip their accessibility checks, and the tests of single pages fail. `DOMICILE_PICTURES` names a
+//! `DOMICILE_AXE` names the axe-core script, and the scripts set it. `DOMICILE_PICTURES` names a
 //! world-writable directory that receives a screenshot of each page at both widths.
 
 mod accounts;
@@ -82,14 +81,15 @@ impl BrowserFixture {
             empty,
             "{name}"
         );
-        if let Some(axe) = AXE_SCRIPT.get() {
-            self.browser.execute_script(axe).await;
-            assert_eq!(
-                self.browser.execute_script(FIND_VIOLATIONS_JS).await,
-                empty,
-                "{name}"
-            );
-        }
+        let axe = AXE_SCRIPT
+            .get()
+            .expect("DOMICILE_AXE is not set: run the test with scripts/cargo");
+        self.browser.execute_script(axe).await;
+        assert_eq!(
+            self.browser.execute_script(FIND_VIOLATIONS_JS).await,
+            empty,
+            "{name}"
+        );
     }
 
     async fn wait_for_text(&self, text: &str) {
@@ -99,9 +99,6 @@ impl BrowserFixture {
 
     /// Waits until the page shows `text`, and checks it on a desktop and on a dark phone screen.
     async fn check_page(&self, name: &str, text: &str) {
-        AXE_SCRIPT
-            .get()
-            .expect("DOMICILE_AXE is not set: install npm, and run `make soak`");
         self.wait_for_text(text).await;
         self.browser.execute_script(EXPAND_DETAILS_JS).await;
         for (width, dark) in [(1440, false), (320, true)] {

@@ -24,11 +24,8 @@ pub struct MailFixture<'a> {
 }
 
 impl<'a> MailFixture<'a> {
-    pub async fn new(ledger: &'a GatewayFixture, workflow: Workflow) -> Option<Self> {
-        let Some(relay) = TestRelay::start(&ledger.ca, temp_dir()).await else {
-            println!("skipped: Postfix needs root");
-            return None;
-        };
+    pub async fn new(ledger: &'a GatewayFixture, workflow: Workflow) -> Self {
+        let relay = TestRelay::start(&ledger.ca, temp_dir()).await;
         let mut fixture = Self {
             workflow,
             relay,
@@ -37,7 +34,7 @@ impl<'a> MailFixture<'a> {
         fixture.set_sender(SENDER);
         fixture.set_url("smtp", PASSWORD, STARTTLS_PORT);
         fixture.write("mail/ca.crt", &ledger.ca.pem);
-        Some(fixture)
+        fixture
     }
 
     /// Starts the gateway, and a worker that runs until the guard is dropped.
