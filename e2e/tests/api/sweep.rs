@@ -25,6 +25,8 @@ use seeded_bugs::SEEDED_BUGS;
 
 /// Enough to keep two cores busy while some runs wait for the scheduler.
 const CONCURRENT_RUNS: usize = 8;
+/// The most cases that one run has in each scenario. With 1, the same cases take hours.
+const DEFAULT_BATCH: usize = 8;
 
 /// One run for each track. Together they cover every scenario, every fault, and the cases of
 /// fixed bugs. All of these writes occur regardless of timing.
@@ -71,7 +73,8 @@ async fn sampled_faults_cause_no_violation() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "make soak: injects every fault at every write of the operator"]
 async fn no_fault_at_any_write_causes_a_violation() -> Result<()> {
-    let batch_size = std::env::var("DOMICILE_SWEEP_BATCH").map_or(Ok(1), |size| size.parse())?;
+    let batch_size =
+        std::env::var("DOMICILE_SWEEP_BATCH").map_or(Ok(DEFAULT_BATCH), |size| size.parse())?;
     let fixture = &SweepFixture::start().await?;
     fixture.record_references().await?;
     let mut runs = Vec::new();

@@ -1,6 +1,9 @@
 //! Tests that can run concurrently, because they change neither nodes nor the operator, and assert
 //! on outcomes rather than timing.
 
+// Tests start in alphabetical order. This module comes first, because one of its tests waits for 24
+// minutes while the others run.
+mod autoexpansion;
 mod backups;
 mod certificates;
 mod declared;
@@ -11,4 +14,3 @@ mod parameters;
 mod pooler;
 pub mod rights;
 mod scaling;
-mod volume_growth;

@@ -13,16 +13,6 @@ use serde_json::json;
 
 use crate::{DEFAULT_PLACEMENT, relax_failure_detection, shared_store};
 
-/// The window exceeds one minute, the longest interval of any periodic work for an idle store.
-#[tokio::test]
-#[ignore = "make soak: observes an idle store for more than a minute"]
-async fn api_server_sees_no_writes_in_a_quiet_minute() -> Result<()> {
-    let harness = Harness::attach().await?;
-    shared_store(&harness).await?;
-    harness.wait_for_terminating_namespaces().await?;
-    ensure_no_idle_writes(&harness, 1, Duration::from_secs(75)).await
-}
-
 #[tokio::test]
 #[ignore = "make soak: observes two idle stores for five minutes"]
 async fn api_server_sees_no_writes_in_five_quiet_minutes() -> Result<()> {
