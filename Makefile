@@ -13,7 +13,7 @@ CLUSTER      ?= testbed
 export CLUSTER
 
 .DEFAULT_GOAL := help
-.PHONY: help setup demo down test soak image plugin release generate docs screenshots fmt lint bench-backup bench-clients bench-clusters \
+.PHONY: help setup demo down test soak soak-parts image plugin release generate docs screenshots fmt lint bench-backup bench-clients bench-clusters \
         bench-connectors bench-create bench-commit bench-desk bench-drill bench-failover bench-failover-patroni bench-idle \
         bench-operator bench-residency bench-rights bench-scaling break status
 
@@ -23,17 +23,22 @@ help: ## Show this list
 setup: ## Install missing build and test dependencies (Debian; needs root)
 	@scripts/setup
 
-demo: setup ## Run the demo on a local cluster: residency, privacy requests and failover (CLUSTERS=3: lose one of three clusters)
+demo: ## Run the demo on a local cluster: residency, privacy requests and failover (CLUSTERS=3: lose one of three clusters)
+	@scripts/setup demo
 	@scripts/demo
 
 down: ## Remove the local clusters that the demo and the tests created
 	@scripts/down
 
-test: setup ## Run the linters and all test suites, including the end-to-end tests on a multi-region cluster
+test: ## Run the linters and all test suites, including the end-to-end tests on a multi-region cluster
+	@scripts/setup $(SUITES)
 	@scripts/test
 
-soak: setup ## Run the long tests that `make test` skips (PART=text: only tests whose name contains the text)
+soak: setup ## Run the long tests that `make test` skips (PART=name: one part; PART=text: the tests whose names contain the text)
 	@scripts/soak
+
+soak-parts: ## List the parts of `make soak`
+	@scripts/soak --list
 
 image: ## Build the container image as target/domicile-image.tar (IMAGE=name:tag, ARCH=amd64|arm64, ENGINE=docker|podman)
 	@scripts/image
@@ -45,11 +50,12 @@ release: ## Write the image, chart, install.yaml, plugin archives, SBOM and chec
 	@scripts/release
 
 generate: ## Regenerate the CRDs in crds/, their copies for the chart and Kustomize, and the API reference in docs/api
-	@scripts/setup rust
+	@scripts/setup unit
 	@scripts/generate
 
-docs: setup ## Build the manual as a website in target/manual
-	@mdbook build docs
+docs: ## Build the manual as a website in target/manual
+	@scripts/setup manual
+	@PATH="$$PATH:$$HOME/.cargo/bin" mdbook build docs
 
 screenshots: setup ## Regenerate the screenshots in the manual
 	@scripts/screenshots
@@ -57,7 +63,8 @@ screenshots: setup ## Regenerate the screenshots in the manual
 fmt: ## Format the Rust sources
 	@bash -c 'source scripts/rust.sh && use_pinned_rust; cargo fmt --all'
 
-lint: setup ## Check formatting, Clippy, ShellCheck and actionlint findings (warnings are errors) and dependency licenses
+lint: ## Check formatting, Clippy, ShellCheck and actionlint findings (warnings are errors) and dependency licenses
+	@scripts/setup lint
 	@SUITES=lint scripts/test
 
 bench-backup: setup ## Measure backup overhead and restore time against pgBackRest and pg_basebackup (RUNS=n, CASES=…)

@@ -78,6 +78,29 @@ stop_background() {
   done
 }
 
+# without_leaks COMMAND…: runs the command in a subshell, and fails if a process that it started is left behind. Kills such processes.
+without_leaks() {
+  # The limit on file locks marks the processes. Linux does not enforce it, and every descendant inherits it. An environment variable would
+  # not work, because PostgreSQL overwrites its environment with its process title.
+  local mark=$((1000000000 + BASHPID)) status=0 deadline leaked
+  (ulimit -S -x "$mark" && "$@") || status=$?
+  # The helpers of a test clean up after it has exited.
+  deadline=$((SECONDS + 30))
+  while leaked=$(marked_processes "$mark") && [[ -n $leaked ]] && ((SECONDS < deadline)); do
+    sleep 0.2
+  done
+  [[ -n $leaked ]] || return "$status"
+  printf 'FAIL  processes were left behind by: %s\n%s\n' "${*:1:3}" "$leaked" >&2
+  awk '{ print $1 }' <<<"$leaked" | xargs kill -KILL
+  return 1
+}
+# marked_processes MARK: prints the PID, state and command of each live process with that limit on file locks.
+marked_processes() {
+  local pids
+  pids=$(grep --files-with-matches --no-messages "^Max file locks  *$1 " /proc/[0-9]*/limits | cut -d / -f 3 | paste -sd ,) || true
+  [[ -z $pids ]] || ps -o pid=,stat=,args= -p "$pids" | awk '$2 !~ /^Z/' || true
+}
+
 testbed() { "$BUILT/testbed" "$@"; }
 
 # Builds everything that the demo and the tests run. The test bed's binaries and images are fetched or built while Domicile compiles,

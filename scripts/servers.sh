@@ -1,9 +1,11 @@
 # Fetches, for a single run, the servers that `make setup` does not install. Sourced after lib.sh and apt.sh.
 # shellcheck shell=bash
 
-fetched=()
-# Scripts that fetch a server must call this in their EXIT trap.
-remove_fetched() { rm -rf "${fetched[@]}"; }
+# World-readable, because the tests drop root.
+fetched=$(mktemp --directory)
+chmod 755 "$fetched"
+# Scripts that source this file must call this in their EXIT trap.
+remove_fetched() { rm -rf "$fetched"; }
 
 # install COMMAND PACKAGE…: installs each package whose command is missing.
 install() {
@@ -14,33 +16,28 @@ install() {
   done
   [[ ${#missing[@]} -eq 0 ]] || step "install ${missing[*]}" apt_install "${missing[@]}"
 }
-# fetch VARIABLE PACKAGE…: installs servers that Debian does not package into a world-readable directory, and exports its path as VARIABLE.
-# micromamba caches the downloads. Without micromamba, the tests report which server is missing.
+# fetch VARIABLE PACKAGE…: installs servers that Debian does not package, and exports their directory as VARIABLE. micromamba caches the
+# downloads.
 fetch() {
-  [[ -z ${!1:-} ]] && command -v micromamba >/dev/null || return 0
-  local folder; folder=$(mktemp --directory)
-  fetched+=("$folder")
-  chmod 755 "$folder"
-  (step "fetch ${2%%=*}" micromamba create --yes --prefix "$folder/env" --override-channels --channel conda-forge "${@:2}") || return 0
-  export "$1=$folder/env"
+  [[ -z ${!1:-} ]] || return 0
+  has micromamba || die "failed to fetch ${2%%=*}: install micromamba"
+  local folder=$fetched/${2/=/-}
+  [[ -d $folder ]] || step "fetch $2" micromamba create --yes --prefix "$folder" --override-channels --channel conda-forge "${@:2}"
+  export "$1=$folder"
 }
 fetch_opensearch() { fetch DOMICILE_TEST_OPENSEARCH opensearch=3.5.0 'openjdk>=21'; }
 fetch_mongodb() { fetch DOMICILE_TEST_MONGODB mongodb=8; }
 fetch_mysql_server() { fetch DOMICILE_TEST_MYSQL mysql-server; }
-# fetch_cached VARIABLE NAME COMMAND…: runs `COMMAND… FOLDER` unless $CACHE/NAME exists. Exports a world-readable copy as VARIABLE, because
-# the tests drop root.
+# fetch_cached VARIABLE NAME COMMAND…: runs `COMMAND… FOLDER` unless $CACHE/NAME exists, and exports a world-readable copy as VARIABLE.
 fetch_cached() {
   [[ -z ${!1:-} ]] || return 0
-  local cached=$CACHE/$2 folder
+  local cached=$CACHE/$2 folder=$fetched/$2
   if [[ ! -d $cached ]]; then
-    folder=$(mktemp --directory "$cached.XXXXXX")
-    fetched+=("$folder")
-    (step "fetch $2" "${@:3}" "$folder") || return 0
-    mv --no-target-directory "$folder" "$cached"
+    rm -rf "$cached.partial" && mkdir "$cached.partial"
+    step "fetch $2" "${@:3}" "$cached.partial"
+    mv --no-target-directory "$cached.partial" "$cached"
   fi
-  folder=$(mktemp --directory)
-  fetched+=("$folder")
-  cp --recursive "$cached/." "$folder"
+  cp --recursive --no-target-directory "$cached" "$folder"
   chmod --recursive a+rX "$folder"
   export "$1=$folder"
 }
@@ -48,7 +45,6 @@ go_install() { CGO_ENABLED=0 GOBIN=$2 go install "$1"; }
 # Fetches the emulators of Azure Blob Storage and Google Cloud Storage.
 fetch_cloud_storage() {
   local azurite=3.35.0 gcs=v1.56.1
-  install npm npm
   fetch_cached DOMICILE_TEST_AZURITE "azurite-$azurite" npm install --ignore-scripts --no-audit --no-fund "azurite@$azurite" --prefix
   fetch_cached DOMICILE_TEST_FAKE_GCS "fake-gcs-server-$gcs" go_install "github.com/fsouza/fake-gcs-server@$gcs"
 }
@@ -64,9 +60,8 @@ fetch_real_schemas() {
 fetch_kafka() {
   [[ -z ${DOMICILE_TEST_KAFKA:-} ]] || return 0
   install java default-jdk-headless mvn maven
-  local kafka; kafka=$(mktemp --directory)
-  fetched+=("$kafka")
-  chmod 755 "$kafka"
+  local kafka=$fetched/kafka
+  mkdir -p "$kafka"
   cat >"$kafka/pom.xml" <<'EOF'
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
@@ -76,7 +71,7 @@ fetch_kafka() {
   </dependencies>
 </project>
 EOF
-  (step "fetch Kafka" mvn --quiet --batch-mode --file "$kafka/pom.xml" \
-    org.apache.maven.plugins:maven-dependency-plugin:3.6.1:copy-dependencies -DoutputDirectory="$kafka/libs") || return 0
+  step "fetch Kafka" mvn --quiet --batch-mode --file "$kafka/pom.xml" \
+    org.apache.maven.plugins:maven-dependency-plugin:3.6.1:copy-dependencies -DoutputDirectory="$kafka/libs"
   export DOMICILE_TEST_KAFKA=$kafka
 }

@@ -1,8 +1,13 @@
 # Defines the test suites for scripts/test and scripts/soak. Sourced after lib.sh.
 # shellcheck shell=bash
 
-# shellcheck disable=SC2154 # Assigned in build.sh.
-tests() { cargo test "${workspace_flags[@]}" "$@"; }
+# tests ARGUMENT…: runs `cargo test`, with the tools that the selected test target needs.
+tests() {
+  [[ " $* " != *" --test manifests "* ]] || use_helm || return
+  [[ " $* " != *" --test rights "* ]] || use_axe || return
+  # shellcheck disable=SC2154 # Assigned in build.sh.
+  cargo test "${workspace_flags[@]}" "$@"
+}
 export "$(cargo_variable "$TARGET" RUNNER)=$SOURCE/scripts/time-tests"
 
 # Lists the failed tests at the end of a run, because their output has usually scrolled away.
@@ -22,11 +27,6 @@ check_dependencies() {
 }
 
 unit_tests() {
-  # scripts/soak passes options that select the long tests.
-  if (($#)); then
-    tests --lib --bins --no-fail-fast -- "$@"
-    return
-  fi
   # Component and API tests also wait for timers, so these CPU-bound tests run at low priority in the idle time.
   renice --priority 19 --pid "$BASHPID" >/dev/null
   tests --lib --bins --no-fail-fast
@@ -43,22 +43,26 @@ fetch_axe() {
   return "$status"
 }
 
-# Component tests start their own PostgreSQL servers. The packaging tests render the chart with Helm.
+use_axe() {
+  export DOMICILE_AXE=$CACHE/bin/axe-core-4.14.1.js
+  [[ -e $DOMICILE_AXE ]] || step "fetch axe-core" fetch_axe "$DOMICILE_AXE"
+}
+use_helm() {
+  [[ -x $BUILT/testbed ]] || step "build the test bed" build --bin testbed
+  DOMICILE_HELM=$(testbed program helm) && export DOMICILE_HELM
+}
+
+# Component tests start their own servers.
 component_tests() {
-  DOMICILE_HELM=$(testbed program helm)
-  export DOMICILE_HELM
-  if command -v npm >/dev/null; then
-    export DOMICILE_AXE=$CACHE/bin/axe-core-4.14.1.js
-    [[ -e $DOMICILE_AXE ]] || step "fetch axe-core" fetch_axe "$DOMICILE_AXE"
-  fi
   # Each directory in tests/ with a main.rs is a test target. `--test '*'` would also select the cluster tests.
-  local file program status=0
+  local file status=0
   for file in tests/*/main.rs; do
-    program=$(basename "$(dirname "$file")")
-    RUST_TEST_THREADS=$(threads_of "$program") tests --test "$program" -- "$@" || status=$?
+    without_leaks component_test "$(basename "$(dirname "$file")")" || status=$?
   done
   return "$status"
 }
+# component_test TARGET [FILTER…]
+component_test() { RUST_TEST_THREADS=$(threads_of "$1") tests --test "$1" -- "${@:2}"; }
 # Prints the thread count for a test target. The tests mostly wait; these counts finish fastest on two CPUs without causing timeouts.
 threads_of() { # PROGRAM
   case $1 in
@@ -102,3 +106,9 @@ install_on_new_bed() {
   step "install the chart" scripts/install
   step "create the Regions" kubectl apply -f config/samples/10-regions.yaml
 }
+
+# then_remove_testbed COMMAND…: runs the command, and removes the test bed even if the command fails or is interrupted.
+then_remove_testbed() (
+  trap 'testbed down || exit' EXIT
+  "$@"
+)

@@ -39,9 +39,13 @@ jobs:
     needs: version
     uses: ./.github/workflows/ci.yaml
 
+  soak:
+    needs: version
+    uses: ./.github/workflows/nightly.yaml
+
   # This job runs the build scripts of the dependencies, so it has no permission to publish or sign.
   build:
-    needs: [version, ci]
+    needs: [version, ci, soak]
     runs-on: ubuntu-24.04
     timeout-minutes: 180
     # The Linux plugin is linked dynamically, so this image determines the oldest glibc that it supports.

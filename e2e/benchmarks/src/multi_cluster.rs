@@ -15,9 +15,11 @@ pub mod recovery;
 use anyhow::{Context as _, Result};
 use domicile_test_support::harness::{Harness, TestNamespace};
 use domicile_test_support::object_store::{self, ObjectStore, SIGNING_REGION, secret_key_ref};
+use domicile_testbed::layout::Layout;
+use domicile_testbed::lifecycle::current_shape;
 use domicile_testbed::object_store::endpoint;
 use domicile_testbed::testbed::TestBed;
-use domicile_testbed::topology::{REGIONS, Region};
+use domicile_testbed::topology::{REGIONS, Region, Shape};
 use serde_json::{Value, json};
 
 /// Name of the multi-cluster store.
@@ -53,16 +55,20 @@ async fn apply_policy(harness: &Harness) -> Result<()> {
 }
 
 /// Returns the manifest of a store with one cluster in each of `regions`. The first cluster
-/// bootstraps the database.
+/// bootstraps the database. If the test bed routes pod traffic, the store uses no load balancers.
 #[must_use]
 pub fn manifest(scope: &TestNamespace, name: &str, regions: &[Region]) -> Value {
+    let service_type = match current_shape(&Layout::system()) {
+        Shape::Routed => "Headless",
+        _ => "LoadBalancer",
+    };
     let clusters = regions.iter().zip([1, 101, 201]).map(|(region, first_instance)| {
         // Stores in other namespaces use the same instance names, so the address includes the
         // namespace.
         let address = format!("{{instance}}.{}.{}.example.com", scope.namespace, region.name);
         json!({
             "name": region.name, "firstInstance": first_instance, "address": address,
-            "placement": [{ "region": region.name, "instances": 1 }], "service": { "type": "LoadBalancer" },
+            "placement": [{ "region": region.name, "instances": 1 }], "service": { "type": service_type },
         })
     });
     let clusters: Vec<Value> = clusters.collect();

@@ -1,7 +1,7 @@
 //! End-to-end tests on a test bed in which each region is a separate Kubernetes cluster
 //! (`testbed up --shape …`).
 //!
-//! `make soak PART=each_region` starts the test bed once in each shape, and stops it afterward.
+//! `make soak` starts the test bed, and stops it afterward.
 
 mod ca_rotation;
 mod changes;
