@@ -108,15 +108,18 @@ fn replace_quantity_rules_in_pools(spec: &mut Value) {
 
 /// Adds [`VALID_UTF8_RULE`] to every free-text field, because such text is repeated in error
 /// messages, events and attestations, or compared with external values. A field with an enum, a
-/// format or an allowlist pattern already rejects U+FFFD.
+/// format, an allowlist pattern or a pattern that excludes U+FFFD already rejects that character.
 fn add_utf8_rules(schema: &mut Value) {
     let Value::Object(fields) = schema else {
         return;
     };
-    let is_allowlist = |pattern: &Value| pattern.as_str().is_some_and(|p| !p.contains("[^"));
+    let is_strict = |pattern: &str| !pattern.contains("[^") || pattern.contains(r"\x{FFFD}]");
     let constrained = fields.contains_key("enum")
         || fields.contains_key("format")
-        || fields.get("pattern").is_some_and(is_allowlist);
+        || fields
+            .get("pattern")
+            .and_then(Value::as_str)
+            .is_some_and(is_strict);
     if fields.get("type").is_some_and(|t| t == "string") && !constrained {
         let rules = fields
             .entry("x-kubernetes-validations")

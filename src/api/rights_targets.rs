@@ -4,6 +4,11 @@
 //! A target's erasure rules select a data subject's data by identifiers, such as an email address.
 //! CEL validation rejects rules that could match more than one data subject.
 //!
+//! The API server limits the estimated cost of a CRD's CEL rules, and counts a rule once for every
+//! item of every enclosing list. `scripts/oldest-kubernetes-test` prints the total. The cost of
+//! `matches` grows with the length of the regex, so the regexes for key patterns accept any word as
+//! a placeholder. The rules of the spec then require that word to be a declared identifier.
+//!
 //! This module has the settings for Redis, NATS, Kafka and webhooks. The submodules have the rest:
 //!
 //! - `tables`: the settings for PostgreSQL and MySQL
@@ -303,8 +308,8 @@ pub struct RedisTarget {
     #[schemars(length(min = 1, max = 32), inner(length(min = 3, max = 256)))]
     #[x_kube(
         merge_strategy = ListMerge::Set,
-        validation = Rule::new(r"self.all(k, k.matches(r'^([^{}?\[\]\\]|[{][{]|[}][}])*([{][a-z][A-Za-z0-9]*[}]([^{}?\[\]\\]|[{][{]|[}][}])*){1,4}$'))").message("a key must have one to four placeholders, such as {customerId}, so that it matches only one data subject. It must not contain '?', '[', ']' or '\\'. To include a literal brace, write it twice, as in {{user:{customerId}}}:cart"),
-        validation = Rule::new("self.all(k, !k.matches('[*][{][^{]|[{][a-z][A-Za-z0-9]*[}]([*]|[{][^{])'))").message("put a separator between a placeholder and an adjacent '*' or placeholder: for customer 12, \"session:{customerId}*\" would also erase the sessions of customer 123, so use \"session:{customerId}:*\"")
+        validation = Rule::new(r"self.all(k, k.matches(r'^([^{}?\[\]\\]|\{\{|}})*(\{\w+}([^{}?\[\]\\]|\{\{|}})*){1,4}$'))").message("a key must have one to four placeholders, such as {customerId}, so that it matches only one data subject. It must not contain '?', '[', ']' or '\\'. To include a literal brace, write it twice, as in {{user:{customerId}}}:cart"),
+        validation = Rule::new(r"self.all(k, !k.matches(r'\*\{[^{]|\{\w+}(\*|\{[^{])'))").message("put a separator between a placeholder and an adjacent '*' or placeholder: for customer 12, \"session:{customerId}*\" would also erase the sessions of customer 123, so use \"session:{customerId}:*\"")
     )]
     pub keys: Vec<String>,
 
@@ -341,7 +346,7 @@ pub struct NatsTarget {
     #[schemars(length(min = 1, max = 32), inner(length(min = 3, max = 256)))]
     #[x_kube(
         merge_strategy = ListMerge::Set,
-        validation = Rule::new(r"self.all(k, k.matches(r'^[^{}\s]*([{][a-z][A-Za-z0-9]*[}][^{}\s]*){1,4}$'))").message("a NATS subject must have one to four placeholders, such as {customerId}, so that it matches only one data subject. It must not contain whitespace or other braces"),
+        validation = Rule::new(r"self.all(k, k.matches(r'^[^{}\s]*(\{\w+}[^{}\s]*){1,4}$'))").message("a NATS subject must have one to four placeholders, such as {customerId}, so that it matches only one data subject. It must not contain whitespace or other braces"),
         validation = Rule::new("self.all(k, !k.contains('}{'))").message("put a separator between adjacent placeholders; otherwise, two data subjects could map to the same NATS subject")
     )]
     pub subjects: Vec<String>,
@@ -441,8 +446,8 @@ pub struct Topic {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 3, max = 256))]
     #[x_kube(
-        validation = Rule::new("self.matches('^([^{}]|[{][{]|[}][}])*([{][a-z][A-Za-z0-9]*[}]([^{}]|[{][{]|[}][}])*){1,4}$')").message("a key must have one to four placeholders, such as {customerId}, so that it matches only one data subject. To include a literal brace, write it twice, as in {{\"id\":{customerId}}}"),
-        validation = Rule::new("!self.matches('[{][a-z][A-Za-z0-9]*[}][{][^{]')").message("put a separator between adjacent placeholders; otherwise, two data subjects could map to the same key")
+        validation = Rule::new(r"self.matches(r'^([^{}]|\{\{|}})*(\{\w+}([^{}]|\{\{|}})*){1,4}$')").message("a key must have one to four placeholders, such as {customerId}, so that it matches only one data subject. To include a literal brace, write it twice, as in {{\"id\":{customerId}}}"),
+        validation = Rule::new(r"!self.matches(r'\{\w+}\{[^{]')").message("put a separator between adjacent placeholders; otherwise, two data subjects could map to the same key")
     )]
     pub key: Option<String>,
 }

@@ -143,7 +143,7 @@ pub const UNREADABLE: &str = VALID_UTF8_MESSAGE;
 #[must_use]
 pub fn cpu_schema(_: &mut SchemaGenerator) -> Schema {
     quantity_schema(
-        "quantity(string(self)).compareTo(quantity('0')) >= 0 && quantity(string(self)).compareTo(quantity('10k')) <= 0",
+        "[quantity(string(self))].all(q, q.compareTo(quantity('0')) >= 0 && q.compareTo(quantity('10k')) <= 0)",
         "invalid CPU quantity: use cores, such as 2 or 0.5, or millicores, such as 250m (at most 10000 cores)",
     )
 }
@@ -153,7 +153,7 @@ pub fn cpu_schema(_: &mut SchemaGenerator) -> Schema {
 #[must_use]
 pub fn memory_schema(_: &mut SchemaGenerator) -> Schema {
     quantity_schema(
-        "quantity(string(self)).compareTo(quantity('0')) == 0 || quantity(string(self)).compareTo(quantity('1Mi')) >= 0",
+        "[quantity(string(self))].all(q, q.compareTo(quantity('0')) == 0 || q.compareTo(quantity('1Mi')) >= 0)",
         "memory must be a valid quantity of at least 1Mi: include the unit, as in 512Mi or 2Gi (512m means half a byte, 512 means 512 \
             bytes, and MB is not a valid unit)",
     )
@@ -170,7 +170,8 @@ pub fn volume_size_schema(_: &mut SchemaGenerator) -> Schema {
 }
 
 /// Returns the schema for a Kubernetes quantity, written as a string or an integer, that satisfies
-/// `rule`. It uses CEL because a pattern cannot carry a helpful message.
+/// `rule`. It uses CEL because a pattern cannot carry a helpful message. `rule` should parse the
+/// value only once, because Kubernetes 1.30 estimates the cost for a string of 3 MiB.
 fn quantity_schema(rule: &str, message: &str) -> Schema {
     json_schema!({
         "x-kubernetes-int-or-string": true, "maxLength": 32,
@@ -246,7 +247,8 @@ pub fn clear_with_schema(_: &mut SchemaGenerator) -> Schema {
         // With more or longer entries, the CEL rules that iterate over them exceed the cost limit,
         // and the API server rejects the CRD.
         "maxProperties": 24,
-        "additionalProperties": {"type": "string", "maxLength": 64}
+        // For the same reason, a pattern takes the place of `VALID_UTF8_RULE`.
+        "additionalProperties": {"type": "string", "maxLength": 64, "pattern": r"^[^\x{FFFD}]*$"}
     })
 }
 

@@ -14,13 +14,10 @@ use crate::secrets::{SecretSource, files};
 const SELECTION_RULE: &str = "(has(self.prefixes) && size(self.prefixes) > 0) || (has(self.objects) && size(self.objects) > 0)";
 const SELECTION_MESSAGE: &str =
     "the target must select the data subject's objects: set prefixes, objects, or both";
-const PREFIX_PLACEHOLDERS_RULE: &str =
-    "self.all(k, k.matches('^[^{}]*([{][a-z][A-Za-z0-9]*[}][^{}]*){1,4}$'))";
+const PLACEHOLDERS_RULE: &str = r"self.all(k, k.matches(r'^[^{}]*(\{\w+}[^{}]*){1,4}$'))";
 const PREFIX_PLACEHOLDERS_MESSAGE: &str = "a prefix must have one to four placeholders, such as {customerId}, so that it matches only one data subject. It must not contain other braces";
 const PREFIX_SEPARATORS_RULE: &str = "self.all(k, !k.endsWith('}') && !k.contains('}{'))";
 const PREFIX_SEPARATORS_MESSAGE: &str = "end a prefix with a separator such as '/', and also put a separator between adjacent placeholders: for customer 12, \"uploads/{customerId}\" would also erase the uploads of customer 123, so use \"uploads/{customerId}/\"";
-const KEY_PLACEHOLDERS_RULE: &str =
-    "self.all(k, k.matches('^[^{}]*([{][a-z][A-Za-z0-9]*[}][^{}]*){1,4}$'))";
 const KEY_PLACEHOLDERS_MESSAGE: &str = "an object key must have one to four placeholders, such as {customerId}, so that it matches only one data subject. It must not contain other braces";
 const KEY_SEPARATORS_RULE: &str = "self.all(k, !k.contains('}{'))";
 const KEY_SEPARATORS_MESSAGE: &str = "put a separator between adjacent placeholders; otherwise, two data subjects could map to the same object key";
@@ -77,7 +74,7 @@ pub struct S3Target {
     #[schemars(length(max = 32), inner(length(min = 3, max = 256)))]
     #[x_kube(
         merge_strategy = ListMerge::Set,
-        validation = Rule::new(PREFIX_PLACEHOLDERS_RULE).message(PREFIX_PLACEHOLDERS_MESSAGE),
+        validation = Rule::new(PLACEHOLDERS_RULE).message(PREFIX_PLACEHOLDERS_MESSAGE),
         validation = Rule::new(PREFIX_SEPARATORS_RULE).message(PREFIX_SEPARATORS_MESSAGE)
     )]
     pub prefixes: Vec<String>,
@@ -88,7 +85,7 @@ pub struct S3Target {
     #[schemars(length(max = 32), inner(length(min = 3, max = 256)))]
     #[x_kube(
         merge_strategy = ListMerge::Set,
-        validation = Rule::new(KEY_PLACEHOLDERS_RULE).message(KEY_PLACEHOLDERS_MESSAGE),
+        validation = Rule::new(PLACEHOLDERS_RULE).message(KEY_PLACEHOLDERS_MESSAGE),
         validation = Rule::new(KEY_SEPARATORS_RULE).message(KEY_SEPARATORS_MESSAGE)
     )]
     pub objects: Vec<String>,
@@ -149,7 +146,7 @@ pub struct GcsTarget {
     #[schemars(length(max = 32), inner(length(min = 3, max = 256)))]
     #[x_kube(
         merge_strategy = ListMerge::Set,
-        validation = Rule::new(PREFIX_PLACEHOLDERS_RULE).message(PREFIX_PLACEHOLDERS_MESSAGE),
+        validation = Rule::new(PLACEHOLDERS_RULE).message(PREFIX_PLACEHOLDERS_MESSAGE),
         validation = Rule::new(PREFIX_SEPARATORS_RULE).message(PREFIX_SEPARATORS_MESSAGE)
     )]
     pub prefixes: Vec<String>,
@@ -160,7 +157,7 @@ pub struct GcsTarget {
     #[schemars(length(max = 32), inner(length(min = 3, max = 256)))]
     #[x_kube(
         merge_strategy = ListMerge::Set,
-        validation = Rule::new(KEY_PLACEHOLDERS_RULE).message(KEY_PLACEHOLDERS_MESSAGE),
+        validation = Rule::new(PLACEHOLDERS_RULE).message(KEY_PLACEHOLDERS_MESSAGE),
         validation = Rule::new(KEY_SEPARATORS_RULE).message(KEY_SEPARATORS_MESSAGE)
     )]
     pub objects: Vec<String>,
@@ -183,7 +180,7 @@ pub struct AzureBlobTarget {
     #[schemars(length(max = 32), inner(length(min = 3, max = 256)))]
     #[x_kube(
         merge_strategy = ListMerge::Set,
-        validation = Rule::new(PREFIX_PLACEHOLDERS_RULE).message(PREFIX_PLACEHOLDERS_MESSAGE),
+        validation = Rule::new(PLACEHOLDERS_RULE).message(PREFIX_PLACEHOLDERS_MESSAGE),
         validation = Rule::new(PREFIX_SEPARATORS_RULE).message(PREFIX_SEPARATORS_MESSAGE)
     )]
     pub prefixes: Vec<String>,
@@ -194,7 +191,7 @@ pub struct AzureBlobTarget {
     #[schemars(length(max = 32), inner(length(min = 3, max = 256)))]
     #[x_kube(
         merge_strategy = ListMerge::Set,
-        validation = Rule::new(KEY_PLACEHOLDERS_RULE).message(KEY_PLACEHOLDERS_MESSAGE),
+        validation = Rule::new(PLACEHOLDERS_RULE).message(KEY_PLACEHOLDERS_MESSAGE),
         validation = Rule::new(KEY_SEPARATORS_RULE).message(KEY_SEPARATORS_MESSAGE)
     )]
     pub objects: Vec<String>,

@@ -20,10 +20,15 @@ const COLLECTION_NAME_PATTERN: &str = r"^[ -#%-~\x{A0}-\x{FFFC}\x{10000}-\x{10FF
 /// Regex for a dot-separated field path in a collection. No segment may start with `$`.
 const DOCUMENT_FIELD_PATTERN: &str = r"^[ -#%-\-/-~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}][ -\-/-~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]*([.][ -#%-\-/-~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}][ -\-/-~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]*)*$";
 
+/// CEL rule: `where` names the array in `takeOut` or one of its subfields. With `startsWith`, the
+/// estimated cost would be over ten times as high.
+const TAKE_OUT_RULE: &str = "!has(self.takeOut) || self.where.exists(f, (f + '.').indexOf(self.takeOut) == 0 && (f + '.').charAt(size(self.takeOut)) == '.')";
+const TAKE_OUT_MESSAGE: &str = "'where' must match on the array in takeOut or on one of its subfields, for example takeOut: members with where: {members.email: email}";
+
 /// A rule that selects a data subject's documents in an index and defines how they are erased.
 #[derive(KubeSchema, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-#[x_kube(validation = Rule::new("!has(self.takeOut) || self.where.exists(f, f == self.takeOut || f.startsWith(self.takeOut + '.'))").message("'where' must match on the array in takeOut or on one of its subfields, for example takeOut: members with where: {members.email: email}"))]
+#[x_kube(validation = Rule::new(TAKE_OUT_RULE).message(TAKE_OUT_MESSAGE))]
 pub struct IndexErasure {
     /// Name of the index, alias or data stream, or a wildcard pattern such as `orders-*`.
     #[schemars(
@@ -94,7 +99,7 @@ pub struct OpenSearchTarget {
 #[derive(KubeSchema, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 #[x_kube(
-    validation = Rule::new("!has(self.takeOut) || self.where.exists(f, f == self.takeOut || f.startsWith(self.takeOut + '.'))").message("'where' must match on the array in takeOut or on one of its subfields, for example takeOut: members with where: {members.email: email}"),
+    validation = Rule::new(TAKE_OUT_RULE).message(TAKE_OUT_MESSAGE),
     validation = Rule::new("!has(self.takeOut) || !has(self.clearFields)").message("takeOut and clearFields cannot be combined in one rule: list the collection twice, with the takeOut rule last")
 )]
 pub struct CollectionErasure {

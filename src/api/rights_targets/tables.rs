@@ -18,7 +18,8 @@ use crate::{table_name, text};
 #[serde(rename_all = "camelCase")]
 #[x_kube(
     validation = Rule::new("has(self.where) || has(self.follow) || has(self.referencedBy)").message(Message::Expression("'the rule for table ' + self.table + ' would match every row: set where, follow or referencedBy to select the rows of one data subject'".into())),
-    validation = Rule::new("!has(self.clearWith) || (has(self.clearColumns) && self.clearWith.all(c, c in self.clearColumns))").message(Message::Expression("'table ' + self.table + ' has a column in clearWith that is not listed in clearColumns: add it to clearColumns'".into())),
+    // A lookup in a map has a lower estimated cost than one in a list. `clearColumns` is a set.
+    validation = Rule::new("!has(self.clearWith) || (has(self.clearColumns) && size(self.clearColumns.filter(c, c in self.clearWith)) == size(self.clearWith))").message(Message::Expression("'table ' + self.table + ' has a column in clearWith that is not listed in clearColumns: add it to clearColumns'".into())),
     validation = Rule::new("!has(self.compare) || (has(self.where) && self.compare.all(c, c.column in self.where))").message(Message::Expression("'table ' + self.table + ' has a column in compare that is not listed in where: correct the name, or add it to where'".into()))
 )]
 pub struct TableErasure {

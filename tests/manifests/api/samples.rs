@@ -1,7 +1,7 @@
 //! Validates a complete, valid sample of each kind, and variants of it with a single invalid field.
 //!
 //! `kube-cel` evaluates the CEL rules. Whether the API server accepts their estimated cost is left
-//! to the end-to-end tests.
+//! to `scripts/oldest-kubernetes-test`.
 
 mod authentication;
 mod clusters;

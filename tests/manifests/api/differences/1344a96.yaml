@@ -1,15 +1,15 @@
 # Where today's kinds may refuse what this release accepted, by the reason why no object is lost. Each finding of
 # tests/manifests/api/compatibility.rs stands here whole, so that the next change is found, too.
 Nobody means such an amount, whose unit was left out or is another:
-- "privacydatastores: v1alpha1.spec.resources.limits.cpu: rule is new or changed: isQuantity(string(self)) && (quantity(string(self)).compareTo(quantity('0')) >= 0 && quantity(string(self)).compareTo(quantity('10k')) <= 0)"
-- "privacydatastores: v1alpha1.spec.resources.limits.memory: rule is new or changed: isQuantity(string(self)) && (quantity(string(self)).compareTo(quantity('0')) == 0 || quantity(string(self)).compareTo(quantity('1Mi')) >= 0)"
-- "privacydatastores: v1alpha1.spec.resources.requests.cpu: rule is new or changed: isQuantity(string(self)) && (quantity(string(self)).compareTo(quantity('0')) >= 0 && quantity(string(self)).compareTo(quantity('10k')) <= 0)"
-- "privacydatastores: v1alpha1.spec.resources.requests.memory: rule is new or changed: isQuantity(string(self)) && (quantity(string(self)).compareTo(quantity('0')) == 0 || quantity(string(self)).compareTo(quantity('1Mi')) >= 0)"
+- "privacydatastores: v1alpha1.spec.resources.limits.cpu: rule is new or changed: isQuantity(string(self)) && ([quantity(string(self))].all(q, q.compareTo(quantity('0')) >= 0 && q.compareTo(quantity('10k')) <= 0))"
+- "privacydatastores: v1alpha1.spec.resources.limits.memory: rule is new or changed: isQuantity(string(self)) && ([quantity(string(self))].all(q, q.compareTo(quantity('0')) == 0 || q.compareTo(quantity('1Mi')) >= 0))"
+- "privacydatastores: v1alpha1.spec.resources.requests.cpu: rule is new or changed: isQuantity(string(self)) && ([quantity(string(self))].all(q, q.compareTo(quantity('0')) >= 0 && q.compareTo(quantity('10k')) <= 0))"
+- "privacydatastores: v1alpha1.spec.resources.requests.memory: rule is new or changed: isQuantity(string(self)) && ([quantity(string(self))].all(q, q.compareTo(quantity('0')) == 0 || q.compareTo(quantity('1Mi')) >= 0))"
 - "privacydatastores: v1alpha1.spec.storage.size: rule is new or changed: isQuantity(string(self)) && (quantity(string(self)).compareTo(quantity('1Mi')) >= 0)"
-- "rightsworkflows: v1alpha1.spec.gateway.resources.limits.cpu: rule is new or changed: isQuantity(string(self)) && (quantity(string(self)).compareTo(quantity('0')) >= 0 && quantity(string(self)).compareTo(quantity('10k')) <= 0)"
-- "rightsworkflows: v1alpha1.spec.gateway.resources.limits.memory: rule is new or changed: isQuantity(string(self)) && (quantity(string(self)).compareTo(quantity('0')) == 0 || quantity(string(self)).compareTo(quantity('1Mi')) >= 0)"
-- "rightsworkflows: v1alpha1.spec.gateway.resources.requests.cpu: rule is new or changed: isQuantity(string(self)) && (quantity(string(self)).compareTo(quantity('0')) >= 0 && quantity(string(self)).compareTo(quantity('10k')) <= 0)"
-- "rightsworkflows: v1alpha1.spec.gateway.resources.requests.memory: rule is new or changed: isQuantity(string(self)) && (quantity(string(self)).compareTo(quantity('0')) == 0 || quantity(string(self)).compareTo(quantity('1Mi')) >= 0)"
+- "rightsworkflows: v1alpha1.spec.gateway.resources.limits.cpu: rule is new or changed: isQuantity(string(self)) && ([quantity(string(self))].all(q, q.compareTo(quantity('0')) >= 0 && q.compareTo(quantity('10k')) <= 0))"
+- "rightsworkflows: v1alpha1.spec.gateway.resources.limits.memory: rule is new or changed: isQuantity(string(self)) && ([quantity(string(self))].all(q, q.compareTo(quantity('0')) == 0 || q.compareTo(quantity('1Mi')) >= 0))"
+- "rightsworkflows: v1alpha1.spec.gateway.resources.requests.cpu: rule is new or changed: isQuantity(string(self)) && ([quantity(string(self))].all(q, q.compareTo(quantity('0')) >= 0 && q.compareTo(quantity('10k')) <= 0))"
+- "rightsworkflows: v1alpha1.spec.gateway.resources.requests.memory: rule is new or changed: isQuantity(string(self)) && ([quantity(string(self))].all(q, q.compareTo(quantity('0')) == 0 || q.compareTo(quantity('1Mi')) >= 0))"
 Only changes are judged. Such a change was refused before, or not carried out:
 - "privacydatastores: v1alpha1: rule is new or changed: !has(self.status) || !has(self.status.volumeSize) || !isQuantity(string(self.spec.storage.size)) || quantity(string(self.spec.storage.size)).compareTo(quantity(string(oldSelf.spec.storage.size))) >= 0 || quantity(string(self.spec.storage.size)).compareTo(quantity(self.status.volumeSize)) >= 0"
 - "privacydatastores: v1alpha1: rule is new or changed: !has(self.spec.restore) || !has(self.status) || !has(self.status.systemIdentifier) || (has(oldSelf.spec.restore) && self.spec.restore == oldSelf.spec.restore)"
@@ -20,13 +20,13 @@ Only names with an empty part are refused, such as `a..b`. They found nobody, an
 The rule allows more than the one before it:
 - "rightsworkflows: v1alpha1.spec: rule is new or changed: self.targets.all(t, !has(t.redis) || t.redis.keys.all(k, k.replace('{{', '').replace('}}', '').split('{', 5).all(p, !p.contains('}') || p.split('}', 2)[0] in self.identifiers)))"
 - "rightsworkflows: v1alpha1.spec: rule is new or changed: self.targets.all(t, !has(t.kafka) || t.kafka.topics.all(k, !has(k.key) || k.key.replace('{{', '').replace('}}', '').split('{', 5).all(p, !p.contains('}') || p.split('}', 2)[0] in self.identifiers)))"
-- "rightsworkflows: v1alpha1.spec.targets[].kafka.topics[].key: rule is new or changed: self.matches('^([^{}]|[{][{]|[}][}])*([{][a-z][A-Za-z0-9]*[}]([^{}]|[{][{]|[}][}])*){1,4}$')"
-- "rightsworkflows: v1alpha1.spec.targets[].kafka.topics[].key: rule is new or changed: !self.matches('[{][a-z][A-Za-z0-9]*[}][{][^{]')"
+- "rightsworkflows: v1alpha1.spec.targets[].kafka.topics[].key: rule is new or changed: self.matches(r'^([^{}]|\\{\\{|}})*(\\{\\w+}([^{}]|\\{\\{|}})*){1,4}$')"
+- "rightsworkflows: v1alpha1.spec.targets[].kafka.topics[].key: rule is new or changed: !self.matches(r'\\{\\w+}\\{[^{]')"
 - "rightsworkflows: v1alpha1.spec.targets[].mysql.erase[].where: rule is new or changed: self.all(c, c.matches('^[^[:cntrl:]]{1,64}$'))"
 - "rightsworkflows: v1alpha1.spec.targets[].opensearch.erase[].where: rule is new or changed: self.all(c, c.matches('^[^[:cntrl:]]{1,255}$'))"
 - "rightsworkflows: v1alpha1.spec.targets[].postgresql.erase[].where: rule is new or changed: self.all(c, c.matches('^[^[:cntrl:]]{1,64}$'))"
-- "rightsworkflows: v1alpha1.spec.targets[].redis.keys: rule is new or changed: self.all(k, k.matches(r'^([^{}?\\[\\]\\\\]|[{][{]|[}][}])*([{][a-z][A-Za-z0-9]*[}]([^{}?\\[\\]\\\\]|[{][{]|[}][}])*){1,4}$'))"
-- "rightsworkflows: v1alpha1.spec.targets[].redis.keys: rule is new or changed: self.all(k, !k.matches('[*][{][^{]|[{][a-z][A-Za-z0-9]*[}]([*]|[{][^{])'))"
+- "rightsworkflows: v1alpha1.spec.targets[].redis.keys: rule is new or changed: self.all(k, k.matches(r'^([^{}?\\[\\]\\\\]|\\{\\{|}})*(\\{\\w+}([^{}?\\[\\]\\\\]|\\{\\{|}})*){1,4}$'))"
+- "rightsworkflows: v1alpha1.spec.targets[].redis.keys: rule is new or changed: self.all(k, !k.matches(r'\\*\\{[^{]|\\{\\w+}(\\*|\\{[^{])'))"
 The types have the same defaults:
 - "rightsworkflows: v1alpha1.spec.targets[].s3.signingRegion: default changed"
 - "rightsworkflows: v1alpha1.spec.targets[].webhook.timeoutSeconds: default changed"
@@ -48,14 +48,14 @@ These signs are what is left of a text that wasn't UTF-8:
 What the rule judges besides came later, or had to be there before:
 - "privacydatastores: v1alpha1.spec.storage: rule is new or changed: !has(self.growTo) || !isQuantity(string(self.size)) || !isQuantity(string(self.growTo)) || quantity(string(self.growTo)).compareTo(quantity(string(self.size))) >= 0"
 - "rightsworkflows: v1alpha1.spec: rule is new or changed: self.targets.all(t, (!has(t.postgresql) || t.postgresql.erase.all(e, !has(e.where) || e.where.all(c, e.where[c] in self.identifiers))) && (!has(t.mysql) || t.mysql.erase.all(e, !has(e.where) || e.where.all(c, e.where[c] in self.identifiers))))"
-- "rightsworkflows: v1alpha1.spec.targets[].mongodb.erase[]: rule is new or changed: !has(self.takeOut) || self.where.exists(f, f == self.takeOut || f.startsWith(self.takeOut + '.'))"
+- "rightsworkflows: v1alpha1.spec.targets[].mongodb.erase[]: rule is new or changed: !has(self.takeOut) || self.where.exists(f, (f + '.').indexOf(self.takeOut) == 0 && (f + '.').charAt(size(self.takeOut)) == '.')"
 - "rightsworkflows: v1alpha1.spec.targets[].mongodb.erase[]: rule is new or changed: !has(self.takeOut) || !has(self.clearFields)"
 - "rightsworkflows: v1alpha1.spec.targets[].mysql.erase[]: rule is new or changed: has(self.where) || has(self.follow) || has(self.referencedBy)"
-- "rightsworkflows: v1alpha1.spec.targets[].mysql.erase[]: rule is new or changed: !has(self.clearWith) || (has(self.clearColumns) && self.clearWith.all(c, c in self.clearColumns))"
+- "rightsworkflows: v1alpha1.spec.targets[].mysql.erase[]: rule is new or changed: !has(self.clearWith) || (has(self.clearColumns) && size(self.clearColumns.filter(c, c in self.clearWith)) == size(self.clearWith))"
 - "rightsworkflows: v1alpha1.spec.targets[].mysql.erase[]: rule is new or changed: !has(self.compare) || (has(self.where) && self.compare.all(c, c.column in self.where))"
-- "rightsworkflows: v1alpha1.spec.targets[].opensearch.erase[]: rule is new or changed: !has(self.takeOut) || self.where.exists(f, f == self.takeOut || f.startsWith(self.takeOut + '.'))"
+- "rightsworkflows: v1alpha1.spec.targets[].opensearch.erase[]: rule is new or changed: !has(self.takeOut) || self.where.exists(f, (f + '.').indexOf(self.takeOut) == 0 && (f + '.').charAt(size(self.takeOut)) == '.')"
 - "rightsworkflows: v1alpha1.spec.targets[].postgresql.erase[]: rule is new or changed: has(self.where) || has(self.follow) || has(self.referencedBy)"
-- "rightsworkflows: v1alpha1.spec.targets[].postgresql.erase[]: rule is new or changed: !has(self.clearWith) || (has(self.clearColumns) && self.clearWith.all(c, c in self.clearColumns))"
+- "rightsworkflows: v1alpha1.spec.targets[].postgresql.erase[]: rule is new or changed: !has(self.clearWith) || (has(self.clearColumns) && size(self.clearColumns.filter(c, c in self.clearWith)) == size(self.clearWith))"
 - "rightsworkflows: v1alpha1.spec.targets[].postgresql.erase[]: rule is new or changed: !has(self.compare) || (has(self.where) && self.compare.all(c, c.column in self.where))"
 - "rightsworkflows: v1alpha1.spec.workers.pools[]: rule is new or changed: !has(self.min) || self.min <= self.max"
 With one of these parameters a store didn't keep its promises. Stores that have one go on without it, and say so:
@@ -104,3 +104,7 @@ The rule treats only Manual targets differently, which the release did not have:
 - "rightsworkflows: v1alpha1.spec.targets[]: rule is new or changed: has(self.manual) == (self.type == 'Manual')"
 - "rightsworkflows: v1alpha1.spec.targets[]: rule is new or changed: self.type != 'Manual' || !(has(self.region) || has(self.cluster) || has(self.settleSeconds) || has(self.residueDays) || has(self.withhold))"
 - "rightsworkflows: v1alpha1.spec.targets[]: rule is new or changed: self.type == 'Manual' || has(self.region) != (has(self.postgresql) && has(self.postgresql.storeRef))"
+The check replaces one with a higher estimated cost, and the CRD accepts the same objects:
+- "rightsworkflows: v1alpha1.spec.targets[].nats.subjects: rule is new or changed: self.all(k, k.matches(r'^[^{}\\s]*(\\{\\w+}[^{}\\s]*){1,4}$'))"
+- "rightsworkflows: v1alpha1.spec.targets[].s3.objects: rule is new or changed: self.all(k, k.matches(r'^[^{}]*(\\{\\w+}[^{}]*){1,4}$'))"
+- "rightsworkflows: v1alpha1.spec.targets[].s3.prefixes: rule is new or changed: self.all(k, k.matches(r'^[^{}]*(\\{\\w+}[^{}]*){1,4}$'))"

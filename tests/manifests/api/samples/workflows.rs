@@ -388,6 +388,42 @@ fn accepts_unusual_collection_index_and_field_names() {
 }
 
 #[test]
+fn replacement_values_need_cleared_columns_and_valid_text() {
+    let pointer = "/spec/targets/0/postgresql/erase/1/clearWith";
+    assert_accepted(RIGHTS_WORKFLOW, pointer, &json!({"name": "gelöscht"}));
+    let unlisted = "not listed in clearColumns";
+    for (pointer, value, expected) in [
+        (pointer, json!({"name": "a", "city": "b"}), unlisted),
+        (pointer, json!({"name": "gel\u{FFFD}scht"}), "FFFD"),
+        // This rule has no `clearColumns`, and would delete the rows.
+        (
+            "/spec/targets/0/postgresql/erase/0/clearWith",
+            json!({"name": "a"}),
+            unlisted,
+        ),
+    ] {
+        assert_rejected(RIGHTS_WORKFLOW, pointer, &value, expected);
+    }
+}
+
+/// The regexes for key patterns accept any word, and leave this check to the rules of the spec.
+#[test]
+fn placeholder_must_be_an_identifier() {
+    for list in [
+        "1/redis/keys/0",
+        "3/nats/subjects/0",
+        "4/kafka/topics/0/key",
+        "5/s3/prefixes/0",
+        "5/s3/objects/0",
+    ] {
+        for key in ["a/{Email}/", "a/{_}/", "a/{email}/{1}/"] {
+            let pointer = format!("/spec/targets/{list}");
+            assert_rejected(RIGHTS_WORKFLOW, &pointer, &json!(key), "spec.identifiers");
+        }
+    }
+}
+
+#[test]
 fn take_out_rule_must_match_on_its_array() {
     let sample = RIGHTS_WORKFLOW;
     let (mongodb_rule, opensearch_rule) = (
@@ -399,12 +435,14 @@ fn take_out_rule_must_match_on_its_array() {
         for field in ["members", "members.email"] {
             assert_accepted(sample, pointer, &take_out_rule(name, field));
         }
-        assert_rejected(
-            sample,
-            pointer,
-            &take_out_rule(name, "membership"),
-            "must match on the array in takeOut",
-        );
+        for field in ["membership", "member", "authors.members"] {
+            assert_rejected(
+                sample,
+                pointer,
+                &take_out_rule(name, field),
+                "must match on the array in takeOut",
+            );
+        }
     }
     let mut both = take_out_rule("collection", "members");
     both["clearFields"] = json!(["title"]);
