@@ -25,6 +25,9 @@ pub struct TargetLogin {
     pub api_key: bool,
     /// Whether the credentials include a NATS credentials file.
     pub nats_credentials: bool,
+    /// Whether the access key of an S3 target has a session token.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub session_token: bool,
 }
 
 impl TargetLogin {
@@ -49,6 +52,7 @@ impl Target {
             client_certificate: self.client_certificate().is_some(),
             api_key: self.opensearch.iter().any(|t| t.api_key_from.is_some()),
             nats_credentials: self.nats.iter().any(|t| t.credentials_from.is_some()),
+            session_token: self.s3.iter().any(|t| t.session_token_from.is_some()),
         }
     }
 

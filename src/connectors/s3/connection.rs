@@ -26,7 +26,9 @@ pub async fn open_bucket(
     limits: &ConnectorLimits,
 ) -> Result<ObjectStoreClient, TargetError> {
     let mut secrets = BucketCredentials::default();
-    let session_token = Some(files::SESSION_TOKEN).filter(|file| credentials.join(file).exists());
+    // A configuration that an earlier operator wrote does not mention a mounted token.
+    let session_token = Some(files::SESSION_TOKEN)
+        .filter(|file| login.session_token || credentials.join(file).exists());
     for &file in BucketCredentials::required_files(config)
         .iter()
         .chain(&session_token)
@@ -46,4 +48,43 @@ pub async fn open_bucket(
         }
     };
     Ok(ObjectStoreClient::new(config, &secrets, http)?.for_one_batch())
+}
+
+#[cfg(test)]
+mod tests {
+    use domicile_api::rights_targets::Target;
+    use domicile_shared::target_error::FailureReason;
+    use serde_json::json;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn missing_session_token_is_an_error_only_if_the_target_has_one() {
+        let dir = std::env::temp_dir().join(format!("domicile-s3-login-{}", std::process::id()));
+        std::fs::create_dir_all(&dir).unwrap();
+        for file in [files::ACCESS_KEY_ID, files::SECRET_ACCESS_KEY] {
+            std::fs::write(dir.join(file), "key").unwrap();
+        }
+        let open = async |target: &serde_json::Value| {
+            let target: Target = serde_json::from_value(target.clone()).unwrap();
+            let (config, login) = (target.bucket().unwrap().config, target.login());
+            let (cache, limits) = (CachedClient::default(), ConnectorLimits::default());
+            let opened = open_bucket(&config, &dir, &login, &cache, &limits).await;
+            opened.err()
+        };
+        let secret = json!({ "secretKeyRef": { "name": "s3", "key": "k" } });
+        let mut target = json!({ "name": "uploads", "type": "S3", "s3": {
+            "bucket": "uploads", "accessKeyIdFrom": secret, "secretAccessKeyFrom": secret,
+        } });
+        let without_token = open(&target).await;
+        target["s3"]["sessionTokenFrom"] = secret;
+        let unmounted = open(&target).await;
+        std::fs::write(dir.join(files::SESSION_TOKEN), "token").unwrap();
+        let mounted = open(&target).await;
+        std::fs::remove_dir_all(&dir).unwrap();
+        assert_eq!((without_token, mounted), (None, None));
+        let error = unmounted.unwrap();
+        assert_eq!(error.reason, FailureReason::Credentials);
+        assert!(error.detail.contains(files::SESSION_TOKEN), "{error:?}");
+    }
 }
