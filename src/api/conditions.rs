@@ -51,6 +51,8 @@ pub const KEYS_DESTROYED: &str = "KeysDestroyed";
 
 /// ResidencyPolicy: in namespaces labeled with the policy, the API server rejects pods on nodes that the policy does not permit.
 pub const ENFORCED: &str = "Enforced";
+/// ResidencyPolicy: Domicile can enforce every entry of `spec.permits` completely.
+pub const ENFORCEABLE: &str = "Enforceable";
 /// ResidencyPolicy: all data of the stores that use the policy is in permitted regions. RightsWorkflow: no change to the policy or a Region
 /// has put a running pod in violation.
 pub const RESPECTED: &str = "Respected";
@@ -175,6 +177,8 @@ pub mod reasons {
     pub const ADMISSION_MISSING: &str = "AdmissionMissing";
     /// This Kubernetes version does not expose the node of a pod binding to admission policies.
     pub const KUBERNETES_TOO_OLD: &str = "KubernetesTooOld";
+    /// A residency policy lists a kind of data that can exist where Domicile cannot observe it.
+    pub const UNOBSERVABLE_DATA: &str = "UnobservableData";
     /// A referenced PrivacyDataStore does not exist.
     pub const STORE_NOT_FOUND: &str = "StoreNotFound";
     /// This release has no connector for a target's type.
@@ -227,6 +231,8 @@ pub mod reasons {
     pub const BUCKET_FAILS: &str = "BucketFails";
     /// The location of a bucket or of its replication destinations cannot be determined.
     pub const WHEREABOUTS_UNKNOWN: &str = "WhereaboutsUnknown";
+    /// A bucket is in its Region, but the object store does not report replication to other buckets.
+    pub const REPLICATION_UNKNOWN: &str = "ReplicationUnknown";
     /// The first base backup has not completed yet.
     pub const FIRST_BACKUP: &str = "FirstBackup";
     /// The latest base backup is overdue or failed.

@@ -44,7 +44,8 @@ pub struct ResidencyPolicySpec {
     #[schemars(length(max = 1024))]
     pub citation: Option<String>,
 
-    /// Regions in which each kind of data is permitted. A kind of data that is not listed is not permitted in any region.
+    /// Regions in which each kind of data is permitted. A kind of data that is not listed is not permitted in any region. The exception is
+    /// `Export`: without an entry, exports are served wherever `Gateway` is permitted.
     #[schemars(length(min = 1, max = 7))]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["data".into()]))]
     pub permits: Vec<Permit>,
@@ -106,7 +107,7 @@ pub enum Data {
     Worker,
     /// Gateways, which receive privacy requests, and the desk (web console).
     Gateway,
-    /// Exports that are delivered to a data subject or a processor.
+    /// Exports of access requests, which gateways and the desk serve.
     Export,
 }
 
@@ -123,8 +124,8 @@ impl std::fmt::Display for Data {
 pub struct Permit {
     /// Kind of data or workload that this entry permits: `Primary` or `Standby` (PostgreSQL instances), `Backup` (base backups and archived
     /// WAL), `Snapshot` (volume snapshots), `Worker` (privacy request workers), `Gateway` (privacy request gateways and the web console),
-    /// or `Export` (exports for data subjects or processors). You can list `Snapshot` and `Export`, but Domicile does not currently enforce
-    /// these two kinds.
+    /// or `Export` (exports of access requests). With an `Export` entry, gateways and the web console, which serve exports, run only in
+    /// regions that both `Gateway` and `Export` permit. Domicile cannot enforce `Snapshot`, or where an export goes after its download.
     pub data: Data,
 
     /// Names of the Regions in which this kind of data is permitted.
@@ -169,7 +170,8 @@ pub struct NamespaceSelector {
 pub struct ResidencyPolicyStatus {
     /// Conditions of the policy. `Ready`: every Region in `spec.permits` exists, and each jurisdiction in `spec.permits` matches at least
     /// one Region. `Enforced`: in namespaces labeled with this policy, the API server rejects pods on nodes that the policy does not
-    /// permit. `Respected`: all data of the stores that use this policy is in permitted regions.
+    /// permit. `Respected`: all data of the stores that use this policy is in permitted regions. `Enforceable`: `spec.permits` lists
+    /// neither `Snapshot` nor `Export`, which Domicile cannot enforce completely.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "conditions_schema")]
     pub conditions: Vec<Condition>,

@@ -152,6 +152,7 @@ fn reported_conditions(policy: &ResidencyPolicy) -> Vec<&Condition> {
     ]
     .into_iter()
     .filter_map(find)
+    .chain(find(conditions::ENFORCEABLE).filter(|c| c.status != "True"))
     .collect()
 }
 

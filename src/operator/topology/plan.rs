@@ -274,6 +274,7 @@ fn policy_status(
         }),
     );
     drafts.push(respected_condition(policy, snapshot));
+    drafts.push(enforceable_condition(&permissions));
     let mut within: Vec<String> = snapshot
         .policies
         .iter()
@@ -293,6 +294,30 @@ fn policy_status(
         within,
         copies: copies.under_policy(&name, snapshot),
     }
+}
+
+/// Returns the policy's `Enforceable` condition. The admission policy `domicile-unenforceable`
+/// returns the same messages as warnings.
+fn enforceable_condition(permissions: &ResidencyPermissions) -> ConditionDraft {
+    let limits = permissions.kinds().filter_map(|data| match data {
+        Data::Snapshot => Some(
+            "the Snapshot permit is not enforced: Domicile creates no volume snapshots, and cannot locate those of other tools",
+        ),
+        Data::Export => Some(
+            "the Export permit restricts only where gateways and the desk serve exports: a stored export follows the policy of the \
+             ledger's store, and Domicile cannot check where a downloaded export goes",
+        ),
+        Data::Primary | Data::Standby | Data::Backup | Data::Worker | Data::Gateway => None,
+    });
+    let (kind, message) = (
+        conditions::ENFORCEABLE,
+        limits.collect::<Vec<_>>().join("; "),
+    );
+    if message.is_empty() {
+        let message = "Domicile can enforce every entry of spec.permits";
+        return ConditionDraft::new(kind, true, reasons::AS_SPECIFIED, message);
+    }
+    ConditionDraft::new(kind, false, reasons::UNOBSERVABLE_DATA, message)
 }
 
 /// Counts the stores, workflows and namespaces that reference a policy.
@@ -406,6 +431,27 @@ mod tests {
             .into_iter()
             .filter(|w| matches!(w, TopologyWrite::LabelNode { .. }))
             .collect()
+    }
+
+    #[test]
+    fn policy_status_names_permits_that_cannot_be_enforced() {
+        let snapshot = cluster_snapshot(None);
+        let copies = DataCopies::from_snapshot(&snapshot);
+        for (data, status, text) in [
+            ("Backup", "True", "every entry"),
+            ("Snapshot", "False", "the Snapshot permit is not enforced"),
+            ("Export", "False", "where a downloaded export goes"),
+        ] {
+            let spec = serde_json::json!({ "permits": [{ "data": data, "regions": ["west"] }] });
+            let policy = ResidencyPolicy::new("records", serde_json::from_value(spec).unwrap());
+            let all = policy_status(&policy, &snapshot, &copies, Timestamp::UNIX_EPOCH).conditions;
+            assert!(conditions::is_true(&all, conditions::READY));
+            let found = all.iter().find(|c| c.type_ == conditions::ENFORCEABLE);
+            assert!(
+                found.is_some_and(|c| c.status == status && c.message.contains(text)),
+                "{found:?}"
+            );
+        }
     }
 
     #[test]

@@ -4,7 +4,7 @@
 //!
 //! Besides the checks that also apply to stores, this module verifies that:
 //!
-//! - the policy permits a gateway (the requests API) in some region
+//! - the policy permits a gateway (the requests API), and the exports that it serves, in some region
 //! - the policy permits workers in each pool's region
 //! - every target (system to erase from) has a worker pool that may access it
 //!
@@ -110,7 +110,9 @@ pub fn validate(observed: &ObservedState) -> Result<ValidatedSpec<'_>, Problem> 
             ),
         });
     }
-    gateway_regions.retain(|region| locality.has_region(region));
+    problems.extend(check_exports(&permissions, &gateway_regions));
+    gateway_regions
+        .retain(|region| permissions.permits(Data::Export, region) && locality.has_region(region));
     let mut validated = ValidatedSpec {
         permissions,
         gateway_regions,
@@ -124,6 +126,21 @@ pub fn validate(observed: &ObservedState) -> Result<ValidatedSpec<'_>, Problem> 
         Err(problems) => validated.problems.extend(problems),
     }
     Ok(validated)
+}
+
+/// Returns a problem if gateways are permitted in `regions`, but may serve exports in none of them.
+fn check_exports(permissions: &ResidencyPermissions, regions: &[String]) -> Option<Problem> {
+    if regions.iter().any(|r| permissions.permits(Data::Export, r)) {
+        return None;
+    }
+    let refusal = permissions.check(Data::Export, regions.first()?).err()?;
+    Some(Problem {
+        reason: reasons::REGION_NOT_PERMITTED,
+        message: format!(
+            "gateways and the desk serve exports, but no Region is permitted for both Gateway and Export: {refusal}. Add a common \
+             Region to both entries, or remove the Export entry"
+        ),
+    })
 }
 
 /// Resolves the configuration that the pods read, and fills `access` with the access needed in each

@@ -3,8 +3,11 @@
 //! or by a jurisdiction that Regions declare.
 //!
 //! Only listed regions are permitted, and an undefined region or jurisdiction never widens the
-//! permissions. The operator, the chart's admission policy and the CLI use the same denial message,
-//! which a test against a real API server checks.
+//! permissions. Only `Export` is unrestricted in a policy that does not list it: it narrows the
+//! `Gateway` permit, because gateways serve the exports.
+//!
+//! The operator, the chart's admission policy and the CLI use the same denial message, which a test
+//! against a real API server checks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -116,12 +119,16 @@ impl ResidencyPermissions {
     #[must_use]
     pub fn is_subset_of(&self, other: &Self) -> bool {
         self.regions.iter().all(|(data, regions)| {
-            regions.is_empty()
-                || other
-                    .regions
-                    .get(data)
-                    .is_some_and(|permitted| regions.is_subset(permitted))
+            regions
+                .iter()
+                .all(|region| other.policy_permits(*data, region))
         })
+    }
+
+    /// Like [`Self::permits`], but ignores the namespace limit.
+    fn policy_permits(&self, data: Data, region: &str) -> bool {
+        let regions = self.regions.get(&data);
+        regions.map_or(data == Data::Export, |regions| regions.contains(region))
     }
 
     #[must_use]
@@ -138,16 +145,14 @@ impl ResidencyPermissions {
     /// Returns whether `data` is permitted in `region`.
     #[must_use]
     pub fn permits(&self, data: Data, region: &str) -> bool {
-        self.regions
-            .get(&data)
-            .is_some_and(|regions| regions.contains(region))
+        self.policy_permits(data, region)
             && self
                 .namespace_limit
                 .as_ref()
                 .is_none_or(|c| c.permits(data, region))
     }
 
-    /// Returns the regions that are permitted for `data`.
+    /// Returns the regions that the policy lists for `data`, within the namespace limit.
     pub fn regions(&self, data: Data) -> impl Iterator<Item = &str> {
         self.regions
             .get(&data)
@@ -172,7 +177,7 @@ impl ResidencyPermissions {
         if self.permits(data, region) {
             return Ok(());
         }
-        let permitted_by_policy = self.regions.get(&data).is_some_and(|r| r.contains(region));
+        let permitted_by_policy = self.policy_permits(data, region);
         if let Some(limit) = self
             .namespace_limit
             .as_ref()
@@ -303,6 +308,23 @@ mod tests {
             data,
             regions: to_owned(regions),
             jurisdictions: to_owned(jurisdictions),
+        }
+    }
+
+    #[test]
+    fn export_is_restricted_only_by_policies_that_list_it() {
+        let resolve = |permits| ResidencyPermissions::resolve(&policy(permits), []);
+        let gateway = || permit(Data::Gateway, &["a", "b"], &[]);
+        let open = resolve(vec![gateway()]);
+        let strict = resolve(vec![gateway(), permit(Data::Export, &["a"], &[])]);
+        assert!(open.permits(Data::Export, "b") && !open.permits(Data::Snapshot, "b"));
+        assert!(strict.is_subset_of(&open));
+        for both in [
+            open.clone().limited_by(strict.clone()),
+            strict.limited_by(open),
+        ] {
+            assert!(both.permits(Data::Export, "a"));
+            assert_eq!(both.check(Data::Export, "b").unwrap_err().permitted, ["a"]);
         }
     }
 

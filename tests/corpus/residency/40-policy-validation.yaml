@@ -129,6 +129,11 @@ cases:
       - {data: Worker, jurisdictions: [US]}
       - {data: Gateway, jurisdictions: [US]}
       - {data: Export, jurisdictions: [US]}
+  warned: the Snapshot permit is not enforced
+- name: a policy for exports, with a warning
+  create: policy
+  edit: [{op: add, path: /spec/permits/-, value: {data: Export, regions: [us-west]}}]
+  warned: the Export permit restricts only where gateways and the desk serve exports
 - name: a policy with a region that does not exist yet
   create: policy
   edit: [{op: add, path: /spec/permits/0/regions/-, value: later}]

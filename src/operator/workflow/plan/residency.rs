@@ -50,6 +50,10 @@ pub(super) fn fence_violating_pods(
         regions: observed.regions.iter().map(AsRef::as_ref).collect(),
         nodes: &observed.nodes,
     };
+    let can_serve_exports = validated
+        .permissions
+        .regions(Data::Gateway)
+        .any(|region| validated.permissions.permits(Data::Export, region));
     for pod in &observed.pods {
         let name = pod.name_any();
         let component = pod.labels().get(labels::COMPONENT).map(String::as_str);
@@ -65,8 +69,20 @@ pub(super) fn fence_violating_pods(
         };
         let node_unchanged =
             || finder.is_node_unchanged(node, &selectors::required_node_affinity(pod));
-        match finder.check_node(node, data) {
+        let mut compliance = finder.check_node(node, data);
+        let checks_exports = data == Data::Gateway && compliance == Compliance::Within;
+        if checks_exports {
+            compliance = finder.check_node(node, Data::Export);
+        }
+        match compliance {
             Compliance::Within => {}
+            // No gateway could replace this pod, and requests and opt-outs must still be accepted.
+            Compliance::Outside(location) if checks_exports && !can_serve_exports => {
+                findings
+                    .violations
+                    .push(format!("pod {name} is on {location}"));
+                findings.spared_pods.insert(name);
+            }
             Compliance::Outside(location) if !grace_expired && node_unchanged() => {
                 findings
                     .tolerated

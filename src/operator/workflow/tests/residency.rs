@@ -73,6 +73,51 @@ fn policy_change_fences_only_violating_pods_after_grace_period() {
     );
 }
 
+/// Permits gateways in `gateway`, and exports only in `export`.
+fn restrict_exports(cluster: &mut FakeCluster, gateway: &[&str], export: &str) {
+    let mut restricted = Arc::unwrap_or_clone(policy(gateway, &["us-west", "us-east"]));
+    let permit = serde_json::from_value(json!({ "data": "Export", "regions": [export] }));
+    restricted.spec.permits.push(permit.unwrap());
+    cluster.observed.policy = Some(Arc::new(restricted));
+    cluster.settle();
+    cluster.now += EnforcementLimits::default().grace * 2;
+    cluster.settle();
+}
+
+fn gateway_nodes(cluster: &FakeCluster) -> Vec<String> {
+    let pods = cluster.pod_placements().into_iter();
+    let gateways = pods.filter(|(name, _)| name.contains("gateway"));
+    gateways.filter_map(|(_, node)| node).collect()
+}
+
+#[test]
+fn gateways_run_only_where_exports_are_permitted() {
+    let mut cluster = settled_cluster();
+    for (region, node) in [("us-east", "e1"), ("us-west", "w1")] {
+        restrict_exports(&mut cluster, &["us-west", "us-east"], region);
+        assert_eq!(gateway_nodes(&cluster), [node, node]);
+        assert_eq!(cluster.condition(conditions::RESIDENT).0, "True");
+        assert_eq!(cluster.condition(conditions::READY).0, "True");
+    }
+}
+
+#[test]
+fn export_permit_that_excludes_all_gateways_stalls_but_stops_none() {
+    let mut cluster = settled_cluster();
+    let before = gateway_nodes(&cluster);
+    restrict_exports(&mut cluster, &["us-west", "us-east"], "eu-central");
+    assert!(!before.is_empty() && gateway_nodes(&cluster) == before);
+    let (status, _, message) = cluster.condition(conditions::RESIDENT);
+    assert_eq!(status, "False");
+    assert!(message.contains("is not permitted for Export"), "{message}");
+    let message = cluster.condition(conditions::STALLED).2;
+    assert!(message.contains("both Gateway and Export"), "{message}");
+
+    let mut new = sample_cluster();
+    restrict_exports(&mut new, &["us-west"], "us-east");
+    assert!(new.observed.children.is_empty());
+}
+
 #[test]
 fn fences_pods_on_node_that_changes_region() {
     let mut cluster = settled_cluster();
