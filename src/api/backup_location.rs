@@ -69,6 +69,19 @@ pub struct BackupLocationSpec {
     /// Azure Blob Storage container and the credentials to access it. Required for type `AzureBlob`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub azure_blob: Option<AzureBlobLocation>,
+
+    /// Set this to `None` after you have checked that no Storage Transfer Service job copies the bucket. Google Cloud Storage does not
+    /// report such jobs, so until then the `Resident` condition of a bucket there is `Unknown`. Backups run in either case. Other object
+    /// stores report their replication, and do not need this field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub declared_replication: Option<DeclaredReplication>,
+}
+
+/// Replication to other buckets, as declared for an object store that does not report it.
+#[derive(JsonSchema, Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum DeclaredReplication {
+    /// Nothing copies the bucket's objects to another bucket.
+    None,
 }
 
 impl BackupLocationSpec {

@@ -2,15 +2,20 @@
 //! operator's test of the bucket. The bucket is *resident* if it is verified to be in the Region
 //! (the geographic location) that the spec declares, and is not replicated.
 //!
+//! Google Cloud Storage does not report replication. Unless the spec declares that there is none,
+//! `Resident` is unknown for such a bucket, but the bucket is still used: stopping backups would
+//! risk data for the sake of a transfer job that may not exist.
+//!
 //! While a bucket is unreachable, its last observed Region still counts. Otherwise an outage would
 //! make every PostgreSQL instance give up its position in the WAL archive. Performs no I/O.
 
-use domicile_api::backup_location::BucketSeen;
+use domicile_api::backup_location::{BackupLocationSpec, BucketSeen};
 use domicile_api::conditions::{self, ConditionDraft, reasons};
 use domicile_api::secrets::files;
 use domicile_api::{BackupLocation, Region};
 use domicile_backup::bucket_location::{BucketInspection, BucketLocationError, check_location};
 use domicile_shared::target_error::FailureReason;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 
 use super::probe::ProbeResult;
 use crate::common::progress::Progress;
@@ -68,6 +73,7 @@ pub fn assess_location(
     let resident = resident_condition(location, region, bucket_info.as_ref(), not_ready.as_ref());
     let not_ready = match (&resident.status, not_ready) {
         (Some(true), not_ready) => not_ready,
+        (None, not_ready) if resident.reason == reasons::REPLICATION_UNKNOWN => not_ready,
         (None, Some(not_ready)) if bucket_info.is_none() => Some(not_ready),
         _ => Some((Progress::Stalled, resident.reason, resident.message.clone())),
     };
@@ -133,16 +139,25 @@ fn config_hint(location: &BackupLocation, reason: FailureReason) -> String {
     }
 }
 
-/// Returns the last observed bucket configuration, if the bucket was resident then and the spec has
-/// not changed since.
+/// Returns whether a location's `Resident` condition permits writing backups to its bucket.
+#[must_use]
+pub fn permits_backups(resident: &Condition) -> bool {
+    resident.status == "True" || resident.reason == reasons::REPLICATION_UNKNOWN
+}
+
+/// Returns the last observed bucket configuration, if the bucket was in its Region then and the spec
+/// has not changed since.
 fn last_known_config(location: &BackupLocation) -> Option<BucketInspection> {
     let status = location.status.as_ref()?;
     let spec_unchanged = status.observed_generation == location.metadata.generation;
-    let was_resident = conditions::is_true(&status.conditions, conditions::RESIDENT);
+    let was_in_region = status
+        .conditions
+        .iter()
+        .any(|c| c.type_ == conditions::RESIDENT && permits_backups(c));
     let observed = status
         .seen
         .clone()
-        .filter(|_| spec_unchanged && was_resident)?;
+        .filter(|_| spec_unchanged && was_in_region)?;
     Some(BucketInspection {
         observed,
         reports_true_region: !location.spec.bucket()?.config.provider.is_s3(),
@@ -173,25 +188,7 @@ fn resident_condition(
         name,
         region.and_then(|r| r.spec.buckets.as_ref()),
     ) {
-        Ok(()) => {
-            let is_gcs = location.spec.gcs.is_some();
-            let mut message = match &bucket_info.observed.replica_regions[..] {
-                [] if is_gcs => format!(
-                    "the bucket's location (a region or multi-region) is listed in Region {name}"
-                ),
-                [] => format!("the bucket is in Region {name} and is not replicated"),
-                replicas => format!(
-                    "the bucket and its replicas in {} are in Region {name}",
-                    replicas.join(", ")
-                ),
-            };
-            if is_gcs {
-                message.push_str(
-                    "; replication to other buckets cannot be checked on Google Cloud Storage",
-                );
-            }
-            ConditionDraft::new(kind, true, reasons::AS_SPECIFIED, message)
-        }
+        Ok(()) => in_region_condition(&location.spec, &bucket_info.observed),
         Err(BucketLocationError::Outside(message)) => {
             ConditionDraft::new(kind, false, reasons::OUTSIDE, message)
         }
@@ -201,11 +198,44 @@ fn resident_condition(
     }
 }
 
+/// Returns the `Resident` condition of a bucket that is in its Region and reports no replication to
+/// another bucket.
+fn in_region_condition(spec: &BackupLocationSpec, observed: &BucketSeen) -> ConditionDraft {
+    let (kind, name) = (conditions::RESIDENT, &spec.region);
+    let s3_endpoint = spec.s3.as_ref().and_then(|s3| s3.endpoint.as_deref());
+    let is_gcs = spec.gcs.is_some()
+        || s3_endpoint.is_some_and(|url| url.to_ascii_lowercase().contains(".googleapis.com"));
+    let placement = match &observed.replica_regions[..] {
+        [] => format!("the bucket is in Region {name}"),
+        replicas => format!(
+            "the bucket and its replicas in {} are in Region {name}",
+            replicas.join(", ")
+        ),
+    };
+    let message = match spec.declared_replication {
+        None if is_gcs => {
+            let message = format!(
+                "{placement}, but Google Cloud Storage does not report replication to other buckets; backups continue. Check that no \
+                 Storage Transfer Service job copies the bucket, then set spec.declaredReplication to None"
+            );
+            return ConditionDraft::unknown(kind, reasons::REPLICATION_UNKNOWN, message);
+        }
+        Some(_) if is_gcs => format!(
+            "{placement}, and spec.declaredReplication declares that nothing copies the bucket"
+        ),
+        _ if observed.replica_regions.is_empty() => {
+            format!("{placement} and reports no replication")
+        }
+        _ => placement,
+    };
+    ConditionDraft::new(kind, true, reasons::AS_SPECIFIED, message)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::common::effective_policy::Problem;
-    use domicile_api::backup_location::BackupLocationStatus;
+    use domicile_api::backup_location::{BackupLocationStatus, DeclaredReplication};
     use domicile_shared::target_error::TargetError;
     use serde_json::json;
 
@@ -363,12 +393,54 @@ mod tests {
     }
 
     #[test]
-    fn does_not_claim_that_a_gcs_bucket_is_not_replicated() {
+    fn gcs_bucket_is_usable_but_resident_only_with_a_declaration() {
         let spec = json!({ "region": "us-west", "type": "GCS", "gcs": { "bucket": "b" } });
-        let location = BackupLocation::new("west", serde_json::from_value(spec).unwrap());
-        let bucket = bucket_in("us-west-2");
-        let message = resident_condition(&location, Some(&region()), Some(&bucket), None).message;
-        assert!(message.contains("cannot be checked") && !message.contains("not replicated"));
+        let mut gcs = BackupLocation::new("west", serde_json::from_value(spec).unwrap());
+        let probed = |region| ProbeResult::Completed(bucket_in(region), None);
+        assert_eq!(
+            summarize(&gcs, probed("us-west-2")),
+            "true AsSpecified, Unknown ReplicationUnknown"
+        );
+        let draft = assess_location(&gcs, Some(&region()), probed("us-west-2"));
+        let now = jiff::Timestamp::UNIX_EPOCH;
+        gcs.status = Some(BackupLocationStatus {
+            conditions: conditions::merge(&[], &draft.conditions, None, now),
+            observed_generation: None,
+            seen: draft.observed,
+        });
+        let outage = ProbeResult::Failed(TargetError::new(FailureReason::Unreachable, "away"));
+        assert_eq!(
+            summarize(&gcs, outage),
+            "false BucketFails, Unknown ReplicationUnknown"
+        );
+        gcs.spec.declared_replication = Some(DeclaredReplication::None);
+        assert_eq!(
+            summarize(&gcs, probed("us-west-2")),
+            "true AsSpecified, true AsSpecified"
+        );
+        assert_eq!(
+            summarize(&gcs, probed("eu-central-1")),
+            "false Outside, false Outside"
+        );
+    }
+
+    #[test]
+    fn gcs_bucket_behind_the_s3_api_also_needs_a_declaration() {
+        let mut spec = location().spec;
+        spec.s3.as_mut().unwrap().endpoint = Some("https://storage.googleapis.com".into());
+        let resident = in_region_condition(&spec, &BucketSeen::default());
+        assert_eq!(resident.reason, reasons::REPLICATION_UNKNOWN);
+    }
+
+    #[test]
+    fn declaration_does_not_override_reported_replication() {
+        let (mut declared, mut bucket) = (location(), bucket_in("us-west-2"));
+        declared.spec.declared_replication = Some(DeclaredReplication::None);
+        bucket.observed.replicated_to.push("copy".into());
+        assert_eq!(
+            summarize(&declared, ProbeResult::Completed(bucket, None)),
+            "false Outside, false Outside"
+        );
     }
 
     /// These conditions suspend backups, so that evidence promises no date.

@@ -19,6 +19,7 @@ use kube::{Api, ResourceExt};
 
 use crate::backup::access;
 use crate::backup::credentials::ResolvedCredentials;
+use crate::backup::location::assessment::permits_backups;
 use crate::backup::location::probe;
 use crate::common::context::{Context, call_api};
 use crate::common::effective_policy::{PolicyUsage, Problem};
@@ -187,7 +188,7 @@ fn validate_location<'a>(
         )
     };
     match resident.status.as_str() {
-        "True" => Ok(location),
+        _ if permits_backups(resident) => Ok(location),
         "False" => Err(reject(reasons::OUTSIDE, message())),
         // The bucket is unreachable after a change to the location. The instances keep their
         // current bucket, because otherwise the WAL that is waiting for upload would be discarded.
@@ -235,6 +236,9 @@ mod tests {
             (rejection.problem.reason, rejection.stop_uploads)
         };
         assert!(validate_location(Some(&location("True", 2)), "west", allow).is_ok());
+        let mut gcs = location("Unknown", 2);
+        gcs.status.as_mut().unwrap().conditions[0].reason = reasons::REPLICATION_UNKNOWN.into();
+        assert!(validate_location(Some(&gcs), "west", allow).is_ok());
         assert_eq!(rejection_for(None), (reasons::LOCATION_NOT_FOUND, true));
         assert_eq!(
             rejection_for(Some(&location("False", 2))),
