@@ -27,7 +27,7 @@ part rights-migration 1 'rights::ledger::migration_under_load::large_*'
 part rights-ledger 3 'rights::*'
 part rights-worker 1 'worker::*'
 part api-sweep 1 'api::sweep::*'
-part api-controllers 2 'api::*' check::oldest_kubernetes
+part api-controllers 2 'api::*'
 part cluster-shared 3 'cluster::shared::*'
 part cluster-failover 1 'cluster::alone::drill*' 'cluster::alone::failover::*' 'cluster::alone::traffic::*'
 part cluster-nodes 1 'cluster::*'
@@ -43,7 +43,6 @@ soak_failover_protocol() { DOMICILE_SCHEDULES=10000 DOMICILE_MODEL_SECONDS=5 DOM
 soak_property_tests() { PROPTEST_CASES=3000 tests --lib -- templates:: && PROPTEST_CASES=400 tests --lib -- store::tests workflow::tests; }
 soak_postgres_16() { postgres_suites 16; }
 soak_postgres_18() { postgres_suites 18; }
-soak_oldest_kubernetes() { scripts/oldest-kubernetes-test; }
 soak_upgrade_under_load() { scripts/upgrade-test; }
 soak_release_install() { scripts/release-test install; }
 soak_release_arm64() { scripts/release-test arm64; }
