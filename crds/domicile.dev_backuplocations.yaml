@@ -191,6 +191,13 @@ spec:
                   rule: >-
                     (has(self.workloadIdentity) && self.workloadIdentity) !=
                     has(self.servicePrincipal)
+              declaredReplication:
+                description: >-
+                  Replication to other buckets, as declared for an object store that does not
+                  report it.
+                enum:
+                - None
+                type: string
               gcs:
                 description: >-
                   Google Cloud Storage bucket and the credentials to access it. Required for type

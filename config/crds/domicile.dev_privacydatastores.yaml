@@ -239,6 +239,21 @@ spec:
                             minLength: 1
                             pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                             type: string
+                          zones:
+                            description: >-
+                              Zones over which new instances are spread, as values of the node label
+                              `topology.kubernetes.io/zone`. An instance is assigned to a listed zone even if the zone
+                              has no node, so that an autoscaler adds one. The node must still belong to the
+                              Region. Instances that have a volume do not move. Defaults to the zones in which
+                              the Region has a usable node.
+                            items:
+                              maxLength: 63
+                              minLength: 1
+                              pattern: ^[A-Za-z0-9]([-A-Za-z0-9_.]*[A-Za-z0-9])?$
+                              type: string
+                            maxItems: 9
+                            type: array
+                            x-kubernetes-list-type: set
                         required:
                         - instances
                         - region
@@ -519,6 +534,21 @@ spec:
                       minLength: 1
                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                       type: string
+                    zones:
+                      description: >-
+                        Zones over which new instances are spread, as values of the node label
+                        `topology.kubernetes.io/zone`. An instance is assigned to a listed zone even if the zone
+                        has no node, so that an autoscaler adds one. The node must still belong to the
+                        Region. Instances that have a volume do not move. Defaults to the zones in which
+                        the Region has a usable node.
+                      items:
+                        maxLength: 63
+                        minLength: 1
+                        pattern: ^[A-Za-z0-9]([-A-Za-z0-9_.]*[A-Za-z0-9])?$
+                        type: string
+                      maxItems: 9
+                      type: array
+                      x-kubernetes-list-type: set
                   required:
                   - instances
                   - region
@@ -595,8 +625,8 @@ spec:
                             x-kubernetes-validations:
                             - message: "invalid CPU quantity: use cores, such as 2 or 0.5, or millicores, such as 250m (at most 10000 cores)"
                               rule: >-
-                                isQuantity(string(self)) && (quantity(string(self)).compareTo(quantity('0')) >=
-                                0 && quantity(string(self)).compareTo(quantity('10k')) <= 0)
+                                isQuantity(string(self)) && ([quantity(string(self))].all(q,
+                                q.compareTo(quantity('0')) >= 0 && q.compareTo(quantity('10k')) <= 0))
                           memory:
                             description: Memory quantity, such as `512Mi` or `2Gi`.
                             maxLength: 32
@@ -604,8 +634,8 @@ spec:
                             x-kubernetes-validations:
                             - message: "memory must be a valid quantity of at least 1Mi: include the unit, as in 512Mi or 2Gi (512m means half a byte, 512 means 512 bytes, and MB is not a valid unit)"
                               rule: >-
-                                isQuantity(string(self)) && (quantity(string(self)).compareTo(quantity('0')) ==
-                                0 || quantity(string(self)).compareTo(quantity('1Mi')) >= 0)
+                                isQuantity(string(self)) && ([quantity(string(self))].all(q,
+                                q.compareTo(quantity('0')) == 0 || q.compareTo(quantity('1Mi')) >= 0))
                         type: object
                       requests:
                         description: CPU and memory that the scheduler reserves for each pod.
@@ -617,8 +647,8 @@ spec:
                             x-kubernetes-validations:
                             - message: "invalid CPU quantity: use cores, such as 2 or 0.5, or millicores, such as 250m (at most 10000 cores)"
                               rule: >-
-                                isQuantity(string(self)) && (quantity(string(self)).compareTo(quantity('0')) >=
-                                0 && quantity(string(self)).compareTo(quantity('10k')) <= 0)
+                                isQuantity(string(self)) && ([quantity(string(self))].all(q,
+                                q.compareTo(quantity('0')) >= 0 && q.compareTo(quantity('10k')) <= 0))
                           memory:
                             description: Memory quantity, such as `512Mi` or `2Gi`.
                             maxLength: 32
@@ -626,8 +656,8 @@ spec:
                             x-kubernetes-validations:
                             - message: "memory must be a valid quantity of at least 1Mi: include the unit, as in 512Mi or 2Gi (512m means half a byte, 512 means 512 bytes, and MB is not a valid unit)"
                               rule: >-
-                                isQuantity(string(self)) && (quantity(string(self)).compareTo(quantity('0')) ==
-                                0 || quantity(string(self)).compareTo(quantity('1Mi')) >= 0)
+                                isQuantity(string(self)) && ([quantity(string(self))].all(q,
+                                q.compareTo(quantity('0')) == 0 || q.compareTo(quantity('1Mi')) >= 0))
                         type: object
                     type: object
                   trackExtraParameters:
@@ -760,8 +790,8 @@ spec:
                         x-kubernetes-validations:
                         - message: "invalid CPU quantity: use cores, such as 2 or 0.5, or millicores, such as 250m (at most 10000 cores)"
                           rule: >-
-                            isQuantity(string(self)) && (quantity(string(self)).compareTo(quantity('0')) >=
-                            0 && quantity(string(self)).compareTo(quantity('10k')) <= 0)
+                            isQuantity(string(self)) && ([quantity(string(self))].all(q,
+                            q.compareTo(quantity('0')) >= 0 && q.compareTo(quantity('10k')) <= 0))
                       memory:
                         description: Memory quantity, such as `512Mi` or `2Gi`.
                         maxLength: 32
@@ -769,8 +799,8 @@ spec:
                         x-kubernetes-validations:
                         - message: "memory must be a valid quantity of at least 1Mi: include the unit, as in 512Mi or 2Gi (512m means half a byte, 512 means 512 bytes, and MB is not a valid unit)"
                           rule: >-
-                            isQuantity(string(self)) && (quantity(string(self)).compareTo(quantity('0')) ==
-                            0 || quantity(string(self)).compareTo(quantity('1Mi')) >= 0)
+                            isQuantity(string(self)) && ([quantity(string(self))].all(q,
+                            q.compareTo(quantity('0')) == 0 || q.compareTo(quantity('1Mi')) >= 0))
                     type: object
                   requests:
                     description: CPU and memory that the scheduler reserves for each pod.
@@ -782,8 +812,8 @@ spec:
                         x-kubernetes-validations:
                         - message: "invalid CPU quantity: use cores, such as 2 or 0.5, or millicores, such as 250m (at most 10000 cores)"
                           rule: >-
-                            isQuantity(string(self)) && (quantity(string(self)).compareTo(quantity('0')) >=
-                            0 && quantity(string(self)).compareTo(quantity('10k')) <= 0)
+                            isQuantity(string(self)) && ([quantity(string(self))].all(q,
+                            q.compareTo(quantity('0')) >= 0 && q.compareTo(quantity('10k')) <= 0))
                       memory:
                         description: Memory quantity, such as `512Mi` or `2Gi`.
                         maxLength: 32
@@ -791,8 +821,8 @@ spec:
                         x-kubernetes-validations:
                         - message: "memory must be a valid quantity of at least 1Mi: include the unit, as in 512Mi or 2Gi (512m means half a byte, 512 means 512 bytes, and MB is not a valid unit)"
                           rule: >-
-                            isQuantity(string(self)) && (quantity(string(self)).compareTo(quantity('0')) ==
-                            0 || quantity(string(self)).compareTo(quantity('1Mi')) >= 0)
+                            isQuantity(string(self)) && ([quantity(string(self))].all(q,
+                            q.compareTo(quantity('0')) == 0 || q.compareTo(quantity('1Mi')) >= 0))
                     type: object
                 type: object
               restore:
@@ -1830,7 +1860,7 @@ spec:
                 type: object
                 x-kubernetes-map-type: atomic
               conditions:
-                description: "Conditions of the store. `Ready`: the store matches its spec. `Reconciling`: the operator is applying the spec. `Stalled`: manual intervention is required. `Available`: the primary accepts writes, and commits are not blocked by a missing standby. `Resident`: the residency policy permits the location of every data copy. `Durable`: acknowledged commits survive the loss of an instance. `Attested`: the latest residency attestation is signed and stored in the ConfigMap `STORE-attestations`. `Certified`: the instance certificates are valid and not about to expire. `Provisioned`: the volumes match `spec.storage`. `BackedUp`: point-in-time recovery is possible for the last `spec.backup.keepDays` days. `Declared`: the databases, roles and extensions in the spec exist. `PoolsFit`: the connection pools fit within `max_connections`. Multi-cluster stores also have these conditions. `ClustersAgree`: all Kubernetes clusters have the same release and store-wide settings. `KeysReplicated`: at least two clusters hold each encryption key. `KeysDestroyed`: every cluster has deleted the expired keys."
+                description: "Conditions of the store. `Ready`: the store matches its spec. `Reconciling`: the operator is applying the spec. `Stalled`: manual intervention is required. `Available`: the primary accepts writes, and commits are not blocked by a missing standby. `Resident`: the residency policy permits the location of every data copy. `Durable`: acknowledged commits survive the loss of an instance. `FaultTolerant`: the instances are placed so that the store keeps accepting writes after the loss of any one node or zone. `Attested`: the latest residency attestation is signed and stored in the ConfigMap `STORE-attestations`. `Certified`: the instance certificates are valid and not about to expire. `Provisioned`: the volumes match `spec.storage`. `BackedUp`: point-in-time recovery is possible for the last `spec.backup.keepDays` days. `Declared`: the databases, roles and extensions in the spec exist. `PoolsFit`: the connection pools fit within `max_connections`. Multi-cluster stores also have these conditions. `ClustersAgree`: all Kubernetes clusters have the same release and store-wide settings. `KeysReplicated`: at least two clusters hold each encryption key. `KeysDestroyed`: every cluster has deleted the expired keys."
                 items:
                   properties:
                     lastTransitionTime:
@@ -2234,6 +2264,11 @@ spec:
                         effect until you intervene. Reported by the instance.
                       maxLength: 512
                       type: string
+                    pendingDecrease:
+                      description: >-
+                        Whether a parameter such as `max_connections` stays higher than requested until
+                        the primary has restarted with the lower value. Reported by the instance.
+                      type: boolean
                     pendingRestart:
                       description: >-
                         Whether a changed parameter requires a PostgreSQL restart to take effect.

@@ -67,9 +67,11 @@ spec:
   - name: permits-are-new
     expression: object.spec.permits != oldObject.spec.permits
   variables:
+  # Removing the Export entry lifts a restriction.
   - name: lost
     expression: >-
-      oldObject.spec.permits.filter(o, !object.spec.permits.exists(n, n.data == o.data
+      oldObject.spec.permits.filter(o, (o.data != 'Export' || object.spec.permits.exists(n, n.data == o.data))
+      && !object.spec.permits.exists(n, n.data == o.data
       && (!has(o.regions) || o.regions.all(r, has(n.regions) && r in n.regions))
       && (!has(o.jurisdictions) || o.jurisdictions.all(j, has(n.jurisdictions) && j in n.jurisdictions)))).map(o, o.data)
   # The existing data copies, as published by the operator, that would violate the new spec.
@@ -106,4 +108,42 @@ metadata:
     app.kubernetes.io/component: admission
 spec:
   policyName: domicile-narrowing
+  validationActions: [Warn]
+---
+# Warns about permits that Domicile cannot enforce completely. The policy's Enforceable condition has the same messages.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: domicile-unenforceable
+  labels:
+    app.kubernetes.io/name: domicile
+    app.kubernetes.io/component: admission
+spec:
+  failurePolicy: Ignore
+  matchConstraints:
+    resourceRules:
+    - apiGroups: [domicile.dev]
+      apiVersions: ["*"]
+      operations: [CREATE, UPDATE]
+      resources: [residencypolicies]
+  matchConditions:
+  - name: permits-are-new
+    expression: oldObject == null || object.spec.permits != oldObject.spec.permits
+  validations:
+  - expression: object.spec.permits.all(p, p.data != 'Snapshot')
+    message: "the Snapshot permit is not enforced: Domicile creates no volume snapshots, and cannot locate those of other tools"
+  - expression: object.spec.permits.all(p, p.data != 'Export')
+    message: >-
+      the Export permit restricts only where gateways and the desk serve exports: a stored export follows the policy of the
+      ledger's store, and Domicile cannot check where a downloaded export goes
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: domicile-unenforceable
+  labels:
+    app.kubernetes.io/name: domicile
+    app.kubernetes.io/component: admission
+spec:
+  policyName: domicile-unenforceable
   validationActions: [Warn]

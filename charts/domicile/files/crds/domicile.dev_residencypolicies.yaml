@@ -92,16 +92,14 @@ spec:
                 - FenceAndErase
                 type: string
               permits:
-                description: >-
-                  Regions in which each kind of data is permitted. A kind of data that is not
-                  listed is not permitted in any region.
+                description: "Regions in which each kind of data is permitted. A kind of data that is not listed is not permitted in any region. The exception is `Export`: without an entry, exports are served wherever `Gateway` is permitted."
                 items:
                   description: >-
                     Permits one kind of data in the listed regions and in every Region of the
                     listed jurisdictions.
                   properties:
                     data:
-                      description: "Kind of data or workload that this entry permits: `Primary` or `Standby` (PostgreSQL instances), `Backup` (base backups and archived WAL), `Snapshot` (volume snapshots), `Worker` (privacy request workers), `Gateway` (privacy request gateways and the web console), or `Export` (exports for data subjects or processors). You can list `Snapshot` and `Export`, but Domicile does not currently enforce these two kinds."
+                      description: "Kind of data or workload that this entry permits: `Primary` or `Standby` (PostgreSQL instances), `Backup` (base backups and archived WAL), `Snapshot` (volume snapshots), `Worker` (privacy request workers), `Gateway` (privacy request gateways and the web console), or `Export` (exports of access requests). With an `Export` entry, gateways and the web console, which serve exports, run only in regions that both `Gateway` and `Export` permit. Domicile cannot enforce `Snapshot`, or where an export goes after its download."
                       enum:
                       - Primary
                       - Standby
@@ -158,7 +156,7 @@ spec:
             description: Observed state of the policy, resolved against the current Regions.
             properties:
               conditions:
-                description: "Conditions of the policy. `Ready`: every Region in `spec.permits` exists, and each jurisdiction in `spec.permits` matches at least one Region. `Enforced`: in namespaces labeled with this policy, the API server rejects pods on nodes that the policy does not permit. `Respected`: all data of the stores that use this policy is in permitted regions."
+                description: "Conditions of the policy. `Ready`: every Region in `spec.permits` exists, and each jurisdiction in `spec.permits` matches at least one Region. `Enforced`: in namespaces labeled with this policy, the API server rejects pods on nodes that the policy does not permit. `Respected`: all data of the stores that use this policy is in permitted regions. `Enforceable`: `spec.permits` lists neither `Snapshot` nor `Export`, which Domicile cannot enforce completely."
                 items:
                   properties:
                     lastTransitionTime:

@@ -228,8 +228,8 @@ spec:
                             x-kubernetes-validations:
                             - message: "invalid CPU quantity: use cores, such as 2 or 0.5, or millicores, such as 250m (at most 10000 cores)"
                               rule: >-
-                                isQuantity(string(self)) && (quantity(string(self)).compareTo(quantity('0')) >=
-                                0 && quantity(string(self)).compareTo(quantity('10k')) <= 0)
+                                isQuantity(string(self)) && ([quantity(string(self))].all(q,
+                                q.compareTo(quantity('0')) >= 0 && q.compareTo(quantity('10k')) <= 0))
                           memory:
                             description: Memory quantity, such as `512Mi` or `2Gi`.
                             maxLength: 32
@@ -237,8 +237,8 @@ spec:
                             x-kubernetes-validations:
                             - message: "memory must be a valid quantity of at least 1Mi: include the unit, as in 512Mi or 2Gi (512m means half a byte, 512 means 512 bytes, and MB is not a valid unit)"
                               rule: >-
-                                isQuantity(string(self)) && (quantity(string(self)).compareTo(quantity('0')) ==
-                                0 || quantity(string(self)).compareTo(quantity('1Mi')) >= 0)
+                                isQuantity(string(self)) && ([quantity(string(self))].all(q,
+                                q.compareTo(quantity('0')) == 0 || q.compareTo(quantity('1Mi')) >= 0))
                         type: object
                       requests:
                         description: CPU and memory that the scheduler reserves for each pod.
@@ -250,8 +250,8 @@ spec:
                             x-kubernetes-validations:
                             - message: "invalid CPU quantity: use cores, such as 2 or 0.5, or millicores, such as 250m (at most 10000 cores)"
                               rule: >-
-                                isQuantity(string(self)) && (quantity(string(self)).compareTo(quantity('0')) >=
-                                0 && quantity(string(self)).compareTo(quantity('10k')) <= 0)
+                                isQuantity(string(self)) && ([quantity(string(self))].all(q,
+                                q.compareTo(quantity('0')) >= 0 && q.compareTo(quantity('10k')) <= 0))
                           memory:
                             description: Memory quantity, such as `512Mi` or `2Gi`.
                             maxLength: 32
@@ -259,8 +259,8 @@ spec:
                             x-kubernetes-validations:
                             - message: "memory must be a valid quantity of at least 1Mi: include the unit, as in 512Mi or 2Gi (512m means half a byte, 512 means 512 bytes, and MB is not a valid unit)"
                               rule: >-
-                                isQuantity(string(self)) && (quantity(string(self)).compareTo(quantity('0')) ==
-                                0 || quantity(string(self)).compareTo(quantity('1Mi')) >= 0)
+                                isQuantity(string(self)) && ([quantity(string(self))].all(q,
+                                q.compareTo(quantity('0')) == 0 || q.compareTo(quantity('1Mi')) >= 0))
                         type: object
                     type: object
                   secondPerson:
@@ -609,8 +609,8 @@ spec:
                             x-kubernetes-validations:
                             - message: "invalid CPU quantity: use cores, such as 2 or 0.5, or millicores, such as 250m (at most 10000 cores)"
                               rule: >-
-                                isQuantity(string(self)) && (quantity(string(self)).compareTo(quantity('0')) >=
-                                0 && quantity(string(self)).compareTo(quantity('10k')) <= 0)
+                                isQuantity(string(self)) && ([quantity(string(self))].all(q,
+                                q.compareTo(quantity('0')) >= 0 && q.compareTo(quantity('10k')) <= 0))
                           memory:
                             description: Memory quantity, such as `512Mi` or `2Gi`.
                             maxLength: 32
@@ -618,8 +618,8 @@ spec:
                             x-kubernetes-validations:
                             - message: "memory must be a valid quantity of at least 1Mi: include the unit, as in 512Mi or 2Gi (512m means half a byte, 512 means 512 bytes, and MB is not a valid unit)"
                               rule: >-
-                                isQuantity(string(self)) && (quantity(string(self)).compareTo(quantity('0')) ==
-                                0 || quantity(string(self)).compareTo(quantity('1Mi')) >= 0)
+                                isQuantity(string(self)) && ([quantity(string(self))].all(q,
+                                q.compareTo(quantity('0')) == 0 || q.compareTo(quantity('1Mi')) >= 0))
                         type: object
                       requests:
                         description: CPU and memory that the scheduler reserves for each pod.
@@ -631,8 +631,8 @@ spec:
                             x-kubernetes-validations:
                             - message: "invalid CPU quantity: use cores, such as 2 or 0.5, or millicores, such as 250m (at most 10000 cores)"
                               rule: >-
-                                isQuantity(string(self)) && (quantity(string(self)).compareTo(quantity('0')) >=
-                                0 && quantity(string(self)).compareTo(quantity('10k')) <= 0)
+                                isQuantity(string(self)) && ([quantity(string(self))].all(q,
+                                q.compareTo(quantity('0')) >= 0 && q.compareTo(quantity('10k')) <= 0))
                           memory:
                             description: Memory quantity, such as `512Mi` or `2Gi`.
                             maxLength: 32
@@ -640,8 +640,8 @@ spec:
                             x-kubernetes-validations:
                             - message: "memory must be a valid quantity of at least 1Mi: include the unit, as in 512Mi or 2Gi (512m means half a byte, 512 means 512 bytes, and MB is not a valid unit)"
                               rule: >-
-                                isQuantity(string(self)) && (quantity(string(self)).compareTo(quantity('0')) ==
-                                0 || quantity(string(self)).compareTo(quantity('1Mi')) >= 0)
+                                isQuantity(string(self)) && ([quantity(string(self))].all(q,
+                                q.compareTo(quantity('0')) == 0 || q.compareTo(quantity('1Mi')) >= 0))
                         type: object
                     type: object
                   service:
@@ -1190,7 +1190,7 @@ spec:
                           - message: >-
                               an object key must have one to four placeholders, such as {customerId}, so that
                               it matches only one data subject. It must not contain other braces
-                            rule: self.all(k, k.matches('^[^{}]*([{][a-z][A-Za-z0-9]*[}][^{}]*){1,4}$'))
+                            rule: self.all(k, k.matches(r'^[^{}]*(\{\w+}[^{}]*){1,4}$'))
                           - message: >-
                               put a separator between adjacent placeholders; otherwise, two data subjects
                               could map to the same object key
@@ -1214,7 +1214,7 @@ spec:
                           - message: >-
                               a prefix must have one to four placeholders, such as {customerId}, so that it
                               matches only one data subject. It must not contain other braces
-                            rule: self.all(k, k.matches('^[^{}]*([{][a-z][A-Za-z0-9]*[}][^{}]*){1,4}$'))
+                            rule: self.all(k, k.matches(r'^[^{}]*(\{\w+}[^{}]*){1,4}$'))
                           - message: "end a prefix with a separator such as '/', and also put a separator between adjacent placeholders: for customer 12, \"uploads/{customerId}\" would also erase the uploads of customer 123, so use \"uploads/{customerId}/\""
                             rule: self.all(k, !k.endsWith('}') && !k.contains('}{'))
                         resourceGroup:
@@ -1372,7 +1372,7 @@ spec:
                           - message: >-
                               an object key must have one to four placeholders, such as {customerId}, so that
                               it matches only one data subject. It must not contain other braces
-                            rule: self.all(k, k.matches('^[^{}]*([{][a-z][A-Za-z0-9]*[}][^{}]*){1,4}$'))
+                            rule: self.all(k, k.matches(r'^[^{}]*(\{\w+}[^{}]*){1,4}$'))
                           - message: >-
                               put a separator between adjacent placeholders; otherwise, two data subjects
                               could map to the same object key
@@ -1396,7 +1396,7 @@ spec:
                           - message: >-
                               a prefix must have one to four placeholders, such as {customerId}, so that it
                               matches only one data subject. It must not contain other braces
-                            rule: self.all(k, k.matches('^[^{}]*([{][a-z][A-Za-z0-9]*[}][^{}]*){1,4}$'))
+                            rule: self.all(k, k.matches(r'^[^{}]*(\{\w+}[^{}]*){1,4}$'))
                           - message: "end a prefix with a separator such as '/', and also put a separator between adjacent placeholders: for customer 12, \"uploads/{customerId}\" would also erase the uploads of customer 123, so use \"uploads/{customerId}/\""
                             rule: self.all(k, !k.endsWith('}') && !k.contains('}{'))
                         serviceAccountKeyFrom:
@@ -1843,12 +1843,11 @@ spec:
                                     a key must have one to four placeholders, such as {customerId}, so that it
                                     matches only one data subject. To include a literal brace, write it twice, as in
                                     {{"id":{customerId}}}
-                                  rule: >-
-                                    self.matches('^([^{}]|[{][{]|[}][}])*([{][a-z][A-Za-z0-9]*[}]([^{}]|[{][{]|[}][}])*){1,4}$')
+                                  rule: self.matches(r'^([^{}]|\{\{|}})*(\{\w+}([^{}]|\{\{|}})*){1,4}$')
                                 - message: >-
                                     put a separator between adjacent placeholders; otherwise, two data subjects
                                     could map to the same key
-                                  rule: "!self.matches('[{][a-z][A-Za-z0-9]*[}][{][^{]')"
+                                  rule: "!self.matches(r'\\{\\w+}\\{[^{]')"
                                 - message: "the value contains an invalid character (U+FFFD), which means that the manifest is not encoded in UTF-8: save it as UTF-8 (not \"ANSI\") and apply it again"
                                   rule: "!self.contains('\\uFFFD')"
                               name:
@@ -2111,7 +2110,7 @@ spec:
                             type: object
                             x-kubernetes-validations:
                             - message: "'where' must match on the array in takeOut or on one of its subfields, for example takeOut: members with where: {members.email: email}"
-                              rule: "!has(self.takeOut) || self.where.exists(f, f == self.takeOut || f.startsWith(self.takeOut + '.'))"
+                              rule: "!has(self.takeOut) || self.where.exists(f, (f + '.').indexOf(self.takeOut) == 0 && (f + '.').charAt(size(self.takeOut)) == '.')"
                             - message: "takeOut and clearFields cannot be combined in one rule: list the collection twice, with the takeOut rule last"
                               rule: "!has(self.takeOut) || !has(self.clearFields)"
                           maxItems: 64
@@ -2307,10 +2306,8 @@ spec:
                               clearWith:
                                 additionalProperties:
                                   maxLength: 64
+                                  pattern: ^[^\x{FFFD}]*$
                                   type: string
-                                  x-kubernetes-validations:
-                                  - message: "the value contains an invalid character (U+FFFD), which means that the manifest is not encoded in UTF-8: save it as UTF-8 (not \"ANSI\") and apply it again"
-                                    rule: "!self.contains('\\uFFFD')"
                                 description: "Replacement values for columns in `clearColumns` that cannot be NULL, such as `{name: erased}`. For unique columns, the placeholder `{random}` generates a different value for each row, as in `{email: \"erased-{random}\"}`."
                                 maxProperties: 24
                                 minProperties: 1
@@ -2431,7 +2428,7 @@ spec:
                             - messageExpression: "'the rule for table ' + self.table + ' would match every row: set where, follow or referencedBy to select the rows of one data subject'"
                               rule: has(self.where) || has(self.follow) || has(self.referencedBy)
                             - messageExpression: "'table ' + self.table + ' has a column in clearWith that is not listed in clearColumns: add it to clearColumns'"
-                              rule: "!has(self.clearWith) || (has(self.clearColumns) && self.clearWith.all(c, c in self.clearColumns))"
+                              rule: "!has(self.clearWith) || (has(self.clearColumns) && size(self.clearColumns.filter(c, c in self.clearWith)) == size(self.clearWith))"
                             - messageExpression: "'table ' + self.table + ' has a column in compare that is not listed in where: correct the name, or add it to where'"
                               rule: "!has(self.compare) || (has(self.where) && self.compare.all(c, c.column in self.where))"
                           maxItems: 64
@@ -2780,7 +2777,7 @@ spec:
                           - message: >-
                               a NATS subject must have one to four placeholders, such as {customerId}, so
                               that it matches only one data subject. It must not contain whitespace or other braces
-                            rule: self.all(k, k.matches(r'^[^{}\s]*([{][a-z][A-Za-z0-9]*[}][^{}\s]*){1,4}$'))
+                            rule: self.all(k, k.matches(r'^[^{}\s]*(\{\w+}[^{}\s]*){1,4}$'))
                           - message: >-
                               put a separator between adjacent placeholders; otherwise, two data subjects
                               could map to the same NATS subject
@@ -3037,7 +3034,7 @@ spec:
                             type: object
                             x-kubernetes-validations:
                             - message: "'where' must match on the array in takeOut or on one of its subfields, for example takeOut: members with where: {members.email: email}"
-                              rule: "!has(self.takeOut) || self.where.exists(f, f == self.takeOut || f.startsWith(self.takeOut + '.'))"
+                              rule: "!has(self.takeOut) || self.where.exists(f, (f + '.').indexOf(self.takeOut) == 0 && (f + '.').charAt(size(self.takeOut)) == '.')"
                           maxItems: 64
                           minItems: 1
                           type: array
@@ -3235,10 +3232,8 @@ spec:
                               clearWith:
                                 additionalProperties:
                                   maxLength: 64
+                                  pattern: ^[^\x{FFFD}]*$
                                   type: string
-                                  x-kubernetes-validations:
-                                  - message: "the value contains an invalid character (U+FFFD), which means that the manifest is not encoded in UTF-8: save it as UTF-8 (not \"ANSI\") and apply it again"
-                                    rule: "!self.contains('\\uFFFD')"
                                 description: "Replacement values for columns in `clearColumns` that cannot be NULL, such as `{name: erased}`. For unique columns, the placeholder `{random}` generates a different value for each row, as in `{email: \"erased-{random}\"}`."
                                 maxProperties: 24
                                 minProperties: 1
@@ -3359,7 +3354,7 @@ spec:
                             - messageExpression: "'the rule for table ' + self.table + ' would match every row: set where, follow or referencedBy to select the rows of one data subject'"
                               rule: has(self.where) || has(self.follow) || has(self.referencedBy)
                             - messageExpression: "'table ' + self.table + ' has a column in clearWith that is not listed in clearColumns: add it to clearColumns'"
-                              rule: "!has(self.clearWith) || (has(self.clearColumns) && self.clearWith.all(c, c in self.clearColumns))"
+                              rule: "!has(self.clearWith) || (has(self.clearColumns) && size(self.clearColumns.filter(c, c in self.clearWith)) == size(self.clearWith))"
                             - messageExpression: "'table ' + self.table + ' has a column in compare that is not listed in where: correct the name, or add it to where'"
                               rule: "!has(self.compare) || (has(self.where) && self.compare.all(c, c.column in self.where))"
                           maxItems: 64
@@ -3695,9 +3690,17 @@ spec:
                               literal brace, write it twice, as in {{user:{customerId}}}:cart
                             rule: >-
                               self.all(k,
-                              k.matches(r'^([^{}?\[\]\\]|[{][{]|[}][}])*([{][a-z][A-Za-z0-9]*[}]([^{}?\[\]\\]|[{][{]|[}][}])*){1,4}$'))
+                              k.matches(r'^([^{}?\[\]\\]|\{\{|}})*(\{\w+}([^{}?\[\]\\]|\{\{|}})*){1,4}$'))
                           - message: "put a separator between a placeholder and an adjacent '*' or placeholder: for customer 12, \"session:{customerId}*\" would also erase the sessions of customer 123, so use \"session:{customerId}:*\""
-                            rule: self.all(k, !k.matches('[*][{][^{]|[{][a-z][A-Za-z0-9]*[}]([*]|[{][^{])'))
+                            rule: self.all(k, !k.matches(r'\*\{[^{]|\{\w+}(\*|\{[^{])'))
+                        managed:
+                          description: >-
+                            Declares that a managed service, such as Memorystore, controls the server's
+                            snapshots and backups. Workers then do not wait for a new snapshot, and report
+                            residual data for `residueDays` days. ElastiCache, MemoryDB, Redis Cloud and Redis
+                            Software are detected without this field. Do not set it for a server that you run
+                            yourself, because a restart could restore erased keys from a snapshot.
+                          type: boolean
                         urlFrom:
                           description: "Reference to the Secret that holds the connection URL: `redis://USER:PASSWORD@HOST`, or `rediss://` for TLS."
                           properties:
@@ -3837,7 +3840,7 @@ spec:
                           - message: >-
                               an object key must have one to four placeholders, such as {customerId}, so that
                               it matches only one data subject. It must not contain other braces
-                            rule: self.all(k, k.matches('^[^{}]*([{][a-z][A-Za-z0-9]*[}][^{}]*){1,4}$'))
+                            rule: self.all(k, k.matches(r'^[^{}]*(\{\w+}[^{}]*){1,4}$'))
                           - message: >-
                               put a separator between adjacent placeholders; otherwise, two data subjects
                               could map to the same object key
@@ -3861,7 +3864,7 @@ spec:
                           - message: >-
                               a prefix must have one to four placeholders, such as {customerId}, so that it
                               matches only one data subject. It must not contain other braces
-                            rule: self.all(k, k.matches('^[^{}]*([{][a-z][A-Za-z0-9]*[}][^{}]*){1,4}$'))
+                            rule: self.all(k, k.matches(r'^[^{}]*(\{\w+}[^{}]*){1,4}$'))
                           - message: "end a prefix with a separator such as '/', and also put a separator between adjacent placeholders: for customer 12, \"uploads/{customerId}\" would also erase the uploads of customer 123, so use \"uploads/{customerId}/\""
                             rule: self.all(k, !k.endsWith('}') && !k.contains('}{'))
                         secretAccessKeyFrom:
@@ -4128,9 +4131,6 @@ spec:
                         pattern: >-
                           ^([*]|([^."\x{FFFD}]+|"([^"\x{FFFD}]|"")+")([.]([^."\x{FFFD}]+|"([^"\x{FFFD}]|"")+"))+)$
                         type: string
-                        x-kubernetes-validations:
-                        - message: "the value contains an invalid character (U+FFFD), which means that the manifest is not encoded in UTF-8: save it as UTF-8 (not \"ANSI\") and apply it again"
-                          rule: "!self.contains('\\uFFFD')"
                       maxItems: 256
                       type: array
                       x-kubernetes-list-type: set
