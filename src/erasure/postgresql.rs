@@ -100,7 +100,7 @@ use domicile_api::rights_targets::{
 use domicile_ledger::model::{Evidence, Finding, Identifiers};
 use domicile_ledger::workflow_file::{Resolution, System, Target};
 use domicile_shared::postgres::{ConnectError, LoginTokens, PgConnector, Session, StoreDatabase};
-use domicile_shared::target_error::TargetError;
+use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// The connector for one PostgreSQL database.
 pub struct PostgreSqlConnector {
@@ -502,15 +502,24 @@ impl PostgreSqlConnector {
                 constraints
             );
             let (row, catalog) = begun?;
-            let journal_recipient = match row.len() {
-                1 => None,
-                _ => row.try_get(1)?,
+            let (journal_recipient, skips_triggers) = match row.len() {
+                1 => (None, false),
+                _ => (row.try_get(1)?, row.try_get::<_, &str>(2)? == "replica"),
             };
-            Ok((row.try_get(0)?, journal_recipient, catalog, constraints?))
+            let initial = (row.try_get(0)?, journal_recipient, skips_triggers);
+            Ok((initial, catalog, constraints?))
         });
-        let (initial, journal_recipient, mut catalog, constraints) = self
+        let ((initial, journal_recipient, skips_triggers), mut catalog, constraints) = self
             .await_query(queries, "read the table definitions")
             .await?;
+        // Only a superuser could override the setting.
+        if skips_triggers {
+            return Err(ConnectorError::for_batch(TargetError::new(
+                FailureReason::Refused,
+                "failed to change rows: session_replication_role is replica, so ON DELETE CASCADE and triggers would not run. As a \
+                 superuser, run ALTER ROLE … SET session_replication_role = origin for the workers' role",
+            )));
+        }
         if let Some(version) = constraints {
             let version = keys::cache_version(&version, &catalog);
             catalog.keys = self.join_keys(connection, listed, version).await?;

@@ -80,19 +80,20 @@ pub fn begin_export_sql(lock_timeout_ms: u128, statement_timeout_ms: u128) -> St
 /// enforces the timeout instead.
 pub const COMMIT_ERASURE_SQL: &str = "SET LOCAL statement_timeout = 0; COMMIT";
 
-/// The initial query of an erasure. Returns the transaction ID, and the public key for journal
-/// entries if the store has backups.
+/// The initial query of an erasure. Returns the transaction ID, the public key for journal entries
+/// if the store has backups, and `session_replication_role`.
 ///
 /// It also writes a WAL record, so that the commit waits for the standbys even if no row is
 /// changed. The rows may have been erased by an earlier commit whose replication was never
 /// confirmed.
 const FORCE_WAL_WRITE_SQL: &str = "SELECT pg_catalog.pg_current_xact_id()::pg_catalog.text, \
-     pg_catalog.current_setting('domicile.sealed_for', true) FROM pg_catalog.pg_logical_emit_message(true, 'domicile', '')";
+     pg_catalog.current_setting('domicile.sealed_for', true), pg_catalog.current_setting('session_replication_role') \
+     FROM pg_catalog.pg_logical_emit_message(true, 'domicile', '')";
 
 /// Like [`FORCE_WAL_WRITE_SQL`], for a server without WAL functions. Creating and deleting a large
 /// object writes WAL and needs no privilege.
 const FORCE_CATALOG_WRITE_SQL: &str = "SELECT pg_catalog.pg_current_xact_id()::pg_catalog.text, \
-     pg_catalog.current_setting('domicile.sealed_for', true), \
+     pg_catalog.current_setting('domicile.sealed_for', true), pg_catalog.current_setting('session_replication_role'), \
      CASE WHEN pg_catalog.current_setting('synchronous_standby_names') OPERATOR(pg_catalog.<>) '' \
      THEN pg_catalog.lo_unlink(pg_catalog.lo_create(0)) END";
 

@@ -12,7 +12,9 @@ use domicile::ledger::model::{Evidence, Identifiers};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use super::postgres::{AppServer, PostgresFixture, RedactedParam, rule, rules, target};
+use super::postgres::{
+    AppServer, PostgresFixture, RedactedParam, postgres_with_schema, rule, rules, target,
+};
 use super::redis::write_url;
 use super::suite::{
     LAGGING_REPLICA_LIMITS, TEST_LIMITS, TargetFixture, assert_absent, assert_finishes, erase,
@@ -677,4 +679,24 @@ async fn unresponsive_host_does_not_delay_connection_to_primary() {
     };
     let connector = fixture.connector_for_target(&target("app", Some(database), rules()), limits);
     assert_finishes(erase_ok(&*connector, &subjects)).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn erasure_is_refused_if_cascades_would_not_run() {
+    let fixture = postgres_with_schema(
+        "CREATE TABLE customer (id text PRIMARY KEY); INSERT INTO customer VALUES ('eva'); \
+         CREATE TABLE note (customer text REFERENCES customer ON DELETE CASCADE); INSERT INTO note VALUES ('eva')",
+    )
+    .await;
+    let server = &fixture.server;
+    let disable_triggers = format!(
+        "ALTER ROLE {QUOTED_WORKER_ROLE} IN DATABASE app SET session_replication_role = replica"
+    );
+    server.execute(&disable_triggers).await;
+    let connector = fixture.connector_for_rules(vec![rule("customer", "id", "id", &[])]);
+    let subjects = [identifiers(&[("id", "eva")])];
+    let failure = erase(&*connector, &subjects).await.unwrap_err();
+    assert_eq!(failure.reason, FailureReason::Refused);
+    assert!(failure.detail.contains("role is replica"), "{failure}");
+    assert_eq!(server.query_value("TABLE customer").await, "eva");
 }
