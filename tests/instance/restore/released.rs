@@ -164,6 +164,12 @@ async fn backup_from_19dc5ed_restores_and_replays_erasure_journal() {
 }
 
 #[tokio::test]
+async fn backup_from_62968f6f_restores_and_replays_erasure_journal() {
+    let archive = include_bytes!("../released/62968f6f/backup.zip");
+    assert_restores(archive, postgres_major_bin_dir(15)).await;
+}
+
+#[tokio::test]
 #[ignore = "make soak: creates the backup fixture for a release"]
 async fn backup_fixture_of_current_code_restores() {
     let archive = create_archive().await;
