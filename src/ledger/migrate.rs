@@ -3,7 +3,7 @@
 //!
 //! Migrations run forward only, in one process at a time and in one transaction: first the pending
 //! table migrations, then the current function definitions. Clients wait at the `gate` meanwhile.
-//! Slow work follows while they run again (`DEFERRED_STATEMENTS`). A schema that is newer than
+//! Slow work follows while they run again (`deferred`). A schema that is newer than
 //! this release is never changed.
 //!
 //! Old workers must keep running during a migration, so an incompatible change takes two releases.
@@ -11,6 +11,7 @@
 //! `compatible_since` unchanged. Once no old clients remain, the second removes the old objects and
 //! raises `compatible_since`. See docs/dev/ledger.md.
 
+mod deferred;
 mod gate;
 
 use std::time::Duration;
@@ -200,7 +201,7 @@ const MIGRATIONS: &[Migration] = &[
         version: 27,
         name: "deadline index",
         compatible_since: 4,
-        sql: include_str!("migrations/0027_deadline_index.sql"),
+        sql: "",
     },
     Migration {
         version: 28,
@@ -263,14 +264,6 @@ const MIGRATIONS: &[Migration] = &[
         sql: "",
     },
 ];
-
-/// Backfills and index builds, each with the version that it belongs to. They run in this order on
-/// the current schema, while clients use it. Each has its own transaction, so it can be `CREATE INDEX
-/// CONCURRENTLY`. After an interruption, all statements of that version are repeated.
-const DEFERRED_STATEMENTS: &[(i32, &str)] = &[(
-    37,
-    include_str!("migrations/0037_earlier_partial_erasures.deferred.sql"),
-)];
 
 /// The schema version that this release installs. The release cannot use an older schema.
 pub const SCHEMA_VERSION: i32 = 37;
@@ -391,7 +384,7 @@ async fn migrate_exclusively(
             MigrationOutcome::UpgradedFrom(from_version)
         }
     };
-    run_deferred_statements(client).await?;
+    deferred::finish(client).await?;
     gate::remove(client, workflow).await?;
     Ok(outcome)
 }
@@ -445,20 +438,6 @@ async fn apply(transaction: &Transaction<'_>, migration: &Migration) -> anyhow::
         )
         .await
         .map_err(|e| redact_error(&e))?;
-    Ok(())
-}
-
-async fn run_deferred_statements(client: &Client) -> anyhow::Result<()> {
-    let sql = "SELECT ARRAY(SELECT version FROM ledger.unfinished_migration ORDER BY 1)";
-    for version in query_value::<Vec<i32>>(client, sql, &[]).await? {
-        for (_, statement) in DEFERRED_STATEMENTS.iter().filter(|(v, _)| *v == version) {
-            execute(client, statement)
-                .await
-                .with_context(|| format!("failed to finish migration {version}"))?;
-        }
-        let finish = format!("DELETE FROM ledger.unfinished_migration WHERE version = {version}");
-        execute(client, &finish).await?;
-    }
     Ok(())
 }
 
@@ -597,11 +576,6 @@ mod tests {
             assert!(migration.compatible_since <= migration.version);
         }
         assert_eq!(MIGRATIONS.last().map(|m| m.version), Some(SCHEMA_VERSION));
-        assert!(
-            DEFERRED_STATEMENTS
-                .iter()
-                .all(|(v, _)| *v <= SCHEMA_VERSION)
-        );
     }
 
     #[test]

@@ -17,8 +17,6 @@ ALTER TABLE ledger.request
     ADD CHECK (state <> 'ready' OR kind = 'access') NOT VALID,
     -- No worker does anything for the others.
     ADD CHECK (state <> 'open' OR kind IN ('deletion', 'access')) NOT VALID;
--- Most are deletions; the others are counted apart.
-CREATE INDEX request_other ON ledger.request (kind, state, deadline) WHERE kind <> 'deletion';
 ALTER TABLE ledger.step
     DROP CONSTRAINT step_outcome_check,
     ADD CONSTRAINT step_outcome_check CHECK (outcome IN ('absent', 'bounded', 'excepted', 'retired', 'exported')) NOT VALID,

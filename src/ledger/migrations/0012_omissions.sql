@@ -24,7 +24,6 @@ ALTER TABLE ledger.request
     -- It is done at every target, and doesn't end since the rules leave something out.
     ADD COLUMN held boolean NOT NULL DEFAULT false,
     ADD CHECK (NOT held OR state = 'in-review') NOT VALID;
-CREATE INDEX request_held ON ledger.request (id) WHERE held;
 
 CREATE TRIGGER changed AFTER INSERT OR DELETE OR UPDATE OF findings ON ledger.finding
     FOR EACH STATEMENT EXECUTE FUNCTION ledger.findings_changed();

@@ -35,7 +35,6 @@ UPDATE ledger.request r SET acknowledged_at = a.at
 FROM (SELECT e.request, min(e.at) AS at FROM ledger.record e
       WHERE e.entry LIKE '%receipt%' AND e.entry::jsonb @> '{"act": "letter", "details": {"letter": "receipt"}}' GROUP BY 1) a
 WHERE a.request = r.id;
-CREATE INDEX request_unacknowledged ON ledger.request (acknowledge_by, id) WHERE acknowledge_by IS NOT NULL AND acknowledged_at IS NULL;
 
 ALTER TABLE ledger.closed
     -- False: closing counts as the response. That includes all requests closed before this migration.

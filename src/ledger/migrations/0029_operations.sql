@@ -35,4 +35,3 @@ ALTER TABLE ledger.step
     DROP CONSTRAINT step_outcome_check,
     ADD CONSTRAINT step_outcome_check CHECK (outcome = ANY (CASE WHEN lane > 0
         THEN '{absent,bounded,attested,excepted,retired}'::text[] ELSE '{exported,applied,attested,excepted,retired}' END)) NOT VALID;
-CREATE INDEX step_parked ON ledger.step (request) WHERE state = 'parked';

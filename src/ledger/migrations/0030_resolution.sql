@@ -9,4 +9,3 @@ ALTER TABLE ledger.request
 
 -- Whether the identifier also matched an account that is not the data subject's.
 ALTER TABLE ledger.mention ADD COLUMN shared boolean NOT NULL DEFAULT false;
-CREATE INDEX mention_shared ON ledger.mention (person) WHERE shared;

@@ -12,4 +12,3 @@ ALTER TABLE ledger.request
     ADD COLUMN correction bytea,
     ADD COLUMN correction_hash bytea;
 ALTER TABLE ledger.request ALTER COLUMN notes SET STORAGE EXTERNAL, ALTER COLUMN correction SET STORAGE EXTERNAL;
-CREATE INDEX request_by_assignee ON ledger.request (assignee, deadline, id) WHERE assignee IS NOT NULL;

@@ -16,7 +16,6 @@ WHERE e.request IN (SELECT s.request FROM ledger.suppression s WHERE s.purposes 
 
 -- The targets at which a request with an exception may erase. Null if it has no exception.
 ALTER TABLE ledger.request ADD COLUMN confirmed_targets text[];
-CREATE INDEX request_with_exception ON ledger.request (id) WHERE confirmed_targets IS NOT NULL;
 UPDATE ledger.request r
 SET confirmed_targets = ARRAY(SELECT l.target FROM ledger.step s JOIN ledger.lane l ON l.id = s.lane WHERE s.request = r.id)
 WHERE r.id IN (SELECT s.request FROM ledger.step s WHERE s.outcome = 'excepted');
