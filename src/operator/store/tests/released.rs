@@ -75,6 +75,10 @@ fn collect_differences(before: &Value, current: &Value, path: &str, differences:
 
 #[test]
 fn objects_of_released_versions_are_preserved() {
+    if let Some(path) = std::env::var_os("DOMICILE_RECORD_OBJECTS") {
+        let lines = Vec::from_iter(current_objects().iter().map(Value::to_string));
+        std::fs::write(path, format!("[\n{}\n]\n", lines.join(",\n"))).unwrap();
+    }
     // Intentional changes: the binary outgrew its volume, and the init container requests the same
     // resources as the main container.
     let intentional_changes = [
@@ -88,6 +92,7 @@ fn objects_of_released_versions_are_preserved() {
         ),
         (include_str!("released/79ec0e4.json"), &[]),
         (include_str!("released/19dc5ed.json"), &[]),
+        (include_str!("released/62968f6f.json"), &[]),
     ] {
         let before: Vec<Value> = serde_json::from_str(text).unwrap();
         let (current, mut differences) = (current_objects(), vec![]);
