@@ -50,7 +50,7 @@ release: ## Write the image, chart, install.yaml, plugin archives, SBOM and chec
 	@scripts/release
 
 generate: ## Regenerate the CRDs in crds/, their copies for the chart and Kustomize, and the API reference in docs/api
-	@scripts/setup unit
+	@scripts/setup rust
 	@scripts/generate
 
 docs: ## Build the manual as a website in target/manual
