@@ -82,7 +82,8 @@ OPTIMISED=$CARGO_TARGET_DIR/$TARGET/release
 # Always select the same packages and features. With another selection, Cargo would enable different features for the dependencies and
 # recompile them.
 workspace_flags=(--locked --workspace --all-features)
-build() { cargo build "${workspace_flags[@]}" "$@"; }
+# The workspace has no examples, but asking for them enables the features that the tests' dependencies need, as `cargo test` does.
+build() { cargo build "${workspace_flags[@]}" --examples "$@"; }
 
 # Builds with the release profile. The image and the benchmarks select the same packages, so that they share their compiled dependencies.
 release_flags=(--locked --release --package domicile --package domicile-image --package domicile-benchmarks --package domicile-testbed)
