@@ -41,6 +41,13 @@ impl Agent {
                     self.lease_guard.extend(postmaster, until);
                 }
             }
+            // An instance manager that is shutting down would never finish the restart.
+            Effect::StopCleanly if self.operations.is_restarting() => {
+                let postmaster = self.postgres.server.last_postmaster();
+                self.operations
+                    .cancel_and_terminate(postmaster, &mut self.postgres)
+                    .await;
+            }
             Effect::StopCleanly => {
                 let successor = self.node.switchover_target().cloned();
                 self.operations.push(Operation::ShutDownCleanly(successor));

@@ -24,12 +24,16 @@ use domicile_api::privacy_data_store::InstanceStatus;
 /// can replay WAL from before a decrease, which may not fit into the lower values.
 const HIGHEST_MINIMUMS_FILE: &str = "minimums.json";
 
-/// Given `max_prepared_transactions` and the parameters to lower, selects why a restart would fail or
-/// have no effect.
+/// Given `max_prepared_transactions` and the parameters to lower, selects why a restart would fail,
+/// have no effect or be unsafe. Just after they start as a primary, PostgreSQL releases from before
+/// May 2025 acknowledge commits without waiting for standbys.
 const DECREASE_BLOCKER_SQL: &str = "SELECT 'max_prepared_transactions cannot be lowered below the number of prepared transactions; \
       commit or roll back those in pg_prepared_xacts' FROM pg_prepared_xacts HAVING count(*) > $1::text::bigint \
     UNION ALL SELECT name || ' cannot be lowered, because ALTER SYSTEM overrides it; run ALTER SYSTEM RESET ' || name \
-    FROM pg_file_settings WHERE name = ANY (string_to_array($2, ' ')) AND sourcefile LIKE '%/postgresql.auto.conf'";
+    FROM pg_file_settings WHERE name = ANY (string_to_array($2, ' ')) AND sourcefile LIKE '%/postgresql.auto.conf' \
+    UNION ALL SELECT 'this PostgreSQL release can lose commits when the primary restarts to lower parameters; update \
+      spec.postgres.image to 15.13, 16.9, 17.5 or later' WHERE current_setting('synchronous_standby_names') <> '' \
+      AND current_setting('server_version_num')::int <@ '{[150000,150013),[160000,160009),[170000,170005)}'::int4multirange";
 
 type Minimums = BTreeMap<String, u64>;
 
