@@ -4,6 +4,7 @@ use kube::ResourceExt;
 
 use super::connection_variants::ConnectionVariant;
 use crate::backup::store::restore_test;
+use crate::common::proxy_secret;
 use domicile_api::{PrivacyDataStore, names};
 
 /// Returns whether the store may adopt the object of this kind and name. The backup keys and the
@@ -26,6 +27,7 @@ pub fn is_child(store: &PrivacyDataStore, kind: &str, name: &str) -> bool {
                 names::backup_secret,
                 names::restore_secret,
                 restore_test::pod_name,
+                proxy_secret::name_for_store,
                 |store| names::tls_secret(&names::pooler(store)),
                 |store| names::staged_keys(&names::backup_keys(store)),
             ]) || name.strip_suffix("-tls").is_some_and(is_instance)

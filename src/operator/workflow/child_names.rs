@@ -3,6 +3,7 @@
 
 use kube::ResourceExt;
 
+use crate::common::proxy_secret;
 use domicile_api::RightsWorkflow;
 use domicile_api::names::{rights as names, staged_keys};
 
@@ -21,6 +22,7 @@ pub fn is_child(workflow: &RightsWorkflow, kind: &str, name: &str) -> bool {
                 names::desk_serving,
                 names::desk_tls,
                 names::desk_cookie_keys,
+                proxy_secret::name_for_workflow,
                 |workflow| staged_keys(&names::keys(workflow)),
                 |workflow| staged_keys(&names::desk_cookie_keys(workflow)),
             ])
