@@ -110,9 +110,12 @@ pub fn validate(observed: &ObservedState) -> Result<ValidatedSpec<'_>, Problem> 
             ),
         });
     }
-    problems.extend(check_exports(&permissions, &gateway_regions));
-    gateway_regions
-        .retain(|region| permissions.permits(Data::Export, region) && locality.has_region(region));
+    match check_exports(&permissions, &gateway_regions) {
+        // Existing gateways stay up to date, because requests and opt-outs must still be accepted.
+        Some(problem) => problems.push(problem),
+        None => gateway_regions.retain(|region| permissions.permits(Data::Export, region)),
+    }
+    gateway_regions.retain(|region| locality.has_region(region));
     let mut validated = ValidatedSpec {
         permissions,
         gateway_regions,

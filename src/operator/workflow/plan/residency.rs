@@ -51,9 +51,9 @@ pub(super) fn fence_violating_pods(
         nodes: &observed.nodes,
     };
     let can_serve_exports = validated
-        .permissions
-        .regions(Data::Gateway)
-        .any(|region| validated.permissions.permits(Data::Export, region));
+        .gateway_regions
+        .iter()
+        .all(|region| validated.permissions.permits(Data::Export, region));
     for pod in &observed.pods {
         let name = pod.name_any();
         let component = pod.labels().get(labels::COMPONENT).map(String::as_str);

@@ -113,6 +113,9 @@ fn export_permit_that_excludes_all_gateways_stalls_but_stops_none() {
     let message = cluster.condition(conditions::STALLED).2;
     assert!(message.contains("both Gateway and Export"), "{message}");
 
+    restrict_exports(&mut cluster, &["us-west", "us-east", "later"], "later");
+    assert_eq!(gateway_nodes(&cluster), before, "the Region is undefined");
+
     let mut new = sample_cluster();
     restrict_exports(&mut new, &["us-west"], "us-east");
     assert!(new.observed.children.is_empty());
