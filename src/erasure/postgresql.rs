@@ -75,7 +75,7 @@ use futures::{FutureExt as _, join};
 use tokio::sync::Mutex;
 use tokio_postgres::Row;
 use tokio_postgres::config::SslMode;
-use tokio_postgres::types::Type;
+use tokio_postgres::types::{FromSqlOwned, Type};
 
 use self::catalog::{Catalog, split_tables};
 use self::connection::{Parameter, TargetConnection};
@@ -100,7 +100,7 @@ use domicile_api::rights_targets::{
 use domicile_ledger::model::{Evidence, Finding, Identifiers};
 use domicile_ledger::workflow_file::{Resolution, System, Target};
 use domicile_shared::postgres::{ConnectError, LoginTokens, PgConnector, Session, StoreDatabase};
-use domicile_shared::target_error::{FailureReason, TargetError};
+use domicile_shared::target_error::TargetError;
 
 /// The connector for one PostgreSQL database.
 pub struct PostgreSqlConnector {
@@ -173,11 +173,15 @@ struct TransactionContext {
     expansion: Option<ExpandedRules>,
     /// For each SQL statement to run, the indexes in `rules` of the rules that it applies.
     groups: Vec<Vec<usize>>,
-    /// The first column of the result of the transaction's initial query.
-    initial_value: String,
-    /// The public key that encrypts the entries of the erasure journal (the list of erasures that a
-    /// restore replays). Only a store with backups sets it.
-    journal_recipient: Option<String>,
+    /// The result of the transaction's initial query.
+    initial: Row,
+}
+
+impl TransactionContext {
+    fn initial_column<T: FromSqlOwned>(&self, index: usize) -> Result<T, ConnectorError> {
+        let value = self.initial.try_get(index);
+        value.map_err(|e| ConnectorError::from_postgres(&e, "start a transaction"))
+    }
 }
 
 impl PostgreSqlConnector {
@@ -501,25 +505,11 @@ impl PostgreSqlConnector {
                 begin_and_read_catalog(connection, begin_sql, initial, listed),
                 constraints
             );
-            let (row, catalog) = begun?;
-            let (journal_recipient, skips_triggers) = match row.len() {
-                1 => (None, false),
-                _ => (row.try_get(1)?, row.try_get::<_, &str>(2)? == "replica"),
-            };
-            let initial = (row.try_get(0)?, journal_recipient, skips_triggers);
-            Ok((initial, catalog, constraints?))
+            Ok((begun?, constraints?))
         });
-        let ((initial, journal_recipient, skips_triggers), mut catalog, constraints) = self
+        let ((initial, mut catalog), constraints) = self
             .await_query(queries, "read the table definitions")
             .await?;
-        // Only a superuser could override the setting.
-        if skips_triggers {
-            return Err(ConnectorError::for_batch(TargetError::new(
-                FailureReason::Refused,
-                "failed to change rows: session_replication_role is replica, so ON DELETE CASCADE and triggers would not run. As a \
-                 superuser, run ALTER ROLE … SET session_replication_role = origin for the workers' role",
-            )));
-        }
         if let Some(version) = constraints {
             let version = keys::cache_version(&version, &catalog);
             catalog.keys = self.join_keys(connection, listed, version).await?;
@@ -539,8 +529,7 @@ impl PostgreSqlConnector {
             groups: statement_groups(listed, &rules, &catalog.keys),
             expansion,
             rules,
-            initial_value: initial,
-            journal_recipient,
+            initial,
         })
     }
 

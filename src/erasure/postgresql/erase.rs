@@ -22,7 +22,9 @@ use super::parameters::{BatchParameters, MAX_BATCH_SIZE};
 use super::probe::{LSN_KEY, SYSTEM_IDENTIFIER_KEY, XID_KEY};
 use super::queries::{self, ParameterLayout};
 use super::rules::ResolvedRule;
-use super::{BatchItem, PostgreSqlConnector, server_timeout_ms, statements, with_timeout};
+use super::{
+    BatchItem, PostgreSqlConnector, TransactionContext, server_timeout_ms, statements, with_timeout,
+};
 use crate::bisection::BatchBisection;
 use crate::connector::{Subject, SubjectResults};
 use crate::joins::SHARED_ROWS_KEPT_KEY;
@@ -31,6 +33,25 @@ use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// The SQLSTATE for a row that a trigger modified before the statement reached it.
 const TRIGGERED_DATA_CHANGE_VIOLATION: &str = "27000";
+
+/// Checks the result of an erasure's initial query. Returns the transaction ID and, for a store with
+/// backups, the public key that encrypts the entries of the erasure journal.
+fn check_erasure_start(
+    transaction: &TransactionContext,
+) -> Result<(String, Option<String>), ConnectorError> {
+    // Only a superuser could override the setting.
+    if transaction.initial_column::<String>(2)? == "replica" {
+        return Err(ConnectorError::for_batch(TargetError::new(
+            FailureReason::Refused,
+            "failed to change rows: session_replication_role is replica, so ON DELETE CASCADE and triggers would not run. As a \
+             superuser, run ALTER ROLE … SET session_replication_role = origin for the workers' role",
+        )));
+    }
+    Ok((
+        transaction.initial_column(0)?,
+        transaction.initial_column(1)?,
+    ))
+}
 
 impl PostgreSqlConnector {
     /// Erases a batch in one transaction, and returns the evidence for each subject.
@@ -49,9 +70,9 @@ impl PostgreSqlConnector {
         }
         let wal = self.wal_statements(connection).await?;
         let transaction = self.begin(connection, &begin_sql, wal.force_write).await?;
+        let (xid, journal_recipient) = check_erasure_start(&transaction)?;
         let rules = self.with_declared_names(transaction.rules, transaction.expansion.as_ref());
-        let xid = transaction.initial_value;
-        let journal_entry = self.journal_entry(batch, transaction.journal_recipient.as_deref())?;
+        let journal_entry = self.journal_entry(batch, journal_recipient.as_deref())?;
         let layout = ParameterLayout::new(&rules);
         let batch_params = BatchParameters::new(&layout, batch);
         let (mut counts, mut pending_entry) = (HashMap::new(), journal_entry.as_ref());

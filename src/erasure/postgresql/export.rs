@@ -70,8 +70,7 @@ impl PostgreSqlConnector {
         let transaction = self
             .begin(&connection, &begin_sql, statements::IS_STANDBY_SQL)
             .await?;
-        let mut rules = transaction.rules;
-        if transaction.initial_value != "false" {
+        if transaction.initial_column::<String>(0)? != "false" {
             let message =
                 "failed to export: the server is a standby, which may lag behind the primary";
             return Err(ConnectorError::for_batch(TargetError::new(
@@ -79,6 +78,7 @@ impl PostgreSqlConnector {
                 message,
             )));
         }
+        let mut rules = transaction.rules;
         let listed = transaction
             .expansion
             .as_ref()
