@@ -3,16 +3,16 @@
 //!
 //! PostgreSQL sends a warning first, unless `client_min_messages` is `error`. The pooler cannot see
 //! that setting. After forwarding a cancel request, it therefore distrusts every response that may
-//! report a commit, until an error shows that the request has canceled a statement instead.
+//! report a commit, until the request is delivered and the session has been idle. An error is no
+//! proof that the request is used up: `statement_timeout` or another request may have caused it.
 
 use crate::login::encode_fatal_error;
 
 /// How many bytes from the end of a message [`CommitTracker::is_unconfirmed`] needs.
 pub const TAIL_BYTES: usize = 24;
-/// The last field of a notice or error names the function that raised it. Unlike the text, it is
+/// The last field of a notice names the function that raised it. Unlike the text, it is
 /// never translated, and SQL cannot set it.
 const CANCELED_WAIT_TAIL: &[u8] = b"\0RSyncRepWaitForLSN\0\0";
-const CANCELED_STATEMENT_TAIL: &[u8] = b"\0RProcessInterrupts\0\0";
 
 /// Tracks the cancel requests for one PostgreSQL session.
 #[derive(Debug, Default)]
@@ -50,7 +50,6 @@ impl CommitTracker {
             b'N' => tail.ends_with(CANCELED_WAIT_TAIL),
             // ErrorResponse
             b'E' => {
-                self.canceled &= !tail.ends_with(CANCELED_STATEMENT_TAIL);
                 self.rolled_back = true;
                 false
             }

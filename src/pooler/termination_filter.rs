@@ -254,7 +254,9 @@ mod tests {
     fn cancel_request_affects_next_statement_only_while_undelivered() {
         for (tag, is_acknowledged, expected) in [
             ("SELECT 1", true, Verdict::Forward),
-            ("!ProcessInterrupts", false, Verdict::Forward),
+            ("!ProcessInterrupts", true, Verdict::Forward),
+            // The error may come from `statement_timeout`.
+            ("!ProcessInterrupts", false, Verdict::Unconfirmed(0)),
             ("SELECT 1", false, Verdict::Unconfirmed(0)),
         ] {
             let mut filter = TerminationFilter::default();
