@@ -23,6 +23,10 @@ pub struct CommitTracker {
     canceled: bool,
     /// The last statement failed or was a rollback.
     rolled_back: bool,
+    /// Queries that have no `ReadyForQuery` yet. A client can pipeline several.
+    pending_queries: usize,
+    /// More messages of the last query will follow.
+    is_query_open: bool,
 }
 
 impl CommitTracker {
@@ -37,9 +41,21 @@ impl CommitTracker {
         self.cancels_in_flight = self.cancels_in_flight.saturating_sub(1);
     }
 
-    /// Records that an idle session got a statement. An earlier signal has no effect on it.
-    pub fn leave_idle(&mut self) {
-        self.canceled &= self.cancels_in_flight > 0;
+    /// Must be called before a message of type `kind` is sent to PostgreSQL.
+    pub fn record_request(&mut self, kind: u8) {
+        if !self.is_query_open {
+            // An idle session ignores the signals that it has received.
+            self.canceled &= self.pending_queries > 0 || self.cancels_in_flight > 0;
+            self.pending_queries += 1;
+        }
+        // Query, Sync and FunctionCall
+        self.is_query_open = !matches!(kind, b'Q' | b'S' | b'F');
+    }
+
+    /// Records a session reset, whose response is not tracked. This also corrects the count after a
+    /// `COPY`, during which PostgreSQL ignores Sync.
+    pub fn record_reset(&mut self) {
+        self.pending_queries = 0;
     }
 
     /// Returns whether the response must be withheld because of its message of type `kind`, whose
@@ -59,7 +75,10 @@ impl CommitTracker {
                 self.canceled && (tail.starts_with(b"COMMIT") || tail == b"PREPARE TRANSACTION\0")
             }
             // ReadyForQuery. Outside a transaction block, any statement may have committed.
-            b'Z' => !std::mem::take(&mut self.rolled_back) && self.canceled && tail == b"I",
+            b'Z' => {
+                self.pending_queries = self.pending_queries.saturating_sub(1);
+                !std::mem::take(&mut self.rolled_back) && self.canceled && tail == b"I"
+            }
             _ => false,
         }
     }

@@ -250,7 +250,7 @@ async fn forward_requests(
             return Ok(());
         }
         let request = buffer.get(..length).unwrap_or_default();
-        lock(filter).record_statement();
+        lock(filter).record_requests(request);
         // PgBouncer writes the reset query in one piece, and sends nothing more until it has the
         // response.
         let query = request.strip_suffix(b"\0").unwrap_or_default();

@@ -29,15 +29,11 @@ pub enum Verdict {
     Unconfirmed(usize),
 }
 
-/// Tracks message boundaries and the session state in the byte stream from PostgreSQL.
+/// Tracks message boundaries and the session state in the byte streams to and from PostgreSQL.
 #[derive(Debug, Default)]
 pub struct TerminationFilter {
-    /// The part of the current message's header that has been received.
-    header: Vec<u8>,
-    /// Bytes remaining in the body of the current message.
-    remaining: usize,
-    /// The last bytes of that body that have been received.
-    tail: Vec<u8>,
+    requests: MessageReader,
+    responses: MessageReader,
     /// Whether the last message was `ReadyForQuery` and no statement has been sent since.
     idle: bool,
     /// PgBouncer's reset query is running.
@@ -46,25 +42,27 @@ pub struct TerminationFilter {
 }
 
 impl TerminationFilter {
-    /// Records that a statement was sent, so the next message is a response to it.
-    pub fn record_statement(&mut self) {
-        if std::mem::take(&mut self.idle) {
-            self.commits.leave_idle();
+    /// Records a chunk that is sent to PostgreSQL, so the next message is a response.
+    pub fn record_requests(&mut self, mut bytes: &[u8]) {
+        self.idle = false;
+        while let Some(kind) = self.requests.read_message(&mut bytes) {
+            self.commits.record_request(kind);
         }
     }
 
     /// Records that PgBouncer has sent its reset query.
     pub fn record_reset(&mut self) {
         self.resetting = true;
+        self.commits.record_reset();
     }
 
-    /// Inspects the next chunk of the stream.
+    /// Inspects the next chunk from PostgreSQL.
     pub fn inspect(&mut self, bytes: &[u8]) -> Verdict {
         let mut rest = bytes;
         // The first message boundary of the current response in this chunk.
         let mut response_start = None;
         while !rest.is_empty() {
-            if self.header.is_empty() {
+            if self.responses.header.is_empty() {
                 let offset = bytes.len() - rest.len();
                 if std::mem::take(&mut self.idle) && is_termination(rest) {
                     return Verdict::Close(offset);
@@ -76,10 +74,10 @@ impl TerminationFilter {
                 }
                 response_start.get_or_insert(offset);
             }
-            let Some(kind) = self.read_message(&mut rest) else {
+            let Some(kind) = self.responses.read_message(&mut rest) else {
                 break;
             };
-            if !self.resetting && self.commits.is_unconfirmed(kind, &self.tail) {
+            if !self.resetting && self.commits.is_unconfirmed(kind, &self.responses.tail) {
                 // An error cannot follow a message that was forwarded in part.
                 return response_start.map_or(Verdict::Close(0), Verdict::Unconfirmed);
             }
@@ -89,7 +87,19 @@ impl TerminationFilter {
         }
         Verdict::Forward
     }
+}
 
+#[derive(Debug, Default)]
+struct MessageReader {
+    /// The part of the current message's header that has been received.
+    header: Vec<u8>,
+    /// Bytes remaining in the body of the current message.
+    remaining: usize,
+    /// The last bytes of that body that have been received.
+    tail: Vec<u8>,
+}
+
+impl MessageReader {
     /// Consumes the bytes of the current message, and returns its type if it is now complete.
     fn read_message(&mut self, bytes: &mut &[u8]) -> Option<u8> {
         let mut take = |count: usize| {
@@ -149,7 +159,7 @@ mod tests {
     fn forwards_termination_in_response_to_statement() {
         let mut filter = TerminationFilter::default();
         filter.inspect(&message(READY_FOR_QUERY, b"I"));
-        filter.record_statement();
+        filter.record_requests(&message(b'Q', b"SELECT 1\0"));
         let termination = message(ERROR_RESPONSE, b"SFATAL\0VFATAL\0C57P01\0Mterminating\0\0");
         assert_eq!(filter.inspect(&termination), Verdict::Forward);
     }
@@ -265,12 +275,41 @@ mod tests {
             if is_acknowledged {
                 filter.commits.finish_cancel();
             }
-            filter.record_statement();
+            filter.record_requests(&message(b'Q', b"COMMIT\0"));
             assert_eq!(
                 filter.inspect(&response(&["COMMIT"], "I")),
                 expected,
                 "{tag}"
             );
+        }
+    }
+
+    #[test]
+    fn cancel_request_affects_pipelined_commit() {
+        // The types of the messages that precede the cancel request.
+        for (kinds, is_reset, expected) in [
+            ("QQ", false, Verdict::Unconfirmed(0)),
+            ("BESBES", false, Verdict::Unconfirmed(0)),
+            ("BESBE", false, Verdict::Unconfirmed(0)),
+            ("BES", false, Verdict::Forward),
+            // A COPY with two Syncs has only one response.
+            ("BESdcS", true, Verdict::Forward),
+        ] {
+            let mut filter = TerminationFilter::default();
+            for byte in kinds.bytes().flat_map(|kind| message(kind, b"Q")) {
+                filter.record_requests(&[byte]);
+            }
+            filter.inspect(&response(&["!ProcessInterrupts"], "I"));
+            filter.commits.begin_cancel();
+            filter.commits.finish_cancel();
+            if is_reset {
+                filter.record_requests(&message(b'Q', b"RESET ALL\0"));
+                filter.record_reset();
+                filter.inspect(&response(&["RESET"], "I"));
+            }
+            filter.record_requests(&message(b'Q', b"SELECT 1\0"));
+            let verdict = filter.inspect(&response(&["COMMIT"], "I"));
+            assert_eq!(verdict, expected, "{kinds}");
         }
     }
 }
