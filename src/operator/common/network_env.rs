@@ -49,8 +49,13 @@ impl NetworkEnv {
 
     pub(crate) fn parse(read: impl Fn(&str) -> Option<String>) -> anyhow::Result<Self> {
         let (mut variables, mut secret_urls) = (Vec::new(), BTreeMap::new());
+        let mut proxy_values = BTreeMap::new();
         for name in NETWORK_VARIABLES {
             let value = read(name).unwrap_or_default();
+            let is_proxy = name.to_ascii_uppercase().ends_with("_PROXY");
+            if is_proxy {
+                proxy_values.insert(name.to_owned(), value.clone().into_bytes());
+            }
             if value.trim().is_empty() || (name, value.trim_end_matches('/')) == INJECTED_DEFAULT {
                 continue;
             }
@@ -62,7 +67,7 @@ impl NetworkEnv {
                 !URL_VARIABLES.contains(&name) || is_http_url(&value),
                 "failed to parse {name}: use the form https://HOST"
             );
-            if name.to_ascii_uppercase().ends_with("_PROXY") && value.contains('@') {
+            if is_proxy && value.contains('@') {
                 secret_urls.insert(name.to_owned(), value.into_bytes());
             } else {
                 variables.push((name, value));
@@ -70,7 +75,7 @@ impl NetworkEnv {
         }
         Ok(Self {
             variables,
-            proxy_secret: ProxySecret::new(secret_urls),
+            proxy_secret: ProxySecret::new(secret_urls, proxy_values),
         })
     }
 
@@ -124,6 +129,18 @@ mod tests {
         ] {
             assert_eq!(container_env(name, value).unwrap(), Value::Null, "{name}");
         }
+    }
+
+    #[test]
+    fn proxy_secret_keeps_the_keys_that_older_pods_refer_to() {
+        let read = |name: &str| match name {
+            "HTTPS_PROXY" => Some("u:hunter2@proxy.example".to_owned()),
+            "HTTP_PROXY" => Some("proxy.example".to_owned()),
+            _ => None,
+        };
+        let content = NetworkEnv::parse(read).unwrap().proxy_secret.content();
+        assert_eq!(content["HTTP_PROXY"], b"proxy.example", "password removed");
+        assert!(content["http_proxy"].is_empty(), "URL removed");
     }
 
     #[test]

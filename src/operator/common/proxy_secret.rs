@@ -63,36 +63,37 @@ pub enum SecretChange {
 #[derive(Clone, Default)]
 pub struct ProxySecret {
     urls: BTreeMap<String, Vec<u8>>,
+    /// Every proxy variable, empty if it is unset. A pod from before a change may refer to any of
+    /// them, and cannot restart a container if the key is missing.
+    content: BTreeMap<String, Vec<u8>>,
     revision: String,
 }
 
 impl ProxySecret {
-    pub(super) fn new(urls: BTreeMap<String, Vec<u8>>) -> Self {
+    pub(super) fn new(urls: BTreeMap<String, Vec<u8>>, content: BTreeMap<String, Vec<u8>>) -> Self {
         if urls.is_empty() {
             return Self::default();
         }
-        let (Fingerprint(content), mut revision) = (Fingerprint::new(&urls), [0; 8]);
+        let (Fingerprint(digest), mut revision) = (Fingerprint::new(&urls), [0; 8]);
         let (algorithm, salt) = (pbkdf2::PBKDF2_HMAC_SHA256, REVISION_VARIABLE.as_bytes());
-        pbkdf2::derive(
-            algorithm,
-            REVISION_ITERATIONS,
-            salt,
-            &content,
-            &mut revision,
-        );
+        pbkdf2::derive(algorithm, REVISION_ITERATIONS, salt, &digest, &mut revision);
         let revision = hex::encode(revision);
-        Self { urls, revision }
+        Self {
+            urls,
+            content,
+            revision,
+        }
     }
 
     #[must_use]
     pub fn content(&self) -> BTreeMap<String, Vec<u8>> {
-        self.urls.clone()
+        self.content.clone()
     }
 
     /// Returns `None` if no URL contains credentials.
     #[must_use]
     pub fn fingerprint(&self) -> Option<Fingerprint> {
-        (!self.urls.is_empty()).then(|| Fingerprint::new(&self.urls))
+        (!self.urls.is_empty()).then(|| Fingerprint::new(&self.content))
     }
 
     /// Plans the Secret `name`. An obsolete Secret stays while a pod needs it to restart a container.
@@ -136,7 +137,10 @@ mod tests {
 
     fn with_password(password: &str) -> ProxySecret {
         let url = format!("http://user:{password}@proxy.example");
-        ProxySecret::new([("HTTPS_PROXY".to_owned(), url.into_bytes())].into())
+        let urls = BTreeMap::from([("HTTPS_PROXY".to_owned(), url.into_bytes())]);
+        let mut content = urls.clone();
+        content.insert("HTTP_PROXY".to_owned(), Vec::new());
+        ProxySecret::new(urls, content)
     }
 
     #[test]
