@@ -77,7 +77,8 @@ fn may_adopt_all_of_its_objects_except_retained_and_referenced_ones() {
         assert!(is_child(&store, &kind.resource().kind, name), "{name}");
     }
     let role = "consumers-role-read-only".to_owned();
-    for name in observed.secrets.uids.keys().chain([&role]) {
+    let proxy = "consumers-instance-proxy".to_owned();
+    for name in observed.secrets.uids.keys().chain([&role, &proxy]) {
         assert!(is_child(&store, "Secret", name), "{name}");
     }
     store.spec.database.password_secret_ref =

@@ -188,7 +188,9 @@ fn may_adopt_all_of_its_objects_except_the_keys() {
     let observed = &cluster.observed;
     let children = observed.children.keys();
     let children = children.map(|(kind, name)| (kind.resource().kind, name));
-    let secrets = observed.secrets.keys().map(|n| ("Secret".to_owned(), n));
+    let proxy = format!("{}-rights-proxy", observed.workflow.name_any());
+    let secrets = observed.secrets.keys().chain([&proxy]);
+    let secrets = secrets.map(|n| ("Secret".to_owned(), n));
     let retained: Vec<&String> = children
         .chain(secrets)
         .filter(|(kind, name)| !is_child(&observed.workflow, kind, name))
