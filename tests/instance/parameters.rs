@@ -4,16 +4,19 @@
 mod rollout;
 mod sweep;
 
+use domicile::api::labels::PROMOTE;
 use domicile::api::names::rights::{Role, database, role};
 use domicile::backup::base_backup::RecoveryTarget;
+use domicile::instance::postgres::procfs::ProcessId;
 use domicile::ledger::Ledger;
 use domicile::shared::postgres::{PgConnector, StoreDatabase};
+use nix::sys::signal::Signal;
 use uuid::Uuid;
 
 use self::rollout::{RunningStore, query};
 use crate::backup::wait_for_archive;
 use crate::cli_blocked::run_pod_query;
-use crate::fixture::{Fixture, PORT, WAIT_TIMEOUT, wait_until};
+use crate::fixture::{Fixture, PORT, WAIT_TIMEOUT, captured_logs, wait_until};
 use crate::restore::{BackupFixture, current_time_target};
 use crate::with_timeout;
 use crate::workflow_access::{WORKFLOW, consumers_access, request_access, table_access};
@@ -30,6 +33,7 @@ const LIMITS_SQL: &str = "SELECT string_agg(setting, ' ' ORDER BY name) FROM pg_
 const RAISED_LIMITS: &str = "200 128 5 12";
 const DEFAULT_LIMITS: &str = "100 64 0 8";
 const PREPARE_SQL: &str = "BEGIN; INSERT INTO prepared VALUES (1); PREPARE TRANSACTION 'p'";
+const SHUTDOWN_ERROR: &str = "did not shut down cleanly";
 
 /// Defaults that each break a session that inherits them.
 const HOSTILE_PARAMETERS: &[(&str, &str)] = &[
@@ -239,6 +243,68 @@ async fn three_instances_raise_and_lower_limits_while_primary_is_killed() {
             assert_eq!(store.fixture.store().status.unwrap().term, term);
         }
     }
+    store.finish().await;
+}
+
+/// Raises and reverts the limits, and returns the primary's index once its restart is stuck before
+/// the shutdown checkpoint.
+async fn revert_with_stuck_shutdown(store: &mut RunningStore) -> usize {
+    store.request(RAISED);
+    store.finish_rollout(false).await.unwrap();
+    let index = store.primary().await;
+    let sql = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'autovacuum launcher'";
+    let pid = store.nodes[index].sql(sql).await.unwrap().parse().unwrap();
+    let launcher = ProcessId::from_pid(pid).unwrap();
+    launcher.signal(Signal::SIGSTOP).unwrap();
+    store.request(&[]);
+    let pid_file = store.nodes[index].config.volume.join("data/postmaster.pid");
+    wait_until("the primary is shutting down", async || {
+        std::fs::read_to_string(&pid_file).is_ok_and(|text| text.contains("stopping"))
+    })
+    .await;
+    index
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "make soak: waits for a shutdown to time out"]
+async fn single_instance_serves_with_previous_limits_after_shutdown_times_out() {
+    let mut store = RunningStore::start(Fixture::new(1, "Preferred"), 1).await;
+    revert_with_stuck_shutdown(&mut store).await;
+    store.fixture.wait_for_message(1, SHUTDOWN_ERROR).await;
+    store.commit().await;
+    store.assert_all(LIMITS_SQL, RAISED_LIMITS).await;
+
+    store.request(&[("work_mem", "7MB")]);
+    store.finish_rollout(false).await.unwrap();
+    store.assert_all(LIMITS_SQL, DEFAULT_LIMITS).await;
+    store.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "make soak: waits for a shutdown to time out"]
+async fn next_primary_lowers_limits_after_restart_is_terminated_or_times_out() {
+    let mut store = RunningStore::start(Fixture::new(3, "Required"), 3).await;
+    let index = revert_with_stuck_shutdown(&mut store).await;
+    store.restart(index).await;
+    assert!(!captured_logs().contains("switchover before shutdown did not complete"));
+    store.finish_rollout(false).await.unwrap();
+    store.assert_all(LIMITS_SQL, DEFAULT_LIMITS).await;
+
+    // Unlike SIGTERM, a requested switchover must not abort the restart.
+    let index = revert_with_stuck_shutdown(&mut store).await;
+    let target = store.nodes[(index + 1) % 3].config.instance.clone();
+    store.fixture.update_store(|o| {
+        o.metadata.annotations = Some([(PROMOTE.to_owned(), target)].into());
+    });
+    wait_until("the shutdown times out", async || {
+        captured_logs().contains(SHUTDOWN_ERROR)
+    })
+    .await;
+    store
+        .fixture
+        .update_store(|o| o.metadata.annotations = None);
+    store.finish_rollout(false).await.unwrap();
+    store.assert_all(LIMITS_SQL, DEFAULT_LIMITS).await;
     store.finish().await;
 }
 

@@ -37,8 +37,10 @@ impl Agent {
             Effect::Promote => self.operations.push(Operation::Promote),
             Effect::ExtendLease { until } => {
                 if let Some(postmaster) = self.postgres.server.live_postmaster() {
-                    self.postgres.server.set_lease_deadline(until);
+                    // Arm the watchdog first, because a restart resumes PostgreSQL once it has a
+                    // deadline.
                     self.lease_guard.extend(postmaster, until);
+                    self.postgres.server.set_lease_deadline(until);
                 }
             }
             // An instance manager that is shutting down would never finish the restart.

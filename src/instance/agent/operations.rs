@@ -210,7 +210,7 @@ async fn run_operation(postgres: &LocalPostgres, operation: Operation) -> Operat
                 .shut_down_cleanly(CLEAN_SHUTDOWN_TIMEOUT, successor)
                 .await,
         ),
-        Operation::Restart => Box::pin(postgres.restart_primary(CLEAN_SHUTDOWN_TIMEOUT))
+        Operation::Restart => Box::pin(postgres.restart_primary())
             .await
             .map_or_else(failed(FailedOperation::Restart), |()| {
                 OperationOutcome::Restarted

@@ -82,6 +82,7 @@ impl Agent {
                     error,
                     "stopping PostgreSQL: failed to restart it as the primary"
                 );
+                self.postgres.server.record_restart_error(error);
                 let postmaster = self.postgres.server.last_postmaster();
                 return self
                     .operations

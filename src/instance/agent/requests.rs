@@ -82,6 +82,10 @@ impl Agent {
     /// Returns the event for a switchover that the store requests, at most once per
     /// `RETRY_INTERVAL` for the same target and term.
     fn next_switchover_event(&mut self, store: &PrivacyDataStore) -> Option<Event<String>> {
+        // A switchover would abort the restart and become a failover to any standby.
+        if self.operations.is_restarting() {
+            return None;
+        }
         let requested = self
             .node
             .serving_configuration()

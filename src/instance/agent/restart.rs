@@ -8,22 +8,32 @@
 
 use std::time::Duration;
 
-use anyhow::Context as _;
+use anyhow::{Context as _, ensure};
 use nix::sys::signal::Signal;
 use tokio::time::sleep;
 
 use super::postgres::LocalPostgres;
-use crate::postgres::postmaster;
+use crate::postgres::{postmaster, wal};
+use domicile_shared::clock::boottime_ms;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// Longer than in a switchover, because the restart needs the shutdown checkpoint and no successor
+/// is waiting. PostgreSQL keeps serving during the preceding checkpoint, which gets half of this.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long the standbys wait for the restart before they may elect another primary.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl LocalPostgres {
     /// Shuts PostgreSQL down, and waits until it accepts writes again.
-    pub async fn restart_primary(&self, shutdown_timeout: Duration) -> anyhow::Result<()> {
+    pub async fn restart_primary(&self) -> anyhow::Result<()> {
         // Poolers hold their clients' transactions until the notice is dropped.
-        let (_, _notice) = self.shut_down_with_notice(shutdown_timeout, None).await;
+        let (_, _notice) = self.shut_down_with_notice(SHUTDOWN_TIMEOUT, None).await;
+        // Crash recovery may replay prepared transactions that exceed the lower limits, and the
+        // standbys could not take over while it runs.
+        ensure!(
+            wal::is_shut_down_cleanly(&self.data_dir),
+            "PostgreSQL did not shut down cleanly within {SHUTDOWN_TIMEOUT:?}"
+        );
         tokio::time::timeout(START_TIMEOUT, self.wait_for_start())
             .await
             .with_context(|| {
@@ -39,8 +49,9 @@ impl LocalPostgres {
         let _permit = self.server.permit_primary_start();
         let started = loop {
             let started = self.server.live_postmaster();
+            let has_lease = self.server.lease_deadline() > Some(boottime_ms());
             match started.filter(|started| Some(*started) != previous) {
-                Some(started) if self.server.lease_deadline().is_some() => break started,
+                Some(started) if has_lease => break started,
                 _ => sleep(POLL_INTERVAL).await,
             }
         };

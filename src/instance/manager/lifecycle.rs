@@ -229,7 +229,8 @@ impl Manager {
         let killed =
             status.is_some_and(|s| s.signal() == Some(nix::sys::signal::Signal::SIGKILL as i32));
         let status = status.map_or_else(|| "unknown exit status".to_owned(), |s| s.to_string());
-        if is_primary && responding_since.is_none() && !lease_expired {
+        // A restart that the agent or the watchdog interrupted may be attempted again.
+        if is_primary && responding_since.is_none() && !by_agent && !lease_expired {
             let reason = self.context.log_events.last_fatal();
             self.parameters.failed_decrease = Some(reason.unwrap_or_else(|| status.clone()));
         }

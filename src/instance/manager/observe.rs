@@ -68,6 +68,9 @@ impl Manager {
         self.clear_finished_rebuild();
         self.report_wiped_volume();
         self.collect_job();
+        if let Some(error) = self.channels.agent.server.take_restart_error() {
+            self.parameters.failed_decrease = Some(error);
+        }
         if self.parameters.finish_validation() {
             self.retry.failed_starts = 0;
             // Without the current minimums, a lowered parameter would cause a useless restart.

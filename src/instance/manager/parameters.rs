@@ -29,7 +29,8 @@ pub(super) struct ParameterState {
     started_raised: BTreeMap<&'static str, u64>,
     /// Whether the configuration that PostgreSQL has loaded has such values.
     is_decrease_pending: bool,
-    /// PostgreSQL's error, if it failed to restart as a primary with the lowered parameters.
+    /// Why the restart as a primary with the lowered parameters failed. It is not repeated, because
+    /// each attempt is an outage.
     pub(super) failed_decrease: Option<String>,
     /// Why the primary does not attempt that restart.
     pub(super) decrease_blocker: Option<String>,
@@ -229,7 +230,7 @@ impl ParameterState {
             .as_ref()
             .filter(|_| self.is_decrease_pending)
         {
-            errors.push(format!("PostgreSQL failed to start with the lowered parameters and is using the previous values: {reason}"));
+            errors.push(format!("PostgreSQL failed to restart with the lowered parameters and is using the previous values: {reason}"));
         }
         errors.extend(self.decrease_blocker.clone());
         errors

@@ -18,6 +18,8 @@ pub struct PostgresProcess {
     state: Arc<Mutex<ProcessState>>,
     /// Whether the manager may start PostgreSQL as a primary. Locked for the whole of such a start.
     may_start_primary: Arc<Mutex<bool>>,
+    /// Why the agent abandoned a restart of the primary, until the manager has taken the error.
+    restart_error: Arc<Mutex<Option<String>>>,
 }
 
 /// Lets the manager start PostgreSQL as a primary once. When the permit has been dropped, that start
@@ -77,6 +79,16 @@ impl PostgresProcess {
     pub(crate) fn with_primary_permit<T>(&self, start: impl FnOnce() -> T) -> Option<T> {
         let mut permission = self.permission();
         std::mem::take(&mut *permission).then(start)
+    }
+
+    pub(crate) fn record_restart_error(&self, error: String) {
+        let slot = self.restart_error.lock();
+        *slot.unwrap_or_else(PoisonError::into_inner) = Some(error);
+    }
+
+    pub(crate) fn take_restart_error(&self) -> Option<String> {
+        let slot = self.restart_error.lock();
+        slot.unwrap_or_else(PoisonError::into_inner).take()
     }
 
     /// Records a newly started postmaster, replacing the state of the previous one. `writable` is

@@ -150,9 +150,14 @@ impl RunningStore {
             return Ok(false);
         };
         self.wait_for_quorum().await;
+        self.restart(index).await;
+        Ok(true)
+    }
+
+    /// Stops an instance as SIGTERM does, and starts it again.
+    pub async fn restart(&mut self, index: usize) {
         self.nodes.remove(index).stop().await;
         self.start_node(index).await;
-        Ok(true)
     }
 
     /// Completes the rollout, and commits.
