@@ -9,6 +9,7 @@ mod certificates;
 mod declared;
 mod erasure_outcomes;
 mod external;
+mod gitops;
 mod lifecycle;
 mod parameters;
 mod pooler;
