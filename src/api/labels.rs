@@ -135,6 +135,9 @@ pub const RIGHTS_FINALIZER: &str = "domicile.dev/rights";
 /// On a RightsWorkflow: an administrator sets `"true"` to allow deletion while requests are still
 /// open.
 pub const ABANDON_REQUESTS: &str = "domicile.dev/abandon-requests";
+/// On a RightsWorkflow: an administrator sets `"true"` to reject new requests while the deletion
+/// waits for the open ones.
+pub const DRAIN_REQUESTS: &str = "domicile.dev/drain-requests";
 /// On a RightsWorkflow: an administrator accepts that lost keys are unrecoverable, so that the
 /// workflow continues with new keys. The value is `REASON@TIME` of the `KeysPresent` condition, so
 /// it applies to that loss only. The operator removes the annotation and records an event.

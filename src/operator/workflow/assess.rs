@@ -151,14 +151,20 @@ fn deletion_message(observed: &ObservedState) -> (&'static str, String) {
          apply the workflow again. Open requests remain unanswered until you apply it again",
         labels::ABANDON_REQUESTS
     );
+    let open_requests = format!(
+        "waiting for its open requests to finish (status.backlog.open). The gateway accepts new requests unless the annotation {} is \
+         \"true\"",
+        labels::DRAIN_REQUESTS
+    );
     let summary = observed.ledger.summary();
     let waiting_for = if summary.is_some_and(|t| t.open > 0) {
-        "waiting for its open requests to finish (status.backlog.open). The gateway rejects new requests, but still accepts actions \
-         on requests that need a manual decision"
-    } else if matches!(observed.ledger, LedgerState::Known(_)) {
-        "waiting for its gateways to stop"
-    } else {
+        open_requests.as_str()
+    } else if !matches!(observed.ledger, LedgerState::Known(_)) {
         "waiting to confirm that no request is open, but the ledger cannot be read at the moment"
+    } else if observed.awaits_coordination() {
+        "waiting for the store's coordination database; see the ClustersAgree condition"
+    } else {
+        "waiting for its gateways to stop"
     };
     (
         reasons::REQUESTS_OPEN,

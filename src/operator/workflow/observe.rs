@@ -289,11 +289,12 @@ pub async fn observe(
             found.is_some_and(|s| !has_owner_labels(s.labels(), labels::WORKFLOW, name));
     }
     if needs_fresh_ledger(&observed.workflow)
-        && observed.frontend_pod_count() == 0
+        && (observed.frontend_pod_count() == 0 || matches!(observed.ledger, LedgerState::Known(_)))
         && !observed.namespace_terminating
     {
         // Deletion and key replacement must account for every submitted request, so the ledger has
-        // to be read after the last gateway or desk pod has terminated.
+        // to be read after the last gateway or desk pod has terminated. An outdated count must not
+        // stop those pods either.
         let workflow = observed.workflow.clone();
         let store = observed.stores.get(&workflow.spec.ledger_ref.name);
         super::backlog::read_backlog(controller_state, &workflow, store.map(AsRef::as_ref)).await;
@@ -412,6 +413,20 @@ impl ObservedState {
             .views
             .get(&self.workflow.spec.ledger_ref.name)?;
         self.locality().is_shared().then_some(view.as_ref())
+    }
+
+    /// Returns whether the workflow must withdraw from other clusters when it is deleted, but the
+    /// operator is not connected to their coordination database.
+    #[must_use]
+    pub fn awaits_coordination(&self) -> bool {
+        match self.shared_view() {
+            None
+            | Some(Err(CoordinationError::Excluded | CoordinationError::ClusterMismatch(_))) => {
+                false
+            }
+            Some(Err(_)) => true,
+            Some(Ok(view)) => !view.is_excluded() && !view.is_connected(view.local()),
+        }
     }
 
     /// Returns the store with the instances and retained volumes of all of its clusters, or `None`

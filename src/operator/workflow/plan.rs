@@ -45,7 +45,7 @@ use crate::common::settings::Settings;
 use access::{ensure_bindings, ensure_store_access};
 use certificates::ensure_certificates;
 use children::{ChildOptions, ensure_children};
-use deletion::{can_finalize, finalization_steps, needs_frontends};
+use deletion::{can_finalize, finalization_steps, is_blocked, is_draining};
 use domicile_api::conditions::{self, reasons};
 use domicile_api::labels;
 use residency::{fence_violating_pods, is_grace_expired};
@@ -185,8 +185,8 @@ fn plan_objects(observed: &ObservedState, settings: &Settings, now: Timestamp) -
         settings,
         ChildOptions {
             may_create: may_create && keys_ready && certificates_ready,
-            frontends_stopped: stop_frontends || deleting && !needs_frontends(observed),
-            draining: deleting,
+            frontends_stopped: stop_frontends || deleting && !is_blocked(observed),
+            draining: is_draining(observed),
             spared_pods: if grace_expired {
                 &no_pods
             } else {

@@ -4,21 +4,49 @@
 //! open requests, unless an administrator abandons them with an annotation. The *frontends*, which
 //! can submit new requests, are the gateways (the requests API) and the desk (the web console).
 //!
+//! A blocked deletion may be a mistake, so the frontends keep accepting requests. They stop once
+//! nothing blocks it, and the ledger is then read again. If that read finds a request, they restart.
+//!
 //! If several Kubernetes clusters share the workflow, one can leave the open requests to the others.
 
 use kube::ResourceExt;
 
 use super::access::{delete_binding, stores_with_access};
+use crate::workflow::child_kinds::ChildKind;
 use crate::workflow::clusters::Withdrawal;
 use crate::workflow::ledger_summary::LedgerState;
 use crate::workflow::observe::ObservedState;
 use crate::workflow::step::{Frontend, Step};
 use domicile_api::labels;
+use domicile_api::names::rights as names;
 use domicile_coordination::workflow::{self as records, MergedWorkflow};
 
-/// Returns whether this cluster must complete open requests. Its gateway keeps running meanwhile,
-/// because manual decisions are submitted through it.
-pub(super) fn needs_frontends(observed: &ObservedState) -> bool {
+/// Returns whether the deletion would have to wait even if the frontends were stopped.
+pub(super) fn is_blocked(observed: &ObservedState) -> bool {
+    !matches!(observed.ledger, LedgerState::Known(_))
+        || observed.awaits_coordination()
+        || must_complete_requests(observed)
+}
+
+/// Returns whether the frontends reject new requests, without which a busy workflow would never run
+/// out of open ones.
+pub(super) fn is_draining(observed: &ObservedState) -> bool {
+    let workflow = &observed.workflow;
+    let drain = workflow.annotations().get(labels::DRAIN_REQUESTS);
+    workflow.metadata.deletion_timestamp.is_some() && drain.is_some_and(|v| v == "true")
+}
+
+/// Returns whether no frontend runs or is about to start.
+fn are_frontends_stopped(observed: &ObservedState) -> bool {
+    let workflow = observed.workflow.name_any();
+    let mut deployments = [names::gateway(&workflow), names::desk(&workflow)]
+        .into_iter()
+        .filter_map(|name| observed.children.get(&(ChildKind::Deployment, name)));
+    observed.frontend_pod_count() == 0 && deployments.all(|d| d.data["spec"]["replicas"] == 0)
+}
+
+/// Returns whether requests are open that no other cluster can complete.
+fn must_complete_requests(observed: &ObservedState) -> bool {
     has_open_requests(observed) && !can_others_continue(observed)
 }
 
@@ -106,11 +134,12 @@ pub(super) fn can_finalize(observed: &ObservedState) -> bool {
     if ledger.is_none() || (observed.keys.is_none() && !open) {
         return true;
     }
-    let has_frontends = observed.frontend_pod_count() > 0;
     match &observed.ledger {
-        LedgerState::Known(_) if observed.namespace_terminating => !needs_frontends(observed),
+        LedgerState::Known(_) if observed.namespace_terminating => {
+            !must_complete_requests(observed)
+        }
         // `observe` has read the ledger after the last gateway or desk pod terminated.
-        LedgerState::Known(_) => !has_frontends && !needs_frontends(observed),
+        LedgerState::Known(_) => are_frontends_stopped(observed) && !is_blocked(observed),
         // The ledger's pods are deleted with the namespace, so rely on the last successful read.
         LedgerState::Failed {
             last: Some(summary),

@@ -564,6 +564,32 @@ fn deleted_workflow_stays_while_no_other_cluster_can_continue() {
 }
 
 #[test]
+fn gateways_keep_running_while_a_deleted_workflow_cannot_withdraw() {
+    let mut world = World::settled();
+    world.connected.clear();
+    world.clusters[WEST].delete_workflow();
+    let disconnected = world.view(WEST);
+    let west = &mut world.clusters[WEST];
+    west.observed
+        .clusters
+        .views
+        .insert("main".into(), Ok(disconnected));
+    world.reconcile(WEST);
+    world.clusters[WEST].tick();
+    assert!(world.clusters[WEST].has_frontends());
+    assert_condition(
+        &world.clusters[WEST],
+        READY,
+        reasons::REQUESTS_OPEN,
+        "coordination database",
+    );
+
+    world.connected = vec![WEST, EAST, CENTRAL];
+    world.settle();
+    assert_eq!(world.applied, [EAST, CENTRAL]);
+}
+
+#[test]
 fn shadow_workflow_runs_locally_and_declares_nothing() {
     let mut world = World::new();
     world.applied = vec![EAST];

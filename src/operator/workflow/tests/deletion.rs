@@ -5,6 +5,7 @@ use kube::ResourceExt;
 
 use super::super::child_names::is_child;
 use super::super::components::GATEWAY;
+use super::super::ledger_summary::{LedgerState, LedgerSummary};
 use super::super::step::Step;
 use super::fake_cluster::FakeCluster;
 use super::{cluster_with_requests, sample_cluster};
@@ -26,9 +27,52 @@ fn gateways_are_draining(cluster: &FakeCluster) -> bool {
 }
 
 #[test]
-fn deletion_waits_for_open_requests_and_rejects_new_ones() {
+fn blocked_deletion_changes_nothing() {
+    for (open, is_reachable) in [(2, true), (2, false), (0, false)] {
+        let mut cluster = cluster_with_requests(open);
+        cluster.ledger_reachable = is_reachable;
+        cluster.tick();
+        cluster.settle();
+        cluster.delete_workflow();
+        assert_eq!(cluster.planned_steps(), [""; 0], "{open} {is_reachable}");
+    }
+}
+
+#[test]
+fn gateways_restart_if_the_deletion_is_blocked_after_they_stopped() {
+    for (open, is_reachable) in [(1, true), (0, false)] {
+        let mut cluster = cluster_with_requests(0);
+        cluster.settle();
+        cluster.delete_workflow();
+        let reconcile = |cluster: &mut FakeCluster| {
+            for step in cluster.plan().steps {
+                cluster.apply_step(&step);
+            }
+        };
+        reconcile(&mut cluster);
+        (cluster.ledger.open, cluster.ledger_reachable) = (open, is_reachable);
+        cluster.tick();
+        assert!(!cluster.has_frontends());
+        reconcile(&mut cluster);
+
+        // The pods do not exist yet, but would accept requests after the finalizer is removed.
+        let mut unblocked = cluster.clone();
+        unblocked.observed.ledger = LedgerState::Known(LedgerSummary::default());
+        reconcile(&mut unblocked);
+        assert!(!unblocked.observed.workflow.finalizers().is_empty());
+
+        cluster.settle();
+        assert!(cluster.has_frontends() && !gateways_are_draining(&cluster));
+        assert!(!cluster.observed.workflow.finalizers().is_empty());
+    }
+}
+
+#[test]
+fn draining_deletion_waits_for_open_requests_and_rejects_new_ones() {
     let mut cluster = cluster_with_requests(2);
-    assert!(cluster.has_frontends() && !gateways_are_draining(&cluster));
+    cluster.settle();
+    cluster.drain_requests();
+    assert!(cluster.plan().steps.is_empty(), "only a deletion drains");
     cluster.delete_workflow();
     cluster.settle();
     // Simulate the Deployment's rollout.

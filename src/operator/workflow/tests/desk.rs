@@ -250,8 +250,9 @@ fn desk_runs_in_gateway_regions_and_loses_binding_on_deletion() {
 }
 
 #[test]
-fn desk_rejects_new_requests_during_deletion() {
+fn desk_rejects_new_requests_while_draining() {
     let mut cluster = cluster_with_desk(&desk_spec());
+    cluster.drain_requests();
     cluster.ledger.open = 2;
     cluster.tick();
     cluster.delete_workflow();

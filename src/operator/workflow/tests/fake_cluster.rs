@@ -582,6 +582,13 @@ impl FakeCluster {
         self.update_workflow(|w| w.metadata.deletion_timestamp = Some(now));
     }
 
+    pub(super) fn drain_requests(&mut self) {
+        self.update_workflow(|w| {
+            w.annotations_mut()
+                .insert(labels::DRAIN_REQUESTS.into(), "true".into());
+        });
+    }
+
     /// Returns whether any gateway or desk pod exists.
     pub(super) fn has_frontends(&self) -> bool {
         let component = |p: &Pod| p.labels().get(labels::COMPONENT).cloned();
