@@ -79,6 +79,7 @@ pub async fn run_with(
     })?);
     let desk = Desk::new(workflow, &args.tls, &args.keys, sign_in.clone())?;
     let desk = desk.with_new_requests_rejected(args.no_new_requests);
+    let desk = desk.with_exports_refused(args.no_exports);
     let desk = desk.with_two_person_approval(&settings.desk.second_person);
     let desk = desk.with_identifier_labels(settings.desk.identifier_labels.clone());
     let desk = Arc::new(desk.with_letters_dir(&args.letters));

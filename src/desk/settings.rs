@@ -58,6 +58,9 @@ pub struct Args {
     /// Reject new requests because the workflow is being deleted. Users can still close open requests.
     #[arg(long, env = "DOMICILE_DESK_NO_NEW_REQUESTS")]
     pub no_new_requests: bool,
+    /// Refuse export downloads, because the residency policy does not permit exports where the desk runs.
+    #[arg(long)]
+    pub no_exports: bool,
     /// Seconds to keep serving at shutdown after the readiness probe starts to fail, so that load balancers can remove the pod.
     #[arg(long, env = "DOMICILE_DESK_LEAVE_SECONDS", default_value = "5")]
     pub leave_seconds: u64,

@@ -46,6 +46,8 @@ pub struct Desk {
     pub(crate) workflow: Workflow,
     /// Set while the workflow is being deleted.
     pub(crate) rejects_new_requests: bool,
+    /// Set if the residency policy does not permit exports where the desk runs.
+    pub(crate) refuses_exports: bool,
     /// Reads from any ledger instance that responds.
     pub(crate) reader: LedgerReader,
     /// Connects to the ledger's primary.
@@ -99,6 +101,7 @@ impl Desk {
             identifier_labels: IdentifierLabels::default(),
             workflow: workflow.clone(),
             rejects_new_requests: false,
+            refuses_exports: false,
             reader,
             notifier: writer.work_notifier(),
             writer,
@@ -117,6 +120,14 @@ impl Desk {
     pub fn with_new_requests_rejected(self, rejects_new_requests: bool) -> Self {
         Self {
             rejects_new_requests,
+            ..self
+        }
+    }
+
+    #[must_use]
+    pub fn with_exports_refused(self, refuses_exports: bool) -> Self {
+        Self {
+            refuses_exports,
             ..self
         }
     }

@@ -99,6 +99,8 @@ pub struct Gateway {
     pub download_permits: Arc<Semaphore>,
     /// Set while the workflow is being deleted. New submissions are then rejected.
     pub rejects_new_requests: bool,
+    /// Set if the residency policy does not permit exports where the gateway runs.
+    pub refuses_exports: bool,
 }
 
 pub type SharedGateway = Arc<Gateway>;

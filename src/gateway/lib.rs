@@ -127,6 +127,9 @@ pub struct Args {
     /// Reject new submissions because the workflow is being deleted. Calls that finish open requests are still accepted.
     #[arg(long, env = "DOMICILE_GATEWAY_NO_NEW_REQUESTS")]
     pub no_new_requests: bool,
+    /// Refuse export downloads, because the residency policy does not permit exports where the gateway runs.
+    #[arg(long)]
+    pub no_exports: bool,
     /// Maximum requests per second per client. Each item of a bulk submission counts as one request.
     #[arg(long, env = "DOMICILE_GATEWAY_RATE", default_value = "5000")]
     pub rate: NonZeroU32,
@@ -246,6 +249,7 @@ pub async fn run_with(
         counts_cache: api::read::CountsCache::default(),
         download_permits: Arc::new(Semaphore::new(api::archive::MAX_CONCURRENT_DOWNLOADS)),
         rejects_new_requests: args.no_new_requests,
+        refuses_exports: args.no_exports,
     });
 
     let bind = async |address: SocketAddr| {

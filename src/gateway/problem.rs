@@ -97,6 +97,7 @@ problem_kinds! {
     LedgerUnavailable => 503, "ledger-unavailable", "The ledger is unavailable";
     LedgerFull => 503, "ledger-full", "The ledger is out of resources";
     WorkflowDeleted => 503, "workflow-deleted", "The workflow is not accepting new requests";
+    ExportNotPermitted => 503, "export-not-permitted", "The residency policy does not permit exports in this region";
     /// The Kubernetes API server could not review the token.
     AuthenticationUnavailable => 503, "authentication-unavailable", "Authentication is temporarily unavailable";
 }

@@ -96,6 +96,11 @@ pub(super) async fn download_export(
 /// Records the download in the audit log, and returns a response that decrypts and streams the
 /// export.
 async fn stream_export(desk: &Desk, user: &User, id: Uuid) -> Result<Response, Box<Response>> {
+    if desk.refuses_exports {
+        let error = "The residency policy does not permit exports in the region where the desk runs. Ask the workflow administrator to \
+                     permit a Region for both Gateway and Export.";
+        return Err(data_unavailable(id, error, StatusCode::SERVICE_UNAVAILABLE));
+    }
     let permit = desk.export_permits.clone().try_acquire_owned().map_err(|_| {
         let error = "The desk is already serving the maximum number of export downloads. Try again in a moment.";
         data_unavailable(id, error, StatusCode::SERVICE_UNAVAILABLE)

@@ -42,6 +42,7 @@ pub const MAX_CONCURRENT_DOWNLOADS: usize = 4;
         (status = 404, description = "The request does not exist"),
         (status = 409, description = "The archive is not ready, or the request is not an access request"),
         (status = 410, description = "The request has finished, and its archive has been deleted"),
+        (status = 503, description = "The ledger or the Kubernetes API server is unavailable, or the residency policy does not permit exports in the gateway's region"),
     ),
 )]
 pub async fn fetch(
@@ -51,6 +52,13 @@ pub async fn fetch(
 ) -> Result<Response, Problem> {
     let caller = gateway.admit(&request, Verb::Fetch).await?;
     RequestLimiter::reject_large_body(&request)?;
+    if gateway.refuses_exports {
+        return Err(Problem::new(
+            ProblemKind::ExportNotPermitted,
+            "failed to serve the export archive: the residency policy does not permit Export in the gateway's region. Ask the workflow's \
+             administrator to permit a Region for both Gateway and Export",
+        ));
+    }
     let id = parse_request_id(&id)?;
     let view = with_ledger(&gateway.settings, |ledger| async move {
         ledger.get_request(id).await

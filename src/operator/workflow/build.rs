@@ -53,6 +53,21 @@ pub struct BuildInput<'a> {
     pub draining: bool,
 }
 
+/// The flag that makes a gateway or a desk refuse to serve exports.
+pub const NO_EXPORTS_FLAG: &str = "--no-exports";
+
+/// Returns the subcommand of the gateway or the desk, with the flags that restrict it.
+fn frontend_command<'a>(input: &BuildInput<'_>, subcommand: &'a str) -> Vec<&'a str> {
+    let mut command = vec![subcommand];
+    if input.draining {
+        command.push("--no-new-requests");
+    }
+    if !input.validated.may_serve_exports() {
+        command.push(NO_EXPORTS_FLAG);
+    }
+    command
+}
+
 /// Returns the labels that every object of a workflow carries.
 #[must_use]
 pub fn workflow_labels(workflow: &str, component: Option<&str>) -> BTreeMap<String, String> {

@@ -49,6 +49,15 @@ pub struct ValidatedSpec<'a> {
     pub problems: Vec<Problem>,
 }
 
+impl ValidatedSpec<'_> {
+    /// Returns whether exports are permitted wherever this cluster's gateways and desks may run.
+    #[must_use]
+    pub fn may_serve_exports(&self) -> bool {
+        let mut regions = self.gateway_regions.iter();
+        regions.all(|region| self.permissions.permits(Data::Export, region))
+    }
+}
+
 /// Validates a workflow against its residency policy and the stores that it references.
 ///
 /// Returns an error only if no validation is possible, for example because the policy does not
@@ -140,8 +149,8 @@ fn check_exports(permissions: &ResidencyPermissions, regions: &[String]) -> Opti
     Some(Problem {
         reason: reasons::REGION_NOT_PERMITTED,
         message: format!(
-            "gateways and the desk serve exports, but no Region is permitted for both Gateway and Export: {refusal}. Add a common \
-             Region to both entries, or remove the Export entry"
+            "gateways and the desk cannot serve exports, because no Region is permitted for both Gateway and Export: {refusal}. Add a \
+             common Region to both entries, or remove the Export entry"
         ),
     })
 }

@@ -1,5 +1,7 @@
 //! Tests the actions that users perform on requests through the desk's forms.
 
+use std::sync::Arc;
+
 use domicile::ledger::export_format::{self, FrameTag};
 use domicile::ledger::model::{
     Identifiers, PrivacyRequestKind, RequestState, SubjectMessage, Submission,
@@ -7,7 +9,7 @@ use domicile::ledger::model::{
 use domicile::ledger::{ActionOutcome, RequestAction};
 
 use super::canary_submission;
-use super::fixture::{CANARY, DeskFixture, PageResponse, read_only_user, team_lead};
+use super::fixture::{CANARY, DeskFixture, PageResponse, new_desk, read_only_user, team_lead};
 use crate::ledger::fixture::new_deletion;
 use crate::log::captured_logs;
 use crate::servers::wait_until;
@@ -423,6 +425,21 @@ async fn export_can_be_downloaded_until_it_is_delivered() {
             .submit_form(&page, &format!("{path}/copy"), "")
             .await;
         assert_eq!(gone.status, 410);
+
+        let ledger = &fixture.ledger;
+        let restricted = new_desk(ledger, &[&ledger.postgres.address], team_lead("ada"));
+        let restricted = Arc::into_inner(restricted)
+            .unwrap()
+            .with_exports_refused(true);
+        fixture.set_desk(Arc::new(restricted));
+        let refused = fixture
+            .submit_form(&page, &format!("{path}/copy"), "")
+            .await;
+        assert_eq!(refused.status, 503);
+        assert!(
+            refused.text.contains("both Gateway and Export"),
+            "{refused:?}"
+        );
     })
     .await;
 }

@@ -112,6 +112,13 @@ async fn export_is_downloaded_once_and_survives_aborted_downloads() {
             (403, "forbidden")
         );
 
+        let restricted = fixture.start_gateway(&["--no-exports"]).await;
+        let refused = restricted.client("officer-token").get(&archive_path).await;
+        assert_eq!(
+            (refused.status, refused.problem_type()),
+            (503, "export-not-permitted")
+        );
+
         // Abort near the start, in the middle and near the end. More than the client's TLS buffers
         // must remain unread, or its socket would close without a reset.
         let connections = async || gateway.metric("rights_connections ").await.unwrap();

@@ -11,7 +11,9 @@ use kube::api::DynamicObject;
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 
-use super::{BuildInput, is_autoscaled, metadata, parent_dir, selector, workflow_labels};
+use super::{
+    BuildInput, frontend_command, is_autoscaled, metadata, parent_dir, selector, workflow_labels,
+};
 use crate::common::proxy_secret;
 use crate::common::{manifests, service_accounts};
 use crate::store::node_affinity::NodeRequirements;
@@ -60,10 +62,7 @@ pub fn gateway_deployment(input: &BuildInput<'_>, config: &str) -> Value {
         { "name": HTTPS_PORT_NAME, "containerPort": names::GATEWAY_PORT, "protocol": "TCP" },
         { "name": probe_port_name(workflow), "containerPort": HTTP_PORT, "protocol": "TCP" },
     ]);
-    let mut command = vec!["gateway"];
-    if input.draining {
-        command.push("--no-new-requests");
-    }
+    let mut command = frontend_command(input, "gateway");
     let ca_path = format!("{}/ca.crt", paths::TLS);
     if workflow.is_shadow() {
         // The drill client has a certificate from the store's CA, with the run's name as its CN.

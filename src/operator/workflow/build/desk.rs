@@ -12,8 +12,8 @@ use serde_json::{Value, json};
 
 use super::deployments::{self, ComponentSpec};
 use super::{
-    BuildInput, https_service, metadata, parent_dir, pod_disruption_budget, selector,
-    workflow_labels,
+    BuildInput, frontend_command, https_service, metadata, parent_dir, pod_disruption_budget,
+    selector, workflow_labels,
 };
 use crate::common::manifests;
 use crate::common::proxy_secret;
@@ -149,10 +149,7 @@ fn deployment(input: &BuildInput<'_>, desk: &DeskSpec, config: &str) -> Value {
     }
     volumes.extend(super::mail::letters_volume(&input.workflow.spec));
     let ports = [("--https", names::DESK_PORT), ("--http", HTTP_PORT)];
-    let mut command = vec!["desk"];
-    if input.draining {
-        command.push("--no-new-requests");
-    }
+    let command = frontend_command(input, "desk");
     let regions: Vec<&str> = input
         .validated
         .gateway_regions

@@ -3,12 +3,14 @@
 //! violation, the pod first gets a grace period (`--residency-grace`).
 
 use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 
 use super::PlanFindings;
 use crate::common::owned_objects::needs_fencing;
 use crate::common::selectors;
 use crate::common::settings::Settings;
+use crate::workflow::build::NO_EXPORTS_FLAG;
 use crate::workflow::components::{DESK, GATEWAY, WORKER};
 use crate::workflow::observe::ObservedState;
 use crate::workflow::step::Step;
@@ -33,6 +35,12 @@ pub(super) fn is_grace_expired(
     })
 }
 
+fn refuses_exports(pod: &Pod) -> bool {
+    let containers = pod.spec.iter().flat_map(|spec| &spec.containers);
+    let mut arguments = containers.flat_map(|c| c.command.iter().flatten());
+    arguments.any(|argument| argument == NO_EXPORTS_FLAG)
+}
+
 /// Fences pods that violate the residency policy. A pod that is forbidden only by a policy or
 /// Region change is fenced once `grace_expired` is set.
 ///
@@ -50,10 +58,6 @@ pub(super) fn fence_violating_pods(
         regions: observed.regions.iter().map(AsRef::as_ref).collect(),
         nodes: &observed.nodes,
     };
-    let can_serve_exports = validated
-        .gateway_regions
-        .iter()
-        .all(|region| validated.permissions.permits(Data::Export, region));
     for pod in &observed.pods {
         let name = pod.name_any();
         let component = pod.labels().get(labels::COMPONENT).map(String::as_str);
@@ -70,14 +74,16 @@ pub(super) fn fence_violating_pods(
         let node_unchanged =
             || finder.is_node_unchanged(node, &selectors::required_node_affinity(pod));
         let mut compliance = finder.check_node(node, data);
-        let checks_exports = data == Data::Gateway && compliance == Compliance::Within;
+        let checks_exports =
+            data == Data::Gateway && compliance == Compliance::Within && !refuses_exports(pod);
         if checks_exports {
             compliance = finder.check_node(node, Data::Export);
         }
         match compliance {
             Compliance::Within => {}
-            // No gateway could replace this pod, and requests and opt-outs must still be accepted.
-            Compliance::Outside(location) if checks_exports && !can_serve_exports => {
+            // Requests and opt-outs must still be accepted, so the pod runs until the rollout
+            // replaces it with one that refuses exports.
+            Compliance::Outside(location) if checks_exports && !validated.may_serve_exports() => {
                 findings
                     .violations
                     .push(format!("pod {name} is on {location}"));

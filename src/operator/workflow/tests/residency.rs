@@ -122,6 +122,29 @@ fn export_permit_that_excludes_all_gateways_stalls_but_stops_none() {
 }
 
 #[test]
+fn gateways_and_desks_refuse_exports_while_no_region_permits_both() {
+    let mut cluster = sample_cluster();
+    cluster.update_workflow(|w| w.spec.desk = serde_json::from_str("{}").unwrap());
+    cluster.settle();
+    for (export, refuses) in [("eu-central", true), ("us-east", false)] {
+        restrict_exports(&mut cluster, &["us-west", "us-east"], export);
+        for name in [names::gateway("consumers"), names::desk("consumers")] {
+            let deployment = &cluster.observed.children[&(ChildKind::Deployment, name)];
+            let pod = deployment.data["spec"]["template"].to_string();
+            assert_eq!(pod.contains("--no-exports"), refuses, "{pod}");
+            assert!(!pod.contains("--no-new-requests"), "{pod}");
+        }
+        // Simulate the rollout.
+        cluster.observed.pods.clear();
+        cluster.tick();
+        cluster.settle();
+        assert!(cluster.has_frontends());
+        assert_eq!(cluster.condition(conditions::RESIDENT).0, "True");
+        assert_eq!(cluster.condition(conditions::STALLED).0 == "True", refuses);
+    }
+}
+
+#[test]
 fn fences_pods_on_node_that_changes_region() {
     let mut cluster = settled_cluster();
     cluster.observed.nodes.push(node("w2", "us-west"));
