@@ -13,7 +13,7 @@ use kube::{Api, ResourceExt};
 use serde_json::{Value, json};
 
 use super::fixture::{ApiFixture, TestNamespace, WAIT_TIMEOUT};
-use super::{ownership, pods, samples, server, store_report, workflows};
+use super::{pods, samples, server, store_report, workflows};
 
 const VERIFIED_REGION_LABEL: &str = "node-restriction.kubernetes.io/domicile-region";
 
@@ -45,8 +45,6 @@ async fn reconciles_and_attests_stores() -> Result<()> {
     // workflow.
     let workflows = workflows::recreates_deleted_objects(&fixture);
     step("objects owned by workflows", workflows).await?;
-    let blocked = ownership::blocked_deletion_changes_nothing(&fixture, "foreground");
-    step("a blocked deletion", Box::pin(blocked)).await?;
     let samples = samples::accepts_valid_and_rejects_invalid_samples(&fixture);
     step("the samples", samples).await?;
     fixture.shut_down()

@@ -75,11 +75,7 @@ async fn objects_follow_their_owner_through_deletions_and_restores() -> Result<(
     fixture.shut_down()
 }
 
-/// Requires a running operator, the Regions and the `records` policy.
-pub(super) async fn blocked_deletion_changes_nothing(
-    fixture: &ApiFixture,
-    cascade: &str,
-) -> Result<()> {
+async fn blocked_deletion_changes_nothing(fixture: &ApiFixture, cascade: &str) -> Result<()> {
     let (namespace, before) = install(fixture, cascade).await?;
     delete_owners(&namespace, cascade).await?;
     namespace
