@@ -1,5 +1,5 @@
 //! Tests that the schema migration finishes while the clients of an earlier release use the ledger,
-//! and that none of their calls fails or is lost.
+//! and that none of their calls fails, times out or is lost.
 
 use std::cell::{Cell, RefCell};
 use std::time::{Duration, Instant};
@@ -9,6 +9,7 @@ use domicile::ledger::migrate;
 use domicile::ledger::migrate::SCHEMA_VERSION;
 use futures::future::join_all;
 use tokio_postgres::Client;
+use tokio_util::sync::CancellationToken;
 
 use super::fixture::*;
 use super::released_clients::{
@@ -18,6 +19,9 @@ use crate::servers::wait_until;
 use crate::with_timeout;
 
 const SEEDED_REQUESTS: i64 = 100_000;
+/// The number of requests that are submitted before a migration, and again after it. Each gateway
+/// connection makes more than five of these calls, after which PostgreSQL may cache their plans.
+const WARM_UP_REQUESTS: usize = 32;
 
 async fn count(client: &Client, rows: &str) -> i64 {
     let sql = format!("SELECT count(*) FROM {rows}");
@@ -146,7 +150,7 @@ async fn blocked_migration_names_the_cause_and_lets_calls_pass() {
         let (failed, _) = tokio::join!(
             async {
                 let failed = migrate(&mut superuser.client, "w").await;
-                load.is_stopping.set(true);
+                load.stop.cancel();
                 failed
             },
             join_all(clients.iter().map(|client| load.run(client)))
@@ -165,8 +169,7 @@ async fn blocked_migration_names_the_cause_and_lets_calls_pass() {
 struct Load {
     next_number: Cell<i64>,
     submitted: RefCell<Vec<i64>>,
-    longest_round: Cell<Duration>,
-    is_stopping: Cell<bool>,
+    stop: CancellationToken,
 }
 
 impl Load {
@@ -177,19 +180,17 @@ impl Load {
         }
     }
 
-    /// Calls the ledger until a round that started after `is_stopping` was set has ended. A client
+    /// Calls the ledger until a round that started after `stop` was canceled has ended. A client
     /// that has fallen behind its rate catches up.
     async fn run(&self, client: &ReleasedClient) {
         let mut interval = tokio::time::interval(client.interval);
         loop {
-            interval.tick().await;
-            let (is_last, started) = (self.is_stopping.get(), Instant::now());
+            self.stop.run_until_cancelled(interval.tick()).await;
+            let is_last = self.stop.is_cancelled();
             let (number, submits) = (self.next_number.get(), client.role == Role::Gateway);
             self.next_number.set(number + i64::from(submits));
             let result = client.run_round(number).await;
             result.unwrap_or_else(|error| panic!("{:?}: {error:?}", client.role));
-            self.longest_round
-                .set(self.longest_round.get().max(started.elapsed()));
             if submits {
                 self.submitted.borrow_mut().push(number);
             }
@@ -214,6 +215,10 @@ async fn seed_template(fixture: &PostgresFixture, version: usize) {
     let superuser = fixture.create_ledger_at_version("w", version).await;
     if version > 5 {
         execute(&superuser, PUBLISH_TARGETS_SQL, 0).await;
+    }
+    if version >= 36 {
+        // Lookups return null until a gateway has registered its key.
+        execute(&superuser, "SELECT gateway.register_hash_key('key')", 0).await;
     }
     for first in (0..SEEDED_REQUESTS).step_by(1_000) {
         execute(&superuser, &submit_sql(version, 1_000), first).await;
@@ -246,23 +251,32 @@ async fn migrate_copy_under_load(fixture: &PostgresFixture, version: usize) {
     let clients = ReleasedClient::connect_all(fixture, version).await;
     let (load, load_started) = (Load::starting_at(SEEDED_REQUESTS), Instant::now());
     let migration = async {
-        load.wait_for_submissions(50).await;
+        load.wait_for_submissions(WARM_UP_REQUESTS).await;
         let started = Instant::now();
         let from = i32::try_from(version).unwrap();
         fixture.upgrade(&mut superuser, "w", from).await;
         let duration = started.elapsed();
-        load.wait_for_submissions(100).await;
-        load.is_stopping.set(true);
+        load.wait_for_submissions(WARM_UP_REQUESTS).await;
+        load.stop.cancel();
         let rate = load.submitted.borrow().len() as f64 / load_started.elapsed().as_secs_f64();
         (duration, rate)
     };
     let calls = join_all(clients.iter().map(|client| load.run(client)));
     let ((duration, rate), _) = tokio::join!(migration, calls);
+    let longest_calls = clients.iter().map(|client| client.longest_call.get());
     println!(
-        "schema {version}: migrated in {duration:.1?} at {rate:.0} requests/s; the slowest round of calls took {:.1?}",
-        load.longest_round.get()
+        "schema {version}: migrated in {duration:.1?} at {rate:.0} requests/s; the slowest call took {:.1?}",
+        longest_calls.max().unwrap()
     );
     assert!(duration < Duration::from_secs(60));
+    for client in &clients {
+        let (longest, timeout) = (client.longest_call.get(), client.call_timeout);
+        assert!(
+            longest < timeout,
+            "{:?} of schema {version}: a call took {longest:.1?}, but the release times out after {timeout:?}",
+            client.role
+        );
+    }
     assert_stored(&superuser, &load.submitted.take()).await;
 }
 

@@ -5,7 +5,8 @@
 //! hash `sha256(n)`, and its email address `sha256('e' || n)`. It has a step at the targets `a` and
 //! `b`. Every tenth request is an opt-out, if the release has those.
 
-use std::time::Duration;
+use std::cell::Cell;
+use std::time::{Duration, Instant};
 
 use domicile::api::names::rights::{Role, database, role};
 use tokio_postgres::types::Type;
@@ -70,12 +71,27 @@ pub async fn execute(client: &Client, sql: &str, number: i64) {
     result.unwrap_or_else(|error| panic!("{sql}: {error:?}"));
 }
 
+/// Returns how long the ledger can hold a call before the release with this schema version gives
+/// up, including its retries. Any of a client's calls can be held, so the shortest limit counts.
+fn call_timeout(client_role: Role, version: usize) -> Duration {
+    Duration::from_secs(match (client_role, version) {
+        // Desk pages and opt-out lookups, which then fail with an HTTP error.
+        (Role::Desk, _) | (Role::Gateway, 36..) => 3,
+        // A worker then discards its results, and the steps run again.
+        (Role::Worker, _) => 8,
+        // Gateways serve the observer's counts like their other reads.
+        (Role::Gateway | Role::Observer, _) => 10,
+    })
+}
+
 /// One connection of a client of the workflow `w`.
 pub struct ReleasedClient {
     pub role: Role,
     pub session: Session,
     /// The time between two rounds of calls. Together, the gateways submit 50 requests per second.
     pub interval: Duration,
+    pub call_timeout: Duration,
+    pub longest_call: Cell<Duration>,
     statements: Vec<Statement>,
 }
 
@@ -143,6 +159,8 @@ impl ReleasedClient {
                 role: client_role,
                 session,
                 interval: Duration::from_millis(interval_ms),
+                call_timeout: call_timeout(client_role, version),
+                longest_call: Cell::default(),
                 statements,
             });
         }
@@ -152,7 +170,10 @@ impl ReleasedClient {
     /// Makes each of the client's calls once. A gateway submits the request `number`.
     pub async fn run_round(&self, number: i64) -> Result<(), Error> {
         for statement in &self.statements {
+            let started = Instant::now();
             self.session.execute(statement, &[&number]).await?;
+            self.longest_call
+                .set(self.longest_call.get().max(started.elapsed()));
         }
         Ok(())
     }
