@@ -13,6 +13,7 @@ pub(super) const POLICIES: &str = "/apis/domicile.dev/v1alpha1/residencypolicies
 pub(super) const PODS: &str = "/api/v1/namespaces/NS/pods";
 pub(super) const PVCS: &str = "/api/v1/namespaces/NS/persistentvolumeclaims";
 pub(super) const SECRETS: &str = "/api/v1/namespaces/NS/secrets";
+pub(super) const CONFIG_MAPS: &str = "/api/v1/namespaces/NS/configmaps";
 pub(super) const EVENTS: &str = "/api/v1/namespaces/NS/events";
 pub(super) const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/NS/deployments";
 

@@ -15,7 +15,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::faults::Case;
 use super::layer::FaultLayer;
-use super::namespace::{PVCS, RunNamespace, STORES, WORKFLOWS, name_of};
+use super::namespace::{CONFIG_MAPS, PVCS, RunNamespace, STORES, WORKFLOWS, name_of};
 use super::operator::OperatorThread;
 use super::scenarios::{Scenario, TRACKS, locate};
 use super::seeded_bugs::SeededBug;
@@ -294,7 +294,8 @@ async fn release_nodes(namespace: &RunNamespace) -> Result<()> {
                 .await?;
         }
     }
-    for collection in [WORKFLOWS, STORES, PVCS] {
+    // The operator has stopped, so the anchor ConfigMaps would remain and keep the pods running.
+    for collection in [WORKFLOWS, STORES, CONFIG_MAPS, PVCS] {
         namespace
             .send(Method::DELETE, collection, &Value::Null)
             .await?;

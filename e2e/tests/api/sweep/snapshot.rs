@@ -17,8 +17,8 @@ use regex::Regex;
 use serde_json::{Value, json};
 
 use super::namespace::{
-    DEPLOYMENTS, LOCATIONS, PODS, POLICIES, PVCS, RunNamespace, SECRETS, STORES, WORKFLOWS,
-    is_terminating, items, label, name_of, text,
+    CONFIG_MAPS, DEPLOYMENTS, LOCATIONS, PODS, POLICIES, PVCS, RunNamespace, SECRETS, STORES,
+    WORKFLOWS, is_terminating, items, label, name_of, text,
 };
 
 /// Owners come before the objects that they own.
@@ -31,7 +31,7 @@ const COLLECTIONS: [&str; 18] = [
     PVCS,
     SECRETS,
     DEPLOYMENTS,
-    "/api/v1/namespaces/NS/configmaps",
+    CONFIG_MAPS,
     "/api/v1/namespaces/NS/serviceaccounts",
     "/api/v1/namespaces/NS/services",
     "/apis/autoscaling/v2/namespaces/NS/horizontalpodautoscalers",
