@@ -236,6 +236,7 @@ impl ManifestPaths {
 
 /// Tests the most common mistake, while a pod is deleted.
 #[tokio::test]
+#[ignore = "make soak: make test checks a wrong label on a node instead"]
 async fn store_survives_typo_in_region() -> Result<()> {
     run_mistakes(|mistake| mistake.concurrent_fault == ConcurrentFault::PodDeleted).await
 }

@@ -320,6 +320,7 @@ async fn runs_older_postgresql_and_rejects_major_version_change() -> Result<()> 
 
 /// Uses two instances, so that the store has a witness.
 #[tokio::test]
+#[ignore = "make soak: creates and deletes a store twice"]
 async fn deletion_policy_retains_or_deletes_volumes() -> Result<()> {
     let harness = Harness::attach().await?;
     let scope = harness.fresh_namespace("e2e-deleted").await?;

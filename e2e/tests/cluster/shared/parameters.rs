@@ -22,6 +22,7 @@ async fn set_parameters(scope: &TestNamespace, parameters: Value) -> Result<()> 
 /// Mirrors a deployment pipeline, which changes a parameter and continues as soon as the store is
 /// `Ready`.
 #[tokio::test]
+#[ignore = "make soak: a rolling restart, whose steps the instance tests also cover"]
 async fn changed_parameter_is_applied_once_store_is_ready() -> Result<()> {
     let scope = create_store("e2e-parameters").await?;
     let primary = scope.primary("books").await?;
