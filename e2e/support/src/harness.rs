@@ -91,6 +91,12 @@ impl Harness {
     /// Creates or updates a namespace that enforces the `restricted` Pod Security Standard, keeping
     /// its contents.
     pub async fn ensure_namespace(&self, name: &str) -> Result<TestNamespace> {
+        // The previous test may have removed it in the background.
+        let namespaces: Api<Namespace> = Api::all(self.client());
+        let existing = namespaces.get_opt(name).await?;
+        if existing.is_some_and(|n| n.metadata.deletion_timestamp.is_some()) {
+            wait_for_namespace_deletion(namespaces, name).await?;
+        }
         let namespace = json!({
             "apiVersion": "v1", "kind": "Namespace",
             "metadata": { "name": name, "labels": { "pod-security.kubernetes.io/enforce": "restricted" } },
