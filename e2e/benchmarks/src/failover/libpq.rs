@@ -22,6 +22,7 @@ use super::target::ConnectionTarget;
 const COMMIT_SQL: &str = "select pg_logical_emit_message(true, 'bench', 'x');\n";
 const COMMIT_INTERVAL: Duration = Duration::from_millis(20);
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(30);
+const ERRORS_FILE: &str = "psql.log";
 const LOAD_CLIENTS: &str = "8";
 
 /// Starts libpq clients in a network namespace.
@@ -79,13 +80,13 @@ impl LibpqClients {
     pub async fn measure_gap<T>(&self, fault: impl Future<Output = T>) -> Result<(T, f64)> {
         let (sender, mut commits) = watch::channel(Vec::new());
         let observe = async {
-            wait_for_next_commit(&mut commits).await?;
+            wait_for_next_commit(&mut commits, "before").await?;
             let outcome = fault.await;
-            wait_for_next_commit(&mut commits).await?;
+            wait_for_next_commit(&mut commits, "after").await?;
             anyhow::Ok(outcome)
         };
         let outcome = tokio::select! {
-            outcome = observe => outcome?,
+            outcome = observe => outcome.with_context(|| self.last_errors())?,
             Err(error) = self.commit_forever(&sender) => return Err(error),
         };
         let times = sender.borrow();
@@ -93,15 +94,23 @@ impl LibpqClients {
         Ok((outcome, gaps.fold(0.0, f64::max)))
     }
 
+    fn last_errors(&self) -> String {
+        let errors = std::fs::read_to_string(self.dir.path().join(ERRORS_FILE));
+        let errors = errors.unwrap_or_default();
+        let last: Vec<&str> = errors.lines().rev().take(6).collect();
+        format!("psql's errors, newest first: {last:?}")
+    }
+
     /// Records the time of each commit, and restarts psql when it exits. The only timeouts are
     /// those of the URI.
     async fn commit_forever(&self, commits: &watch::Sender<Vec<u64>>) -> Result<Infallible> {
+        let errors = std::fs::File::create(self.dir.path().join(ERRORS_FILE))?;
         loop {
             let mut psql = self
                 .command("psql", &["-XAtq", "-v", "ON_ERROR_STOP=1"])
                 .stdin(Stdio::piped())
                 .stdout(Stdio::piped())
-                .stderr(Stdio::null())
+                .stderr(errors.try_clone()?)
                 .spawn()
                 .context("failed to start psql")?;
             let mut input = psql.stdin.take().context("no standard input")?;
@@ -119,12 +128,14 @@ impl LibpqClients {
     }
 }
 
-async fn wait_for_next_commit(commits: &mut watch::Receiver<Vec<u64>>) -> Result<()> {
+async fn wait_for_next_commit(commits: &mut watch::Receiver<Vec<u64>>, when: &str) -> Result<()> {
     commits.mark_unchanged();
     timeout(COMMIT_TIMEOUT, commits.changed())
         .await
         .with_context(|| {
-            format!("timed out after {COMMIT_TIMEOUT:?} waiting for psql to commit")
+            format!(
+                "timed out after {COMMIT_TIMEOUT:?} waiting for psql to commit {when} the fault"
+            )
         })??;
     Ok(())
 }
