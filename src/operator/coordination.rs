@@ -15,6 +15,8 @@ mod connection;
 mod credentials;
 pub mod keys;
 pub mod poll;
+#[cfg(test)]
+mod released;
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -39,7 +39,7 @@ impl Credentials {
         Self::new(cas, certificates::ca_bundle(&secret), &store.name_any())
     }
 
-    fn new(cas: Vec<CertKeyPair>, bundle: String, store: &str) -> anyhow::Result<Self> {
+    pub(super) fn new(cas: Vec<CertKeyPair>, bundle: String, store: &str) -> anyhow::Result<Self> {
         let derive = |ca: &CertKeyPair| {
             // The decoded key is the same regardless of the PEM file's line endings.
             let key = hmac::Key::new(hmac::HMAC_SHA256, pem::parse(&ca.key)?.contents());
