@@ -149,7 +149,7 @@ impl ParameterState {
     /// Returns whether the primary may restart to lower parameters. A mistyped value is skipped,
     /// and must not lower its parameter to the default.
     pub(super) fn allows_decrease(&self) -> bool {
-        let is_valid = |v: &ValidatedParameters| v.rejected.is_empty() && v.too_low.is_empty();
+        let is_valid = |v: &ValidatedParameters| v.rejected.is_empty() && v.lockouts.is_empty();
         self.validated.as_ref().is_some_and(is_valid)
             && self.fallback_reason.is_none()
             && self.failed_decrease.is_none()
@@ -220,10 +220,8 @@ impl ParameterState {
                 missing.join(", ")
             ));
         }
-        for (name, (lowest, effect)) in self.validated.iter().flat_map(|v| &v.too_low) {
-            errors.push(format!(
-                "{name} is not applied, because a value below {lowest} {effect}"
-            ));
+        for (name, reason) in self.validated.iter().flat_map(|v| &v.lockouts) {
+            errors.push(format!("{name} is not applied, because {reason}"));
         }
         if let Some(reason) = self
             .failed_decrease
@@ -245,7 +243,7 @@ impl ParameterState {
         let mut names: BTreeSet<&str> = pending.iter().map(String::as_str).collect();
         if let Some(validated) = &self.validated {
             names.extend(validated.rejected.iter().map(String::as_str));
-            names.extend(validated.too_low.keys().copied());
+            names.extend(validated.lockouts.keys().copied());
             names.extend((!validated.missing_libraries.is_empty()).then_some(LIBRARIES));
             let all_names = validated.accepted.keys().chain(self.in_use.keys());
             let differs = |name: &&String| validated.accepted.get(*name) != self.in_use.get(*name);

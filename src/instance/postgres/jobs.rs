@@ -279,8 +279,8 @@ pub struct ValidatedParameters {
     pub reserved: Vec<String>,
     /// The names of parameters that PostgreSQL rejects.
     pub rejected: Vec<String>,
-    /// The parameters that violate [`LOWEST_VALUES`], with the lowest value and the effect.
-    pub too_low: BTreeMap<&'static str, (u64, &'static str)>,
+    /// The parameters that PostgreSQL accepts but that would lock clients out, with the reason.
+    pub lockouts: BTreeMap<&'static str, String>,
     /// The requested libraries that are not in the image.
     pub missing_libraries: Vec<String>,
 }
@@ -296,6 +296,29 @@ const LOWEST_VALUES: [(&str, u64, &str); 2] = [
     // The timeout already runs during authentication, before a session can override it.
     ("transaction_timeout", 100, "milliseconds interrupts logins"),
 ];
+
+/// Returns the parameters that would lock clients out, with the reason. Numbers must have no unit.
+fn find_lockouts(parameters: &BTreeMap<String, String>) -> BTreeMap<&'static str, String> {
+    let mut lockouts = BTreeMap::new();
+    for (name, lowest, effect) in LOWEST_VALUES {
+        let value = parameters.get(name).and_then(|value| value.parse().ok());
+        if value.is_some_and(|value: u64| (1..lowest).contains(&value)) {
+            lockouts.insert(name, format!("a value below {lowest} {effect}"));
+        }
+    }
+    // This encoding also breaks the parallel workers of sessions that choose another one.
+    // PostgreSQL ignores case and punctuation in the name.
+    let mut encoding = parameters
+        .get("client_encoding")
+        .cloned()
+        .unwrap_or_default();
+    encoding.retain(|c| c.is_ascii_alphanumeric());
+    if encoding.eq_ignore_ascii_case("muleinternal") {
+        let reason = "PostgreSQL cannot convert between MULE_INTERNAL and UTF8";
+        lockouts.insert("client_encoding", reason.to_owned());
+    }
+    lockouts
+}
 
 /// Validates the user's parameters together and, if PostgreSQL rejects the set, one at a time. A
 /// mistake thus disables one parameter instead of taking down the store.
@@ -328,13 +351,8 @@ pub async fn validate_parameters(
             }
         }
     }
-    for (name, lowest, effect) in LOWEST_VALUES {
-        let value = candidates.get(name).and_then(|value| value.parse().ok());
-        if value.is_some_and(|value: u64| (1..lowest).contains(&value)) {
-            candidates.remove(name);
-            result.too_low.insert(name, (lowest, effect));
-        }
-    }
+    result.lockouts = find_lockouts(&candidates);
+    candidates.retain(|name, _| !result.lockouts.contains_key(name.as_str()));
     if candidates.is_empty() || postgres_accepts(context, &candidates).await {
         result.accepted = candidates;
         return result;

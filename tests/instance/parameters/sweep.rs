@@ -48,7 +48,11 @@ const MAY_NOT_START: &[(&str, &str)] = &[
 const CONFLICTS_WITH_OTHERS: &str = "log_statement_stats";
 
 /// The only values that Domicile may reject although PostgreSQL accepts them.
-const TOO_LOW: &[(&str, &str)] = &[("max_connections", "1"), ("transaction_timeout", "1")];
+const LOCKOUTS: &[(&str, &str)] = &[
+    ("client_encoding", "MULE_INTERNAL"),
+    ("max_connections", "1"),
+    ("transaction_timeout", "1"),
+];
 
 /// Lists the values to try: all others of a Boolean or an enumeration, and the extremes of a number.
 /// A number that is fixed at startup is doubled instead of maximized, because most allocate memory.
@@ -114,7 +118,9 @@ async fn remove_rejected<'a>(
         match reason.strip_prefix("PostgreSQL rejected these parameters, so they are not applied: ")
         {
             Some(names) => accepted.retain(|(name, _)| !names.split(", ").any(|n| n == *name)),
-            None => accepted.retain(|pair| !(TOO_LOW.contains(pair) && reason.starts_with(pair.0))),
+            None => {
+                accepted.retain(|pair| !(LOCKOUTS.contains(pair) && reason.starts_with(pair.0)))
+            }
         }
         assert!(accepted.len() < count, "unexpected error: {reason}");
     }
