@@ -39,8 +39,10 @@ impl Agent {
                 if let Some(postmaster) = self.postgres.server.live_postmaster() {
                     // Arm the watchdog first, because a restart resumes PostgreSQL once it has a
                     // deadline.
-                    self.lease_guard.extend(postmaster, until);
-                    self.postgres.server.set_lease_deadline(until);
+                    let is_armed = self.lease_guard.extend(postmaster, until);
+                    if is_armed || !self.operations.is_restarting() {
+                        self.postgres.server.set_lease_deadline(until);
+                    }
                 }
             }
             // An instance manager that is shutting down would never finish the restart.

@@ -29,26 +29,27 @@ impl LeaseGuard {
         }
     }
 
-    /// Allows `postmaster` to run until `until`, in milliseconds on the boot-time clock.
-    pub(super) fn extend(&mut self, postmaster: ProcessId, until: u64) {
+    /// Allows `postmaster` to run until `until`, in milliseconds on the boot-time clock. Returns
+    /// whether the watchdog is armed.
+    pub(super) fn extend(&mut self, postmaster: ProcessId, until: u64) -> bool {
         if self.watchdog.is_none() {
-            match Watchdog::start(&self.children, &self.executable) {
-                Ok(watchdog) => self.watchdog = Some(watchdog),
-                Err(e) => {
-                    error!(error = %e, "failed to start the watchdog");
-                    return;
-                }
-            }
+            let started = Watchdog::start(&self.children, &self.executable);
+            let started =
+                started.inspect_err(|e| error!(error = %e, "failed to start the watchdog"));
+            self.watchdog = started.ok();
         }
-        if let Some(watchdog) = &mut self.watchdog
-            && let Err(e) = watchdog.arm(postmaster, until)
-        {
-            warn!(error = %e, "failed to send the primary lease's expiry time to the watchdog process; restarting the watchdog");
-            if let Err(e) = watchdog.restart() {
-                error!(error = %e, "failed to start the watchdog");
-                self.watchdog = None;
-            }
+        let Some(watchdog) = &mut self.watchdog else {
+            return false;
+        };
+        let Err(e) = watchdog.arm(postmaster, until) else {
+            return true;
+        };
+        warn!(error = %e, "failed to send the primary lease's expiry time to the watchdog process; restarting the watchdog");
+        if let Err(e) = watchdog.restart() {
+            error!(error = %e, "failed to start the watchdog");
+            self.watchdog = None;
         }
+        false
     }
 
     /// Disarms the watchdog, once no primary process is left to guard.
