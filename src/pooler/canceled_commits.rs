@@ -43,6 +43,10 @@ impl CommitTracker {
 
     /// Must be called before a message of type `kind` is sent to PostgreSQL.
     pub fn record_request(&mut self, kind: u8) {
+        // CopyData, CopyDone, CopyFail and Flush neither start nor end a query.
+        if matches!(kind, b'd' | b'c' | b'f' | b'H') {
+            return;
+        }
         if !self.is_query_open {
             // An idle session ignores the signals that it has received.
             self.canceled &= self.pending_queries > 0 || self.cancels_in_flight > 0;

@@ -292,6 +292,8 @@ mod tests {
             ("BESBES", false, Verdict::Unconfirmed(0)),
             ("BESBE", false, Verdict::Unconfirmed(0)),
             ("BES", false, Verdict::Forward),
+            ("BESH", false, Verdict::Forward),
+            ("Qdc", false, Verdict::Forward),
             // A COPY with two Syncs has only one response.
             ("BESdcS", true, Verdict::Forward),
         ] {
