@@ -71,7 +71,7 @@ pub mod observed_state;
 pub mod pending_changes;
 pub mod placement;
 pub mod plan;
-mod pod;
+pub(crate) mod pod;
 pub mod pool_capacity;
 pub mod pooler;
 pub mod predecessor;

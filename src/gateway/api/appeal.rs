@@ -58,7 +58,7 @@ pub struct NewAppeal {
         (status = 413, description = "The body is too large"),
         (status = 415, description = "The content type is not `application/json`"),
         (status = 422, description = "The body failed validation, or no identifier belongs to the original request"),
-        (status = 503, description = "The ledger or the Kubernetes API server is unavailable, or the workflow is being deleted"),
+        (status = 503, description = "The ledger or the Kubernetes API server is unavailable, or the workflow is being drained for its deletion"),
     ),
 )]
 pub async fn appeal(

@@ -143,7 +143,7 @@ fn key_reused_problem() -> Problem {
         (status = 415, description = "The content type is not `application/json`"),
         (status = 422, description = "The body failed validation; `errors` lists every error"),
         (status = 429, description = "The rate limit was exceeded, or the gateway is overloaded. Nothing was submitted; retry after the `Retry-After` interval"),
-        (status = 503, description = "The ledger or the Kubernetes API server is unavailable, the ledger is out of resources, or the workflow is being deleted. Retry after the `Retry-After` interval without changing any idempotency key"),
+        (status = 503, description = "The ledger or the Kubernetes API server is unavailable, the ledger is out of resources, or the workflow is being drained for its deletion. Retry after the `Retry-After` interval without changing any idempotency key"),
     ),
 )]
 pub async fn submit_request(
@@ -241,7 +241,7 @@ pub(super) fn response_with_location(status: StatusCode, request: api_types::Req
         (status = 415, description = "The content type is not `application/json`"),
         (status = 422, description = "The body is not a valid list of 1 to 1,000 requests"),
         (status = 429, description = "The rate limit was exceeded, or the gateway is overloaded. Nothing was submitted; retry after the `Retry-After` interval"),
-        (status = 503, description = "The ledger or the Kubernetes API server is unavailable, the ledger is out of resources, or the workflow is being deleted. Retry after the `Retry-After` interval without changing any idempotency key"),
+        (status = 503, description = "The ledger or the Kubernetes API server is unavailable, the ledger is out of resources, or the workflow is being drained for its deletion. Retry after the `Retry-After` interval without changing any idempotency key"),
     ),
 )]
 pub async fn submit_bulk(

@@ -157,7 +157,10 @@ fn deletion_message(observed: &ObservedState) -> (&'static str, String) {
         labels::DRAIN_REQUESTS
     );
     let summary = observed.ledger.summary();
-    let waiting_for = if summary.is_some_and(|t| t.open > 0) {
+    let has_open_requests = summary.is_some_and(|t| t.open > 0);
+    let waiting_for = if has_open_requests && observed.namespace_terminating {
+        "its open requests (status.backlog.open) cannot finish, because its namespace is being deleted"
+    } else if has_open_requests {
         open_requests.as_str()
     } else if !matches!(observed.ledger, LedgerState::Known(_)) {
         "waiting to confirm that no request is open, but the ledger cannot be read at the moment"

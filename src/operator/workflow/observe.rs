@@ -39,6 +39,7 @@ use crate::common::ownership::{LabeledObject, OwnerIdentity, Ownership};
 use crate::common::proxy_secret;
 use crate::common::reader::Reader;
 use crate::coordination::CoordinationError;
+use crate::store::pod::is_pod_finished;
 use crate::store::remote_clusters::select_local_cluster;
 use crate::topology::ReferenceCaches;
 use domicile_api::{PrivacyDataStore, Region, ResidencyPolicy, RightsWorkflow, labels, names};
@@ -458,7 +459,8 @@ impl ObservedState {
             let component = p.labels().get(labels::COMPONENT);
             component.is_some_and(|c| [GATEWAY, DESK].contains(&&**c))
         });
-        frontends.count()
+        // An evicted pod remains after its Deployment has been scaled to zero.
+        frontends.filter(|pod| !is_pod_finished(pod)).count()
     }
 
     /// Records the non-secret information about a Secret that planning needs.

@@ -10,6 +10,7 @@ use super::PlanFindings;
 use crate::common::owned_objects::needs_fencing;
 use crate::common::selectors;
 use crate::common::settings::Settings;
+use crate::store::pod::is_pod_finished;
 use crate::workflow::build::NO_EXPORTS_FLAG;
 use crate::workflow::components::{DESK, GATEWAY, WORKER};
 use crate::workflow::observe::ObservedState;
@@ -35,10 +36,10 @@ pub(super) fn is_grace_expired(
     })
 }
 
-fn refuses_exports(pod: &Pod) -> bool {
+fn serves_exports(pod: &Pod) -> bool {
     let containers = pod.spec.iter().flat_map(|spec| &spec.containers);
     let mut arguments = containers.flat_map(|c| c.command.iter().flatten());
-    arguments.any(|argument| argument == NO_EXPORTS_FLAG)
+    !is_pod_finished(pod) && !arguments.any(|argument| argument == NO_EXPORTS_FLAG)
 }
 
 /// Fences pods that violate the residency policy. A pod that is forbidden only by a policy or
@@ -75,7 +76,7 @@ pub(super) fn fence_violating_pods(
             || finder.is_node_unchanged(node, &selectors::required_node_affinity(pod));
         let mut compliance = finder.check_node(node, data);
         let checks_exports =
-            data == Data::Gateway && compliance == Compliance::Within && !refuses_exports(pod);
+            data == Data::Gateway && compliance == Compliance::Within && serves_exports(pod);
         if checks_exports {
             compliance = finder.check_node(node, Data::Export);
         }

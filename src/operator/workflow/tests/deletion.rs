@@ -68,6 +68,17 @@ fn gateways_restart_if_the_deletion_is_blocked_after_they_stopped() {
 }
 
 #[test]
+fn evicted_gateway_does_not_block_the_deletion() {
+    let mut cluster = cluster_with_requests(0);
+    cluster.settle();
+    let running = cluster.observed.frontend_pod_count();
+    let mut pods = cluster.observed.pods.iter_mut();
+    let gateway = pods.find(|pod| pod.labels()[labels::COMPONENT] == GATEWAY);
+    gateway.unwrap().status.get_or_insert_default().phase = Some("Failed".into());
+    assert_eq!(cluster.observed.frontend_pod_count(), running - 1);
+}
+
+#[test]
 fn draining_deletion_waits_for_open_requests_and_rejects_new_ones() {
     let mut cluster = cluster_with_requests(2);
     cluster.settle();
