@@ -14,6 +14,9 @@ use crate::fixture::{Fixture, Node};
 use crate::restore::{BackupFixture, current_time_target, erase};
 use crate::workflow_access::{consumers_access, request_access, table_access};
 
+/// Each restore reads all earlier lineages, so the duration grows with the square of this number.
+const RESTORES: u32 = 25;
+
 /// The data subjects that the application can read.
 type Subjects = BTreeSet<String>;
 
@@ -112,7 +115,9 @@ async fn apply_random_changes(
     }
 }
 
-async fn run_restore_chain(rounds: u32) {
+#[tokio::test]
+#[ignore = "make soak: a chain of base backups and restores"]
+async fn erasures_survive_chain_of_restores() {
     // Set `DOMICILE_SEED` to repeat a failed run.
     let seed = std::env::var("DOMICILE_SEED")
         .map_or_else(|_| rand::random(), |seed| seed.parse().unwrap());
@@ -126,7 +131,7 @@ async fn run_restore_chain(rounds: u32) {
         .await
         .unwrap();
     let (mut model, mut next_id) = (StoreModel::new(Subjects::new()), 0);
-    for round in 1..=rounds {
+    for round in 1..=RESTORES {
         request_access(
             &fixture,
             consumers_access(vec![table_access("customer", true, &[])]),
@@ -160,16 +165,4 @@ async fn run_restore_chain(rounds: u32) {
         );
         model = StoreModel::new(subjects);
     }
-}
-
-#[tokio::test]
-#[ignore = "make soak: two base backups and two restores"]
-async fn erasures_survive_chain_of_restores() {
-    run_restore_chain(2).await;
-}
-
-#[tokio::test]
-#[ignore = "make soak: a hundred restores"]
-async fn erasures_survive_100_restores() {
-    run_restore_chain(100).await;
 }
