@@ -119,7 +119,7 @@ async fn remove_rejected<'a>(
         {
             Some(names) => accepted.retain(|(name, _)| !names.split(", ").any(|n| n == *name)),
             None => {
-                accepted.retain(|pair| !(LOCKOUTS.contains(pair) && reason.starts_with(pair.0)))
+                accepted.retain(|pair| !(LOCKOUTS.contains(pair) && reason.starts_with(pair.0)));
             }
         }
         assert!(accepted.len() < count, "unexpected error: {reason}");
