@@ -23,7 +23,7 @@ pub struct AppSecret {
     /// The DNS names of the per-instance Services, with primary candidates first, followed by the
     /// hosts of instances in remote clusters.
     pub hosts: Vec<String>,
-    /// The DNS name of the read-write Service.
+    /// The DNS name of the read-write Service, or an empty string for clients that cannot reach it.
     pub service: String,
     /// The path at which applications are expected to mount the Secret. The URIs refer to `ca.crt`
     /// in it.
@@ -258,8 +258,15 @@ impl AppSecret {
             TARGET_READ_WRITE.to_owned()
         };
         let tcp_timeout_ms = self.tcp_timeout_ms();
-        // pgJDBC takes whole seconds. Unlike libpq's timeout, this one excludes the login.
+        // pgJDBC takes whole seconds. Unlike libpq's timeout, this one does not interrupt a login.
         let jdbc_timeout = (tcp_timeout_ms / 1000).min(2);
+        // Recent versions of pgJDBC share that timeout among all hosts. A lost node or the login
+        // to a standby can use it up, so the first host must usually be the primary.
+        let jdbc_hosts = if self.hosts.len() > 1 && !service.is_empty() {
+            format!("{service}:{port},{hosts}")
+        } else {
+            hosts.clone()
+        };
         let pairs = [
             ("username", user.clone()),
             (PASSWORD_KEY, password.to_owned()),
@@ -281,7 +288,7 @@ impl AppSecret {
             (
                 "jdbc-uri",
                 format!(
-                    "jdbc:postgresql://{hosts}/{database}?user={user}&password={encoded_password}&{JDBC_OPTIONS}&connectTimeout={jdbc_timeout}&{tls_options}"
+                    "jdbc:postgresql://{jdbc_hosts}/{database}?user={user}&password={encoded_password}&{JDBC_OPTIONS}&connectTimeout={jdbc_timeout}&{tls_options}"
                 ),
             ),
             ("hosts", hosts),
@@ -346,7 +353,7 @@ mod tests {
         assert_eq!(
             data["jdbc-uri"],
             format!(
-                "jdbc:postgresql://s-1.ns.svc:5432,s-2.ns.svc:5432/app?user=app&password=S3cure%2Fp%40ss%231\
+                "jdbc:postgresql://s-rw.ns.svc:5432,s-1.ns.svc:5432,s-2.ns.svc:5432/app?user=app&password=S3cure%2Fp%40ss%231\
                  &targetServerType=primary&tcpKeepAlive=true&hostRecheckSeconds=1&connectTimeout=1&{tls}"
             )
         );

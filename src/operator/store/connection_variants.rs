@@ -79,6 +79,7 @@ impl VariantSecret {
                     cluster.address_of(instance)
                 };
                 app.hosts = app.hosts.iter().filter_map(address).collect();
+                app.service.clear();
                 // On a wide area network, a lost packet must not make a client skip the primary.
                 app.detection_seconds = None;
             }
