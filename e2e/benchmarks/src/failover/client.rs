@@ -63,7 +63,13 @@ impl ClientTiming {
         interval_ms: 40,
         timeout_ms: 1000,
     };
-    /// Timing of the sessions inside a pod.
+    /// Probes that two slow cores can sustain. Logins arrive whether or not earlier ones have
+    /// finished, so the default rate can starve the cluster that it measures.
+    pub const LIGHT_PROBE: ClientTiming = ClientTiming {
+        interval_ms: 160,
+        ..Self::PROBE
+    };
+    /// Timing of the sessions inside a pod. The timeout applies to statements, not to logins.
     pub const INSIDE: ClientTiming = ClientTiming {
         interval_ms: 10,
         timeout_ms: 250,
@@ -212,9 +218,7 @@ async fn run_writer(
 ) -> Result<()> {
     loop {
         for host in context.connector.target().hosts.clone() {
-            let limit = context.connector.target().connect_timeout();
-            let (session, timeline) = match context.connector.connect_with_role(&host, limit).await
-            {
+            let (session, timeline) = match context.connector.connect_with_role(&host).await {
                 Ok((session, identity)) => match identity.writable_timeline() {
                     Some(timeline) => (session, timeline),
                     None => {
@@ -248,10 +252,7 @@ async fn run_local_writer(
     timing: ClientTiming,
 ) -> Result<()> {
     loop {
-        if let Ok((session, identity)) = context
-            .connector
-            .connect_with_role(&host, timing.timeout())
-            .await
+        if let Ok((session, identity)) = context.connector.connect_with_role(&host).await
             && let Some(timeline) = identity.timeline
         {
             while commit_row(&context, &keys, &session, &host, timeline, timing.timeout()).await? {
@@ -265,11 +266,7 @@ async fn run_local_writer(
 /// Repeatedly queries one server's role, reconnecting after each failure.
 async fn run_local_reader(context: ClientContext, host: Host, timing: ClientTiming) -> Result<()> {
     loop {
-        if let Ok((session, _)) = context
-            .connector
-            .connect_with_role(&host, timing.timeout())
-            .await
-        {
+        if let Ok((session, _)) = context.connector.connect_with_role(&host).await {
             loop {
                 let sent = monotonic_nanos()?;
                 let Ok(Ok(identity)) = timeout(timing.timeout(), session.query_role()).await else {
@@ -298,10 +295,7 @@ async fn run_canceling_writer(
 ) -> Result<()> {
     const CANCEL_TIMEOUT: Duration = Duration::from_secs(2);
     loop {
-        if let Ok((session, identity)) = context
-            .connector
-            .connect_with_role(&host, timing.timeout())
-            .await
+        if let Ok((session, identity)) = context.connector.connect_with_role(&host).await
             && let Some(timeline) = identity.timeline
         {
             let token = session.cancel_token();

@@ -157,7 +157,7 @@ impl FailoverDemo {
             target: target.clone(),
             run: "break".to_owned(),
             writer: Some(ClientTiming::WRITER),
-            probe: Some(ClientTiming::PROBE),
+            probe: Some(ClientTiming::LIGHT_PROBE),
             inside: None,
             cancelling: None,
         };

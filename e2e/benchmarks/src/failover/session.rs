@@ -121,13 +121,10 @@ impl Connector {
         Ok(Some(RustlsConnect { connector, name }))
     }
 
-    /// Opens a session and queries the server's role. `timeout` covers both steps, like libpq's
-    /// per-host `connect_timeout`.
-    pub async fn connect_with_role(
-        &self,
-        host: &Host,
-        timeout: Duration,
-    ) -> Result<(Session, ServerRole)> {
+    /// Opens a session and queries the server's role. The target's `connect_timeout` covers both
+    /// steps, as in libpq.
+    pub async fn connect_with_role(&self, host: &Host) -> Result<(Session, ServerRole)> {
+        let timeout = self.target.connect_timeout();
         tokio::time::timeout(timeout, self.connect_with_role_inner(host))
             .await
             .context("no session in time")?

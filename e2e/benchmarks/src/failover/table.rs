@@ -24,10 +24,7 @@ pub async fn connect_to_primary(target: &ConnectionTarget) -> Result<(Session, S
     let mut last_error = String::new();
     while start.elapsed() < QUERY_TIMEOUT {
         for host in &target.hosts {
-            match connector
-                .connect_with_role(host, target.connect_timeout())
-                .await
-            {
+            match connector.connect_with_role(host).await {
                 Ok((session, identity)) if identity.writable_timeline().is_some() => {
                     return Ok((session, host.name.clone()));
                 }

@@ -283,10 +283,7 @@ async fn lose_primary_cluster(
         target: target.clone(),
         run: run.to_owned(),
         writer: Some(ClientTiming::WRITER),
-        probe: Some(ClientTiming {
-            interval_ms: 160,
-            ..ClientTiming::PROBE
-        }),
+        probe: Some(ClientTiming::LIGHT_PROBE),
         inside: None,
         cancelling: None,
     };

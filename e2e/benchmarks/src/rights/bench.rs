@@ -316,9 +316,7 @@ async fn measure_erasure_latency(
 
 async fn connect_to_primary(connector: &Connector) -> Result<Session> {
     for host in &connector.target().hosts {
-        if let Ok((session, identity)) = connector
-            .connect_with_role(host, Duration::from_secs(2))
-            .await
+        if let Ok((session, identity)) = connector.connect_with_role(host).await
             && identity.writable_timeline().is_some()
         {
             return Ok(session);

@@ -61,7 +61,7 @@ async fn run_faults(detection_seconds: u32, runs: &[FaultRun]) -> Result<()> {
     let fixture = Box::pin(ensure_fixture_with_detection(
         &harness,
         &bench_binary,
-        ClientTiming::PROBE,
+        ClientTiming::LIGHT_PROBE,
         StoreTopology::OnePrimaryRegion,
         detection_seconds,
     ))
