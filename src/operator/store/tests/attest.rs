@@ -535,6 +535,7 @@ async fn reports_attestation_errors_and_leaves_foreign_config_map() {
 }
 
 #[tokio::test]
+#[ignore = "make soak: fills a ConfigMap with 160 attestations"]
 async fn stored_chain_stays_within_config_map_size_limit() {
     let server = FakeApiServer::default();
     let operator = new_operator(&server);

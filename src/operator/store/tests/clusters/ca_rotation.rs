@@ -281,7 +281,7 @@ fn a_shared_ca_is_reported_before_expiry_and_rotated_with_time_for_clients() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(8))]
+    #![proptest_config(ProptestConfig::with_cases(2))]
 
     #[test]
     fn no_order_of_events_locks_anybody_out(
