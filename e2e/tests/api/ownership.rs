@@ -10,7 +10,7 @@ use domicile_test_support::harness::condition;
 use domicile_test_support::instance_simulator;
 use domicile_testbed::run::{step, wait_until};
 use futures::FutureExt;
-use k8s_openapi::api::core::v1::{Namespace, Pod, Secret};
+use k8s_openapi::api::core::v1::{Namespace, Pod, Secret, Service};
 use kube::api::{DeleteParams, DynamicObject, ListParams, Patch, PatchParams, PostParams};
 use kube::core::{ApiResource, TypeMeta};
 use kube::{Api, ResourceExt};
@@ -95,6 +95,7 @@ async fn orphans_remain_and_are_adopted(fixture: &ApiFixture) -> Result<()> {
     fixture.stop_operator("one").await?;
     delete_owners(&namespace, "orphan").await?;
     fixture.start_operator("one")?;
+    let before = recreate_service(&namespace, before).await?;
     abandon_requests(&namespace).await?;
     let orphans = wait_until("the orphans", WAIT_TIMEOUT, POLL_INTERVAL, || async {
         ensure!(get_owners(&namespace).await?.is_empty(), "an owner exists");
@@ -113,6 +114,22 @@ async fn orphans_remain_and_are_adopted(fixture: &ApiFixture) -> Result<()> {
     abandon_requests(&namespace).await?;
     delete_owners(&namespace, "background").await?;
     wait_until_only(&namespace, &RETAINED).await
+}
+
+/// Deletes a Service, and replaces it in `objects` with the one that the operator creates.
+async fn recreate_service(namespace: &TestNamespace<'_>, mut objects: Objects) -> Result<Objects> {
+    const KEY: &str = "Service/consumers-ro";
+    let services = namespace.api::<Service>();
+    let params = DeleteParams::default();
+    services.delete("consumers-ro", &params).await?;
+    let service = wait_until("the Service", WAIT_TIMEOUT, POLL_INTERVAL, || async {
+        let service = list_objects(namespace).await?.remove(KEY);
+        let is_new = |service: &DynamicObject| service.uid() != objects[KEY].uid();
+        service.filter(is_new).context("it was not recreated")
+    })
+    .await?;
+    objects.insert(KEY.to_owned(), service);
+    Ok(objects)
 }
 
 async fn restored_objects_are_adopted(fixture: &ApiFixture) -> Result<()> {

@@ -30,7 +30,7 @@ const FOREGROUND_FINALIZER: &str = "foregroundDeletion";
 pub enum OwnershipStep {
     CreateMarker,
     CreateAnchor,
-    /// Gives an object the owner references that it lacks.
+    /// Gives an object the owner references that it needs.
     Adopt {
         resource: ApiResource,
         name: String,
@@ -156,6 +156,11 @@ impl OwnerIdentity<'_> {
             || marker.is_some_and(|marker| references(marker).is_empty())
     }
 
+    /// Returns whether the owner's objects must outlive it, and so must not refer to it.
+    fn has_orphaned(&self, marker: Option<&ObjectMeta>) -> bool {
+        self.meta.deletion_timestamp.is_some() && self.is_orphaning(marker)
+    }
+
     /// Returns the owner references that an object needs. Those of other parties are kept.
     fn desired_references(&self, object: &ObjectMeta, anchor: Option<&str>) -> Vec<OwnerReference> {
         let mut desired = vec![OwnerReference {
@@ -228,10 +233,15 @@ impl Ownership {
             uid: object.meta.uid.clone().unwrap_or_default(),
         };
 
+        let marker_meta = marker.map(|marker| marker.meta);
+        let should_own = !owner.has_orphaned(marker_meta);
+
         let mut ownership = Self::default();
         match marker {
             None => ownership.upkeep.push(OwnershipStep::CreateMarker),
-            Some(marker) if !owner.owns(marker.meta) => ownership.upkeep.push(adopt(marker)),
+            Some(marker) if should_own && !owner.owns(marker.meta) => {
+                ownership.upkeep.push(adopt(marker));
+            }
             Some(_) => {}
         }
         if anchor.is_none() {
@@ -254,7 +264,7 @@ impl Ownership {
                 && (is_owned || is_anchored || is_child(kind, name))
             {
                 ownership.has_dependents = true;
-                if !(is_owned && is_anchored) && meta.deletion_timestamp.is_none() {
+                if (is_owned != should_own || !is_anchored) && meta.deletion_timestamp.is_none() {
                     ownership.upkeep.push(adopt(object));
                 }
             }
@@ -262,17 +272,15 @@ impl Ownership {
 
         let is_live = |object: &&LabeledObject<'_>| object.meta.deletion_timestamp.is_none();
         let live_anchor = anchor.filter(is_live);
-        let orphan = owner.is_orphaning(marker.map(|marker| marker.meta));
         ownership.release = live_anchor.map(|anchor| OwnershipStep::DeleteAnchor {
             uid: anchor.meta.uid.clone().unwrap_or_default(),
-            orphan,
+            orphan: owner.is_orphaning(marker_meta),
         });
-        // Without an anchor, a deleted owner has released its dependents or may have orphaned them.
-        let is_suspended = match owner.meta.deletion_timestamp {
-            Some(_) => orphan || owner.is_propagating() || live_anchor.is_none(),
-            None => anchor.is_some() && live_anchor.is_none(),
-        };
-        if is_suspended {
+        // Without either ConfigMap, nothing shows whether a deleted owner orphaned its dependents.
+        let is_propagation_unknown =
+            owner.meta.deletion_timestamp.is_some() && anchor.is_none() && marker.is_none();
+        let is_releasing = anchor.is_some() && live_anchor.is_none();
+        if is_propagation_unknown || is_releasing || owner.is_propagating() {
             ownership.upkeep.clear();
         }
         ownership

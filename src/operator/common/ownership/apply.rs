@@ -1,7 +1,7 @@
 //! Executes the steps that maintain owner references, and gives new objects theirs.
 
 use k8s_openapi::api::core::v1::ConfigMap;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use kube::api::{ApiResource, DeleteParams, DynamicObject, Patch, PatchParams, PostParams};
 use kube::core::PartialObjectMetaExt;
 use kube::{Api, Resource, ResourceExt};
@@ -83,10 +83,23 @@ impl OwnedObjects<'_> {
         let owner = self.identity();
         // The deletion of a drill is never blocked.
         if owner.owns(object) && self.owner_label != labels::FAILOVER_DRILL {
-            let anchor = self.anchor_uid().await?;
-            object.owner_references = Some(owner.desired_references(object, anchor));
+            object.owner_references = Some(self.references_for(object).await?);
         }
         Ok(())
+    }
+
+    /// Returns the owner references that an object needs. An orphan keeps only the anchor, which
+    /// releases it when the deletion proceeds.
+    async fn references_for(&self, object: &ObjectMeta) -> anyhow::Result<Vec<OwnerReference>> {
+        let owner = self.identity();
+        let mut references = owner.desired_references(object, self.anchor_uid().await?);
+        if self.meta.deletion_timestamp.is_some() {
+            let marker = Box::pin(self.get_config_map(&owner.marker_name())).await?;
+            if owner.has_orphaned(marker.as_ref()) {
+                references.retain(|reference| !owner.is_owner_reference(reference));
+            }
+        }
+        Ok(references)
     }
 
     /// Makes the owner and its anchor the owners of the object with this UID.
@@ -107,7 +120,7 @@ impl OwnedObjects<'_> {
         if !owner.owns(&object.metadata) && !self.is_deletion_unchanged().await? {
             return Ok(());
         }
-        let references = owner.desired_references(&object.metadata, self.anchor_uid().await?);
+        let references = self.references_for(&object.metadata).await?;
         let action = "update the owner references";
         // The operator may update Secrets, but may not patch them.
         let result = if resource.kind == "Secret" {

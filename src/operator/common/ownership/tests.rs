@@ -170,7 +170,27 @@ fn orphaned_objects_are_not_adopted_again_and_outlive_the_anchor() {
 }
 
 #[test]
-fn deleted_owner_gets_no_new_anchor() {
+fn object_created_after_orphan_propagation_is_orphaned_too() {
+    let secret = object("s-app", &[store_reference("new"), anchor_reference(ANCHOR)]);
+    let objects = [object(ANCHOR, &[]), object(MARKER, &[]), secret];
+    let ownership = assess(deleted_store(&[]), &objects);
+    assert_eq!(upkeep(&ownership), ["adopt Secret s-app"]);
+}
+
+#[test]
+fn blocked_deletion_replaces_a_lost_anchor() {
+    let owned = [store_reference("new")];
+    for owners in [&owned[..], &[]] {
+        let objects = [object(MARKER, owners), object("s-app", owners)];
+        assert_eq!(
+            upkeep(&assess(deleted_store(&[]), &objects)),
+            ["create the anchor ConfigMap", "adopt Secret s-app"]
+        );
+    }
+}
+
+#[test]
+fn deleted_owner_without_a_marker_gets_no_anchor() {
     let ownership = assess(deleted_store(&[]), &[object("s-app", &[])]);
     assert_eq!((ownership.upkeep(true), ownership.release), (vec![], None));
 }
