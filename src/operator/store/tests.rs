@@ -692,7 +692,7 @@ fn deleted_store_keeps_serving_until_its_workflow_is_deleted() {
         (status.as_str(), reason.as_str()),
         ("False", reasons::REQUESTS_OPEN)
     );
-    assert!(message.ends_with("delete RightsWorkflow consumers first"));
+    assert!(message.ends_with("when RightsWorkflow consumers has been deleted"));
     world.observed.blockers.workflows.clear();
     let steps = world.plan().steps;
     assert!(matches!(steps.last(), Some(Step::RemoveFinalizer)));

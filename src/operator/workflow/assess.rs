@@ -152,15 +152,14 @@ fn deletion_message(observed: &ObservedState) -> (&'static str, String) {
         labels::ABANDON_REQUESTS
     );
     let open_requests = format!(
-        "waiting for its open requests to finish (status.backlog.open). The gateway accepts new requests unless the annotation {} is \
-         \"true\"",
+        "waiting for its open requests to finish (status.backlog.open), including those under a legal hold. The gateway accepts new \
+         requests unless the annotation {} is \"true\"",
         labels::DRAIN_REQUESTS
     );
-    let summary = observed.ledger.summary();
-    let has_open_requests = summary.is_some_and(|t| t.open > 0);
+    let has_open_requests = backlog_status(observed).is_some_and(|backlog| backlog.open > 0);
     let waiting_for = if has_open_requests && observed.namespace_terminating {
         "its open requests (status.backlog.open) cannot finish, because its namespace is being deleted"
-    } else if has_open_requests {
+    } else if observed.ledger.summary().is_some_and(|t| t.open > 0) {
         open_requests.as_str()
     } else if !matches!(observed.ledger, LedgerState::Known(_)) {
         "waiting to confirm that no request is open, but the ledger cannot be read at the moment"

@@ -221,6 +221,12 @@ async fn deletions_close_with_evidence_during_surge_and_failover() -> Result<()>
     }
 
     ensure_no_identifier_leaks(&scope).await?;
+    // A namespace does not finish terminating while the status counts open requests.
+    let is_idle = |w: &DynamicObject| w.data["status"]["backlog"]["open"] == 0;
+    let idle = wait_for(workflows(&scope), "consumers", is_idle);
+    tokio::time::timeout(DEFAULT_TIMEOUT, idle)
+        .await
+        .context("the status still counts open requests")??;
     scope.remove_in_background().await
 }
 

@@ -78,7 +78,7 @@ pub fn deleting(input: &AvailabilityInput<'_>) -> StatusDraft {
 /// the store holds the ledger (the database of privacy requests) of the named `RightsWorkflow`s.
 pub fn set_deletion_blocked(draft: &mut StatusDraft, workflows: &[String]) {
     let message = format!(
-        "deletion is blocked because the store holds the ledger of a workflow: delete RightsWorkflow {} first",
+        "deletion is blocked because the store holds the ledger of a workflow: it proceeds when RightsWorkflow {} has been deleted",
         workflows.join(", ")
     );
     for condition in Progress::Reconciling.conditions(reasons::REQUESTS_OPEN, &message) {

@@ -130,8 +130,7 @@ pub(super) fn can_finalize(observed: &ObservedState) -> bool {
     let ledger = observed.stores.get(&workflow.spec.ledger_ref.name);
     // Without a ledger there is nothing to wait for, and no request can be submitted before the
     // keys exist. Lost keys, however, can leave open requests behind.
-    let open = observed.ledger.summary().is_some_and(|t| t.open > 0);
-    if ledger.is_none() || (observed.keys.is_none() && !open) {
+    if ledger.is_none() || (observed.keys.is_none() && !has_open_requests(observed)) {
         return true;
     }
     match &observed.ledger {

@@ -200,6 +200,16 @@ fn namespace_deletion_relies_on_last_known_backlog() {
 }
 
 #[test]
+fn restarted_operator_keeps_open_requests_of_a_namespace_that_has_lost_its_keys() {
+    let mut cluster = cluster_with_requests(2);
+    cluster.settle();
+    cluster.delete_workflow();
+    cluster.observed.namespace_terminating = true;
+    (cluster.observed.ledger, cluster.observed.keys) = (LedgerState::Unread, None);
+    assert!(cluster.plan().steps.is_empty());
+}
+
+#[test]
 fn keeps_its_objects_until_it_may_be_finalized() {
     let mut cluster = cluster_with_requests(2);
     cluster.delete_workflow();
