@@ -18,6 +18,9 @@ use domicile_api::PrivacyDataStore;
 use domicile_api::names::{SUPERUSER, paths};
 use domicile_operator::store::{primary, remote_clusters};
 
+/// Overrides the defaults with which a database's owner could keep an administrator from working.
+const ADMIN_OPTIONS: &str = "-c role=none -c default_transaction_read_only=off -c statement_timeout=0 -c idle_session_timeout=0";
+
 /// The command line of `psql`.
 #[derive(Debug, clap::Args)]
 pub struct PsqlCommand {
@@ -120,7 +123,9 @@ fn kubectl_exec_args(
     let database_name = args.database.as_ref().unwrap_or(&database.name);
     argv.extend([pod, "--container=postgres".to_owned(), "--".to_owned()]);
     argv.extend(psql_env(database_name));
-    if !args.admin {
+    if args.admin {
+        argv.push(format!("PGOPTIONS={ADMIN_OPTIONS}"));
+    } else {
         // Role names contain only letters, digits and `_`, so no quoting is needed.
         let mut declared = store.spec.databases.iter();
         let owner = declared
@@ -197,7 +202,10 @@ mod tests {
         assert_eq!(argv[..2], ["--context=test", "--kubeconfig=/k"]);
         assert!(argv.contains(&"books-1".to_owned()) && !argv.contains(&"--tty".to_owned()));
         assert!(argv.contains(&"PGDATABASE=it's".to_owned()));
-        assert!(!argv.iter().any(|a| a.starts_with("PGOPTIONS")));
+        assert!(
+            argv.iter()
+                .any(|a| a.starts_with("PGOPTIONS=-c role=none "))
+        );
         assert_eq!(argv[argv.len() - 2..], ["-c", "select 1"]);
     }
 
