@@ -170,7 +170,7 @@ async fn single_instance_lowers_limits_once_that_is_safe() {
         let postmaster = node.postmaster_pid();
         for (parameters, message) in [
             (&[("max_connections", "2oo")][..], "PostgreSQL rejected"),
-            (&[("max_connections", "10")], "a value below 11"),
+            (&[("max_connections", "12")], "a value below 13"),
             (&[], "below the number of prepared transactions"),
         ] {
             store.request(parameters);

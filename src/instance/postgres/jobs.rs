@@ -290,7 +290,8 @@ pub struct ValidatedParameters {
 const LOWEST_VALUES: [(&str, u64, &str); 2] = [
     (
         "max_connections",
-        SUPERUSER_CONNECTIONS + 1,
+        // The instance manager's two sessions use up the unreserved connections first.
+        SUPERUSER_CONNECTIONS + 3,
         "leaves no connection for applications",
     ),
     // The timeout already runs during authentication, before a session can override it.

@@ -2,7 +2,7 @@
 //! its PgBouncer poolers can open stay below PostgreSQL's `max_connections`.
 //!
 //! The condition does not affect `Ready`: oversized pools do no harm until they are all busy at the
-//! same time.
+//! same time. A limit that Domicile's own connections exhaust does affect it.
 
 use std::collections::BTreeSet;
 
@@ -17,6 +17,10 @@ use domicile_api::privacy_data_store::PrivacyDataStoreSpec;
 use domicile_api::{PrivacyDataStore, parameters};
 use domicile_coordination::ClusterView;
 use domicile_coordination::store_declaration::{self, StoreDeclaration};
+
+/// The sessions of the instance manager and of an idle workflow with one worker. PostgreSQL hands
+/// out the unreserved connections first, even to roles that may use the reserved ones.
+const IDLE_CONNECTIONS: u64 = 10;
 
 /// Returns the `PoolsFit` condition, or `None` for a store without poolers in this cluster.
 #[must_use]
@@ -60,6 +64,22 @@ pub fn condition(
             "{summary}, so busy pools can lock out direct clients: lower spec.pooler.connections, set connectionLimit on roles, or raise max_connections"
         );
         ConditionDraft::new(POOLS_FIT, false, reasons::POOLS_TOO_LARGE, message)
+    })
+}
+
+/// Returns why applications cannot connect to a store whose workflow holds all their connections.
+#[must_use]
+pub fn lockout_message(store: &PrivacyDataStore) -> Option<String> {
+    let mut grants = store.status.iter().flat_map(|status| &status.rights);
+    let workflow = &grants.find(|grant| grant.ledger)?.workflow;
+    let max = parameters::max_connections(&store.spec.postgres.parameters);
+    // The instances skip and report a value that is lower still.
+    let available = max.checked_sub(count_reserved(store, max))?;
+    (available <= IDLE_CONNECTIONS).then(|| {
+        format!(
+            "max_connections {max} leaves {available} connections for applications, and Domicile uses about {IDLE_CONNECTIONS} of them \
+             while RightsWorkflow {workflow} is idle: raise it in spec.postgres.parameters"
+        )
     })
 }
 

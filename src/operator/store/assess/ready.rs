@@ -14,6 +14,7 @@ use crate::store::instances::Instance;
 use crate::store::lifecycle::{is_creation_permitted, is_primary_volume_lost};
 use crate::store::observed_state::NodeTopology;
 use crate::store::pending_changes::{PendingChange, pending_change};
+use crate::store::pool_capacity;
 use crate::store::pooler;
 use crate::store::primary::Leader;
 use crate::store::pvc::{is_bound, is_pvc_terminating};
@@ -125,6 +126,12 @@ pub(super) fn collect_issues(input: &AssessmentInput<'_>) -> Vec<StoreIssue> {
     );
     issues.extend(ready.into_iter().filter_map(|i| rollout_issue(input, i)));
     issues.extend(declared_objects_issue(input));
+    issues.extend(
+        pool_capacity::lockout_message(input.store).map(|text| StoreIssue {
+            needs_user_action: true,
+            ..StoreIssue::new(Severity::Rejected, reasons::NO_CONNECTIONS, text)
+        }),
+    );
     issues
 }
 

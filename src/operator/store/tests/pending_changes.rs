@@ -55,6 +55,25 @@ fn ready_condition(world: &World) -> (String, String, String) {
     world.condition(conditions::READY)
 }
 
+#[test]
+fn store_is_not_ready_if_its_workflow_holds_all_connections_of_applications() {
+    for (has_ledger, connections, expected) in [
+        (true, "20", reasons::NO_CONNECTIONS),
+        (true, "30", reasons::AS_SPECIFIED),
+        (false, "20", reasons::AS_SPECIFIED),
+    ] {
+        let mut world = sample_world();
+        set_max_connections(&mut world, connections);
+        world.settle();
+        report_status(&mut world, &INSTANCES, mark_applied);
+        let rights = serde_json::json!([{ "workflow": "requests", "ledger": has_ledger }]);
+        let rights = serde_json::from_value(rights).unwrap();
+        world.update_store(|s| s.status.as_mut().unwrap().rights = rights);
+        reconcile(&mut world);
+        assert_eq!(ready_condition(&world).1, expected, "{connections}");
+    }
+}
+
 /// Runs one reconciliation and returns the deleted objects.
 fn reconcile(world: &mut World) -> Vec<String> {
     let plan = world.plan();
