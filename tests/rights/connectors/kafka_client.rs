@@ -11,12 +11,13 @@ use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use kafka_protocol::messages::incremental_alter_configs_request::{
     AlterConfigsResource, AlterableConfig,
 };
+use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use kafka_protocol::messages::{
     ApiKey, CreateAclsRequest, CreateAclsResponse, CreateTopicsRequest, CreateTopicsResponse,
     DeleteTopicsRequest, DeleteTopicsResponse, FetchRequest, FetchResponse,
-    IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse, ProduceRequest,
-    ProduceResponse, RequestHeader, ResponseHeader, TopicName,
+    IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse, ListOffsetsRequest,
+    ListOffsetsResponse, ProduceRequest, ProduceResponse, RequestHeader, ResponseHeader, TopicName,
 };
 use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion, StrBytes};
 use kafka_protocol::records::{
@@ -105,7 +106,30 @@ impl KafkaTestClient {
         let response: Option<CreateTopicsResponse> =
             self.send_request(ApiKey::CreateTopics, 5, &request).await;
         // Error code 36 is TOPIC_ALREADY_EXISTS.
-        response.is_some_and(|body| matches!(body.topics[0].error_code, 0 | 36))
+        let exists = response.is_some_and(|body| matches!(body.topics[0].error_code, 0 | 36));
+        if exists {
+            // The controller responds before the broker has learned of the topic.
+            wait_until("the topic has a leader", async || self.leads(name).await).await;
+        }
+        exists
+    }
+
+    /// Returns whether the broker serves every partition of a topic.
+    async fn leads(&self, name: &str) -> bool {
+        let partitions = (0..PARTITION_COUNT).map(|index| {
+            ListOffsetsPartition::default()
+                .with_partition_index(index)
+                .with_timestamp(-1)
+        });
+        let topic = ListOffsetsTopic::default()
+            .with_name(TopicName(str_bytes(name)))
+            .with_partitions(partitions.collect());
+        let request = ListOffsetsRequest::default()
+            .with_replica_id((-1).into())
+            .with_topics(vec![topic]);
+        let response: Option<ListOffsetsResponse> =
+            self.send_request(ApiKey::ListOffsets, 4, &request).await;
+        response.is_some_and(|body| body.topics[0].partitions.iter().all(|p| p.error_code == 0))
     }
 
     pub async fn delete_topic(&self, name: &str) {
