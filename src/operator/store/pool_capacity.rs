@@ -73,12 +73,12 @@ pub fn lockout_message(store: &PrivacyDataStore) -> Option<String> {
     let mut grants = store.status.iter().flat_map(|status| &status.rights);
     let workflow = &grants.find(|grant| grant.ledger)?.workflow;
     let max = parameters::max_connections(&store.spec.postgres.parameters);
-    // The instances skip and report a value that is lower still.
-    let available = max.checked_sub(count_reserved(store, max))?;
-    (available <= IDLE_CONNECTIONS).then(|| {
+    let available = max.saturating_sub(count_reserved(store, max));
+    // The instances skip and report a value that their own two sessions would exhaust.
+    (3..=IDLE_CONNECTIONS).contains(&available).then(|| {
         format!(
             "max_connections {max} leaves {available} connections for applications, and Domicile uses about {IDLE_CONNECTIONS} of them \
-             while RightsWorkflow {workflow} is idle: raise it in spec.postgres.parameters"
+             while RightsWorkflow {workflow} runs a worker: raise it in spec.postgres.parameters"
         )
     })
 }
