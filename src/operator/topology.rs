@@ -266,6 +266,13 @@ impl ReferenceCaches {
             .get(&ObjectRef::new(&workflow.spec.ledger_ref.name).within(&workflow.namespace()?))
     }
 
+    #[must_use]
+    pub fn is_namespace_terminating(&self, workflow: &RightsWorkflow) -> bool {
+        let name = workflow.namespace().unwrap_or_default();
+        let namespace = self.namespaces.get(&ObjectRef::new(&name));
+        namespace.is_some_and(|namespace| namespace.metadata.deletion_timestamp.is_some())
+    }
+
     /// Returns the admission features of the API server, or `None` if they cannot be determined. An
     /// unsynced cache gives `None`, so that an unread binding is not mistaken for a missing one.
     async fn admission_support(

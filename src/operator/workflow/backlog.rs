@@ -87,6 +87,9 @@ pub async fn run(
                 controller_state.backlogs.with_entry(&uid, |e| {
                     e.observe_generation(generation, in_status, now);
                     e.observe_merged_revision(merged.map(|m| m.revision));
+                    if references.is_namespace_terminating(w) {
+                        e.observe_terminating_namespace();
+                    }
                     e.is_due(now)
                 })
             })

@@ -67,6 +67,14 @@ impl PollState {
         }
     }
 
+    /// Makes a poll due until a read fails. The last read before the ledger's pods stop decides
+    /// whether a terminating namespace waits for open requests, so it must be recent.
+    pub(super) fn observe_terminating_namespace(&mut self) {
+        if self.consecutive_failures == 0 {
+            self.last_polled_at = None;
+        }
+    }
+
     /// Returns whether the ledger must be polled again.
     pub(super) fn is_due(&self, now: Instant) -> bool {
         let since = |at: Instant| now.saturating_duration_since(at);

@@ -120,3 +120,17 @@ fn polls_faster_for_a_while_after_spec_change() {
     entry.last_polled_at = Some(at(70));
     assert!(!entry.is_due(at(79)) && entry.is_due(at(80)));
 }
+
+#[test]
+fn polls_in_a_terminating_namespace_until_the_ledger_is_gone() {
+    let (mut state, now) = (PollState::default(), Instant::now());
+    for (attempt, is_due) in [
+        (Ok(summary(21)), true),
+        (Err(LedgerReadError("gone")), false),
+    ] {
+        state.last_polled_at = Some(now);
+        state.record_result(attempt, now);
+        state.observe_terminating_namespace();
+        assert_eq!(state.is_due(now), is_due);
+    }
+}
