@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use axum::body::{Body, Bytes};
 use axum::http::{HeaderMap, Request};
+use http_body_util::BodyExt as _;
 use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper_util::rt::TokioIo;
 use rustls::pki_types::pem::PemObject as _;
@@ -15,8 +16,12 @@ use rustls::{ClientConfig, RootCertStore};
 use serde_json::Value;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
+use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
+
+/// Limits each wait for the gateway. A whole download takes as long as its size and the build need.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// Keeps one HTTP/1.1 connection and reconnects when it has been closed.
 pub struct GatewayClient {
@@ -117,15 +122,18 @@ impl GatewayClient {
             self.sender = Some(sender);
         }
         let sender = self.sender.as_mut().unwrap();
-        let exchange = async {
-            let response = sender.send_request(request).await?;
-            let (parts, body) = response.into_parts();
-            let body: Bytes = http_body_util::BodyExt::collect(body).await?.to_bytes();
-            Ok::<_, hyper::Error>((parts, body))
-        };
-        let (parts, body) = tokio::time::timeout(Duration::from_secs(40), exchange)
+        let response = timeout(IDLE_TIMEOUT, sender.send_request(request))
             .await
             .context("timed out waiting for the response")??;
+        let (parts, mut stream) = response.into_parts();
+        let mut body = Vec::new();
+        while let Some(frame) = timeout(IDLE_TIMEOUT, stream.frame())
+            .await
+            .context("the response body stalled")?
+        {
+            body.extend_from_slice(frame?.data_ref().map_or(&[], |data| data));
+        }
+        let body = Bytes::from(body);
         Ok(GatewayResponse {
             status: parts.status.as_u16(),
             headers: parts.headers,
