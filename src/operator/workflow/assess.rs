@@ -156,8 +156,7 @@ fn deletion_message(observed: &ObservedState) -> (&'static str, String) {
          requests unless the annotation {} is \"true\"",
         labels::DRAIN_REQUESTS
     );
-    let has_open_requests = backlog_status(observed).is_some_and(|backlog| backlog.open > 0);
-    let waiting_for = if has_open_requests && observed.namespace_terminating {
+    let waiting_for = if observed.has_open_requests() && observed.namespace_terminating {
         "its open requests (status.backlog.open) cannot finish, because its namespace is being deleted"
     } else if observed.ledger.summary().is_some_and(|t| t.open > 0) {
         open_requests.as_str()

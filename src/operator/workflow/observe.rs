@@ -430,6 +430,19 @@ impl ObservedState {
         }
     }
 
+    /// Returns whether any request is open, according to the last ledger read or else the status.
+    #[must_use]
+    pub fn has_open_requests(&self) -> bool {
+        match self.ledger.summary() {
+            Some(summary) => summary.open > 0,
+            None => {
+                let status = self.workflow.status.as_ref();
+                let reported = status.and_then(|s| s.backlog.as_ref());
+                reported.is_some_and(|backlog| backlog.open > 0)
+            }
+        }
+    }
+
     /// Returns the store with the instances and retained volumes of all of its clusters, or `None`
     /// while those are unknown.
     #[must_use]

@@ -47,7 +47,7 @@ fn are_frontends_stopped(observed: &ObservedState) -> bool {
 
 /// Returns whether requests are open that no other cluster can complete.
 fn must_complete_requests(observed: &ObservedState) -> bool {
-    has_open_requests(observed) && !can_others_continue(observed)
+    observed.has_open_requests() && !can_others_continue(observed)
 }
 
 /// Returns whether other clusters have the keys, and workers for every step that the local workers
@@ -92,7 +92,7 @@ fn withdrawal_step(observed: &ObservedState) -> Option<Step> {
     );
     let never_served = view.is_none() && observed.keys.is_none();
     // Clusters whose namespaces are deleted together must not leave open requests to each other.
-    let is_drained = observed.namespace_terminating && !has_open_requests(observed);
+    let is_drained = observed.namespace_terminating && !observed.has_open_requests();
     let withdrawal = if never_served || is_abandoned(observed) || is_drained {
         Withdrawal::Forced
     } else {
@@ -101,18 +101,6 @@ fn withdrawal_step(observed: &ObservedState) -> Option<Step> {
         Withdrawal::IfDeclaredBy(declared.unwrap_or_default().into_keys().collect())
     };
     Some(Step::Withdraw { store, withdrawal })
-}
-
-/// Returns whether any request is open, according to the last ledger read or else the status.
-fn has_open_requests(observed: &ObservedState) -> bool {
-    match observed.ledger.summary() {
-        Some(summary) => summary.open > 0,
-        None => {
-            let status = observed.workflow.status.as_ref();
-            let reported = status.and_then(|s| s.backlog.as_ref());
-            reported.is_some_and(|backlog| backlog.open > 0)
-        }
-    }
 }
 
 /// Returns whether a workflow that is being deleted can be released: no request is open, or an
@@ -130,7 +118,7 @@ pub(super) fn can_finalize(observed: &ObservedState) -> bool {
     let ledger = observed.stores.get(&workflow.spec.ledger_ref.name);
     // Without a ledger there is nothing to wait for, and no request can be submitted before the
     // keys exist. Lost keys, however, can leave open requests behind.
-    if ledger.is_none() || (observed.keys.is_none() && !has_open_requests(observed)) {
+    if ledger.is_none() || (observed.keys.is_none() && !observed.has_open_requests()) {
         return true;
     }
     match &observed.ledger {
