@@ -177,8 +177,14 @@ async fn single_instance_lowers_limits_once_that_is_safe() {
             store.fixture.wait_for_message(1, message).await;
         }
         let node = &store.nodes[0];
-        assert_eq!(node.postmaster_pid(), postmaster);
+        // The statement ALTER SYSTEM is disabled from PostgreSQL 17 on.
+        let overrides = store.fixture.path(1, "volume/data/postgresql.auto.conf");
+        std::fs::write(&overrides, "max_connections = 200\n").unwrap();
         node.sql("COMMIT PREPARED 'p'").await.unwrap();
+        let remedy = "run ALTER SYSTEM RESET max_connections";
+        store.fixture.wait_for_message(1, remedy).await;
+        assert_eq!(node.postmaster_pid(), postmaster);
+        std::fs::write(&overrides, "").unwrap();
         store.finish_rollout(false).await.unwrap();
         store.assert_all(LIMITS_SQL, DEFAULT_LIMITS).await;
         assert_eq!(store.fixture.instance_status(1).parameters_trouble, None);

@@ -218,6 +218,7 @@ fn ignores_and_reports_reserved_parameters() {
         ("recovery_min_apply_delay", "10min"),
         ("work_mem", "8MB"),
         ("bad name", "1"),
+        ("domicile.backups_rest", "on"),
         ("jit", "off\nfsync = off"),
     ]));
     assert_eq!(allowed, parameter_map(&[("work_mem", "8MB")]));
@@ -226,6 +227,7 @@ fn ignores_and_reports_reserved_parameters() {
         [
             "auto_explain.log_min_duration",
             "bad name",
+            "domicile.backups_rest",
             "fsync",
             "include",
             "jit",
