@@ -321,9 +321,7 @@ impl Fixture {
             })
             .await?;
         }
-        for scope in &self.scopes {
-            Box::pin(scope.remove()).await?;
-        }
+        try_join_all(self.scopes.iter().map(|scope| scope.remove())).await?;
         if let Some(bucket) = &self.bucket {
             bucket.delete().await?;
         }
