@@ -29,6 +29,7 @@ metadata:
 spec:
   region: germany
   type: GCS
+  declaredReplication: None # GCS does not report transfer jobs. Remove this line if one copies the bucket.
   gcs:
     bucket: example-backups
     prefix: production
