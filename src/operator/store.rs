@@ -7,7 +7,8 @@
 //! - `plan_store` checks the spec with [`validate`] and computes the steps (API writes).
 //! - [`apply`] executes the steps.
 //! - [`attest`] signs a statement of the regions in which the data was observed, for auditors.
-//! - [`report`] writes the status.
+//! - [`report`] writes the status. If an instance may no longer be the primary, it also runs before
+//!   `attest`.
 //!
 //! The first two stages run on the caches first. Only if they find work (see `cached_check`) do all
 //! stages run on live reads.
@@ -248,7 +249,7 @@ async fn reconcile_cached(
             Requeue::After(QUEUE.debounce)
         }
         PendingWork::Health if is_urgent => {
-            report::update_status(ctx, store, &draft, now).await?;
+            Box::pin(report::update_status(ctx, store, &draft, now)).await?;
             Requeue::After(QUEUE.debounce)
         }
         _ => return Ok(None),
@@ -277,6 +278,14 @@ async fn reconcile_live(
     let plan = plan_store(stores, &mut observed, now);
     let (steps, final_steps) = plan.split_final_steps();
     let mut applied = apply::apply(stores, &observed.store, steps).await;
+    // Instances learn from the status that they must not become the primary, and attestation can
+    // take seconds. After a failure, the write below retries and reports it.
+    let mut updated = None;
+    if report::revokes_eligibility(&observed.store, &plan.draft) {
+        let draft = status_after_apply(&plan, &observed, &applied, None);
+        let update = report::update_status(&stores.ctx, &observed.store, &draft, now);
+        updated = Box::pin(update).await.ok().flatten().map(Box::new);
+    }
     // Release the permit, so that unresponsive instances do not delay other stores during
     // attestation.
     drop(permit);
@@ -299,7 +308,8 @@ async fn reconcile_live(
     let finalizer_removed = applied.is_ok() && !final_steps.is_empty();
     if !finalizer_removed {
         let draft = status_after_apply(&plan, &observed, &applied, attested);
-        report::update_status(&stores.ctx, &observed.store, &draft, now).await?;
+        let store = updated.as_deref().unwrap_or(&observed.store);
+        Box::pin(report::update_status(&stores.ctx, store, &draft, now)).await?;
     }
     applied?;
     let staged = leftovers::find(&observed.store, None, &observed.secrets.uids);

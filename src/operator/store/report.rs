@@ -6,7 +6,7 @@
 //! here.
 
 use jiff::Timestamp;
-use kube::api::PatchParams;
+use kube::api::{Patch, PatchParams};
 use kube::{Api, Resource, ResourceExt};
 use serde_json::json;
 
@@ -19,7 +19,7 @@ use crate::common::events::readiness_event;
 use crate::common::owned_objects::{is_conflict, is_not_found};
 use crate::common::status_patch::apply_status;
 use domicile_api::privacy_data_store::{InstanceStatus, PrivacyDataStoreStatus};
-use domicile_api::{PrivacyDataStore, conditions, names};
+use domicile_api::{PrivacyDataStore, conditions, labels, names};
 
 /// Builds the store controller's part of the status from `draft`.
 #[must_use]
@@ -115,33 +115,57 @@ pub(super) fn owned_fields(status: &PrivacyDataStoreStatus) -> PrivacyDataStoreS
     owned
 }
 
-/// Patches the store status if it has changed, and emits the resulting events. A store that was
-/// deleted or replaced in the meantime is not an error.
+/// Returns whether `draft` forbids an instance to become the primary that the status still allows to.
+pub(super) fn revokes_eligibility(store: &PrivacyDataStore, draft: &StatusDraft) -> bool {
+    let is_eligible = |i: &InstanceStatus| i.may_be_primary == Some(true);
+    let recorded = store.status.iter().flat_map(|status| &status.instances);
+    recorded.filter(|old| is_eligible(old)).any(|old| {
+        let mut instances = draft.instances.iter();
+        instances.any(|new| new.name == old.name && !is_eligible(new))
+    })
+}
+
+/// Patches the store status if it has changed, and emits the resulting events. Returns the store if
+/// it was patched. A store that was deleted or replaced in the meantime is not an error.
 pub async fn update_status(
     ctx: &Context,
     store: &PrivacyDataStore,
     draft: &StatusDraft,
     now: Timestamp,
-) -> anyhow::Result<()> {
+) -> anyhow::Result<Option<PrivacyDataStore>> {
     let new = build_status(store, draft, now);
     let old = store.status.clone().unwrap_or_default();
     if owned_fields(&old) == owned_fields(&new) {
-        return Ok(());
+        return Ok(None);
     }
     let namespace = store.namespace().unwrap_or_default();
     let api: Api<PrivacyDataStore> = Api::namespaced(ctx.client.clone(), &namespace);
-    let patch = json!({ "status": new });
+    let patch = json!({
+        "apiVersion": PrivacyDataStore::api_version(&()), "kind": PrivacyDataStore::kind(&()), "status": new,
+    });
     let params = PatchParams::apply(names::OPERATOR_FIELD_MANAGER).force();
-    let result = call_api(
-        "update the store status",
-        Box::pin(apply_status(&api, &store.metadata, &params, patch)),
-    )
-    .await;
-    match result {
-        Ok(_) => {}
-        Err(error) if is_not_found(&error) || is_conflict(&error) => return Ok(()),
+    // During a failover, a conditional write can lose to the instances' writes for seconds. The
+    // condition guards against a recreated store, which the finalizer rules out here, because only
+    // this controller removes it.
+    let is_unconditional = revokes_eligibility(store, draft)
+        && store
+            .finalizers()
+            .iter()
+            .any(|f| f == labels::STORE_FINALIZER);
+    let request = async {
+        if is_unconditional {
+            api.patch_status(&store.name_any(), &params, &Patch::Apply(patch))
+                .await
+        } else {
+            apply_status(&api, &store.metadata, &params, patch).await
+        }
+    };
+    let result = call_api("update the store status", Box::pin(request)).await;
+    let updated = match result {
+        Ok(updated) => updated,
+        Err(error) if is_not_found(&error) || is_conflict(&error) => return Ok(None),
         Err(error) => return Err(error),
-    }
+    };
     let events = [
         readiness_event(&old.conditions, &new.conditions),
         pool_capacity::warning(&old.conditions, &new.conditions),
@@ -157,5 +181,5 @@ pub async fn update_status(
             tracing::warn!(store = %store.name_any(), %namespace, error = format_error(&error), "failed to record a Kubernetes event");
         }
     }
-    Ok(())
+    Ok(Some(updated))
 }

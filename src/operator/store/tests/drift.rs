@@ -10,6 +10,7 @@ use proptest::prelude::*;
 
 use super::super::lost_volumes::VolumeInfo;
 use super::super::primary;
+use super::super::report::revokes_eligibility;
 use super::super::residency_violations::QUORUM_EXIT_TIMEOUT;
 use super::super::step::{ObjectKind, Step};
 use super::world::{World, node, policy, region, sample_world, volume_on_node};
@@ -130,6 +131,17 @@ pub(super) fn name_set(names: &[&str]) -> BTreeSet<String> {
 pub(super) fn event_notes(world: &World, reason: &str) -> Vec<String> {
     let events = world.events.iter().filter(|(r, _)| r == reason);
     events.map(|(_, note)| note.clone()).collect()
+}
+
+#[test]
+fn only_a_new_violation_makes_the_status_urgent() {
+    let is_urgent = |world: &World| revokes_eligibility(&world.observed.store, &world.plan().draft);
+    let mut world = spread_world();
+    assert!(!is_urgent(&world));
+    relabel(&mut world, "w2", "eu-central");
+    assert!(is_urgent(&world));
+    reconcile(&mut world);
+    assert!(!is_urgent(&world));
 }
 
 #[test]
