@@ -309,10 +309,11 @@ async fn never_promotes_on_node_with_stale_or_forged_labels() -> Result<()> {
             }
         }
     }
-    fixture.heal().await?;
+    // Later tests need the operator's original settings, even if this one has failed.
+    fixture.tear_down().await?;
     outcome?;
     ensure!(violations.is_empty(), "{violations:#?}");
     // One round affects only a single node, which leaves each store two instances to choose from.
     ensure!(promoted >= 3, "too few failovers: {promoted}");
-    fixture.tear_down().await
+    Ok(())
 }
