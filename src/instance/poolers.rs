@@ -2,24 +2,30 @@
 //! their clients' transactions can finish first.
 //!
 //! Poolers of all clusters poll each instance to find the primary. Before a switchover, the primary
-//! announces it in its responses and waits for the poolers to pause. It waits at most one second,
-//! and not at all if no pooler is polling.
+//! announces it in its responses and waits for the poolers to pause. It does not wait if no pooler
+//! is polling.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
+use tracing::{info, warn};
 
 use crate::postgres::session::Session;
 use domicile_api::pooling::{PoolerPoll, PrimaryStatus};
 
-/// A pooler that has not polled for this long is considered gone.
-const POOLER_EXPIRY: Duration = Duration::from_secs(1);
+/// A pooler that has not polled for this long is considered gone. One poll that times out already
+/// causes a gap of more than a second.
+const POOLER_EXPIRY: Duration = Duration::from_secs(3);
 /// More than any store has. The limit is needed because HTTP polls are not authenticated.
 pub(crate) const MAX_POOLERS: usize = 128;
-/// The maximum time to wait for poolers to pause and for sessions to become idle.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+/// The maximum time to wait for poolers to pause. Even on an idle node, that can take half a second:
+/// two polls, and PgBouncer's periodic check that closes idle connections.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// The time after which sessions that bypass the poolers no longer delay a switchover. Nothing
+/// pauses their clients, so they may never be idle all at once.
+const BUSY_SESSION_TIMEOUT: Duration = Duration::from_secs(1);
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 const BUSY_SESSIONS_SQL: &str = "SELECT 1 FROM pg_stat_activity WHERE backend_type = 'client backend' AND state <> 'idle' AND pid <> pg_backend_pid()";
@@ -63,7 +69,8 @@ impl PoolersState {
             .retain(|_, (at, _)| at.elapsed() < POOLER_EXPIRY);
     }
 
-    fn have_all_paused(&self) -> bool {
+    fn have_all_paused(&mut self) -> bool {
+        self.remove_expired();
         self.last_polls.values().all(|(_, paused)| *paused)
     }
 }
@@ -87,9 +94,7 @@ impl Poolers {
     #[must_use]
     pub fn handle_poll(&self, poll: PoolerPoll) -> bool {
         let mut state = self.state();
-        if !state.switchover_pending {
-            state.remove_expired();
-        }
+        state.remove_expired();
         if state.last_polls.len() < MAX_POOLERS || state.last_polls.contains_key(&poll.pooler) {
             let paused = poll.paused && state.switchover_pending;
             state
@@ -114,10 +119,15 @@ impl Poolers {
         let notice = SwitchoverNotice(self.clone());
         // Idle sessions alone prove nothing, because they are also idle while their pooler is
         // starved of CPU.
-        while started_at.elapsed() < DRAIN_TIMEOUT && !self.state().have_all_paused() {
+        while !self.state().have_all_paused() {
+            if started_at.elapsed() >= DRAIN_TIMEOUT {
+                warn!(timeout = ?DRAIN_TIMEOUT, "timed out waiting for the poolers to drain; their open transactions will be aborted");
+                return Some(notice);
+            }
             sleep(DRAIN_POLL_INTERVAL).await;
         }
-        while started_at.elapsed() < DRAIN_TIMEOUT
+        info!(elapsed = ?started_at.elapsed(), "the poolers have drained");
+        while started_at.elapsed() < BUSY_SESSION_TIMEOUT
             && let Some(session) = session
             && session
                 .query_exists(BUSY_SESSIONS_SQL, &[])
@@ -147,5 +157,34 @@ mod tests {
         assert!(send_poll(2, true) && poolers.state().have_all_paused());
         drop(notice.await.unwrap());
         assert!(!send_poll(1, true));
+    }
+
+    /// Returns how many seconds a switchover waits for a pooler that was last heard from `silence`
+    /// seconds earlier, and that answers each later poll as `paused(elapsed seconds)` says.
+    async fn seconds_waited(silence: u64, paused: impl Fn(u64) -> Option<bool>) -> u64 {
+        let poolers = Poolers::default();
+        let send_poll = |paused| poolers.handle_poll(PoolerPoll { pooler: 1, paused });
+        send_poll(false);
+        sleep(Duration::from_secs(silence)).await;
+        let started_at = Instant::now();
+        let polls = async {
+            loop {
+                sleep(Duration::from_millis(100)).await;
+                paused(started_at.elapsed().as_secs()).map(send_poll);
+            }
+        };
+        tokio::select! {
+            _ = poolers.announce_switchover(None) => started_at.elapsed().as_secs(),
+            never = polls => never,
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn switchover_waits_for_slow_pooler_but_not_forever() {
+        assert_eq!(seconds_waited(0, |at| Some(at >= 4)).await, 4, "slow");
+        assert_eq!(seconds_waited(2, |at| Some(at >= 2)).await, 2, "stalled");
+        assert_eq!(seconds_waited(0, |_| Some(false)).await, 5, "never idle");
+        assert_eq!(seconds_waited(1, |_| None).await, 2, "just terminated");
+        assert_eq!(seconds_waited(3, |_| None).await, 0, "gone");
     }
 }

@@ -54,6 +54,14 @@ async fn pooler_hides_switchovers_and_recovers_from_failover() {
             "a switchover must not fail any statement: {failed:?}"
         );
 
+        // A transaction that is slow to finish, as on an overloaded node, is not aborted either.
+        let client = wait_for_session("s-pooler", fixture.address(POOLER_HOST), &ca).await;
+        client.simple_query("BEGIN").await.unwrap();
+        let transaction = client.simple_query("SELECT pg_sleep(3); COMMIT");
+        let result;
+        (result, primary) = tokio::join!(transaction, switch_over(&fixture, &nodes, primary));
+        result.unwrap();
+
         reset_table(&nodes, primary).await;
         let clients = PoolerClients::start(&fixture, STATEMENT_INTERVAL);
         clients.wait_for_statements(100).await;

@@ -92,7 +92,7 @@ impl LocalPostgres {
         timeout: Duration,
         successor: Option<String>,
     ) -> (Option<Lsn>, Option<SwitchoverNotice>) {
-        let started_at = Instant::now();
+        let mut started_at = Instant::now();
         let mut senders = WalSenders::default();
         let notice = {
             let mut usable_session = None;
@@ -109,7 +109,10 @@ impl LocalPostgres {
                     .await;
                 usable_session = checkpoint.is_ok().then_some(session);
             }
+            let announced_at = Instant::now();
             let notice = self.poolers.announce_switchover(usable_session).await;
+            // Waiting for the poolers must not use up the time for a clean shutdown.
+            started_at += announced_at.elapsed();
             *session_guard = None;
             notice
         };
