@@ -58,13 +58,15 @@ soak_routed_clusters() {
 
 # postgres_suites MAJOR: runs the tests of `make test` that depend on the version of PostgreSQL.
 postgres_suites() {
-  local status=0 DOMICILE_TEST_POSTGRES=''
+  local status=0 DOMICILE_TEST_POSTGRES='' excluded=()
+  # These two tests need ICU collations, which conda-forge's PostgreSQL 16 lacks.
+  (($1 > 16)) || excluded=(--skip any_case_comparison_ignores_case --skip rejects_index_with_outdated_collation_version)
   fetch DOMICILE_TEST_POSTGRES "postgresql=$1"
   local -x DOMICILE_TEST_POSTGRES_BIN=$DOMICILE_TEST_POSTGRES/bin
   "$DOMICILE_TEST_POSTGRES_BIN/postgres" --version
   component_test instance || status=$?
   component_test rights ledger:: connectors::{postgres,sql_,alternative_identifiers,foreign_keys,opt_outs,quoted_names} \
-    connectors::{random_schemas,resolution,retention,unrelated_rows} || status=$?
+    connectors::{random_schemas,resolution,retention,unrelated_rows} "${excluded[@]}" || status=$?
   return "$status"
 }
 
