@@ -7,8 +7,8 @@
 //! - `plan_store` checks the spec with [`validate`] and computes the steps (API writes).
 //! - [`apply`] executes the steps.
 //! - [`attest`] signs a statement of the regions in which the data was observed, for auditors.
-//! - [`report`] writes the status. If an instance may no longer be the primary, it also runs before
-//!   `attest`.
+//! - [`report`] writes the status. If an instance must leave or may no longer be the primary, it
+//!   also runs before `attest`.
 //!
 //! The first two stages run on the caches first. Only if they find work (see `cached_check`) do all
 //! stages run on live reads.
@@ -208,8 +208,9 @@ async fn reconcile(
 
 /// Plans from the caches. Returns `None` if the store must be reconciled from live reads.
 ///
-/// Only an urgent job writes. Its store was settled, so the caches include the operator's own
-/// earlier writes.
+/// Only an urgent job acts on the plan. Its store was settled, so the caches include the operator's
+/// own earlier writes. Any job bars an instance on a forbidden node from promotion, which the live
+/// reads would delay by seconds while the API server is busy.
 async fn reconcile_cached(
     stores: &StoreControllerState,
     references: &ReferenceCaches,
@@ -232,6 +233,16 @@ async fn reconcile_cached(
     let (store, now) = (&*observed.store, Timestamp::now());
     let plan = plan::plan(&observed, &ctx.settings, now);
     let draft = status_after_apply(&plan, &observed, &Ok(()), None);
+    if report::status_after_revocation(store, &draft, now).is_some() {
+        let current = get_store(ctx, &job.key).await?;
+        if let Some(current) = current.filter(|current| current.uid() == store.uid())
+            && let Some(status) = report::status_after_revocation(&current, &draft, now)
+        {
+            // A failure must not delay enforcement. The live reconciliation retries and reports it.
+            let _ = Box::pin(report::write_status(ctx, &current, &status)).await;
+        }
+        return Ok(None);
+    }
     let requeue = match pending_work(store, &plan, &draft, now) {
         PendingWork::Nothing
             if leftovers::find(store, None, &observed.secrets.uids).is_empty()
@@ -278,10 +289,10 @@ async fn reconcile_live(
     let plan = plan_store(stores, &mut observed, now);
     let (steps, final_steps) = plan.split_final_steps();
     let mut applied = apply::apply(stores, &observed.store, steps).await;
-    // Instances learn from the status that they must not become the primary, and attestation can
-    // take seconds. After a failure, the write below retries and reports it.
+    // Instances learn from the status that they must leave or must not become the primary, and
+    // attestation can take seconds. After a failure, the write below retries and reports it.
     let mut updated = None;
-    if report::revokes_eligibility(&observed.store, &plan.draft) {
+    if report::is_urgent(&observed.store, &plan.draft.instances) {
         let draft = status_after_apply(&plan, &observed, &applied, None);
         let update = report::update_status(&stores.ctx, &observed.store, &draft, now);
         updated = Box::pin(update).await.ok().flatten().map(Box::new);

@@ -36,11 +36,9 @@ where
     if version.is_none() {
         version = fetch_version().await?;
     }
-    patch["apiVersion"] = json!(K::api_version(&()));
-    patch["kind"] = json!(K::kind(&()));
     loop {
         patch["metadata"] = json!({ "resourceVersion": version });
-        let conflict = match api.patch_status(name, params, &Patch::Apply(&patch)).await {
+        let conflict = match apply_status_by_name(api, name, params, patch.clone()).await {
             Err(kube::Error::Api(status)) if status.is_conflict() => status,
             result => return result,
         };
@@ -51,4 +49,20 @@ where
         }
         version = current;
     }
+}
+
+/// Like [`apply_status`], but never loses to other writers. The caller must know that the object
+/// cannot have been replaced.
+pub async fn apply_status_by_name<K>(
+    api: &Api<K>,
+    name: &str,
+    params: &PatchParams,
+    mut patch: Value,
+) -> kube::Result<K>
+where
+    K: Resource<DynamicType = ()> + DeserializeOwned,
+{
+    patch["apiVersion"] = json!(K::api_version(&()));
+    patch["kind"] = json!(K::kind(&()));
+    api.patch_status(name, params, &Patch::Apply(patch)).await
 }

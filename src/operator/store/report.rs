@@ -6,7 +6,7 @@
 //! here.
 
 use jiff::Timestamp;
-use kube::api::{Patch, PatchParams};
+use kube::api::PatchParams;
 use kube::{Api, Resource, ResourceExt};
 use serde_json::json;
 
@@ -17,7 +17,8 @@ use crate::backup::condition::backed_up_condition;
 use crate::common::context::{Context, call_api, format_error};
 use crate::common::events::readiness_event;
 use crate::common::owned_objects::{is_conflict, is_not_found};
-use crate::common::status_patch::apply_status;
+use crate::common::status_patch::{apply_status, apply_status_by_name};
+use domicile_api::conditions::reasons;
 use domicile_api::privacy_data_store::{InstanceStatus, PrivacyDataStoreStatus};
 use domicile_api::{PrivacyDataStore, conditions, labels, names};
 
@@ -115,18 +116,51 @@ pub(super) fn owned_fields(status: &PrivacyDataStoreStatus) -> PrivacyDataStoreS
     owned
 }
 
-/// Returns whether `draft` forbids an instance to become the primary that the status still allows to.
-pub(super) fn revokes_eligibility(store: &PrivacyDataStore, draft: &StatusDraft) -> bool {
-    let is_eligible = |i: &InstanceStatus| i.may_be_primary == Some(true);
-    let recorded = store.status.iter().flat_map(|status| &status.instances);
-    recorded.filter(|old| is_eligible(old)).any(|old| {
-        let mut instances = draft.instances.iter();
-        instances.any(|new| new.name == old.name && !is_eligible(new))
+/// Returns whether `new` newly tells an instance to leave, or not to become the primary.
+pub(super) fn is_urgent(store: &PrivacyDataStore, new: &[InstanceStatus]) -> bool {
+    let mut recorded = store.status.iter().flat_map(|status| &status.instances);
+    recorded.any(|old| {
+        new.iter().filter(|new| new.name == old.name).any(|new| {
+            loses_eligibility(old, new) || (new.leaving == Some(true) && old.leaving != Some(true))
+        })
     })
 }
 
-/// Patches the store status if it has changed, and emits the resulting events. Returns the store if
-/// it was patched. A store that was deleted or replaced in the meantime is not an error.
+fn loses_eligibility(old: &InstanceStatus, new: &InstanceStatus) -> bool {
+    old.may_be_primary == Some(true) && new.may_be_primary == Some(false)
+}
+
+/// Returns the recorded status with `mayBePrimary: false` for the instances that `draft` finds on a
+/// forbidden node, or `None` if that is nothing new. Only the conditions that give the reason change
+/// with it, so `draft` may have been planned from the caches.
+pub(super) fn status_after_revocation(
+    store: &PrivacyDataStore,
+    draft: &StatusDraft,
+    now: Timestamp,
+) -> Option<PrivacyDataStoreStatus> {
+    let mut planned_conditions = draft.conditions.iter();
+    planned_conditions.find(|c| c.kind == conditions::RESIDENT && c.reason == reasons::OUTSIDE)?;
+    // A cached pod on another node than the recorded one has already been replaced.
+    let is_revoked = |old: &InstanceStatus| {
+        let mut planned = draft.instances.iter();
+        planned
+            .any(|new| new.name == old.name && new.node == old.node && loses_eligibility(old, new))
+    };
+    let recorded = store.status.as_ref();
+    let mut status = owned_fields(recorded.filter(|s| s.instances.iter().any(is_revoked))?);
+    for instance in status.instances.iter_mut().filter(|i| is_revoked(i)) {
+        instance.may_be_primary = Some(false);
+    }
+    let mut drafts = draft.conditions.clone();
+    drafts.retain(|c| {
+        [conditions::READY, conditions::RESIDENT].contains(&c.kind) && c.status != Some(true)
+    });
+    status.conditions =
+        conditions::merge(&status.conditions, &drafts, store.metadata.generation, now);
+    Some(status)
+}
+
+/// Patches the store status if it has changed. Returns the store if it was patched.
 pub async fn update_status(
     ctx: &Context,
     store: &PrivacyDataStore,
@@ -138,24 +172,31 @@ pub async fn update_status(
     if owned_fields(&old) == owned_fields(&new) {
         return Ok(None);
     }
+    write_status(ctx, store, &new).await
+}
+
+/// Patches the store status, emits the resulting events, and returns the patched store. A store
+/// that was deleted or replaced in the meantime is not an error.
+pub(super) async fn write_status(
+    ctx: &Context,
+    store: &PrivacyDataStore,
+    new: &PrivacyDataStoreStatus,
+) -> anyhow::Result<Option<PrivacyDataStore>> {
     let namespace = store.namespace().unwrap_or_default();
     let api: Api<PrivacyDataStore> = Api::namespaced(ctx.client.clone(), &namespace);
-    let patch = json!({
-        "apiVersion": PrivacyDataStore::api_version(&()), "kind": PrivacyDataStore::kind(&()), "status": new,
-    });
+    let patch = json!({ "status": new });
     let params = PatchParams::apply(names::OPERATOR_FIELD_MANAGER).force();
     // During a failover, a conditional write can lose to the instances' writes for seconds. The
     // condition guards against a recreated store, which the finalizer rules out here, because only
     // this controller removes it.
-    let is_unconditional = revokes_eligibility(store, draft)
+    let is_unconditional = is_urgent(store, &new.instances)
         && store
             .finalizers()
             .iter()
             .any(|f| f == labels::STORE_FINALIZER);
     let request = async {
         if is_unconditional {
-            api.patch_status(&store.name_any(), &params, &Patch::Apply(patch))
-                .await
+            apply_status_by_name(&api, &store.name_any(), &params, patch).await
         } else {
             apply_status(&api, &store.metadata, &params, patch).await
         }
@@ -166,9 +207,10 @@ pub async fn update_status(
         Err(error) if is_not_found(&error) || is_conflict(&error) => return Ok(None),
         Err(error) => return Err(error),
     };
+    let old = store.status.as_ref().map_or(&[][..], |s| &s.conditions);
     let events = [
-        readiness_event(&old.conditions, &new.conditions),
-        pool_capacity::warning(&old.conditions, &new.conditions),
+        readiness_event(old, &new.conditions),
+        pool_capacity::warning(old, &new.conditions),
     ];
     for event in events.into_iter().flatten() {
         // A failure to record an event must not fail the reconciliation.

@@ -10,7 +10,7 @@ use proptest::prelude::*;
 
 use super::super::lost_volumes::VolumeInfo;
 use super::super::primary;
-use super::super::report::revokes_eligibility;
+use super::super::report::{is_urgent, owned_fields, status_after_revocation};
 use super::super::residency_violations::QUORUM_EXIT_TIMEOUT;
 use super::super::step::{ObjectKind, Step};
 use super::world::{World, node, policy, region, sample_world, volume_on_node};
@@ -134,14 +134,51 @@ pub(super) fn event_notes(world: &World, reason: &str) -> Vec<String> {
 }
 
 #[test]
-fn only_a_new_violation_makes_the_status_urgent() {
-    let is_urgent = |world: &World| revokes_eligibility(&world.observed.store, &world.plan().draft);
+fn violation_is_urgent_until_the_instance_is_told_to_leave() {
+    let urgent = |world: &World| is_urgent(&world.observed.store, &world.plan().draft.instances);
     let mut world = spread_world();
-    assert!(!is_urgent(&world));
+    assert!(!urgent(&world));
     relabel(&mut world, "w2", "eu-central");
-    assert!(is_urgent(&world));
+    assert!(urgent(&world));
+    let status = Arc::make_mut(&mut world.observed.store).status.as_mut();
+    status.unwrap().instances[1].may_be_primary = Some(false);
+    assert!(urgent(&world));
     reconcile(&mut world);
-    assert!(!is_urgent(&world));
+    assert!(!urgent(&world));
+}
+
+#[test]
+fn stale_pod_does_not_revoke_eligibility_of_its_replacement() {
+    let mut world = spread_world();
+    relabel(&mut world, "w2", "eu-central");
+    let mut current = (*world.observed.store).clone();
+    current.status.as_mut().unwrap().instances[1].node = Some("w3".to_owned());
+    let revoked = status_after_revocation(&current, &world.plan().draft, world.now);
+    assert_eq!(revoked, None);
+}
+
+#[test]
+fn revocation_changes_only_eligibility_and_its_reason() {
+    let revoke = |w: &World| status_after_revocation(&w.observed.store, &w.plan().draft, w.now);
+    let mut world = spread_world();
+    assert_eq!(revoke(&world), None);
+    relabel(&mut world, "w2", "eu-central");
+
+    let mut revoked = revoke(&world).unwrap();
+    let mut expected = owned_fields(world.observed.store.status.as_ref().unwrap());
+    assert_eq!(expected.instances[1].name, "consumers-2");
+    expected.instances[1].may_be_primary = Some(false);
+    for kind in [conditions::READY, conditions::RESIDENT] {
+        let condition = revoked.conditions.iter().find(|c| c.type_ == kind).unwrap();
+        assert_eq!(condition.status, "False", "{kind}");
+        assert_eq!(condition.reason, reasons::OUTSIDE, "{kind}");
+        revoked.conditions.retain(|c| c.type_ != kind);
+        expected.conditions.retain(|c| c.type_ != kind);
+    }
+    assert_eq!(revoked, expected);
+
+    reconcile(&mut world);
+    assert_eq!(revoke(&world), None);
 }
 
 #[test]
