@@ -33,6 +33,7 @@ part cluster-failover 1 'cluster::alone::drill*' 'cluster::alone::failover::*' '
 part cluster-nodes 1 'cluster::*'
 part clusters-rollout 1 'clusters::changes::*' 'clusters::ca_rotation::*' check::routed_clusters
 part clusters-failover 1 'clusters::*'
+part dependency-advisories 1 check::advisories
 part release-upgrade 1 check::upgrade_under_load
 part release-install 1 check::release_install check::quickstart
 part release-arm64 1 check::release_arm64
@@ -47,6 +48,7 @@ soak_property_tests() {
 }
 soak_postgres_16() { postgres_suites 16; }
 soak_postgres_18() { postgres_suites 18; }
+soak_advisories() { check_dependencies advisories; }
 soak_upgrade_under_load() { scripts/upgrade-test; }
 soak_release_install() { scripts/release-test install; }
 soak_release_arm64() { scripts/release-test arm64; }

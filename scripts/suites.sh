@@ -16,12 +16,12 @@ list_failed_tests() {
 }
 
 # Checks the dependencies against deny.toml. Passing the metadata keeps cargo-deny from fetching crates that only other platforms need.
-check_dependencies() {
+check_dependencies() { # CHECK…
   local graph status=0
   graph=$(mktemp)
   cargo metadata --locked --all-features --format-version 1 --filter-platform x86_64-unknown-linux-gnu \
     --filter-platform aarch64-unknown-linux-gnu >"$graph" &&
-    cargo deny --workspace --log-level error check --metadata-path "$graph" licenses bans sources || status=$?
+    cargo deny --workspace --log-level error check --metadata-path "$graph" "$@" || status=$?
   rm -f "$graph"
   return "$status"
 }
