@@ -591,9 +591,9 @@ spec:
                     x-kubernetes-list-type: atomic
                   image:
                     description: >-
-                      Container image with PgBouncer. Version 1.25.2 or later is recommended.
-                      Versions from 1.18 are supported, with the limitations listed in
-                      docs/connection-pooling.md.
+                      Container image with PgBouncer. Use the newest release, because versions before
+                      1.26.1 have known vulnerabilities. Versions from 1.18 are supported, with the
+                      limitations listed in docs/connection-pooling.md.
                     maxLength: 512
                     minLength: 1
                     type: string
@@ -886,6 +886,19 @@ spec:
                     description: "Tables and columns that were renamed after the recovery target, as a map from the current name to the name in the backup: `{purchase: orders}` for a table, `{purchase.customer: buyer}` for a column. The restore uses the names in the backup when it re-applies the erasures that were made after the recovery target."
                     maxProperties: 64
                     type: object
+                  skipJournalEntries:
+                    description: >-
+                      Erasure journal entries that the restore must not replay, by their IDs. The
+                      data subjects in a skipped entry are not erased again. A restore stops at entries
+                      that it cannot read, and its error names them. If there are too many to list,
+                      `unreadable:N` skips all of them, provided that there are exactly N.
+                    items:
+                      maxLength: 36
+                      pattern: ^([0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}|unreadable:[1-9][0-9]*)$
+                      type: string
+                    maxItems: 64
+                    type: array
+                    x-kubernetes-list-type: set
                   store:
                     description: "Name of the source store at the time of the backup: `NAME`, or `NAMESPACE/NAME` if it was in another namespace."
                     maxLength: 104
@@ -1759,6 +1772,13 @@ spec:
                             format: int64
                             minimum: 0
                             type: integer
+                          skippedEntries:
+                            description: >-
+                              Number of erasure journal entries that the restore did not replay because of
+                              `spec.restore.skipJournalEntries`.
+                            format: int64
+                            minimum: 0
+                            type: integer
                           skippedRules:
                             description: >-
                               Tables in which the restore did not re-apply erasures, so rows of erased data
@@ -1813,6 +1833,10 @@ spec:
                     maxLength: 64
                     minLength: 1
                     pattern: ^[A-Z][A-Za-z]*$
+                    type: string
+                  region:
+                    description: Region of the bucket to which the instances were last told to upload.
+                    maxLength: 63
                     type: string
                   spans:
                     description: >-
@@ -1902,7 +1926,7 @@ spec:
                   - status
                   - type
                   type: object
-                maxItems: 16
+                maxItems: 32
                 type: array
                 x-kubernetes-list-map-keys:
                 - type
@@ -2274,6 +2298,12 @@ spec:
                         Whether a changed parameter requires a PostgreSQL restart to take effect.
                         Reported by the instance.
                       type: boolean
+                    poolerVersion:
+                      description: >-
+                        Oldest PgBouncer version among the connection poolers that poll the instance,
+                        such as `1.26.1`. Reported by the instance.
+                      maxLength: 32
+                      type: string
                     postgresVersion:
                       description: >-
                         PostgreSQL version that the instance runs, such as `17.6`. Reported by the
@@ -2345,6 +2375,17 @@ spec:
                       - Standby
                       - Failed
                       type: string
+                    securityFindings:
+                      description: >-
+                        Owners and privileges in the application database that expose the erasure
+                        journal or the superuser, each with its remedy. Reported by the primary once it has
+                        checked the database.
+                      items:
+                        maxLength: 512
+                        type: string
+                      maxItems: 8
+                      type: array
+                      x-kubernetes-list-type: atomic
                     sharedSecret:
                       description: >-
                         Fingerprint of this cluster's copy of the Secret in `spec.sharedSecretRef`,
@@ -2587,6 +2628,13 @@ spec:
                     format: int64
                     minimum: 0
                     type: integer
+                  skippedEntries:
+                    description: >-
+                      Number of erasure journal entries that the restore did not replay because of
+                      `spec.restore.skipJournalEntries`.
+                    format: int64
+                    minimum: 0
+                    type: integer
                   skippedRules:
                     description: >-
                       Tables in which the restore did not re-apply erasures, so rows of erased data
@@ -2635,6 +2683,18 @@ spec:
                       description: >-
                         Whether this store hosts the workflow's ledger, the database of its privacy
                         requests.
+                      type: boolean
+                    ledgerLogin:
+                      description: >-
+                        Whether the workers log in to the ledger as `rights-WORKFLOW-ledger`. The role
+                        `rights-WORKFLOW-worker`, which runs the application's triggers, then cannot
+                        connect to the ledger. Unset for the workers of earlier releases.
+                      type: boolean
+                    ownerLogin:
+                      description: >-
+                        Whether a target of the workflow reaches the application database through
+                        `urlFrom` instead of `storeRef`. The owner of the database can then add entries to the
+                        erasure journal.
                       type: boolean
                     tables:
                       description: >-

@@ -675,6 +675,13 @@ spec:
                         pattern: ^([a-z0-9]([-a-z0-9.]*[a-z0-9])?/)?[A-Za-z0-9]([-A-Za-z0-9_.]*[A-Za-z0-9])?$
                         type: string
                     type: object
+                  sharedAudience:
+                    description: >-
+                      Whether the gateway and the desk also accept tokens with the audience
+                      `domicile`, which all workflows share. Any gateway that receives such a token can present
+                      it to the others. Set this to false once all clients use the workflow's own
+                      audience, `domicile.dev/NAMESPACE/WORKFLOW`. Defaults to true.
+                    type: boolean
                   tolerations:
                     description: Tolerations for the gateway pods. They never override the residency policy.
                     items:
@@ -4514,7 +4521,7 @@ spec:
                   - status
                   - type
                   type: object
-                maxItems: 16
+                maxItems: 32
                 type: array
                 x-kubernetes-list-map-keys:
                 - type

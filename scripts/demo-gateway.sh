@@ -23,7 +23,7 @@ stop_forwarding() {
 # Prepares `desk` to authenticate as front-desk, a ServiceAccount with only the domicile-requests role.
 connect_to_gateway() {
   local token
-  token=$(kubectl create token front-desk --namespace records --audience domicile)
+  token=$(kubectl create token front-desk --namespace records --audience "${audience:-domicile.dev/records/consumers}")
   kubectl get configmap consumers-gateway-ca --namespace records -o jsonpath='{.data.ca\.crt}' >"$work/ca.crt"
   forward consumers-gateway 8443
   port=$forwarded

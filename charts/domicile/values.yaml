@@ -54,6 +54,11 @@ workloadIdentity:
   # If the BackupLocation sets `endpoint`, the entry needs the same `endpoint`.
   allowedBuckets: []
 
+desk:
+  # Issuer URLs of the identity providers that desks may use for single sign-on. If empty, a workflow's editor can choose any, and can
+  # therefore sign in as any user (see docs/security.md).
+  allowedIssuers: []
+
 crds:
   # Install the CustomResourceDefinitions (CRDs) and upgrade them with the chart. Uninstalling the release keeps the CRDs, because deleting
   # them would delete every store. Disable this if you apply `crds/` with another tool.

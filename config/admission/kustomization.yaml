@@ -3,6 +3,7 @@ kind: Kustomization
 resources:
 - binding.yaml
 - ceiling.yaml
+- instances.yaml
 - node-labels.yaml
 # Enable only if a cloud controller manager sets the region and zone labels on nodes:
 # - node-registration.yaml
@@ -12,4 +13,5 @@ resources:
 # Enable only if the operator runs with DOMICILE_WITHOUT_NODE_LABELS=true:
 # - region-labels.yaml
 - regions.yaml
+- reserved-names.yaml
 - workers.yaml

@@ -6,8 +6,8 @@
 # The following are admitted and left to the operator:
 # - A store whose policy does not exist yet, because GitOps tools may apply objects in any order. No instances are created until the policy
 #   exists.
-# - Checks that need the policy's status while that status is out of date: permits by jurisdiction, and the comparison with the namespace's
-#   policy.
+# - Checks that need the policy's status while that status is out of date: permits by jurisdiction, the comparison with the namespace's
+#   policy, and the choice of the local entry in spec.clusters.
 # - Deletions, changes to metadata (finalizers, labels) or status, and any change to an object that is being deleted. A store that no longer
 #   complies with its policy must never get stuck.
 apiVersion: admissionregistration.k8s.io/v1
@@ -57,12 +57,25 @@ spec:
     expression: >-
       variables.ceiling != params.metadata.name && variables.statusIsCurrent
       && !(has(params.status.within) && variables.ceiling in params.status.within)
-  # A multi-cluster store specifies its placement in spec.clusters.
+  # A multi-cluster store has a placement for each cluster, and each cluster has its own policies. So only the local one is checked.
+  - name: clusters
+    expression: "has(object.spec.clusters) ? object.spec.clusters : []"
+  - name: local
+    expression: >-
+      variables.clusters.filter(c, size(variables.clusters) == 1
+      || (has(params.status) && has(params.status.cluster) && c.name == params.status.cluster))
   - name: placement
-    expression: "has(object.spec.placement) ? object.spec.placement : object.spec.clusters[0].placement"
+    expression: "has(object.spec.placement) ? object.spec.placement : size(variables.local) > 0 ? variables.local[0].placement : []"
+  # Only the cluster with the lowest firstInstance needs a region that permits a primary.
+  - name: needsPrimary
+    expression: >-
+      has(object.spec.placement) || variables.local.exists(l, variables.clusters.all(c,
+      (has(c.firstInstance) ? c.firstInstance : 1) >= (has(l.firstInstance) ? l.firstInstance : 1)))
   # Any instance can become a standby, unless it is the only instance.
   - name: data
-    expression: "size(variables.placement) > 1 || variables.placement[0].instances > 1 ? 'Standby' : 'Primary'"
+    expression: >-
+      size(variables.clusters) > 1 || size(variables.placement) > 1 || variables.placement.exists(p, p.instances > 1)
+      ? 'Standby' : 'Primary'
   - name: spelt
     expression: "params.spec.permits.filter(p, p.data == variables.data && has(p.regions)).map(p, p.regions)"
   - name: speltPrimary
@@ -84,7 +97,7 @@ spec:
       : []
   - name: mayBePrimary
     expression: >-
-      !variables.knownPrimary
+      !variables.knownPrimary || !variables.needsPrimary
       || variables.placement.exists(p, (variables.speltPrimary + variables.resolvedPrimary).exists(l, p.region in l))
   # The permitted regions without duplicates: the resolved regions, plus listed regions that have no Region object yet.
   - name: permitted

@@ -68,7 +68,7 @@ spec:
       name: vault
   # Each cluster runs its own poolers, which follow the primary.
   pooler:
-    image: ghcr.io/cloudnative-pg/pgbouncer:1.25.2
+    image: ghcr.io/cloudnative-pg/pgbouncer:1.26.1
     instances: 1
     resources:
       requests: {cpu: 100m}

@@ -32,6 +32,7 @@ spec:
     requests: Review
   # Replicas are counted per cluster.
   gateway:
+    sharedAudience: false
     replicas:
       min: 1
       max: 4

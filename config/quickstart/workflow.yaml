@@ -27,6 +27,7 @@ spec:
           customer_id: customerId
         clearColumns: [customer_id, name]
   gateway:
+    sharedAudience: false
     replicas:
       min: 1
       max: 1

@@ -1,6 +1,6 @@
 # A ServiceAccount for an application that submits privacy requests, bound to the domicile-requests role in this namespace. The gateway uses
 # the API server to authenticate and authorize its token. To create a token, run:
-#   kubectl -n records create token front-desk --audience domicile
+#   kubectl -n records create token front-desk --audience domicile.dev/records/consumers
 apiVersion: v1
 kind: ServiceAccount
 metadata:

@@ -42,6 +42,9 @@ pub const DECLARED: &str = "Declared";
 /// The poolers' connection pools, when full, leave part of `max_connections` for direct clients.
 pub const POOLS_FIT: &str = "PoolsFit";
 
+/// No known vulnerability, privilege or compatibility setting weakens the store's or workflow's access boundaries.
+pub const HARDENED: &str = "Hardened";
+
 /// All Kubernetes clusters of a multi-cluster store or workflow have the same release and shared settings.
 pub const CLUSTERS_AGREE: &str = "ClustersAgree";
 /// At least two Kubernetes clusters hold each encryption key that is in use.
@@ -137,6 +140,18 @@ pub mod reasons {
     pub const DECLARATION_REFUSED: &str = "DeclarationRefused";
     /// The poolers can use up all the connections that PostgreSQL has for applications.
     pub const POOLS_TOO_LARGE: &str = "PoolsTooLarge";
+    /// A pooler runs a PgBouncer version with a known vulnerability.
+    pub const POOLER_VULNERABLE: &str = "PoolerVulnerable";
+    /// An owner or a privilege in the application database exposes the erasure journal or the superuser.
+    pub const UNSAFE_PRIVILEGES: &str = "UnsafePrivileges";
+    /// The store uses a name that Domicile reserves.
+    pub const RESERVED_NAME: &str = "ReservedName";
+    /// The gateway accepts the token audience that all workflows share.
+    pub const SHARED_AUDIENCE: &str = "SharedAudience";
+    /// The desk's identity provider is not on the administrator's list.
+    pub const ISSUER_NOT_ALLOWED: &str = "IssuerNotAllowed";
+    /// A workflow would hold a store's data in a region that the store's residency policy forbids.
+    pub const LAXER_THAN_STORE: &str = "LaxerThanStore";
     /// An instance has failed and needs manual intervention.
     pub const INSTANCE_FAILED: &str = "InstanceFailed";
     /// An object with a required name already exists and has a different owner.

@@ -388,6 +388,24 @@ pub mod rights {
         format!("rights-{workflow}-{suffix}")
     }
 
+    /// Returns the role with which workers log in to the ledger, using the certificate of
+    /// [`Role::Worker`]. That role runs the application's triggers, so it must not reach the ledger.
+    #[must_use]
+    pub fn ledger_login(workflow: &str) -> String {
+        format!("rights-{workflow}-ledger")
+    }
+
+    /// The token audience that all workflows share.
+    pub const SHARED_AUDIENCE: &str = "domicile";
+    /// The key that holds the workflow's [`audience`] in the ConfigMap with its CA certificate.
+    pub const AUDIENCE_KEY: &str = "audience";
+
+    /// Returns the token audience that only this workflow's gateway and desk accept.
+    #[must_use]
+    pub fn audience(namespace: &str, workflow: &str) -> String {
+        format!("{}/{namespace}/{workflow}", crate::GROUP)
+    }
+
     /// Returns the name of the role that owns the ledger. It cannot log in.
     #[must_use]
     pub fn owner(workflow: &str) -> String {

@@ -2,6 +2,8 @@
 //!
 //! Its JSON response never contains secrets or personal data.
 
+use std::fmt;
+
 use serde::{Deserialize, Serialize};
 
 /// Path that returns the instance's [`PrimaryStatus`].
@@ -19,6 +21,59 @@ pub struct PoolerPoll {
     pub pooler: u64,
     /// Whether its clients' transactions have finished and it starts no new ones.
     pub paused: bool,
+    /// The version of its PgBouncer. Poolers of earlier releases do not send it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub version: Option<PgBouncerVersion>,
+}
+
+/// A version of PgBouncer: major, minor and patch. It is serialized as text, such as `1.26.1`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(into = "String", try_from = "String")]
+pub struct PgBouncerVersion(pub u32, pub u32, pub u32);
+
+impl PgBouncerVersion {
+    /// The first version without a known vulnerability.
+    pub const PATCHED: Self = Self(1, 26, 1);
+
+    /// Parses a version number. A suffix such as `rc1` is ignored.
+    #[must_use]
+    pub fn parse(text: &str) -> Option<Self> {
+        let mut numbers = text.split('.').map(|part| {
+            let digits = part.split(|c: char| !c.is_ascii_digit()).next()?;
+            digits.parse().ok()
+        });
+        let (major, minor) = (numbers.next()??, numbers.next()??);
+        Some(Self(major, minor, numbers.next().flatten().unwrap_or(0)))
+    }
+
+    /// Describes the known vulnerabilities of this version, if it has any.
+    #[must_use]
+    pub fn vulnerabilities(self) -> Option<&'static str> {
+        (self < Self::PATCHED).then_some(
+            "a client with the password of one pooled role can log in as any other (CVE-2026-107350), and an unauthenticated client \
+             can crash or stall the pooler",
+        )
+    }
+}
+
+impl fmt::Display for PgBouncerVersion {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}.{}.{}", self.0, self.1, self.2)
+    }
+}
+
+impl From<PgBouncerVersion> for String {
+    fn from(version: PgBouncerVersion) -> Self {
+        version.to_string()
+    }
+}
+
+impl TryFrom<String> for PgBouncerVersion {
+    type Error = &'static str;
+
+    fn try_from(text: String) -> Result<Self, Self::Error> {
+        Self::parse(&text).ok_or("expected a version such as 1.26.1")
+    }
 }
 
 /// An instance's report on whether it is the primary.

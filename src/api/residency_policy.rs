@@ -213,6 +213,12 @@ pub struct ResidencyPolicyStatus {
     #[schemars(length(max = 128))]
     #[x_kube(merge_strategy = ListMerge::Atomic)]
     pub copies: Vec<PolicyCopies>,
+
+    /// Name of this Kubernetes cluster, if the operator has one. The admission policies use it to find the local entry in a store's
+    /// `spec.clusters`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 63))]
+    pub cluster: Option<String>,
 }
 
 /// The stores that have one kind of data in one region.

@@ -35,7 +35,7 @@ impl<'a> SchemaPattern<'a> {
     /// PostgreSQL or Domicile.
     #[must_use]
     pub fn matches(self, schema: &str) -> bool {
-        if schema.starts_with("pg_") || ["information_schema", "domicile"].contains(&schema) {
+        if is_system_schema(schema) {
             return false;
         }
         let mut parts = self.0.split(WILDCARD);
@@ -58,6 +58,12 @@ impl<'a> SchemaPattern<'a> {
         let suffixes = a.rev().zip(b.rev()).take_while(is_literal);
         prefixes.chain(suffixes).all(|(a, b)| a == b)
     }
+}
+
+/// Returns whether a schema belongs to PostgreSQL or Domicile, so that no rule may reach it.
+#[must_use]
+pub fn is_system_schema(schema: &str) -> bool {
+    schema.starts_with("pg_") || ["information_schema", "domicile"].contains(&schema)
 }
 
 /// Returns `SCHEMA.REST`, where `rest` is the text after the dot, such as a table name. The schema

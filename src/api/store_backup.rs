@@ -153,6 +153,22 @@ pub struct Restore {
     #[schemars(length(max = 64), inner(length(min = 1, max = 191)))]
     #[x_kube(merge_strategy = ListMerge::Set)]
     pub unrelated: Vec<String>,
+
+    /// Erasure journal entries that the restore must not replay, by their IDs. The data subjects in a skipped entry are not erased again.
+    /// A restore stops at entries that it cannot read, and its error names them. If there are too many to list, `unreadable:N` skips all
+    /// of them, provided that there are exactly N.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(
+        length(max = 64),
+        inner(
+            length(max = 36),
+            regex(
+                pattern = r"^([0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}|unreadable:[1-9][0-9]*)$"
+            )
+        )
+    )]
+    #[x_kube(merge_strategy = ListMerge::Set)]
+    pub skip_journal_entries: Vec<String>,
 }
 
 /// Recovery target of a restore.
@@ -242,6 +258,11 @@ pub struct BackupStatus {
     /// UID differs in each cluster. Defaults to the store's own UID and creation time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub archive: Option<BackupArchive>,
+
+    /// Region of the bucket to which the instances were last told to upload.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 63))]
+    pub region: Option<String>,
 }
 
 /// Identity of a store's backups in the bucket.
@@ -375,6 +396,11 @@ pub struct RestoreRecord {
     #[x_kube(merge_strategy = ListMerge::Atomic)]
     pub skipped_rules: Vec<String>,
 
+    /// Number of erasure journal entries that the restore did not replay because of `spec.restore.skipJournalEntries`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 0))]
+    pub skipped_entries: Option<i64>,
+
     /// Time in seconds spent downloading and unpacking the base backup.
     #[schemars(range(min = 0))]
     pub fetch_seconds: i64,
@@ -393,15 +419,24 @@ pub struct RestoreRecord {
 }
 
 impl RestoreRecord {
-    /// Returns a warning about `skipped_rules`, or `None` if no rules were skipped.
+    /// Returns a warning about `skipped_rules` and `skipped_entries`, or `None` if the restore skipped
+    /// nothing.
     #[must_use]
     pub fn skipped_rules_warning(&self) -> Option<String> {
-        (!self.skipped_rules.is_empty()).then(|| {
+        let rules = (!self.skipped_rules.is_empty()).then(|| {
             format!(
-                "the restore skipped the stored erasure rules of {}, which contradict the database's keys: rows of erased data subjects may \
-                 remain there",
+                "the restore skipped the stored erasure rules of {}, which contradict the database's keys or name a system schema: rows \
+                 of erased data subjects may remain there",
                 self.skipped_rules.join(", ")
             )
-        })
+        });
+        let entries = self.skipped_entries.map(|count| {
+            format!(
+                "the restore skipped {count} of the erasure journal's entries (spec.restore.skipJournalEntries): their data subjects \
+                 were not erased again"
+            )
+        });
+        let warnings = Vec::from_iter(rules.into_iter().chain(entries));
+        (!warnings.is_empty()).then(|| warnings.join("; "))
     }
 }

@@ -21,6 +21,11 @@ pub use domicile_ledger::erasure_journal::ErasureJournalEntry;
 
 /// The journal table in the application database.
 pub const JOURNAL_TABLE: &str = "domicile.erased";
+/// Selects whether the journal exists and can be trusted: NULL if there is no such relation, and
+/// false if a role other than a superuser owns it or its schema, and could therefore replace it.
+pub const JOURNAL_TRUSTED_SQL: &str = "SELECT (SELECT c.relkind = 'r' AND NOT EXISTS (SELECT FROM pg_roles r \
+      WHERE r.oid IN (c.relowner, n.nspowner) AND NOT r.rolsuper) \
+    FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE n.nspname = 'domicile' AND c.relname = 'erased')";
 /// The PostgreSQL setting that holds the public key to which workers encrypt ("seal") journal rows.
 /// Empty or unset if the store has no backups.
 pub const RECIPIENT_SETTING: &str = "domicile.sealed_for";

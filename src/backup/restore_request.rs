@@ -8,11 +8,22 @@ use domicile_api::privacy_data_store::Database;
 use domicile_api::store_backup::{Restore, RestorePoint, RestorePointType};
 use domicile_shared::lsn::parse_lsn;
 use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
 
 use crate::base_backup::RecoveryTarget;
 
 /// The file's key in the Secret `STORE-restore`.
 pub const RESTORE_REQUEST_FILE: &str = "restore.json";
+
+/// The file in the same Secret that lists the [`key_digest`] of each key that the restore may use.
+/// Without it, the restore may use all keys.
+pub const CHECKED_KEYS_FILE: &str = "checked-keys";
+
+/// Identifies a private backup key without revealing it.
+#[must_use]
+pub fn key_digest(key: &str) -> String {
+    hex::encode(Sha256::digest(key.trim()))
+}
 
 /// The parameters of a restore.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,6 +54,9 @@ pub struct RestoreRequest {
     /// under a former name. The user confirms that they are unrelated.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unrelated: Vec<String>,
+    /// The journal entries that are not replayed, as in `spec.restore.skipJournalEntries`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub skip_journal_entries: Vec<String>,
     /// For a restore test: queries on the application database that return true if the data is
     /// correct.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -91,6 +105,7 @@ impl RestoreRequest {
             absent_tables: restore.absent_tables.clone(),
             renamed: restore.renamed.clone(),
             unrelated: restore.unrelated.clone(),
+            skip_journal_entries: restore.skip_journal_entries.clone(),
             checks: Vec::new(),
         })
     }

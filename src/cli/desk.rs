@@ -25,7 +25,7 @@ use uuid::Uuid;
 
 use super::ClusterArgs;
 use super::gateway_session::{
-    ServiceConnection, TOKEN_TTL_SECONDS, create_token, read_ca_certificate,
+    ServiceConnection, TOKEN_TTL_SECONDS, create_token, read_client_settings,
 };
 use super::lookup::get_workflow;
 use super::output::print_text;
@@ -109,6 +109,7 @@ struct DeskProxy {
     service: String,
     account: String,
     ca_pem: String,
+    audience: String,
     cluster: ClusterArgs,
     /// Breaks when its pod terminates, and is then reopened.
     connection: Mutex<Option<Arc<ServiceConnection>>>,
@@ -139,8 +140,10 @@ pub async fn run(
         workflow_object.spec.desk.is_some(),
         "the desk is not enabled for workflow {workflow}; set `spec.desk: {{}}` and wait until the workflow is Ready"
     );
+    let settings = read_client_settings(&client, namespace, workflow).await?;
     let proxy = DeskProxy {
-        ca_pem: read_ca_certificate(&client, namespace, workflow).await?,
+        ca_pem: settings.ca_pem,
+        audience: settings.audience,
         client,
         namespace: namespace.to_owned(),
         service: rights::desk_service(workflow),
@@ -303,7 +306,8 @@ impl DeskProxy {
         {
             return Ok(token.clone());
         }
-        let new_token = create_token(&self.client, &self.namespace, &self.account).await?;
+        let new_token =
+            create_token(&self.client, &self.namespace, &self.account, &self.audience).await?;
         *cached = Some((new_token.clone(), Instant::now()));
         Ok(new_token)
     }

@@ -3,7 +3,7 @@
 //! console.
 //!
 //! Both are reachable only inside the cluster, so the connection runs through `kubectl
-//! port-forward`. The ServiceAccount token has the audience `domicile` and expires after ten
+//! port-forward`. The ServiceAccount token has the workflow's own audience and expires after ten
 //! minutes. The token is never printed or written to disk.
 
 use std::time::Duration;
@@ -21,8 +21,6 @@ use super::{ClusterArgs, errors};
 use domicile_api::names::rights;
 use domicile_shared::postgres::tls_client_config;
 
-/// The token audience that gateways expect by default.
-const TOKEN_AUDIENCE: &str = "domicile";
 /// Token lifetime. This is the minimum that Kubernetes allows.
 pub(super) const TOKEN_TTL_SECONDS: i64 = 600;
 /// Timeout for connecting through the port-forward, and for each read.
@@ -84,8 +82,9 @@ impl GatewaySession {
         account: &str,
         cluster: &ClusterArgs,
     ) -> anyhow::Result<Self> {
-        let ca_pem = read_ca_certificate(client, namespace, workflow).await?;
-        let token = create_token(client, namespace, account).await?;
+        let ClientSettings { ca_pem, audience } =
+            read_client_settings(client, namespace, workflow).await?;
+        let token = create_token(client, namespace, account, &audience).await?;
         let service = rights::gateway_service(workflow);
         let connection = ServiceConnection::open(namespace, &service, &ca_pem, cluster).await?;
         Ok(Self { connection, token })
@@ -130,23 +129,35 @@ pub(super) async fn require_success(response: Response) -> anyhow::Result<Respon
     bail!("the gateway rejected the request ({status}): {detail}");
 }
 
-/// Returns the PEM certificate of the CA that signs the certificates of a workflow's gateway and
-/// desk.
-pub(super) async fn read_ca_certificate(
+/// What a client needs to call a workflow's gateway and desk.
+pub(super) struct ClientSettings {
+    /// The certificate of the CA that signs their certificates.
+    pub(super) ca_pem: String,
+    pub(super) audience: String,
+}
+
+pub(super) async fn read_client_settings(
     client: &Client,
     namespace: &str,
     workflow: &str,
-) -> anyhow::Result<String> {
+) -> anyhow::Result<ClientSettings> {
     let config_maps: Api<ConfigMap> = Api::namespaced(client.clone(), namespace);
     let name = rights::gateway_ca(workflow);
     let config_map = errors::get_optional(&config_maps, &name).await?;
-    let ca = config_map.and_then(|m| m.data?.remove("ca.crt"));
-    ca.with_context(|| {
+    let mut data = config_map.and_then(|m| m.data).unwrap_or_default();
+    let ca_pem = data.remove("ca.crt").with_context(|| {
         format!(
             "ConfigMap {name} with the gateway's CA certificate not found in namespace {namespace}; check that RightsWorkflow \
              {workflow} exists and is Ready"
         )
-    })
+    })?;
+    // Earlier releases accept only the shared audience. The key's value is not used, because it
+    // could name another service.
+    let audience = match data.contains_key(rights::AUDIENCE_KEY) {
+        true => rights::audience(namespace, workflow),
+        false => rights::SHARED_AUDIENCE.to_owned(),
+    };
+    Ok(ClientSettings { ca_pem, audience })
 }
 
 /// Requests a ServiceAccount token that is valid for [`TOKEN_TTL_SECONDS`].
@@ -154,11 +165,12 @@ pub(super) async fn create_token(
     client: &Client,
     namespace: &str,
     account: &str,
+    audience: &str,
 ) -> anyhow::Result<String> {
     let accounts: Api<ServiceAccount> = Api::namespaced(client.clone(), namespace);
     let request = TokenRequest {
         spec: Some(TokenRequestSpec {
-            audiences: Some(vec![TOKEN_AUDIENCE.to_owned()]),
+            audiences: Some(vec![audience.to_owned()]),
             expiration_seconds: Some(TOKEN_TTL_SECONDS),
             ..TokenRequestSpec::default()
         }),

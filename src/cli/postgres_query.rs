@@ -2,8 +2,8 @@
 //! runs through `kubectl exec` and psql, in the pod of one instance of a store. A store is a
 //! replicated PostgreSQL cluster.
 //!
-//! The search path is restricted to `pg_catalog`, because an application could define a malicious
-//! function in another schema. Every query has a timeout and is excluded from `pg_stat_statements`.
+//! The queries must read only catalogs and statistics, so that they run no code of the application.
+//! Every query has a timeout and is excluded from `pg_stat_statements`.
 
 use std::process::{Output, Stdio};
 use std::time::Duration;
@@ -14,13 +14,14 @@ use tokio::process::Command;
 
 use super::{ClusterArgs, errors, psql};
 use domicile_api::PrivacyDataStore;
+use domicile_shared::postgres::local::Login;
 use domicile_shared::postgres::pinned;
 
 /// Total time allowed for the API server, the pod and PostgreSQL. A busy server can take seconds to
 /// start a session.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(30);
 
-const SESSION_OPTIONS: &str = "-c statement_timeout=20s -c pg_stat_statements.track=none";
+const SESSION_OPTIONS: &str = "-c statement_timeout=20s -c lock_timeout=0";
 
 /// Selects the instance that a command queries.
 #[derive(Clone, Debug, Default, clap::Args)]
@@ -34,8 +35,7 @@ pub struct InstanceArgs {
 /// Returns the psql command line to run in the pod. The command prints only the result value.
 #[must_use]
 pub fn psql_command(database: &str, sql: &str) -> Vec<String> {
-    let mut argv: Vec<String> = psql::psql_env(database).into();
-    argv.push(format!("PGOPTIONS={}", pinned::options(SESSION_OPTIONS)));
+    let mut argv = psql::socket_env(database, &Login::Superuser.client_env(SESSION_OPTIONS));
     argv.extend(
         [
             "psql",

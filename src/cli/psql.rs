@@ -2,9 +2,9 @@
 //! PostgreSQL cluster), by default the primary.
 //!
 //! The session runs through `kubectl exec`, which provides the terminal and leaves authorization to
-//! the API server. Inside the pod, psql connects over the Unix socket with peer authentication.
-//! psql history is disabled, so that no input is stored in the pod. [`super::postgres_query`]
-//! connects in the same way.
+//! the API server. Inside the pod, psql logs in as the database's owner, with the password that is
+//! mounted there. Only `--admin` uses the superuser's Unix socket. psql history is disabled, so that
+//! no input is stored in the pod.
 
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
@@ -15,11 +15,12 @@ use kube::Client;
 use super::ClusterArgs;
 use super::lookup::get_store;
 use domicile_api::PrivacyDataStore;
-use domicile_api::names::{SUPERUSER, paths};
+use domicile_api::names::paths;
 use domicile_operator::store::{primary, remote_clusters};
+use domicile_shared::postgres::local::administrator_env;
 
-/// Overrides the defaults with which a database's owner could keep an administrator from working.
-const ADMIN_OPTIONS: &str = "-c role=none -c default_transaction_read_only=off -c statement_timeout=0 -c idle_session_timeout=0";
+/// Runs a command with the password from the file `$0`, which keeps it off every command line.
+const WITH_PASSWORD_SCRIPT: &str = r#"PGPASSWORD=$(cat "$0") && export PGPASSWORD && exec "$@""#;
 
 /// The command line of `psql`.
 #[derive(Debug, clap::Args)]
@@ -43,7 +44,7 @@ impl PsqlCommand {
 #[derive(Clone, Debug, Default, clap::Args)]
 #[group(id = "psql-options")]
 pub struct PsqlArgs {
-    /// Connect as the PostgreSQL superuser. By default, the session uses the role that owns the application database, so that new
+    /// Connect as the PostgreSQL superuser. By default, the session logs in as the role that owns the database, so that new
     /// objects belong to the application.
     #[arg(long)]
     pub admin: bool,
@@ -93,15 +94,44 @@ pub(super) fn select_instance(
     )
 }
 
-/// Returns an `env` command that points psql at the local socket as the superuser. Using
-/// environment variables lets psql flags override single settings: `-d` changes only the database.
-pub(super) fn psql_env(database: &str) -> [String; 4] {
-    [
+/// Returns an `env` command that points psql at the local socket, with the variables of a `login`.
+/// Using environment variables lets psql flags override single settings: `-d` changes only the
+/// database.
+pub(super) fn socket_env(database: &str, login: &[(&str, String)]) -> Vec<String> {
+    let mut argv = vec![
         "env".to_owned(),
         format!("PGHOST={}", paths::RUN),
-        format!("PGUSER={SUPERUSER}"),
         format!("PGDATABASE={database}"),
-    ]
+    ];
+    argv.extend(login.iter().map(|(name, value)| format!("{name}={value}")));
+    argv
+}
+
+/// Returns the command that runs in the instance's pod.
+#[must_use]
+pub fn pod_command(store: &PrivacyDataStore, args: &PsqlArgs) -> Vec<String> {
+    let application = &store.spec.database;
+    let database = args.database.as_ref().unwrap_or(&application.name);
+    let mut argv = if args.admin {
+        socket_env(database, &administrator_env())
+    } else {
+        let declared = store.spec.databases.iter().find(|d| d.name == *database);
+        let owner = declared.and_then(|d| d.owner.as_ref());
+        let owner = owner.unwrap_or(&application.owner);
+        let password_file = match *owner == application.owner {
+            true => format!("{}/password", paths::APP),
+            false => format!("{}/{owner}", paths::ROLES),
+        };
+        let shell = ["sh", "-c", WITH_PASSWORD_SCRIPT, &password_file];
+        let env = ["env", "PGHOST=localhost", "PGSSLMODE=require"];
+        let mut argv = Vec::from_iter(shell.into_iter().chain(env).map(str::to_owned));
+        argv.extend([format!("PGDATABASE={database}"), format!("PGUSER={owner}")]);
+        argv
+    };
+    // Statements can contain personal data, and psql would keep its history on the volume.
+    argv.extend(["psql", "--set=HISTFILE=/dev/null"].map(str::to_owned));
+    argv.extend(args.arguments.iter().cloned());
+    argv
 }
 
 /// Returns the kubectl arguments that run psql in the instance's pod. `is_terminal` adds `--tty`.
@@ -119,24 +149,8 @@ fn kubectl_exec_args(
     if is_terminal {
         argv.push("--tty".to_owned());
     }
-    let database = &store.spec.database;
-    let database_name = args.database.as_ref().unwrap_or(&database.name);
     argv.extend([pod, "--container=postgres".to_owned(), "--".to_owned()]);
-    argv.extend(psql_env(database_name));
-    if args.admin {
-        argv.push(format!("PGOPTIONS={ADMIN_OPTIONS}"));
-    } else {
-        // Role names contain only letters, digits and `_`, so no quoting is needed.
-        let mut declared = store.spec.databases.iter();
-        let owner = declared
-            .find(|d| d.name == *database_name)
-            .and_then(|d| d.owner.as_ref());
-        let owner = owner.unwrap_or(&database.owner);
-        argv.push(format!("PGOPTIONS=-c role={owner}"));
-    }
-    // Statements can contain personal data, and psql would keep its history on the volume.
-    argv.extend(["psql", "--set=HISTFILE=/dev/null"].map(str::to_owned));
-    argv.extend(args.arguments.iter().cloned());
+    argv.extend(pod_command(store, args));
     Ok(argv)
 }
 
@@ -172,11 +186,15 @@ mod tests {
                 "books-2",
                 "--container=postgres",
                 "--",
+                "sh",
+                "-c",
+                WITH_PASSWORD_SCRIPT,
+                &format!("{}/password", paths::APP),
                 "env",
-                "PGHOST=/run/domicile",
-                "PGUSER=postgres",
+                "PGHOST=localhost",
+                "PGSSLMODE=require",
                 "PGDATABASE=library",
-                "PGOPTIONS=-c role=reader",
+                "PGUSER=reader",
                 "psql",
                 "--set=HISTFILE=/dev/null",
             ]
@@ -186,7 +204,8 @@ mod tests {
             ..PsqlArgs::default()
         };
         let fees = argv(fees, ClusterArgs::default(), false);
-        assert!(fees.contains(&"PGOPTIONS=-c role=desk".to_owned()));
+        assert!(fees.contains(&"PGUSER=desk".to_owned()));
+        assert!(fees.contains(&format!("{}/desk", paths::ROLES)));
         let overridden = PsqlArgs {
             admin: true,
             database: Some("it's".into()),

@@ -85,6 +85,9 @@ pub fn merge_into(store: &mut PrivacyDataStore, view: &ClusterView) -> Result<()
             match entries.find(|entry| entry.workflow == access.workflow) {
                 Some(entry) => {
                     entry.ledger |= access.ledger;
+                    entry.owner_login |= access.owner_login;
+                    // The workers of an earlier release in any cluster need the old login.
+                    entry.ledger_login &= access.ledger_login;
                     entry.tables = merge_table_access(entry.tables.drain(..).chain(access.tables));
                 }
                 None => status.rights.push(access),

@@ -68,6 +68,7 @@ pub fn describe_action(event: &AuditEvent) -> String {
         "assign" => "removed the assignee",
         "select-accounts" => "selected the accounts of the data subject",
         "opt-in" => "recorded that the data subject opted back in",
+        "opt-in-refused" => "tried to record an opt-in, and learned of an opt-out",
         "place-hold" => "placed a legal hold",
         "review-hold" => "reviewed and kept a legal hold",
         "release-hold" => "released a legal hold",
@@ -131,7 +132,7 @@ fn describe_detail(action: &str, key: &str, value: &Value) -> Option<(String, St
         ),
         ("attest", "target", target) => ("System", target.to_owned()),
         ("attest", "result", code) => ("Result", ui_text::humanize_name(code)),
-        ("opt-in", "purposes", _) => (
+        ("opt-in" | "opt-in-refused", "purposes", _) => (
             "Purposes",
             serde_json::from_value::<Vec<_>>(value.clone()).map_or_else(
                 |_| text.clone(),
@@ -139,7 +140,7 @@ fn describe_detail(action: &str, key: &str, value: &Value) -> Option<(String, St
             ),
         ),
         ("permit", "user", user) => ("User", display_name(user).to_owned()),
-        ("look", "found", _) => ("Requests found", format_references(value)),
+        ("look" | "opt-in-refused", "found", _) => ("Requests found", format_references(value)),
         ("retire", "target", target) => ("System", target.to_owned()),
         ("retire" | "except", "reason", code) => ("Reason", ui_text::humanize_name(code)),
         ("retire", "requests", count) => ("Requests affected", count.to_owned()),

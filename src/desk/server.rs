@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use domicile_gateway::ListenAddresses;
-use domicile_gateway::auth::review_client::ReviewScope;
+use domicile_gateway::auth::review_client::{ReviewScope, accepted_audiences};
 use domicile_gateway::server::{ConnectionLimits, HttpServer, ServerPhase};
 use domicile_gateway::tls;
 use domicile_shared::log_format::set_process_field;
@@ -71,7 +71,7 @@ pub async fn run_with(
         subject: ReviewScope {
             namespace: workflow.namespace.clone(),
             workflow: workflow.name.clone(),
-            audiences: args.audiences.clone(),
+            audiences: accepted_audiences(&args.audiences, &workflow.namespace, &workflow.name),
         },
         desk: settings.desk.clone(),
         secrets_dir: args.desk.clone(),

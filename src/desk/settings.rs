@@ -47,7 +47,7 @@ pub struct Args {
     /// Listen address for health probes and metrics (plain HTTP, no sensitive data).
     #[arg(long, env = "DOMICILE_HTTP", default_value = "0.0.0.0:8008")]
     pub http: SocketAddr,
-    /// Accepted token audiences. A bearer token must have at least one of them.
+    /// Token audiences to accept in addition to the workflow's own, domicile.dev/NAMESPACE/WORKFLOW.
     #[arg(
         long = "audience",
         env = "DOMICILE_GATEWAY_AUDIENCES",

@@ -600,7 +600,8 @@ async fn begin_and_read_catalog(
     // Pipelined in this order.
     let (begun, initial, tables, columns) = join!(
         connection.session.client.batch_execute(begin_sql),
-        connection.query_one(initial, &[]),
+        // Not prepared, because it reads the journal's key, and a trigger can replace a named statement.
+        connection.session.client.query_typed_one(initial, &[]),
         connection.query(catalog::TABLES_SQL, &params[..2]),
         connection.query(catalog::COLUMNS_SQL, &params),
     );

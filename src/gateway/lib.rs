@@ -61,7 +61,7 @@ use tracing::{info, warn};
 use api::{Gateway, SharedGateway};
 use api_types::RequestCounts;
 use auth::Authenticator;
-use auth::review_client::ReviewScope;
+use auth::review_client::{ReviewScope, accepted_audiences};
 use auth::token_auth::TokenAuthenticator;
 use domicile_api::names::rights::{GATEWAY_PORT, paths};
 use domicile_shared::log_format::set_process_field;
@@ -105,7 +105,7 @@ pub struct Args {
     /// Listen address for health probes and metrics (plain HTTP; serves no sensitive data).
     #[arg(long, env = "DOMICILE_HTTP", default_value = "0.0.0.0:8008")]
     pub http: SocketAddr,
-    /// Accepted token audiences. A client's token must be issued for at least one of them.
+    /// Token audiences to accept in addition to the workflow's own, domicile.dev/NAMESPACE/WORKFLOW.
     #[arg(
         long = "audience",
         env = "DOMICILE_GATEWAY_AUDIENCES",
@@ -221,10 +221,10 @@ pub async fn run_with(
     let scope = ReviewScope {
         namespace: workflow.namespace.clone(),
         workflow: workflow.name.clone(),
-        audiences: args.audiences.clone(),
+        audiences: accepted_audiences(&args.audiences, &workflow.namespace, &workflow.name),
     };
     anyhow::ensure!(
-        scope.audiences.iter().any(|a| !a.is_empty()),
+        args.audiences.iter().any(|a| !a.is_empty()),
         "--audience must not be empty: the gateway would otherwise accept tokens issued for other services"
     );
     let tokens = TokenAuthenticator::new(client, scope, metrics.clone());

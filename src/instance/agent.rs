@@ -109,6 +109,7 @@ pub struct AgentHandle {
     /// The PostgreSQL process, shared between the agent and the manager.
     pub server: PostgresProcess,
     pub poll_responder: PollResponder,
+    pub poolers: Poolers,
     task: JoinHandle<()>,
 }
 
@@ -224,13 +225,13 @@ pub fn start(
         rand::random(),
     );
     let (view_tx, view) = watch::channel(AgentView::from_node(&node, &me));
-    let polled_view = view.clone();
+    let (polled_view, polling) = (view.clone(), poolers.clone());
     let poll_responder = PollResponder::new(move |poll| {
         let view = polled_view.borrow();
         PrimaryStatus {
             serves: view.serving,
             term: view.configuration.as_ref().map_or(0, |c| c.term),
-            leaves: poolers.handle_poll(poll),
+            leaves: polling.handle_poll(poll),
         }
     });
     peers.serve_poolers(poll_responder.clone());
@@ -259,6 +260,7 @@ pub fn start(
     };
     let task = tokio::spawn(Box::pin(agent.run(inputs, incoming)));
     Ok(AgentHandle {
+        poolers,
         input,
         view,
         server,

@@ -25,8 +25,7 @@ use futures::FutureExt as _;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::warn;
 
-use crate::postgres::session::{LocalConnection, Session};
-use crate::workflows::PostgresSocket;
+use crate::postgres::session::{LocalConnection, PostgresSocket, Session};
 use domicile_api::PrivacyDataStore;
 use domicile_api::privacy_data_store::{DeclaredRole, declared_fingerprint};
 use domicile_shared::backoff::Backoff;

@@ -31,9 +31,8 @@ use tokio_postgres::Client;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
 
-use crate::postgres::session::{LocalConnection, Session, redact_error};
+use crate::postgres::session::{LocalConnection, PostgresSocket, Session, redact_error};
 use crate::postgres::settings::JOURNAL_RECIPIENT_SETTING;
-use crate::workflows::PostgresSocket;
 use domicile_api::PrivacyDataStore;
 use domicile_api::names::drills::{CONNECTIONS, GROUP_ROLE, is_run};
 use domicile_api::names::rights::{Role, role};

@@ -8,6 +8,7 @@
 //! - [`peers`]: messaging between the instances of a store
 //! - [`multi_cluster`]: stores that span several Kubernetes clusters
 //! - [`apiserver`]: watches the store and writes the instance's status
+//! - [`journal_schema`]: the erasure journal's table in the application's database
 //! - [`workflows`]: databases, roles and privileges for privacy requests
 //! - [`residue`]: removes erased rows that remain in data files and WAL
 //! - [`declared`]: the databases, roles and extensions in the store's spec
@@ -29,6 +30,7 @@ pub mod config;
 pub mod declared;
 pub mod drills;
 mod install;
+pub mod journal_schema;
 pub mod manager;
 pub mod metrics;
 pub mod multi_cluster;

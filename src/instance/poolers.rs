@@ -13,11 +13,14 @@ use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
 use crate::postgres::session::Session;
-use domicile_api::pooling::{PoolerPoll, PrimaryStatus};
+use domicile_api::pooling::{PgBouncerVersion, PoolerPoll, PrimaryStatus};
 
 /// A pooler that has not polled for this long is considered gone. One poll that times out already
 /// causes a gap of more than a second.
 const POOLER_EXPIRY: Duration = Duration::from_secs(3);
+/// How long a PgBouncer version is reported after its last poll. A pause in the polls must not change
+/// the status.
+const VERSION_EXPIRY: Duration = Duration::from_secs(30);
 /// More than any store has. The limit is needed because HTTP polls are not authenticated.
 pub(crate) const MAX_POOLERS: usize = 128;
 /// The maximum time to wait for poolers to pause. Even on an idle node, that can take half a second:
@@ -61,6 +64,8 @@ struct PoolersState {
     /// switchover.
     last_polls: BTreeMap<u64, (Instant, bool)>,
     switchover_pending: bool,
+    /// The oldest PgBouncer version that polls, and the time of its last poll.
+    oldest_version: Option<(PgBouncerVersion, Instant)>,
 }
 
 impl PoolersState {
@@ -101,7 +106,24 @@ impl Poolers {
                 .last_polls
                 .insert(poll.pooler, (Instant::now(), paused));
         }
+        let current = state
+            .oldest_version
+            .filter(|(_, at)| at.elapsed() < VERSION_EXPIRY);
+        if let Some(version) = poll
+            .version
+            .filter(|new| current.is_none_or(|(old, _)| *new <= old))
+        {
+            state.oldest_version = Some((version, Instant::now()));
+        }
         state.switchover_pending
+    }
+
+    /// Returns the oldest PgBouncer version among the poolers that have polled recently.
+    #[must_use]
+    pub fn oldest_version(&self) -> Option<PgBouncerVersion> {
+        // Longer than the expiry, so that the next oldest version replaces it without a gap.
+        let (version, at) = self.state().oldest_version?;
+        (at.elapsed() < VERSION_EXPIRY * 2).then_some(version)
     }
 
     /// Announces a switchover, then waits until all poolers have paused and, if `session` is given,
@@ -145,9 +167,33 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
+    async fn reports_oldest_version_until_its_pooler_is_replaced() {
+        let poolers = Poolers::default();
+        let poll = |minor| {
+            let version = Some(PgBouncerVersion(1, minor, 1));
+            let _ = poolers.handle_poll(PoolerPoll {
+                version,
+                ..PoolerPoll::default()
+            });
+            poolers.oldest_version().map(|version| version.1)
+        };
+        assert_eq!([26, 25, 26].map(poll), [26, 25, 25].map(Some));
+        sleep(VERSION_EXPIRY).await;
+        assert_eq!(poll(26), Some(26));
+        sleep(VERSION_EXPIRY * 2).await;
+        assert_eq!(poolers.oldest_version(), None);
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn switchover_waits_until_all_poolers_have_paused() {
         let poolers = Poolers::default();
-        let send_poll = |pooler, paused| poolers.handle_poll(PoolerPoll { pooler, paused });
+        let send_poll = |pooler, paused| {
+            poolers.handle_poll(PoolerPoll {
+                pooler,
+                paused,
+                version: None,
+            })
+        };
         assert!(poolers.announce_switchover(None).await.is_none());
         // The second pooler is still paused from an earlier switchover.
         assert!(!send_poll(1, false) && !send_poll(2, true));
@@ -163,7 +209,13 @@ mod tests {
     /// seconds earlier, and that answers each later poll as `paused(elapsed seconds)` says.
     async fn seconds_waited(silence: u64, paused: impl Fn(u64) -> Option<bool>) -> u64 {
         let poolers = Poolers::default();
-        let send_poll = |paused| poolers.handle_poll(PoolerPoll { pooler: 1, paused });
+        let send_poll = |paused| {
+            poolers.handle_poll(PoolerPoll {
+                pooler: 1,
+                paused,
+                version: None,
+            })
+        };
         send_poll(false);
         sleep(Duration::from_secs(silence)).await;
         let started_at = Instant::now();

@@ -31,7 +31,8 @@
 //! - `conninfo`: builds a standby's connection strings
 //!
 //! # SQL
-//! - `session`: the manager's superuser connections
+//! - `session`: opens all local connections
+//! - `logins`: prepares the unprivileged roles that work on users' tables
 //! - `server_status`: polls the recovery and replication state
 //! - `usage`: reads resource usage for monitoring
 //! - `roles`: creates the replication role, and the application's role and database
@@ -44,6 +45,7 @@ pub mod data_directory;
 pub mod freeze;
 pub mod hba;
 pub mod jobs;
+pub mod logins;
 pub mod logs;
 pub mod postmaster;
 pub mod process_kind;

@@ -45,8 +45,8 @@ use futures::FutureExt as _;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
 
-use super::postgres::session::LocalConnection;
-use super::workflows::{DesiredAccess, PostgresSocket};
+use super::postgres::session::{LocalConnection, PostgresSocket};
+use super::workflows::DesiredAccess;
 use domicile_api::PrivacyDataStore;
 use domicile_api::privacy_data_store::{RightsAccess, RightsTrouble};
 use tracker::{CleanupJob, CleanupProgress, CleanupStage, CleanupTracker};

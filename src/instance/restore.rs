@@ -14,7 +14,8 @@
 //! 4. `recovery`: let PostgreSQL replay the WAL, which `wal_server` provides.
 //! 5. `subscriptions`: disable logical replication subscriptions.
 //! 6. `erasure_replay`: re-apply later erasures, which `schema` adapts to the backup's tables.
-//!    `opt_out_replay` does the same for opt-outs.
+//!    `opt_out_replay` does the same for opt-outs. `journal_entries` decrypts the entries, and
+//!    `replay_role` grants the privileges.
 //! 7. `ledgers`: bring the ledgers (the databases of privacy requests) to their latest state.
 //!
 //! `download` fetches objects from the bucket with retries. `tenants` expands wildcards that match
@@ -27,10 +28,12 @@
 mod base_backup;
 mod download;
 mod erasure_replay;
+mod journal_entries;
 mod ledgers;
 mod opt_out_replay;
 pub(crate) mod provenance;
 mod recovery;
+mod replay_role;
 mod schema;
 mod selection;
 mod subscriptions;
@@ -51,16 +54,18 @@ use self::erasure_replay::ErasureReplay;
 use self::recovery::RecoveredPostgres;
 use self::selection::SelectedBackup;
 use crate::postgres::jobs::{self, JobContext};
-use crate::postgres::session::{LocalConnection, redact_error};
+use crate::postgres::session::redact_error;
 use crate::postgres::volume::{self, Volume};
 use crate::postgres::{binaries, reaper};
-use domicile_api::names::{POSTGRES_PORT, paths};
+use domicile_api::names::paths;
 use domicile_api::store_backup::RestoreRecord;
 use domicile_backup::base_backup::RecoveryTarget;
 use domicile_backup::bucket::BackupBucket;
 use domicile_backup::layout::LineageMetadata;
 use domicile_backup::mounted_secret::BackupSecret;
-use domicile_backup::restore_request::{RESTORE_REQUEST_FILE, RestoreRequest};
+use domicile_backup::restore_request::{
+    CHECKED_KEYS_FILE, RESTORE_REQUEST_FILE, RestoreRequest, key_digest,
+};
 use domicile_coordination::schema::DROP_DATABASE_SQL;
 use domicile_failover::Lsn;
 use domicile_shared::encryption::Keyring;
@@ -93,8 +98,6 @@ pub struct RestoreArgs {
     pub drill: bool,
 }
 
-/// The role that re-applies the erasures and runs the restore checks.
-const RESTORE_ROLE: &str = "domicile_restore";
 /// The state file with the restore record, so that a restarted container reports the same result.
 const RECORD_FILE: &str = "restored.json";
 /// How long to wait for in-flight uploads to close a gap in the WAL archive.
@@ -140,9 +143,10 @@ async fn restore(
         info!("skipping the restore: the volume already contains data");
         return provenance::existing_record(&volume, &request);
     }
+    // The keys come first, because the operator adds the entries when it accepts a key.
+    let keys = Arc::new(read_keys(&args.keys, &args.restore)?);
     // Read these now: erasures from this point on are also applied to this store.
     let unarchived = erasure_replay::read_unarchived_entries(&args.restore)?;
-    let keys = Arc::new(read_keys(&args.keys)?);
     jobs::remove_leftovers(&args.volume).await?;
     let started = Instant::now();
     provenance::ensure_no_newer_backups(&mounted, &request).await?;
@@ -180,6 +184,7 @@ async fn restore(
         .await?;
     let recovery_time = started.elapsed();
     check_owner_exists(&server, &request).await?;
+    let connection_limit = replay_role::admit(&server, &request.database).await?;
     subscriptions::disable_all(&server).await?;
     drop_coordination_database(&server)
         .await
@@ -204,8 +209,13 @@ async fn restore(
     if !is_latest && !args.drill && ledgers::source_had_ledgers(&mounted, &selected).await? {
         ledgers::replace_with_latest(&context, &selected, &server).await?;
     }
-    erasure_replay::run_checks(&server, &request.database, &request.checks).await?;
-    erasure_replay::drop_role(&server, &request.database).await?;
+    Box::pin(replay_role::run_checks(
+        &server,
+        &request.database,
+        &request.checks,
+    ))
+    .await?;
+    replay_role::remove(&server, &request.database, connection_limit).await?;
     server.stop().await?;
     let seconds = |time: Duration| i64::try_from(time.as_secs()).unwrap_or(i64::MAX);
     let count = |n: usize| i64::try_from(n).unwrap_or(i64::MAX);
@@ -222,6 +232,7 @@ async fn restore(
             .into_iter()
             .take(MAX_REPORTED_RULES)
             .collect(),
+        skipped_entries: (summary.skipped_entries > 0).then(|| count(summary.skipped_entries)),
         fetch_seconds: seconds(fetch_time),
         replay_seconds: seconds(recovery_time.saturating_sub(fetch_time)),
         erase_seconds: seconds(started.elapsed().saturating_sub(recovery_time)),
@@ -320,10 +331,7 @@ async fn check_owner_exists(
     };
     let read_error =
         |e: anyhow::Error| e.context("failed to read the owner of the restored database");
-    let connection =
-        LocalConnection::connect(&server.run_dir, POSTGRES_PORT, "postgres", "", SQL_TIMEOUT)
-            .await
-            .map_err(read_error)?;
+    let connection = server.connect("postgres").await.map_err(read_error)?;
     let sql = "SELECT pg_get_userbyid(datdba)::text, EXISTS (SELECT FROM pg_roles WHERE rolname = $2::text::name) \
         FROM pg_database WHERE datname = $1::text::name";
     let found = connection
@@ -348,9 +356,7 @@ async fn check_owner_exists(
 /// Drops the state that the clusters of a multi-cluster source store shared. The operators' role
 /// remains: it has no password and no privileges outside that database.
 async fn drop_coordination_database(server: &RecoveredPostgres) -> anyhow::Result<()> {
-    let connection =
-        LocalConnection::connect(&server.run_dir, POSTGRES_PORT, "postgres", "", SQL_TIMEOUT)
-            .await?;
+    let connection = server.connect("postgres").await?;
     let dropped = connection.client.batch_execute(DROP_DATABASE_SQL).await;
     dropped.map_err(|e| redact_error(&e))
 }
@@ -475,7 +481,7 @@ fn read_request(dir: &Path) -> anyhow::Result<(BackupSecret, RestoreRequest)> {
     Ok((mounted, request))
 }
 
-fn read_keys(dir: &Path) -> anyhow::Result<Keyring> {
+fn read_keys(dir: &Path, restore_dir: &Path) -> anyhow::Result<Keyring> {
     const READ_FAILED: &str = "failed to read the backup keys";
     let mut keys = Vec::new();
     for entry in std::fs::read_dir(dir).context(READ_FAILED)? {
@@ -493,6 +499,15 @@ fn read_keys(dir: &Path) -> anyhow::Result<Keyring> {
         bail!(
             "no backup keys were found; check that the source store's Secret STORE-backup-keys exists, or correct \
              spec.restore.keysSecretRef"
+        );
+    }
+    let checked =
+        read_bounded(&restore_dir.join(CHECKED_KEYS_FILE), 1 << 20).context(READ_FAILED)?;
+    if let Some(checked) = checked.as_deref().map(String::from_utf8_lossy)
+        && !keys.iter().all(|key| checked.contains(&key_digest(key)))
+    {
+        bail!(
+            "the backup keys have changed; the restore starts once the operator has checked them"
         );
     }
     Ok(Keyring::new(keys)?)

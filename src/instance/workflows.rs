@@ -27,7 +27,6 @@ mod related_tables;
 pub mod tenants;
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
@@ -37,15 +36,14 @@ use tokio_postgres::Client;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
 
-use super::postgres::session::{LocalConnection, redact_error};
+use super::journal_schema::adoption;
+use super::postgres::session::{LocalConnection, PostgresSocket, execute, redact_error};
 use domicile_api::PrivacyDataStore;
-use domicile_api::names::rights::{GROUP_ROLE, Role, database, role};
+use domicile_api::names::rights::{GROUP_ROLE, database};
 use domicile_api::privacy_data_store::{RightsAccess, RightsTrouble};
 use domicile_ledger::{MigrationOutcome, migrate, roles};
 use domicile_shared::backoff::Backoff;
 
-/// The schema for Domicile's objects in the application's database.
-const DOMICILE_SCHEMA: &str = "domicile";
 /// Interval between reconciliations if nothing has changed. A table that was dropped and recreated
 /// has lost its grants.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(60);
@@ -104,14 +102,6 @@ fn is_valid_workflow_name(workflow: &str) -> bool {
     starts_with_letter && workflow.len() <= 40 && workflow.bytes().all(is_allowed)
 }
 
-/// The address of the local PostgreSQL server's Unix socket.
-#[derive(Clone, Debug)]
-pub struct PostgresSocket {
-    /// The directory that contains the socket.
-    pub run_dir: PathBuf,
-    pub port: u16,
-}
-
 /// Reconciles [`DesiredAccess`] in the background. The state is discarded when PostgreSQL stops, so
 /// a new primary reconciles everything again.
 #[derive(Debug, Default)]
@@ -128,6 +118,7 @@ pub struct WorkflowProvisioner {
     retry_at: Option<Instant>,
     warnings: Vec<String>,
     problems: Vec<RightsTrouble>,
+    security_findings: Option<Vec<String>>,
 }
 
 /// The warnings and problems that remain after a successful reconciliation.
@@ -137,6 +128,7 @@ struct ReconcileReport {
     warnings: Vec<String>,
     /// What is missing, by workflow.
     problems: Vec<RightsTrouble>,
+    security_findings: Vec<String>,
 }
 
 /// Builds a problem entry for the status, and truncates `message` to the schema's limit. `blocks`
@@ -162,12 +154,18 @@ impl WorkflowProvisioner {
         &self.problems
     }
 
+    /// Returns what weakens the erasure journal's protection, or `None` before the first check.
+    #[must_use]
+    pub fn security_findings(&self) -> Option<Vec<String>> {
+        self.security_findings.clone()
+    }
+
     /// Collects a finished reconciliation, and starts a new one if it is due.
     pub fn tick(&mut self, desired: &DesiredAccess, socket: &PostgresSocket, now: Instant) {
         self.collect_finished(now);
         if self.task.is_none() && self.is_due(desired, now) {
             let (desired, socket) = (desired.clone(), socket.clone());
-            let task = reconcile(desired.clone(), socket);
+            let task = Box::pin(reconcile(desired.clone(), socket));
             let task = async move {
                 let timed = tokio::time::timeout(RECONCILE_TIMEOUT, task).await;
                 timed
@@ -185,8 +183,6 @@ impl WorkflowProvisioner {
         match &self.last_applied {
             None => true,
             Some((applied, _)) if applied != desired => true,
-            // No workflow needs access, and the earlier access has been revoked.
-            Some(_) if desired.workflows.is_empty() => false,
             Some((_, at)) => {
                 let mut tables = desired.workflows.iter().flat_map(|w| &w.tables);
                 let interval = if tables.any(tenants::has_pattern) {
@@ -216,6 +212,7 @@ impl WorkflowProvisioner {
                 let mut messages = report.warnings;
                 messages.extend(report.problems.iter().map(describe));
                 self.problems = report.problems;
+                self.security_findings = Some(report.security_findings);
                 if messages != self.warnings {
                     messages.iter().for_each(|w| warn!("{w}"));
                 }
@@ -266,7 +263,7 @@ async fn reconcile(
     for workflow in &desired.workflows {
         let name = &workflow.workflow;
         if workflow.ledger {
-            roles::ensure_roles_and_database(&connection.client, name)
+            roles::ensure_roles_and_database(&connection.client, name, !workflow.ledger_login)
                 .await
                 .with_context(|| format!("failed to set up the roles of workflow {name}"))?;
         } else {
@@ -292,13 +289,12 @@ async fn reconcile(
             )),
         }
     }
-    // This also runs if no workflow needs access, to revoke earlier grants.
-    if !members.is_empty() {
-        let mut connection = connect(&socket, &desired.database).await?;
-        let problems = grants::reconcile(&mut connection.client, &desired, &members).await;
-        report.problems =
-            problems.context("failed to grant privileges on the application's tables")?;
-    }
+    // This also runs if no workflow needs access, to revoke earlier grants and to check the journal.
+    let mut connection = connect(&socket, &desired.database).await?;
+    adoption::adopt_once(&mut connection.client, &socket, &desired.database).await?;
+    let granted = grants::reconcile(&mut connection.client, &desired, &members).await;
+    let granted = granted.context("failed to grant privileges on the application's tables")?;
+    (report.problems, report.security_findings) = (granted.problems, granted.security_findings);
     Ok(report)
 }
 
@@ -319,7 +315,7 @@ async fn disable_unused_roles(
     let needed: BTreeSet<String> = desired
         .workflows
         .iter()
-        .flat_map(|w| Role::ALL.map(|kind| role(&w.workflow, kind)))
+        .flat_map(|w| roles::login_roles(&w.workflow))
         .collect();
     let mut members = BTreeSet::new();
     for row in rows {
@@ -337,14 +333,6 @@ async fn disable_unused_roles(
         members.insert(name);
     }
     Ok(members)
-}
-
-/// Runs statements that return nothing.
-async fn execute(client: &Client, sql: &str) -> anyhow::Result<()> {
-    client
-        .batch_execute(sql)
-        .await
-        .map_err(|e| redact_error(&e))
 }
 
 #[cfg(test)]
@@ -390,14 +378,5 @@ mod tests {
         assert!(provisioner.is_due(&single, start + INCOMPLETE_RESYNC_INTERVAL));
         provisioner.retry_at = Some(start + INCOMPLETE_RESYNC_INTERVAL * 2);
         assert!(!provisioner.is_due(&single, start + INCOMPLETE_RESYNC_INTERVAL));
-        let empty = desired_access(&[]);
-        let provisioner = WorkflowProvisioner {
-            last_applied: Some((empty.clone(), start)),
-            ..WorkflowProvisioner::default()
-        };
-        assert!(
-            !provisioner.is_due(&empty, start + RESYNC_INTERVAL * 2),
-            "no resync without workflows"
-        );
     }
 }

@@ -17,7 +17,7 @@ mod spares;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -85,6 +85,8 @@ impl Primary {
 pub(super) struct PrimaryConnector {
     hosts: Vec<String>,
     config: tokio_postgres::Config,
+    /// The role to use if the server refuses the one in `config`, and whether it worked last.
+    fallback_role: Option<(String, AtomicBool)>,
     tls_dir: PathBuf,
     /// The last error from loading the certificate, so that it is logged only once.
     last_tls_error: Mutex<Option<String>>,
@@ -175,6 +177,7 @@ impl PrimaryConnector {
         Ok(Self {
             hosts: database.hosts.clone(),
             config,
+            fallback_role: None,
             tls_dir: tls_dir.to_owned(),
             last_tls_error: Mutex::default(),
             allows_standby: false,
@@ -189,6 +192,11 @@ impl PrimaryConnector {
     pub(super) fn allow_standby(mut self) -> Self {
         self.allows_standby = true;
         self
+    }
+
+    /// Logs in as `role` where the server refuses the regular one.
+    pub(super) fn set_fallback_role(&mut self, role: String) {
+        self.fallback_role = Some((role, AtomicBool::new(false)));
     }
 
     /// Names the client's Kubernetes cluster in every session. The name is a DNS label, so it needs
@@ -373,10 +381,8 @@ impl PrimaryConnector {
             if let Some(spare) = self.spares.take(host) {
                 return Ok(spare);
             }
-            let mut config = self.config.clone();
             let name = self.hosts.get(host).map_or("", String::as_str);
-            config.host(name);
-            pin_settings(connect_to_any(&config, &resolve(name).await, tls).await?).await
+            pin_settings(Box::pin(self.log_in(name, tls)).await?).await
         };
         let connected = timeout_at(deadline, connect).await.map_err(timed_out)??;
         if self.allows_standby {
@@ -391,6 +397,35 @@ impl PrimaryConnector {
             timeline.map(|timeline| Primary { host, timeline }),
             connected,
         ))
+    }
+
+    /// Logs in with the role that worked last, and with the other one if the server refuses it.
+    async fn log_in(
+        &self,
+        host: &str,
+        tls: &MakeRustlsConnect,
+    ) -> Result<ClientAndConnection, tokio_postgres::Error> {
+        let addresses = &resolve(host).await;
+        let attempt = |role: Option<&str>| {
+            let mut config = self.config.clone();
+            config.host(host);
+            if let Some(role) = role {
+                config.user(role);
+            }
+            async move { connect_to_any(&config, addresses, tls).await }
+        };
+        let Some((fallback, is_preferred)) = &self.fallback_role else {
+            return attempt(None).await;
+        };
+        let falls_back = is_preferred.load(Ordering::Relaxed);
+        match attempt(falls_back.then_some(fallback)).await {
+            Err(error) if is_login_refusal(&error) => {
+                let connected = attempt((!falls_back).then_some(fallback)).await?;
+                is_preferred.store(!falls_back, Ordering::Relaxed);
+                Ok(connected)
+            }
+            result => result,
+        }
     }
 
     fn load_tls_config(&self) -> anyhow::Result<MakeRustlsConnect> {
@@ -412,6 +447,15 @@ impl PrimaryConnector {
 }
 
 type ClientAndConnection = (Client, TlsConnection);
+
+/// Returns whether the server refused the role. It asks a role that it does not know for a password,
+/// which the driver reports as a configuration error.
+fn is_login_refusal(error: &tokio_postgres::Error) -> bool {
+    match error.code() {
+        Some(code) => matches!(code.code(), "28000" | "28P01" | "42501"),
+        None => error.to_string().starts_with("invalid configuration"),
+    }
+}
 
 /// Pins the settings that cannot be startup options.
 async fn pin_settings(

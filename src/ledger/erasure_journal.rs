@@ -14,6 +14,10 @@ use domicile_shared::encryption::{self, Keyring};
 use serde::{Deserialize, Serialize};
 use std::io::Read as _;
 
+/// Inserts an entry. The journal's trigger accepts only this exact text as the client's statement,
+/// and the workers of all releases send it, so it must not change.
+pub const INSERT_ENTRY_SQL: &str = "INSERT INTO domicile.erased (id, sealed) VALUES ($1, $2)";
+
 /// The data subjects that one transaction erased, and the rules that it applied.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]

@@ -63,7 +63,7 @@ mod tests {
     use crate::migrate::SCHEMA_VERSION;
 
     /// The current schema version and the digest of its functions.
-    const VERSION_AND_DIGEST: (i32, &str) = (37, "237e2dba429f90c3");
+    const VERSION_AND_DIGEST: (i32, &str) = (38, "6ccab176bb9eb7fd");
 
     fn lines() -> impl Iterator<Item = &'static str> {
         let files = std::iter::once(TABLE_FUNCTIONS_SQL).chain(FUNCTION_FILES);

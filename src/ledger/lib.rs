@@ -121,7 +121,7 @@ pub use submission::MAX_SUBMISSIONS_PER_BATCH;
 pub use types::*;
 pub use worker::UPDATE_BATCH_SIZE;
 
-use domicile_api::names::rights::{Role, role};
+use domicile_api::names::rights::{Role, ledger_login, role};
 use domicile_shared::postgres::StoreDatabase;
 use workflow_file::Workflow;
 
@@ -159,8 +159,18 @@ impl Ledger {
         application_name: &str,
     ) -> anyhow::Result<Self> {
         let user = role(&workflow.name, client_role);
-        let mut connector =
-            connect::PrimaryConnector::new(&workflow.ledger, &user, tls_dir, application_name)?;
+        let connector_for = |user: &str| {
+            connect::PrimaryConnector::new(&workflow.ledger, user, tls_dir, application_name)
+        };
+        let mut connector = match client_role {
+            Role::Worker => {
+                let mut connector = connector_for(&ledger_login(&workflow.name))?;
+                // Earlier releases and the ledgers of failover drills have no separate login.
+                connector.set_fallback_role(user);
+                connector
+            }
+            _ => connector_for(&user)?,
+        };
         if let Some(cluster) = &workflow.cluster {
             connector.set_cluster(cluster);
         }

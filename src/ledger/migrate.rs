@@ -263,10 +263,16 @@ const MIGRATIONS: &[Migration] = &[
         compatible_since: 4,
         sql: "",
     },
+    Migration {
+        version: 38,
+        name: "refused_opt_ins",
+        compatible_since: 4,
+        sql: "",
+    },
 ];
 
 /// The schema version that this release installs. The release cannot use an older schema.
-pub const SCHEMA_VERSION: i32 = 37;
+pub const SCHEMA_VERSION: i32 = 38;
 
 /// The advisory lock that serializes migrations. The value is arbitrary, but must be the same in
 /// all releases.

@@ -77,6 +77,10 @@ pub struct Args {
     /// `shop=s3://shop-backups`. `*` can replace either part. Append `@URL` for a custom endpoint.
     #[arg(long, env = "DOMICILE_ALLOWED_BUCKETS", value_delimiter = ',')]
     pub allowed_buckets: Vec<AllowedBucket>,
+    /// Comma-separated issuer URLs of the identity providers that desks may use for single sign-on. By default, a workflow's editor
+    /// can choose any.
+    #[arg(long, env = "DOMICILE_ALLOWED_ISSUERS", value_delimiter = ',')]
+    pub allowed_issuers: Vec<String>,
     /// Disable failover drills. The status of each `FailoverDrill` then reports that drills are disabled.
     #[arg(long, env = "DOMICILE_WITHOUT_DRILLS")]
     pub without_drills: bool,
@@ -190,6 +194,7 @@ impl Operator {
                     .collect(),
                 cluster: args.cluster.clone(),
                 allowed_buckets: args.allowed_buckets.clone(),
+                allowed_issuers: args.allowed_issuers.clone(),
                 network_env: self.network_env,
                 restricted_endpoints: is_openshift(&client).await?,
                 enforcement_limits: EnforcementLimits {

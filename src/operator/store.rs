@@ -60,6 +60,7 @@ pub mod evidence_retries;
 pub mod external;
 pub mod failover_events;
 pub mod first_primary;
+mod hardening;
 pub mod image;
 pub mod instances;
 pub mod lifecycle;
@@ -388,6 +389,8 @@ fn plan_store(stores: &StoreControllerState, observed: &mut ObservedState, now: 
     {
         observed.residency.stop_deferred = true;
         plan = plan::plan(observed, settings, now);
+        let delays = plan.requeue_after.into_iter();
+        plan.requeue_after = delays.chain([stop_limiter::RETRY_INTERVAL]).min();
     }
     let (name, namespace) = (observed.store.name_any(), observed.store.namespace());
     let metrics = &stores.ctx.metrics;

@@ -346,6 +346,7 @@ pub async fn run(ctx: Arc<Context>, references: Arc<ReferenceCaches>, triggers: 
             admission_support,
             bindings: references.bindings.state(),
             without_node_labels: ctx.settings.without_node_labels,
+            cluster: Some(ctx.settings.cluster.clone()).filter(|name| !name.is_empty()),
         };
         let (mut failed, mut labeling_forbidden) = (false, false);
         let started_at = tokio::time::Instant::now();

@@ -58,6 +58,7 @@ pub mod locality;
 pub mod lost_keys;
 pub mod metrics;
 pub mod observe;
+mod orphaned_bindings;
 pub mod plan;
 pub mod referenced_secrets;
 pub mod report;
@@ -66,6 +67,7 @@ pub mod scaling;
 pub mod shared_keys;
 pub mod step;
 pub mod store_database;
+mod store_residency;
 pub mod targets;
 pub mod validate;
 pub mod watches;
@@ -135,6 +137,7 @@ pub async fn run(
     watches::watch_children(ctx, queue);
     let controller = async {
         ctx.caches.objects.wait_for_sync().await;
+        orphaned_bindings::queue_at_startup(ctx, &references, queue);
         let changes = futures::stream::select(
             triggers.placement.throttled(TRIGGER_INTERVAL),
             triggers.referenced_stores.throttled(TRIGGER_INTERVAL),
@@ -292,6 +295,7 @@ async fn get_workflow(
         Some(DeserializeGuard(Ok(workflow))) => return Ok(Some(Arc::new(workflow))),
         Some(DeserializeGuard(Err(error))) => error.to_string(),
         None => {
+            Box::pin(orphaned_bindings::delete(ctx, key)).await?;
             let cleanup =
                 delete_remaining_anchor::<RightsWorkflow>(ctx, key, "workflow", labels::WORKFLOW);
             return Box::pin(cleanup).await.map(|()| None);

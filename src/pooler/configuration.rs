@@ -5,11 +5,12 @@
 //! proxy to the PostgreSQL primary. Clients must always use TLS.
 
 use std::collections::BTreeMap;
-use std::fmt::{self, Write as _};
+use std::fmt::Write as _;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 
 use domicile_api::names::POSTGRES_PORT;
+pub use domicile_api::pooling::PgBouncerVersion;
 
 /// PgBouncer's `max_client_conn`. Further clients are rejected with an error.
 const MAX_CLIENTS: u32 = 2000;
@@ -19,78 +20,46 @@ pub const SERVER_LIFETIME: u32 = 3600;
 /// Ends the query that resets a session, so that the primary proxy can recognize that query.
 pub const RESET_MARKER: &str = "/* pooler reset */";
 
-/// A version of PgBouncer: major, minor and patch.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct PgBouncerVersion(pub u32, pub u32, pub u32);
+/// The first version that forwards cancel requests to peers.
+pub const PEERING: PgBouncerVersion = PgBouncerVersion(1, 19, 0);
+/// The first version with `track_extra_parameters`.
+pub const TRACKED_PARAMETERS: PgBouncerVersion = PgBouncerVersion(1, 20, 0);
+/// The first version that supports protocol-level prepared statements.
+const PREPARED_STATEMENTS: PgBouncerVersion = PgBouncerVersion(1, 21, 0);
+/// The first version that prepares statements again after `DISCARD ALL`.
+const DISCARD_TRACKING: PgBouncerVersion = PgBouncerVersion(1, 22, 0);
 
-impl PgBouncerVersion {
-    /// The first version that forwards cancel requests to peers.
-    pub const PEERING: Self = Self(1, 19, 0);
-    /// The first version with `track_extra_parameters`.
-    pub const TRACKED_PARAMETERS: Self = Self(1, 20, 0);
-    /// The first version that supports protocol-level prepared statements.
-    const PREPARED_STATEMENTS: Self = Self(1, 21, 0);
-    /// The first version that prepares statements again after `DISCARD ALL`.
-    const DISCARD_TRACKING: Self = Self(1, 22, 0);
-    /// The first version that an unauthenticated client cannot crash through CVE-2026-6664.
-    const RECOMMENDED: Self = Self(1, 25, 2);
-
-    /// Parses the output of `pgbouncer --version`.
-    #[must_use]
-    pub fn parse(output: &str) -> Option<Self> {
-        let parts = output.split_whitespace().nth(1)?.split('.');
-        let mut numbers = parts.map(|part| {
-            part.split(|c: char| !c.is_ascii_digit())
-                .next()?
-                .parse()
-                .ok()
-        });
-        let (major, minor) = (numbers.next()??, numbers.next()??);
-        Some(Self(major, minor, numbers.next().flatten().unwrap_or(0)))
-    }
-
-    /// Lists the known defects of this version, for the log.
-    #[must_use]
-    pub fn defects(self) -> Vec<&'static str> {
-        let defects = [
-            (
-                self < Self::RECOMMENDED,
-                "an unauthenticated client can crash it (CVE-2026-6664), unless the image has a backported fix",
-            ),
-            (
-                self < Self::PEERING,
-                "it drops cancel requests that are meant for another pooler",
-            ),
-            (
-                self.is_broken_by_discard_all(),
-                "it keeps prepared statements when it resets a session, and they can fail after a schema migration",
-            ),
-        ];
-        defects
-            .into_iter()
-            .filter_map(|(applies, defect)| applies.then_some(defect))
-            .collect()
-    }
-
-    /// Returns whether this version tracks prepared statements, but does not notice that `DISCARD
-    /// ALL` deallocates them.
-    fn is_broken_by_discard_all(self) -> bool {
-        (Self::PREPARED_STATEMENTS..Self::DISCARD_TRACKING).contains(&self)
-    }
-
-    fn reset_query(self) -> &'static str {
-        if self.is_broken_by_discard_all() {
-            "CLOSE ALL; SET SESSION AUTHORIZATION DEFAULT; RESET ALL; UNLISTEN *; SELECT pg_catalog.pg_advisory_unlock_all(); \
-             DISCARD TEMP; DISCARD SEQUENCES"
-        } else {
-            "DISCARD ALL"
-        }
-    }
+/// Parses the output of `pgbouncer --version`.
+#[must_use]
+pub fn parse_version(output: &str) -> Option<PgBouncerVersion> {
+    PgBouncerVersion::parse(output.split_whitespace().nth(1)?)
 }
 
-impl fmt::Display for PgBouncerVersion {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}.{}.{}", self.0, self.1, self.2)
+/// Lists the known defects of a version, for the log.
+#[must_use]
+pub fn defects(version: PgBouncerVersion) -> Vec<&'static str> {
+    let defects = [
+        version.vulnerabilities(),
+        (version < PEERING).then_some("it drops cancel requests that are meant for another pooler"),
+        is_broken_by_discard_all(version).then_some(
+            "it keeps prepared statements when it resets a session, and they can fail after a schema migration",
+        ),
+    ];
+    defects.into_iter().flatten().collect()
+}
+
+/// Returns whether a version tracks prepared statements, but does not notice that `DISCARD ALL`
+/// deallocates them.
+fn is_broken_by_discard_all(version: PgBouncerVersion) -> bool {
+    (PREPARED_STATEMENTS..DISCARD_TRACKING).contains(&version)
+}
+
+fn reset_query(version: PgBouncerVersion) -> &'static str {
+    if is_broken_by_discard_all(version) {
+        "CLOSE ALL; SET SESSION AUTHORIZATION DEFAULT; RESET ALL; UNLISTEN *; SELECT pg_catalog.pg_advisory_unlock_all(); \
+         DISCARD TEMP; DISCARD SEQUENCES"
+    } else {
+        "DISCARD ALL"
     }
 }
 
@@ -167,10 +136,10 @@ impl PoolSettings<'_> {
              log_stats = 0\n",
             address = listen.ip(),
             listen_port = listen.port(),
-            reset_query = self.version.reset_query(),
+            reset_query = reset_query(self.version),
             ignored = prefix_with_commas(self.ignored_parameters),
         );
-        if self.version >= PgBouncerVersion::PREPARED_STATEMENTS {
+        if self.version >= PREPARED_STATEMENTS {
             text.push_str("max_prepared_statements = 200\n");
         }
         // Writing to a `String` cannot fail.
@@ -212,28 +181,23 @@ mod tests {
     #[test]
     fn parses_version_output() {
         assert_eq!(
-            PgBouncerVersion::parse("PgBouncer 1.18.0\nlibevent 2.1.12\n"),
+            parse_version("PgBouncer 1.18.0\nlibevent 2.1.12\n"),
             Some(PgBouncerVersion(1, 18, 0))
         );
         assert_eq!(
-            PgBouncerVersion::parse("PgBouncer 1.25rc1"),
+            parse_version("PgBouncer 1.25rc1"),
             Some(PgBouncerVersion(1, 25, 0))
         );
-        assert_eq!(PgBouncerVersion::parse("pgbouncer"), None);
+        assert_eq!(parse_version("pgbouncer"), None);
     }
 
     #[test]
-    fn versions_before_1_25_2_have_known_defects() {
-        let count = |version: &str| {
-            PgBouncerVersion::parse(&format!("PgBouncer {version}"))
-                .unwrap()
-                .defects()
-                .len()
-        };
+    fn versions_before_1_26_1_have_known_defects() {
+        let count = |version| defects(PgBouncerVersion::parse(version).unwrap()).len();
         let versions = [
-            "1.18.0", "1.19.1", "1.21.0", "1.22.0", "1.25.1", "1.25.2", "1.26.0",
+            "1.18.0", "1.19.1", "1.21.0", "1.22.0", "1.25.2", "1.26.0", "1.26.1",
         ];
-        assert_eq!(versions.map(count), [2, 1, 2, 1, 1, 0, 0]);
+        assert_eq!(versions.map(count), [2, 1, 2, 1, 1, 1, 0]);
     }
 
     #[test]

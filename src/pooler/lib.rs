@@ -39,7 +39,7 @@ use tokio::time::{interval, sleep};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use configuration::{PgBouncerVersion, PoolSettings};
+use configuration::PoolSettings;
 use console::AdminConsole;
 use domicile_api::names::{HTTP_PORT, PEER_PORT, POSTGRES_PORT, env, paths};
 use domicile_shared::http::serve_routes;
@@ -117,11 +117,11 @@ pub async fn run(args: Args, stop: CancellationToken) -> anyhow::Result<()> {
     let pgbouncer = PgBouncerBinary::find(args.pgbouncer.clone()).await?;
     let version = pgbouncer.version;
     info!(%version, "found PgBouncer");
-    for defect in version.defects() {
+    for defect in configuration::defects(version) {
         warn!(%version, "PgBouncer is outdated: {defect}; use a newer spec.pooler.image");
     }
     process::write_auth_file(&args.app, &args.roles, &args.run_dir)?;
-    let peering = version >= PgBouncerVersion::PEERING && !args.peers.is_empty();
+    let peering = version >= configuration::PEERING && !args.peers.is_empty();
     let settings = PoolSettings {
         version,
         proxy_dir: &proxy_dir,
@@ -153,7 +153,7 @@ pub async fn run(args: Args, stop: CancellationToken) -> anyhow::Result<()> {
         app_secret_dir: args.app.clone(),
         roles_dir: args.roles.clone(),
     };
-    let identity = PoolerIdentity::default();
+    let identity = PoolerIdentity::new(version);
     let (set_discovered, discovered) = watch::channel(false);
     let services = async {
         tokio::join!(

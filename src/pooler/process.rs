@@ -19,7 +19,9 @@ use tokio::process::{Child, Command};
 use tokio::time::timeout;
 use tracing::{info, warn};
 
-use crate::configuration::{PgBouncerVersion, PoolSettings, render_auth_file};
+use crate::configuration::{
+    PgBouncerVersion, PoolSettings, TRACKED_PARAMETERS, parse_version, render_auth_file,
+};
 use domicile_shared::files;
 use domicile_shared::tls::{Credentials, RolePasswords};
 
@@ -73,7 +75,7 @@ impl PgBouncerBinary {
         let output = Command::new(&path).arg("--version").output().await;
         let output = output.with_context(|| format!("failed to run {}", path.display()))?;
         let text = String::from_utf8_lossy(&output.stdout);
-        let version = PgBouncerVersion::parse(&text).with_context(|| {
+        let version = parse_version(&text).with_context(|| {
             format!("failed to parse the output of {} --version", path.display())
         })?;
         Ok(Self { path, version })
@@ -83,10 +85,9 @@ impl PgBouncerBinary {
     /// settings.
     pub fn start(&self, settings: &PoolSettings<'_>) -> anyhow::Result<Child> {
         ensure!(
-            settings.tracked_parameters.is_empty()
-                || self.version >= PgBouncerVersion::TRACKED_PARAMETERS,
+            settings.tracked_parameters.is_empty() || self.version >= TRACKED_PARAMETERS,
             "spec.pooler.trackExtraParameters requires PgBouncer {}, but the image has {}: use a newer spec.pooler.image",
-            PgBouncerVersion::TRACKED_PARAMETERS,
+            TRACKED_PARAMETERS,
             self.version
         );
         let file = write_configuration(settings, &BTreeMap::new())?;

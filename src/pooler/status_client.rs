@@ -161,16 +161,23 @@ async fn connect_http(target: SocketAddr) -> anyhow::Result<SendRequest<Body>> {
 async fn poll_http(
     sender: &mut SendRequest<Body>,
     target: SocketAddr,
-    PoolerPoll { pooler, paused }: PoolerPoll,
+    PoolerPoll {
+        pooler,
+        paused,
+        version,
+    }: PoolerPoll,
 ) -> anyhow::Result<PrimaryStatus> {
     // An instance closes each HTTP connection after a minute.
     if sender.is_closed() {
         *sender = connect_http(target).await?;
     }
     sender.ready().await?;
-    let request = Request::get(format!("{PRIMARY}?pooler={pooler}&paused={paused}"))
-        .header(header::HOST, target.to_string())
-        .body(Body::empty())?;
+    let version = version.map_or_else(String::new, |version| format!("&version={version}"));
+    let request = Request::get(format!(
+        "{PRIMARY}?pooler={pooler}&paused={paused}{version}"
+    ))
+    .header(header::HOST, target.to_string())
+    .body(Body::empty())?;
     let response = sender.send_request(request).await?;
     ensure!(
         response.status() == StatusCode::OK,

@@ -22,7 +22,7 @@ use tokio::time::{interval, sleep};
 use tracing::{info, warn};
 
 use domicile_api::names;
-use domicile_api::pooling::{PoolerPoll, PrimaryStatus};
+use domicile_api::pooling::{PgBouncerVersion, PoolerPoll, PrimaryStatus};
 
 use crate::routing::{InstanceStatuses, Route};
 use crate::status_client::{InstanceDialer, Transport};
@@ -84,19 +84,20 @@ fn is_instance_service(host: &str, rw_service: &str) -> bool {
 #[derive(Clone, Debug)]
 pub struct PoolerIdentity {
     id: u64,
+    version: PgBouncerVersion,
     paused: Arc<AtomicBool>,
 }
 
-impl Default for PoolerIdentity {
-    fn default() -> Self {
+impl PoolerIdentity {
+    #[must_use]
+    pub fn new(version: PgBouncerVersion) -> Self {
         Self {
             id: RandomState::new().hash_one(()),
+            version,
             paused: Arc::default(),
         }
     }
-}
 
-impl PoolerIdentity {
     /// Records whether the pools are drained: all transactions have ended, and no new ones start.
     pub fn set_paused(&self, paused: bool) {
         self.paused.store(paused, Ordering::Relaxed);
@@ -105,6 +106,7 @@ impl PoolerIdentity {
     fn next_poll(&self) -> PoolerPoll {
         PoolerPoll {
             pooler: self.id,
+            version: Some(self.version),
             paused: self.paused.load(Ordering::Relaxed),
         }
     }

@@ -3,7 +3,8 @@
 //! which personal data is erased or exported.
 //!
 //! `PgConnector` holds the connection settings and opens a `Session`. The child module `url` parses
-//! `postgresql://` URLs, and `pinned` lists the settings that sessions do not inherit.
+//! `postgresql://` URLs, `pinned` lists the settings that sessions do not inherit, and `local` the
+//! logins inside a store's pod.
 //!
 //! All hosts are tried concurrently, because a hung server still accepts TCP connections and would
 //! delay sequential attempts. TCP connections use TLS unless the URL sets `sslmode=disable`, and
@@ -11,6 +12,7 @@
 //! quote values, or the URL, which contains a password.
 
 pub mod addresses;
+pub mod local;
 pub mod pinned;
 mod tls;
 mod url;
@@ -218,8 +220,30 @@ impl PgConnector {
         application_name: &str,
     ) -> Result<Self, ConnectError> {
         let pair = (&identity.certificate[..], &identity.key[..]);
-        let tls_config = tls_client_config(Some(&identity.ca), Some(pair))
-            .map_err(|error| ConnectError::Setup(error.to_string()))?;
+        let tls = tls_client_config(Some(&identity.ca), Some(pair));
+        Self::for_store_with_tls(database, role, tls, application_name)
+    }
+
+    /// Like [`PgConnector::for_store`], with a role's name and password instead of a certificate.
+    pub fn for_store_with_password(
+        database: &StoreDatabase,
+        (role, password): (&str, &[u8]),
+        ca: &[u8],
+        application_name: &str,
+    ) -> Result<Self, ConnectError> {
+        let tls = tls_client_config(Some(ca), None);
+        let mut connector = Self::for_store_with_tls(database, role, tls, application_name)?;
+        connector.config.password(password);
+        Ok(connector)
+    }
+
+    fn for_store_with_tls(
+        database: &StoreDatabase,
+        role: &str,
+        tls: Result<ClientConfig, TlsConfigError>,
+        application_name: &str,
+    ) -> Result<Self, ConnectError> {
+        let tls_config = tls.map_err(|error| ConnectError::Setup(error.to_string()))?;
         let mut config = Config::new();
         config
             .user(role)

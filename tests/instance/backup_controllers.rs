@@ -393,6 +393,44 @@ async fn cleans_up_restore_test_without_bucket_or_backup_spec() {
 }
 
 #[tokio::test]
+async fn stops_restore_test_and_uploads_in_forbidden_region_even_if_paused() {
+    Box::pin(crate::with_timeout(async {
+        let fixture = OperatorFixture::new().await;
+        let (server, controller) = (&fixture.server, fixture.backup_controller());
+        fixture
+            .reconcile_location(&LocationController::new(fixture.ctx.clone()))
+            .await;
+        // The policies permit only backups.
+        let start_restore_test = || {
+            create_restore_test(&fixture, &json!({ "phase": "Running" }));
+            server.update(RESTORE_TEST_POD_PATH, |pod| {
+                pod["metadata"]["labels"]["domicile.dev/region"] = json!("west");
+            });
+        };
+        start_restore_test();
+        fixture.reconcile_store(&controller).await;
+        assert!(server.get(RESTORE_TEST_POD_PATH).is_null() && pv_will_be_deleted(&fixture));
+        assert!(fixture.secret("s-backup").contains_key("place.json"));
+
+        start_restore_test();
+        server.update("/api/v1/namespaces/n", |namespace| {
+            namespace["metadata"]["labels"] = json!({ "domicile.dev/residency": "east-only" });
+        });
+        let paused = Box::new(serde_json::from_value(server.get(STORE_PATH)).unwrap());
+        let enforcement =
+            domicile::operator::backup::store::enforce_namespace_policy(&fixture.ctx, &paused);
+        Box::pin(enforcement).await.unwrap();
+        assert!(server.get(RESTORE_TEST_POD_PATH).is_null());
+        assert!(!fixture.secret("s-backup").contains_key("place.json"));
+        assert_eq!(
+            server.get(STORE_PATH)["status"]["backup"]["reason"],
+            "RegionNotPermitted"
+        );
+    }))
+    .await;
+}
+
+#[tokio::test]
 async fn restore_discards_the_upload_settings_of_a_former_store() {
     Box::pin(crate::with_timeout(async {
         let fixture = OperatorFixture::new().await;

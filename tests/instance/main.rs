@@ -11,12 +11,14 @@
 
 mod fixture;
 
+mod access_boundaries;
 mod archive_gap;
 mod attestations;
 mod backup;
 mod backup_controllers;
 mod benchmarks;
 mod bucket_access;
+mod canary;
 mod cli_blocked;
 mod cli_report;
 mod cli_slow;

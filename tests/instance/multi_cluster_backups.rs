@@ -485,9 +485,9 @@ async fn a_restore_waits_for_an_unreachable_source_whose_backups_may_be_disabled
     use domicile::operator::backup::store::source_journal::read_unarchived_entries;
 
     let server = FakeApiServer::default();
-    let client = server.operator_context().client;
+    let ctx = server.operator_context();
     let is_complete = async || {
-        Box::pin(read_unarchived_entries(&client, "n", "s"))
+        Box::pin(read_unarchived_entries(&ctx, "n", "s"))
             .await
             .unwrap()
             .is_ok()

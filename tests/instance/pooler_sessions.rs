@@ -163,6 +163,27 @@ const SESSION_STATE_SQL: &str = "SELECT concat_ws('|', coalesce(current_setting(
     (SELECT count(*) FROM pg_cursors), (SELECT count(*) FROM pg_prepared_statements), (SELECT count(*) FROM pg_listening_channels()))";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn instance_reports_the_oldest_pgbouncer_version() {
+    with_timeout(async {
+        let mut fixture = PoolerFixture::start().await;
+        for (host, binary) in [(21, RECENT_PGBOUNCER), (20, SYSTEM_PGBOUNCER)] {
+            fixture.add_pooler(host, binary, &[]);
+            let output = tokio::process::Command::new(binary)
+                .arg("--version")
+                .output();
+            let text = String::from_utf8(output.await.unwrap().stdout).unwrap();
+            let version = text.split_whitespace().nth(1).unwrap();
+            wait_until(&format!("the status names {version}"), async || {
+                fixture.store.instance_status(1).pooler_version.as_deref() == Some(version)
+            })
+            .await;
+        }
+        fixture.stop().await;
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn session_state_does_not_leak_even_if_reset_fails() {
     with_timeout(async {
         let mut fixture = PoolerFixture::start().await;

@@ -18,9 +18,9 @@ use domicile::ledger::model::Identifiers;
 use domicile::ledger::workflow_file::{System, Target};
 use domicile::operator::backup::store::source_journal;
 use domicile::shared::lsn::parse_lsn;
+use domicile::shared::postgres::StoreDatabase;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
-use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 pub use self::fixture::BackupFixture;
 use crate::backup::wait_for_archive;
@@ -303,7 +303,7 @@ pub async fn assert_restore_replays_erasures(
             .as_deref(),
         Ok("1")
     );
-    let roles = "SELECT count(*) FROM pg_roles WHERE rolname = 'domicile_restore'";
+    let roles = "SELECT count(*) FROM pg_roles WHERE rolname = 'domicile-replay'";
     assert_eq!(restored.sql(roles).await.as_deref(), Ok("0"));
 
     // A restore fails if any journal object is missing, including the last one, because it cannot
@@ -375,23 +375,30 @@ async fn restore_reads_unarchived_erasures_from_source_store() {
     .await;
     erase(&node, "customer", "bob").await;
 
-    let uri = format!(
-        "postgresql://app:{}@{}:{PORT}/app?sslmode=verify-full&sslrootcert=/etc/domicile/s/ca.crt",
-        utf8_percent_encode(PASSWORD, NON_ALPHANUMERIC),
-        node.config.address
-    );
+    let database = StoreDatabase {
+        hosts: vec![node.config.address.to_string()],
+        port: PORT,
+        name: "app".into(),
+        kept_volumes: Vec::new(),
+    };
     let ca = std::fs::read(node.config.tls.join("ca.crt")).unwrap();
     let app = Secret {
         data: Some(
             [
-                ("uri".to_owned(), ByteString(uri.into())),
+                (
+                    "uri".to_owned(),
+                    ByteString("postgresql://app@ignored.invalid/app".into()),
+                ),
+                ("password".to_owned(), ByteString(PASSWORD.into())),
                 ("ca.crt".to_owned(), ByteString(ca)),
             ]
             .into(),
         ),
         ..Secret::default()
     };
-    let (rows, total) = source_journal::query_journal(&app).await.unwrap();
+    let (rows, total) = source_journal::query_journal(&database, "app", &app)
+        .await
+        .unwrap();
     assert_eq!((rows.rows.len(), total), (1, 1));
     backups.unarchived_erasures = Some(rows);
     let (_restored, restored, record) = backups.restore_and_start(recovery_target, &[]).await;

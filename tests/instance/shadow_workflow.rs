@@ -29,6 +29,7 @@ fn shadow_access() -> RightsAccess {
         ledger: true,
         tables: vec![table_access(PEOPLE, true, &[])],
         drill: true,
+        ..RightsAccess::default()
     }
 }
 

@@ -26,7 +26,8 @@ pub fn consumers_access(tables: Vec<TableAccess>) -> Vec<RightsAccess> {
         workflow: WORKFLOW.into(),
         ledger: true,
         tables,
-        drill: false,
+        ledger_login: true,
+        ..RightsAccess::default()
     }]
 }
 
@@ -147,7 +148,7 @@ async fn workflow_roles_have_only_requested_privileges() {
     assert_eq!(counts.unwrap(), "true");
     for (role_name, sql) in [
         (&observer, "SELECT * FROM ledger.request"),
-        (&worker, "SELECT observer.counts()"),
+        (&gateway, "SELECT worker.forget(1, 10)"),
         (&gateway, "SELECT * FROM ledger.request"),
     ] {
         let client = conninfo(&fixture, &node, &ledger, role_name, Some(role_name));

@@ -17,6 +17,7 @@ use crate::remote_clusters::drop_packets;
 use crate::{Proxy, connect_with_hello};
 
 const POLL: PoolerPoll = PoolerPoll {
+    version: None,
     pooler: 7,
     paused: true,
 };

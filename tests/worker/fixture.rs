@@ -102,9 +102,13 @@ impl WorkerFixture {
         ledger.ensure_running().await;
         shop.ensure_running().await;
 
-        roles::ensure_roles_and_database(&ledger.connect_as_superuser("postgres").await, WORKFLOW)
-            .await
-            .unwrap();
+        roles::ensure_roles_and_database(
+            &ledger.connect_as_superuser("postgres").await,
+            WORKFLOW,
+            true,
+        )
+        .await
+        .unwrap();
         let mut client = ledger.connect_as_superuser(&database(WORKFLOW)).await;
         migrate(&mut client, WORKFLOW).await.unwrap();
         let admin = shop.connect_as_superuser("postgres").await;

@@ -137,6 +137,10 @@ spec:
         - name: DOMICILE_PULL_SECRETS
           value: {{ join "," . | quote }}
         {{- end }}
+        {{- with (.Values.desk | default dict).allowedIssuers }}
+        - name: DOMICILE_ALLOWED_ISSUERS
+          value: {{ join "," . | quote }}
+        {{- end }}
         {{- with (.Values.workloadIdentity | default dict).allowedBuckets }}
         - name: DOMICILE_ALLOWED_BUCKETS
           value: "{{ range $index, $entry := . }}{{ if $index }},{{ end }}{{ $entry.namespace }}={{ $entry.bucket }}{{ with $entry.endpoint }}@{{ . }}{{ end }}{{ end }}"

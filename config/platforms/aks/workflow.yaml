@@ -57,6 +57,8 @@ spec:
       keys: ["session:{customerId}:*"]
   desk:
     replicas: 2
+  gateway:
+    sharedAudience: false
   workers:
     serviceAccount:
       annotations:

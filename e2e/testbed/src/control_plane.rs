@@ -169,12 +169,16 @@ pub fn audit_log(layout: &Layout) -> PathBuf {
     layout.logs().join("audit.log")
 }
 
-/// Returns an audit policy that logs the metadata of every write, and no reads.
+/// The only namespace in which reads are logged too.
+pub const AUDITED_NAMESPACE: &str = "audited";
+
+/// Returns an audit policy that logs the metadata of every write.
 fn audit_policy_text() -> String {
     serde_json::json!({
         "apiVersion": "audit.k8s.io/v1", "kind": "Policy",
         "omitStages": ["RequestReceived"],
         "rules": [
+            { "level": "Metadata", "namespaces": [AUDITED_NAMESPACE] },
             { "level": "None", "verbs": ["get", "list", "watch"] },
             { "level": "Metadata" },
         ],

@@ -4,6 +4,7 @@
 //! report. They require the `api` feature and the API server binaries that `testbed prepare`
 //! builds.
 
+mod access_boundaries;
 mod caches;
 mod corpus;
 mod declared;
@@ -13,6 +14,7 @@ mod drill_shadow_workflow;
 mod drill_simulators;
 mod drills;
 mod fixture;
+mod namespaces;
 mod operator;
 mod operator_processes;
 mod ownership;

@@ -13,7 +13,7 @@ use kube::{Api, ResourceExt};
 use serde_json::{Value, json};
 
 use super::fixture::{ApiFixture, TestNamespace, WAIT_TIMEOUT};
-use super::{pods, samples, server, store_report, workflows};
+use super::{access_boundaries, namespaces, pods, samples, server, store_report, workflows};
 
 const VERIFIED_REGION_LABEL: &str = "node-restriction.kubernetes.io/domicile-region";
 
@@ -45,8 +45,14 @@ async fn reconciles_and_attests_stores() -> Result<()> {
     // workflow.
     let workflows = workflows::recreates_deleted_objects(&fixture);
     step("objects owned by workflows", workflows).await?;
+    let binding = Box::pin(access_boundaries::deletes_orphaned_bindings(&fixture));
+    step("bindings of a removed workflow", binding).await?;
+    let separate = Box::pin(namespaces::reads_nothing_for_another_namespace(&fixture));
+    step("references to another namespace", separate).await?;
     let samples = samples::accepts_valid_and_rejects_invalid_samples(&fixture);
     step("the samples", samples).await?;
+    let admission = Box::pin(access_boundaries::admission_limits_tenants(&fixture));
+    step("instances' writes and reserved names", admission).await?;
     fixture.shut_down()
 }
 

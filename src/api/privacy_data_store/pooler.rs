@@ -10,8 +10,8 @@ use super::Resources;
 #[derive(KubeSchema, Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Pooler {
-    /// Container image with PgBouncer. Version 1.25.2 or later is recommended. Versions from 1.18 are supported, with the limitations
-    /// listed in docs/connection-pooling.md.
+    /// Container image with PgBouncer. Use the newest release, because versions before 1.26.1 have known vulnerabilities. Versions from
+    /// 1.18 are supported, with the limitations listed in docs/connection-pooling.md.
     #[schemars(length(min = 1, max = 512))]
     pub image: String,
 

@@ -9,6 +9,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::names::BUCKET_WITNESS_UID_PREFIX;
+use crate::rights_targets::TableErasure;
 use crate::schema::{conditions_schema, date_time_schema};
 use crate::store_backup::{BackupStatus, RestoreRecord};
 
@@ -177,6 +178,16 @@ pub struct RightsAccess {
     /// its ledger and tables in the drill's temporary database, and has no access to the application database.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub drill: bool,
+
+    /// Whether a target of the workflow reaches the application database through `urlFrom` instead of `storeRef`. The owner of the
+    /// database can then add entries to the erasure journal.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub owner_login: bool,
+
+    /// Whether the workers log in to the ledger as `rights-WORKFLOW-ledger`. The role `rights-WORKFLOW-worker`, which runs the
+    /// application's triggers, then cannot connect to the ledger. Unset for the workers of earlier releases.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub ledger_login: bool,
 }
 
 /// Privileges that a workflow's workers need on one table.
@@ -203,6 +214,17 @@ pub struct TableAccess {
     /// They use them to check whether another data subject still references a row.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub referenced: bool,
+}
+
+impl From<&TableErasure> for TableAccess {
+    fn from(rule: &TableErasure) -> Self {
+        Self {
+            table: rule.table.clone(),
+            delete: rule.clear_columns.is_empty(),
+            clear_columns: rule.clear_columns.clone(),
+            referenced: !rule.referenced_by.is_empty(),
+        }
+    }
 }
 
 /// Quorum configuration that the instances have agreed on: voters, synchronous standbys and candidates for primary. A voter is identified
@@ -514,6 +536,18 @@ pub struct InstanceStatus {
     #[schemars(length(max = 64), inner(length(max = 63)))]
     #[x_kube(merge_strategy = ListMerge::Atomic)]
     pub left_databases: Vec<String>,
+
+    /// Owners and privileges in the application database that expose the erasure journal or the superuser, each with its remedy.
+    /// Reported by the primary once it has checked the database.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 8), inner(length(max = 512)))]
+    #[x_kube(merge_strategy = ListMerge::Atomic)]
+    pub security_findings: Option<Vec<String>>,
+
+    /// Oldest PgBouncer version among the connection poolers that poll the instance, such as `1.26.1`. Reported by the instance.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 32))]
+    pub pooler_version: Option<String>,
 
     /// Error that currently prevents WAL archiving to the backup bucket. Reported by the primary.
     #[serde(default, skip_serializing_if = "Option::is_none")]

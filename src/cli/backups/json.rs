@@ -109,6 +109,7 @@ fn restore_json(record: &RestoreRecord) -> Value {
         "subjectsErased": record.erased,
         "subjectsRemaining": record.left,
         "skippedRules": record.skipped_rules,
+        "skippedEntries": record.skipped_entries.unwrap_or(0),
         "durationSeconds": record.fetch_seconds + record.replay_seconds + record.erase_seconds,
     })
 }

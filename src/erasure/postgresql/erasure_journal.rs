@@ -19,7 +19,7 @@ use super::connection::{Parameter, TargetConnection};
 use super::error::ConnectorError;
 use super::{BatchItem, PostgreSqlConnector, statements};
 use crate::connector::Presence;
-use domicile_ledger::erasure_journal::ErasureJournalEntry;
+use domicile_ledger::erasure_journal::{ErasureJournalEntry, INSERT_ENTRY_SQL};
 use domicile_ledger::model::{Evidence, Identifiers};
 use domicile_shared::backoff::Backoff;
 use domicile_shared::target_error::{FailureReason, TargetError};
@@ -51,11 +51,12 @@ pub async fn insert_entry(
         return Ok(());
     };
     let params: [Parameter<'_>; 2] = [(&entry.id, Type::UUID), (&entry.ciphertext, Type::BYTEA)];
-    let result = connection
-        .query(statements::INSERT_JOURNAL_ENTRY_SQL, &params)
-        .await;
+    // Not prepared, because a trigger could replace a named statement with `PREPARE`.
+    let client = &connection.session.client;
+    let result = client.query_typed(INSERT_ENTRY_SQL, &params).await;
     result.map_err(|e| {
-        let action = "write to the erasure journal domicile.erased, which must exist and be writable by the worker's role";
+        let action = "write to the erasure journal domicile.erased, which must exist and be writable by the worker's role \
+            (in a store, use storeRef instead of urlFrom)";
         ConnectorError::from_postgres(&e, action)
     })?;
     Ok(())
@@ -145,12 +146,16 @@ impl PostgreSqlConnector {
         }
         let entry_ids: Vec<Uuid> = entry_ids.into_iter().collect();
         let action = "read the archiving status from the erasure journal domicile.erased, which must be readable by the worker's role";
+        // The application's code may have changed the session's settings and named statements.
+        let client = &connection.session.client;
+        let reset = client.batch_execute("RESET domicile.sealed_for; RESET domicile.backups_rest");
+        self.await_query(reset, action).await?;
         let started_at = Instant::now();
         let mut backoff = ARCHIVE_POLL_BACKOFF;
         loop {
             let params: [Parameter<'_>; 1] = [(&entry_ids, Type::UUID_ARRAY)];
             let rows = self.await_query(
-                connection.query(statements::UNARCHIVED_ENTRIES_SQL, &params),
+                client.query_typed(statements::UNARCHIVED_ENTRIES_SQL, &params),
                 action,
             );
             let ids = rows.await?.into_iter().map(|row| row.try_get(0));

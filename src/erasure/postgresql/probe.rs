@@ -145,7 +145,7 @@ impl PostgreSqlConnector {
             }
         }
         let action = "read the primary's WAL position";
-        let server_state = self.await_query(connection.query_one(wal.server_state, &[]), action);
+        let server_state = self.await_query(client.query_typed_one(wal.server_state, &[]), action);
         let server_state = server_state.await?;
         self.await_query(
             client.batch_execute("COMMIT"),

@@ -21,6 +21,11 @@ pub fn quote_ident(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
 }
 
+/// A trigger could have changed these settings for the session, which would turn off the journal or
+/// the wait for its upload.
+const RESET_BACKUP_SETTINGS_SQL: &str =
+    "SET LOCAL domicile.sealed_for TO DEFAULT; SET LOCAL domicile.backups_rest TO DEFAULT";
+
 /// Returns the SQL that starts an erasure transaction.
 ///
 /// - `row_security = off` raises an error if a policy would hide rows. A `DELETE` that cannot see
@@ -36,7 +41,8 @@ pub fn begin_erasure_sql(lock_timeout_ms: u128, statement_timeout_ms: u128) -> S
          SET LOCAL synchronous_commit = remote_apply; SET LOCAL row_security = off; \
          SET LOCAL lock_timeout = {lock_timeout_ms}; SET LOCAL statement_timeout = {statement_timeout_ms}; \
          SET LOCAL idle_in_transaction_session_timeout = {statement_timeout_ms}; \
-         SET LOCAL log_parameter_max_length_on_error = 0; SET LOCAL random_page_cost = 1.1; {}",
+         SET LOCAL log_parameter_max_length_on_error = 0; SET LOCAL random_page_cost = 1.1; \
+         {RESET_BACKUP_SETTINGS_SQL}; {}",
         *pinned::TRANSACTION_SQL
     )
 }
@@ -53,7 +59,8 @@ pub fn begin_read_only_sql(lock_timeout_ms: u128, statement_timeout_ms: u128) ->
         "BEGIN ISOLATION LEVEL READ COMMITTED READ ONLY; SET LOCAL row_security = off; \
          SET LOCAL lock_timeout = {lock_timeout_ms}; SET LOCAL statement_timeout = {statement_timeout_ms}; \
          SET LOCAL idle_in_transaction_session_timeout = {statement_timeout_ms}; \
-         SET LOCAL log_parameter_max_length_on_error = 0; SET LOCAL random_page_cost = 1.1; {}",
+         SET LOCAL log_parameter_max_length_on_error = 0; SET LOCAL random_page_cost = 1.1; \
+         {RESET_BACKUP_SETTINGS_SQL}; {}",
         *pinned::TRANSACTION_SQL
     )
 }
@@ -100,11 +107,6 @@ const FORCE_CATALOG_WRITE_SQL: &str = "SELECT pg_catalog.pg_current_xact_id()::p
 /// Calls each WAL function that the connector uses. The caller must roll the transaction back.
 pub const TRY_WAL_FUNCTIONS_SQL: &str = "BEGIN READ WRITE; SELECT pg_catalog.pg_current_wal_flush_lsn() \
      FROM pg_catalog.pg_logical_emit_message(true, 'domicile', '')";
-
-/// Inserts an erasure journal entry, from which the restore of an older backup replays the erasure.
-/// The column `sealed` holds the encrypted entry.
-pub const INSERT_JOURNAL_ENTRY_SQL: &str =
-    "INSERT INTO domicile.erased (id, sealed) VALUES ($1, $2)";
 
 /// Selects those of the given journal entries that are not yet archived to an `object` in the
 /// backup bucket. Selects none if the store has no backups or they are suspended.

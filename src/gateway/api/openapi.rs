@@ -49,7 +49,7 @@ impl Modify for SecuritySchemes {
         let components = api.components.get_or_insert_default();
         let mut bearer = Http::new(HttpAuthScheme::Bearer);
         bearer.description = Some(
-            "A Kubernetes token issued for the gateway's audience (`domicile` by default).".into(),
+            "A Kubernetes token issued for the audience `domicile.dev/NAMESPACE/WORKFLOW`.".into(),
         );
         components.add_security_scheme("bearer", SecurityScheme::Http(bearer));
         components.add_security_scheme(

@@ -36,7 +36,8 @@ pub struct OptIn {
 
 /// Record an opt-in.
 ///
-/// Removes purposes from the suppression list. The call changes no target, so reset your own flags after it has succeeded.
+/// Removes purposes from the suppression list. The call changes no target, so reset your own flags after it has succeeded. A
+/// refusal reveals an opt-out, so it is recorded in the audit log.
 #[utoipa::path(
     post, path = "/v1/opt-ins", tag = "opt-outs", operation_id = "recordOptIn",
     request_body = OptIn,

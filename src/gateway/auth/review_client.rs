@@ -20,6 +20,14 @@ use domicile_api::GROUP;
 #[error("{0}")]
 pub struct ReviewError(pub &'static str);
 
+/// Returns the workflow's own token audience, followed by the `additional` ones.
+#[must_use]
+pub fn accepted_audiences(additional: &[String], namespace: &str, workflow: &str) -> Vec<String> {
+    let own = domicile_api::names::rights::audience(namespace, workflow);
+    let others = additional.iter().filter(|audience| **audience != own);
+    std::iter::once(&own).chain(others).cloned().collect()
+}
+
 /// The workflow for which access is reviewed, and the token audiences that it accepts.
 #[derive(Clone, Debug)]
 pub struct ReviewScope {

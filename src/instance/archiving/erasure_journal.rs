@@ -23,7 +23,7 @@ use super::STATEMENT_TIMEOUT;
 use super::wal_uploader::WalUploader;
 use crate::postgres::session::Session;
 use domicile_backup::bucket::BackupBucket;
-use domicile_backup::erasure_journal::{JournalWatermark, WATERMARK_FILE};
+use domicile_backup::erasure_journal::{JOURNAL_TRUSTED_SQL, JournalWatermark, WATERMARK_FILE};
 use domicile_backup::layout;
 
 /// Must match the `LIMIT` in `PENDING_ROWS_SQL`. Each row can cover hundreds of data subjects.
@@ -33,7 +33,8 @@ const MAX_WATERMARK_BYTES: usize = 1 << 10;
 /// Interval for checking whether the table exists, and for deleting expired rows.
 const HOUSEKEEPING_INTERVAL: Duration = Duration::from_secs(5);
 
-const JOURNAL_AND_LEDGERS_EXIST_SQL: &str = "SELECT to_regclass('domicile.erased') IS NOT NULL, EXISTS (SELECT FROM pg_database WHERE datname LIKE 'rights-%')";
+const LEDGERS_EXIST_SQL: &str =
+    "SELECT EXISTS (SELECT FROM pg_database WHERE datname LIKE 'rights-%')";
 const PENDING_ROWS_SQL: &str = "SELECT id::text, sealed FROM domicile.erased WHERE object IS NULL ORDER BY erased_at, id LIMIT 200";
 const MARK_ARCHIVED_SQL: &str = "UPDATE domicile.erased SET object = $1::text::bigint WHERE id::text = ANY ($2::text::text[]) RETURNING 1";
 const LAST_OBJECT_NUMBER_SQL: &str = "SELECT coalesce(max(object), 0)::bigint FROM domicile.erased";
@@ -54,6 +55,7 @@ pub struct JournalUploader {
     /// The name of the application's database, and the session on it.
     session: Option<(String, Session)>,
     last_housekeeping: Option<Instant>,
+    /// A table that another role owns does not count, because it could run that role's code.
     table_exists: bool,
     ledger_marker_uploaded: bool,
 }
@@ -121,9 +123,11 @@ impl JournalUploader {
             .is_none_or(|at| at.elapsed() >= HOUSEKEEPING_INTERVAL)
         {
             self.last_housekeeping = Some(Instant::now());
-            let row = session.query_one(JOURNAL_AND_LEDGERS_EXIST_SQL).await?;
-            self.table_exists = row.try_get(0)?;
-            if row.try_get(1)? && !self.ledger_marker_uploaded {
+            let trusted: Option<bool> = session.query_one(JOURNAL_TRUSTED_SQL).await?.try_get(0)?;
+            self.table_exists = trusted == Some(true);
+            if !self.ledger_marker_uploaded
+                && session.query_one(LEDGERS_EXIST_SQL).await?.try_get(0)?
+            {
                 bucket.put(layout::WORKFLOWS_MARKER_FILE, "{}").await?;
                 self.ledger_marker_uploaded = true;
             }

@@ -13,7 +13,7 @@ use tokio_postgres::Client;
 use tracing::info;
 
 use super::DeclaredObjects;
-use crate::postgres::session::redact_error;
+use crate::postgres::session::{execute, redact_error};
 use domicile_api::names::DECLARED_MARK;
 
 /// The result of reconciling the databases.
@@ -130,9 +130,4 @@ async fn adopt(client: &Client, name: &str) -> anyhow::Result<()> {
     let quoted = escape_identifier(name);
     let sql = format!("ALTER DATABASE {quoted} SET {DECLARED_MARK} = 'on'");
     execute(client, &sql).await
-}
-
-async fn execute(client: &Client, sql: &str) -> anyhow::Result<()> {
-    let result = client.batch_execute(sql).await;
-    result.map_err(|e| redact_error(&e))
 }

@@ -17,8 +17,8 @@ use postgres_protocol::escape::escape_identifier;
 use tokio_postgres::Client;
 
 use super::{CONNECT_TIMEOUT, execute};
-use crate::postgres::session::{LocalConnection, redact_error};
-use crate::workflows::{DesiredAccess, PostgresSocket, grants};
+use crate::postgres::session::{LocalConnection, PostgresSocket, redact_error};
+use crate::workflows::{DesiredAccess, grants};
 use domicile_api::PrivacyDataStore;
 use domicile_api::names::drills::{CONNECTIONS, PEOPLE};
 use domicile_api::names::rights::{Role, owner, role};
@@ -84,8 +84,8 @@ pub(super) async fn ensure(
         workflows: vec![shadow.clone()],
     };
     let worker = BTreeSet::from([role(run, Role::Worker)]);
-    let missing = grants::reconcile(&mut connection.client, &privileges, &worker).await?;
-    if let Some(missing) = missing.first() {
+    let report = grants::reconcile(&mut connection.client, &privileges, &worker).await?;
+    if let Some(missing) = report.problems.first() {
         anyhow::bail!(
             "failed to grant privileges to the worker role: {}",
             missing.message

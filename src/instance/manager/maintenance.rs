@@ -556,8 +556,8 @@ impl Manager {
         }
     }
 
-    fn postgres_socket(&self) -> workflows::PostgresSocket {
-        workflows::PostgresSocket {
+    fn postgres_socket(&self) -> crate::postgres::session::PostgresSocket {
+        crate::postgres::session::PostgresSocket {
             run_dir: self.context.config.run_dir.clone(),
             port: self.context.config.port,
         }

@@ -139,6 +139,7 @@ pub fn can_defer_update(current: &InstanceStatus, updated: &InstanceStatus) -> b
         declared: None,
         declared_troubles: Vec::new(),
         left_databases: Vec::new(),
+        security_findings: None,
         message: None,
         ..entry.clone()
     };

@@ -442,6 +442,13 @@ impl Manager {
             declared: self.maintenance.declared.fingerprint(),
             declared_troubles: self.maintenance.declared.errors(),
             left_databases: self.maintenance.declared.orphaned_databases(),
+            security_findings: self.maintenance.privileges.security_findings(),
+            pooler_version: self
+                .channels
+                .agent
+                .poolers
+                .oldest_version()
+                .map(String::from),
             archive_trouble: self
                 .archiving
                 .persistent_error()

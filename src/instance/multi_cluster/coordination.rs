@@ -13,8 +13,7 @@ use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
 
-use crate::postgres::session::Session;
-use crate::workflows::PostgresSocket;
+use crate::postgres::session::{PostgresSocket, Session};
 use domicile_api::PrivacyDataStore;
 use domicile_api::privacy_data_store::{InstanceStatus, feature_level};
 use domicile_coordination::{Document, schema, store_declaration};

@@ -8,14 +8,15 @@ use super::conninfo::DATABASE;
 use domicile_api::names::rights::GROUP_ROLE;
 use domicile_api::names::{REPLICATION_ROLE, SUPERUSER, drills};
 use domicile_coordination::schema;
+use domicile_shared::postgres::local::{CLEANUP_ROLE, Login, REPLAY_ROLE};
 
 /// Renders `pg_hba.conf`, which is the same for every instance.
 #[must_use]
 pub fn render_hba_conf() -> String {
     format!(
         "# Written by Domicile; changes are overwritten.\n\
-         # The superuser: this instance's manager only, known by its operating system user.\n\
-         local all {SUPERUSER} peer map=domicile\n\
+         # This instance's manager only, known by its operating system user.\n\
+         local all {SUPERUSER},{CLEANUP_ROLE},{REPLAY_ROLE} peer map=domicile\n\
          local all all reject\n\
          local replication {SUPERUSER} peer map=domicile\n\
          local replication all reject\n\
@@ -27,10 +28,10 @@ pub fn render_hba_conf() -> String {
          host replication all all reject\n\
          # The same, to rewind a copy to the primary's: it may read files there, as it could by replicating.\n\
          hostssl {DATABASE} {REPLICATION_ROLE} all cert map=domicile_instances\n\
-         host all {SUPERUSER},{REPLICATION_ROLE} all reject\n\
+         host all {SUPERUSER},{REPLICATION_ROLE},{CLEANUP_ROLE},{REPLAY_ROLE} all reject\n\
          # Gateways, workers and the operator, for privacy requests: by a certificate in their role's name, never by\n\
          # password. While there is no such group, this line is nobody's.\n\
-         hostssl all +{GROUP_ROLE} all cert\n\
+         hostssl all +{GROUP_ROLE} all cert map=domicile_rights\n\
          # Failover drills: the same, and only to the database of their own name. Members of a drill's role, too.\n\
          hostssl samerole +{drills} all cert\n\
          host all +{drills} all reject\n\
@@ -44,8 +45,9 @@ pub fn render_hba_conf() -> String {
     )
 }
 
-/// Renders `pg_ident.conf`, which maps the instance manager's `os_user` to the superuser, and the
-/// certificates of the instances of `store` (this PostgreSQL cluster) to the replication role.
+/// Renders `pg_ident.conf`, which maps the instance manager's `os_user` to its logins, the
+/// certificates of the instances of `store` (this PostgreSQL cluster) to the replication role, and a
+/// worker's certificate also to its login for the ledger.
 ///
 /// A store name contains only lowercase letters, digits and `-`, so it needs no escaping in the
 /// regular expression.
@@ -53,9 +55,18 @@ pub fn render_hba_conf() -> String {
 pub fn render_ident_conf(store: &str, os_user: &str) -> String {
     format!(
         "# Written by Domicile; changes are overwritten.\n\
-         domicile \"{os_user}\" {SUPERUSER}\n\
-         domicile_instances \"/^{store}-[0-9]+$\" {REPLICATION_ROLE}\n"
+         {}domicile_instances \"/^{store}-[0-9]+$\" {REPLICATION_ROLE}\n\
+         domicile_rights \"/^(.*)$\" \\1\n\
+         domicile_rights \"/^(rights-.*)-worker$\" \\1-ledger\n",
+        render_local_logins(os_user)
     )
+}
+
+/// Renders the lines of `pg_ident.conf` that let `os_user` use each [`Login`], in the map `domicile`.
+#[must_use]
+pub fn render_local_logins(os_user: &str) -> String {
+    let lines = Login::ALL.map(|login| format!("domicile \"{os_user}\" {}\n", login.role()));
+    lines.concat()
 }
 
 /// Finds the name of `uid` in the contents of a passwd file. The file is parsed directly, because a
@@ -84,7 +95,7 @@ mod tests {
         assert_eq!(
             rules,
             [
-                "local all postgres peer map=domicile",
+                "local all postgres,domicile-cleanup,domicile-replay peer map=domicile",
                 "local all all reject",
                 "local replication postgres peer map=domicile",
                 "local replication all reject",
@@ -93,8 +104,8 @@ mod tests {
                 "hostssl replication domicile_replication all cert map=domicile_instances",
                 "host replication all all reject",
                 "hostssl postgres domicile_replication all cert map=domicile_instances",
-                "host all postgres,domicile_replication all reject",
-                "hostssl all +domicile_rights all cert",
+                "host all postgres,domicile_replication,domicile-cleanup,domicile-replay all reject",
+                "hostssl all +domicile_rights all cert map=domicile_rights",
                 "hostssl samerole +domicile_drills all cert",
                 "host all +domicile_drills all reject",
                 "hostssl domicile-coordination domicile-operator all cert",
@@ -106,9 +117,10 @@ mod tests {
 
     #[test]
     fn ident_maps_only_instances_of_this_store() {
-        assert!(render_ident_conf("s", "postgres").contains(
-            "domicile \"postgres\" postgres\ndomicile_instances \"/^s-[0-9]+$\" domicile_replication\n"
-        ));
+        assert!(
+            render_ident_conf("s", "postgres")
+                .contains("\ndomicile_instances \"/^s-[0-9]+$\" domicile_replication\n")
+        );
     }
 
     #[test]

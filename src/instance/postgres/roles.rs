@@ -9,10 +9,12 @@ use postgres_protocol::escape::{escape_identifier, escape_literal};
 use postgres_protocol::password::scram_sha_256;
 use tracing::info;
 
+use super::logins::ensure_role_sql;
 use super::scram;
 use super::session::Session;
 use domicile_api::names::{REPLICATION_ROLE, SUPERUSER};
 use domicile_api::privacy_data_store::Database;
+use domicile_shared::postgres::local::Login;
 use domicile_shared::tls::Credentials;
 
 /// The functions that `pg_rewind` calls. They expose only files of the data directory, which the
@@ -185,6 +187,8 @@ pub async fn ensure_database(session: &Session, database: &Database) -> anyhow::
     {
         return Ok(());
     }
+    // The role also shows that no earlier release has written this database's erasure journal.
+    session.execute(&ensure_role_sql(Login::Cleanup)).await?;
     // `CREATE DATABASE` copies files and can exceed the normal statement timeout.
     session
         .execute_with_timeout(

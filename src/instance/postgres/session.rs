@@ -1,34 +1,28 @@
-//! The instance manager's superuser connections to the PostgreSQL server in its own pod, over the
-//! Unix socket with peer authentication.
+//! Opens the connections of the instance manager and of a restore to the PostgreSQL server in their
+//! own pod. [`Login`] states which role a job must use, and `logins` prepares the roles.
 //!
 //! Every statement of a [`Session`] has a timeout, and its errors contain the SQLSTATE but not
-//! PostgreSQL's message, which could quote the statement. Commits do not wait for standbys. The
-//! search path is only `pg_catalog`, because an application could plant a function in another
-//! schema.
+//! PostgreSQL's message, which could quote the statement.
 
 use std::collections::HashMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::Context as _;
 use tokio_postgres::types::ToSql;
-use tokio_postgres::{Client, NoTls, Row, Statement};
+use tokio_postgres::{Client, GenericClient, NoTls, Row, Statement};
 use tokio_util::task::AbortOnDropHandle;
 
-use domicile_api::names::SUPERUSER;
+use domicile_shared::postgres::local::Login;
 use domicile_shared::postgres::pinned;
 
-/// What the manager's sessions set in addition to the pinned settings, or differently.
-const SESSION_OPTIONS: &str = "-c synchronous_commit=local -c lock_timeout=2s -c max_parallel_workers_per_gather=0 \
-    -c log_statement=none -c log_min_error_statement=panic -c log_min_duration_statement=-1 \
-    -c pg_stat_statements.track=none -c temp_file_limit=-1 -c session_replication_role=origin \
-    -c session_preload_libraries=";
-
-/// Returns the startup options of a superuser session, followed by `overrides`.
-#[must_use]
-pub fn superuser_options(overrides: &str) -> String {
-    pinned::options(&format!("{SESSION_OPTIONS} {overrides}"))
+/// The address of the local PostgreSQL server's Unix socket.
+#[derive(Clone, Debug)]
+pub struct PostgresSocket {
+    /// The directory that contains the socket.
+    pub run_dir: PathBuf,
+    pub port: u16,
 }
 
 /// The size of the prepared statement cache. There are about a dozen fixed queries. The limit keeps
@@ -53,8 +47,8 @@ pub struct LocalConnection {
 }
 
 impl LocalConnection {
-    /// Connects to `database` within `timeout`, with `options` in addition to the manager's session
-    /// settings.
+    /// Connects to `database` as the superuser within `timeout`, with `options` in addition to the
+    /// pinned settings.
     pub async fn connect(
         run_dir: &Path,
         port: u16,
@@ -62,14 +56,27 @@ impl LocalConnection {
         options: &str,
         timeout: Duration,
     ) -> anyhow::Result<Self> {
+        let run_dir = run_dir.to_owned();
+        let socket = PostgresSocket { run_dir, port };
+        Self::connect_as(Login::Superuser, &socket, database, options, timeout).await
+    }
+
+    /// Like [`Self::connect`], with any login.
+    pub async fn connect_as(
+        login: Login,
+        socket: &PostgresSocket,
+        database: &str,
+        options: &str,
+        timeout: Duration,
+    ) -> anyhow::Result<Self> {
         let mut config = tokio_postgres::Config::new();
         config
-            .host_path(run_dir)
-            .port(port)
-            .user(SUPERUSER)
+            .host_path(&socket.run_dir)
+            .port(socket.port)
+            .user(login.role())
             .dbname(database)
             .application_name("domicile")
-            .options(superuser_options(options))
+            .options(login.options(options))
             .connect_timeout(timeout);
         let (client, connection) = tokio::time::timeout(timeout, config.connect(NoTls))
             .await
@@ -223,6 +230,12 @@ impl ToSql for Secret<'_> {
 /// Returns the error message for a query that exceeded `timeout`.
 pub(super) fn query_timeout_message(timeout: Duration) -> String {
     format!("timed out after {timeout:?} waiting for PostgreSQL to respond")
+}
+
+/// Runs statements that return no rows.
+pub async fn execute(client: &impl GenericClient, sql: &str) -> anyhow::Result<()> {
+    let result = client.batch_execute(sql).await;
+    result.map_err(|e| redact_error(&e))
 }
 
 /// Converts the error to one without PostgreSQL's message, which could contain personal data.

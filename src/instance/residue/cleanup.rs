@@ -8,7 +8,8 @@
 //!
 //! Lock waits are short, because other sessions queue behind a waiting lock request. Exclusive
 //! locks are held for seconds at most, and long statements are canceled when they block other
-//! sessions. No row content is read.
+//! sessions. No row content is read. The statements can run the code of a table's owner, so they do
+//! not use the superuser's connection.
 
 use std::time::{Duration, Instant};
 
@@ -20,9 +21,9 @@ use super::cooldown::CleanupDurations;
 use super::tracker::{CleanupJob, CleanupProgress, CleanupStage, CleanupTracker};
 use super::xmin_horizon::find_xmin_holder;
 use super::yielding::{StatementOutcome, run_yielding};
-use super::{connect, wal_rotation};
-use crate::postgres::session::redact_error;
-use crate::workflows::PostgresSocket;
+use super::{SESSION_OPTIONS, connect, wal_rotation};
+use crate::postgres::logins::CleanupConnection;
+use crate::postgres::session::{PostgresSocket, execute, redact_error};
 
 /// Statistics catalogs up to this size, in bytes, are rewritten. No query can be planned during the
 /// rewrite.
@@ -81,7 +82,7 @@ impl CleanupStep {
                     timeouts_sql: format!(
                         "SET lock_timeout = '2s'; SET statement_timeout = '{minutes}min'"
                     ),
-                    sql: rebuild_statistics_sql(job.table.oid, name),
+                    sql: format!("ANALYZE {name}"),
                     exclusive: false,
                     next: None,
                 };
@@ -120,11 +121,26 @@ pub async fn clean_table(
         remaining: Some(job.stage),
         ..CleanupProgress::default()
     };
+    let opened = CleanupConnection::open(client, socket, &job.table.name, SESSION_OPTIONS);
+    let cleanup = match Box::pin(opened).await {
+        Ok(cleanup) => cleanup,
+        Err(error) if client.is_closed() => return Err(error),
+        // For example, the database has reached its connection limit.
+        Err(error) => {
+            progress.failure = Some((format!("{error:#}"), false));
+            progress.end_lsn = wal_rotation::current_insert_lsn(client).await?;
+            return Ok(progress);
+        }
+    };
     while let Some(stage) = progress.remaining {
         let step = CleanupStep::new(job, stage, only);
+        let stale_statistics_sql = match stage {
+            CleanupStage::Analyze => delete_current_statistics_sql(client, job.table.oid).await?,
+            _ => String::new(),
+        };
         let started = Instant::now();
         let outcome = run_with_timeouts(
-            client,
+            &cleanup.connection.client,
             socket,
             &step.timeouts_sql,
             &step.sql,
@@ -145,6 +161,8 @@ pub async fn clean_table(
             progress.failure = Some((describe_failure(&e, job, stage, outcome.yielded), timed_out));
             break;
         }
+        cleanup.confirm_access().await?;
+        execute(client, &stale_statistics_sql).await?;
         progress.remaining = step.next;
         progress.next_xid = next_xid(client).await?;
         // Transactions that read the view during the refresh may still see its old rows.
@@ -209,15 +227,27 @@ async fn next_xid(client: &Client) -> anyhow::Result<i64> {
     Ok(row.map_err(|e| redact_error(&e))?.try_get(0)?)
 }
 
-/// Returns the SQL that rebuilds a table's statistics in one transaction. `ANALYZE` alone keeps the
-/// old statistics, including column values, of a table that has become empty.
-fn rebuild_statistics_sql(oid: u32, name: &str) -> String {
-    format!(
-        "DELETE FROM pg_statistic WHERE starelid = {oid} \
-           OR starelid IN (SELECT indexrelid FROM pg_index WHERE indrelid = {oid}); \
-         DELETE FROM pg_statistic_ext_data WHERE stxoid IN (SELECT oid FROM pg_statistic_ext WHERE stxrelid = {oid}); \
-         ANALYZE {name}"
-    )
+/// Returns the SQL that deletes a table's current statistics, unless they have been replaced by then.
+/// `ANALYZE` keeps the old statistics, including column values, of a table that has become empty.
+async fn delete_current_statistics_sql(client: &Client, oid: u32) -> anyhow::Result<String> {
+    let sources = [
+        format!(
+            "pg_statistic WHERE starelid IN (SELECT {oid}::oid UNION SELECT indexrelid FROM pg_index WHERE indrelid = {oid})"
+        ),
+        format!(
+            "pg_statistic_ext_data WHERE stxoid IN (SELECT oid FROM pg_statistic_ext WHERE stxrelid = {oid})"
+        ),
+    ];
+    let mut sql = "SET LOCAL lock_timeout = '2s';".to_owned();
+    for rows in sources {
+        let query = format!("SELECT ARRAY(SELECT DISTINCT xmin::text FROM {rows})::text");
+        let row = client.query_one(&query, &[]).await;
+        let versions: String = row.map_err(|e| redact_error(&e))?.try_get(0)?;
+        sql.push_str(&format!(
+            "DELETE FROM {rows} AND xmin::text = ANY ('{versions}');"
+        ));
+    }
+    Ok(sql)
 }
 
 /// Removes dead rows from the statistics catalogs, once no transaction can see them.

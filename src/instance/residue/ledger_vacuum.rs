@@ -9,8 +9,8 @@
 use tracing::warn;
 
 use super::yielding::run_yielding;
-use crate::postgres::session::{LocalConnection, redact_error};
-use crate::workflows::{DesiredAccess, PostgresSocket};
+use crate::postgres::session::{LocalConnection, PostgresSocket, redact_error};
+use crate::workflows::DesiredAccess;
 use domicile_api::names::rights::database;
 
 /// Number of poll intervals (30 seconds each by default) between two vacuum runs.

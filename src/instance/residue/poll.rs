@@ -18,9 +18,9 @@ use super::tracker::{
     CleanupJob, CleanupProgress, CleanupStage, CleanupTracker, TableInfo, TableKind,
 };
 use super::xmin_horizon::find_xmin_holder;
-use crate::postgres::session::redact_error;
+use crate::postgres::session::{PostgresSocket, redact_error};
 use crate::postgres::stat_statements;
-use crate::workflows::{DesiredAccess, PostgresSocket, tenants};
+use crate::workflows::{DesiredAccess, tenants};
 use domicile_api::names::rights::{Role, role};
 use domicile_api::table_name::split_or;
 
@@ -38,7 +38,8 @@ const ERASURE_COUNT_SQL: &str = "SELECT coalesce(sum(pg_stat_get_function_calls(
 const AFFECTED_TABLES_SQL: &str = "WITH RECURSIVE reached(oid, workflow) AS ( \
       SELECT c.oid, w.workflow FROM unnest($1::text[], $2::text[], $3::text[]) AS w(schema, name, workflow) \
       JOIN pg_namespace n ON n.nspname = w.schema::name \
-      JOIN pg_class c ON c.relnamespace = n.oid AND c.relname = w.name::name WHERE c.relkind IN ('r', 'p', 'm') \
+      JOIN pg_class c ON c.relnamespace = n.oid AND c.relname = w.name::name \
+      WHERE c.relkind IN ('r', 'p', 'm') AND n.nspname !~ '^(pg_|(information_schema|domicile)$)' \
       UNION SELECT next.oid, r.workflow FROM reached r, LATERAL ( \
         SELECT i.inhrelid AS oid FROM pg_inherits i WHERE i.inhparent = r.oid \
         UNION ALL SELECT k.conrelid FROM pg_constraint k \

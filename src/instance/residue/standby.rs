@@ -17,9 +17,8 @@ use tokio_util::task::AbortOnDropHandle;
 use tracing::{debug, warn};
 
 use super::connect;
-use crate::postgres::session::redact_error;
+use crate::postgres::session::{PostgresSocket, redact_error};
 use crate::postgres::stat_statements;
-use crate::workflows::PostgresSocket;
 
 /// Returns whether the standby is streaming and has replayed little since the last restartpoint. A
 /// restartpoint does nothing unless the primary has written a new checkpoint.

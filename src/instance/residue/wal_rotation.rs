@@ -14,9 +14,8 @@ use std::time::Duration;
 use tokio_postgres::Client;
 
 use super::connect;
-use crate::postgres::session::redact_error;
+use crate::postgres::session::{PostgresSocket, redact_error};
 use crate::postgres::settings;
-use crate::workflows::PostgresSocket;
 
 /// Size of one padding message.
 const PADDING_MESSAGE_BYTES: i32 = 256 << 10;

@@ -12,8 +12,7 @@ use tokio::time::timeout;
 use tokio_postgres::Client;
 
 use super::connect;
-use crate::postgres::session::redact_error;
-use crate::workflows::PostgresSocket;
+use crate::postgres::session::{PostgresSocket, redact_error};
 
 /// Interval between checks for blocked sessions.
 const BLOCKING_CHECK_INTERVAL: Duration = Duration::from_secs(1);

@@ -8,8 +8,8 @@
 //!
 //! This module reads the erasures from the journal, and passes them to the PostgreSQL connector
 //! (the driver that executes ordinary erasure requests). It then verifies that no rows of the data
-//! subjects remain. The application's triggers run too, so the connector uses a role that may only
-//! modify rows.
+//! subjects remain. The application's triggers run too, so the connector uses the role that
+//! `replay_role` prepares.
 //!
 //! The restore fails if part of the journal or a key is missing. If the backup lacks a rule's
 //! table, the user must declare that table absent or renamed, or the restore fails too. Identifiers
@@ -21,12 +21,12 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail};
 use futures::{StreamExt as _, TryStreamExt as _};
-use postgres_protocol::escape::escape_identifier;
 use tokio_postgres::Client;
 use tracing::{info, warn};
 use uuid::Uuid;
 
 use super::download::{fetch, fetch_optional};
+use super::journal_entries::decrypt_entries;
 use super::opt_out_replay::replay_opt_outs;
 use super::recovery::RecoveredPostgres;
 use super::schema::{
@@ -35,14 +35,18 @@ use super::schema::{
 };
 use super::selection::{MAX_CLOCK_SKEW, SelectedBackup};
 use super::tenants::{expand_request, group_by_schema};
-use super::{RESTORE_ROLE, SQL_TIMEOUT, open_lineage};
-use crate::postgres::session::{LocalConnection, redact_error};
-use crate::workflows::grants;
+use super::{open_lineage, replay_role};
+use crate::journal_schema::adoption::adopt_once;
+use crate::journal_schema::{self, SchemaState, StoredEntry};
+use crate::postgres::logins::{CleanupConnection, create_replay_role};
+use crate::postgres::session::{execute, redact_error};
 use domicile_api::names::POSTGRES_PORT;
+use domicile_api::privacy_data_store::TableAccess;
 use domicile_api::rights_targets::TableErasure;
+use domicile_api::schema_pattern::is_system_schema;
 use domicile_backup::erasure_journal::{
-    ErasureJournalEntry, JournalBatch, JournalRow, JournalWatermark, UNARCHIVED_ROWS_FILE,
-    WATERMARK_FILE, first_missing_object,
+    ErasureJournalEntry, JOURNAL_TRUSTED_SQL, JournalBatch, JournalRow, JournalWatermark,
+    UNARCHIVED_ROWS_FILE, WATERMARK_FILE, first_missing_object,
 };
 use domicile_backup::layout::parse_journal_number;
 use domicile_backup::mounted_secret::BackupSecret;
@@ -54,15 +58,13 @@ use domicile_erasure::{
 use domicile_ledger::model::{Evidence, Identifiers};
 use domicile_shared::encryption::Keyring;
 use domicile_shared::files::read_bounded;
-use domicile_shared::postgres::PgConnector;
+use domicile_shared::postgres::local::REPLAY_ROLE;
 use domicile_shared::target_error::TargetError;
 
 const MAX_JOURNAL_OBJECT_BYTES: usize = 256 << 20;
 /// Size limit for the object that holds the journal's highest object number.
 const MAX_WATERMARK_BYTES: usize = 1 << 10;
 const FETCH_CONCURRENCY: usize = 8;
-/// Rows per `INSERT` into `domicile.erased`.
-const INSERT_BATCH_SIZE: usize = 500;
 /// How many missing tables an error names. Each tenant (a schema that matches a rule's pattern) may
 /// lack the same one.
 const MAX_NAMED_TABLES: usize = 20;
@@ -90,6 +92,8 @@ pub struct ReplaySummary {
     pub erased: usize,
     /// The tables whose rules were not replayed, since they contradict the database's keys.
     pub skipped_rules: BTreeSet<String>,
+    /// Number of entries that the user has chosen to skip.
+    pub skipped_entries: usize,
 }
 
 /// The erasure journal of one backup lineage.
@@ -189,9 +193,12 @@ impl ErasureReplay<'_> {
     }
 
     async fn replay(&self, journals: Vec<ErasureJournal>) -> anyhow::Result<ReplaySummary> {
-        let connection = self.connect().await?;
-        let client = &connection.client;
-        let (applied, last_applied) = read_applied_erasures(client).await?;
+        let mut connection = self.server.connect(self.database).await?;
+        let client = &mut connection.client;
+        adopt_once(client, &self.server.socket(), self.database).await?;
+        let (applied, last_applied) = read_applied_erasures(client)
+            .await
+            .context("failed to read domicile.erased in the restored database")?;
         for journal in &journals {
             let first = journal
                 .object_numbers
@@ -216,22 +223,43 @@ impl ErasureReplay<'_> {
         let rows = journals.into_iter().flat_map(|journal| journal.rows);
         let mut pending: BTreeMap<Uuid, Vec<u8>> = rows.map(|row| (row.id, row.sealed)).collect();
         pending.retain(|id, _| !applied.contains(id));
-        create_role(client, self.database).await?;
+        create_replay_role(client, self.database).await?;
         if pending.is_empty() {
             return Ok(ReplaySummary::default());
         }
-        let (mut subjects, mut opt_outs) = self.decrypt_entries(pending.values())?;
+        let entries = decrypt_entries(&pending, self.keys, &self.request.skip_journal_entries)?;
+        let mut summary = ReplaySummary {
+            skipped_entries: pending.len() - entries.len(),
+            ..ReplaySummary::default()
+        };
+        let (mut subjects, mut opt_outs) = self.group_entries(entries);
         let tables = read_tables(client).await?;
         let schemas = group_by_schema(&tables);
         for (rules, _) in subjects.values_mut().chain(opt_outs.values_mut()) {
             *rules = expand_rules(rules, &schemas).rules;
+            let in_system_schema =
+                |rule: &mut TableErasure| is_system_schema(&split_name(&rule.table).0);
+            summary.skipped_rules.extend(
+                rules
+                    .extract_if(.., in_system_schema)
+                    .map(|rule| rule.table),
+            );
         }
         let request = &expand_request(self.request, &schemas);
         let replay = ErasureReplay { request, ..*self };
         replay.check_schema(&subjects, &tables)?;
         replay.check_schema(&opt_outs, &tables)?;
+        let rules = subjects
+            .values()
+            .chain(opt_outs.values())
+            .flat_map(|(rules, _)| rules);
+        replay_role::grant_for_rules(client, &Vec::from_iter(rules.map(TableAccess::from)))
+            .await
+            .context("failed to grant the privileges that the stored erasure rules need")?;
         if !self.is_restore_test {
-            replay.check_rename_candidates(&subjects, &tables).await?;
+            replay
+                .check_rename_candidates(client, &subjects, &tables)
+                .await?;
         }
         // Opt-outs come first, so that the erasures also cover any rows that their triggers copy.
         for (rules, subjects) in opt_outs.into_values() {
@@ -244,7 +272,6 @@ impl ErasureReplay<'_> {
             )
             .await?;
         }
-        let mut summary = ReplaySummary::default();
         for (rules, subjects) in subjects.into_values() {
             summary.listed += subjects.len();
             let connector = self.connector(&prune_rules(rules, &tables));
@@ -262,27 +289,19 @@ impl ErasureReplay<'_> {
             }
             summary.erased += self.erase(client, &rules, &subjects, &tables).await?;
         }
-        record_applied_erasures(client, pending).await?;
+        record_applied_erasures(client, pending)
+            .await
+            .context("failed to record the re-applied erasures in domicile.erased")?;
         Ok(summary)
     }
 
-    async fn connect(&self) -> anyhow::Result<LocalConnection> {
-        let run_dir = &self.server.run_dir;
-        LocalConnection::connect(run_dir, POSTGRES_PORT, self.database, "", SQL_TIMEOUT)
-            .await
-            .with_context(|| format!("failed to connect to database {}", self.database))
-    }
-
     /// Returns the erasures and the opt-outs.
-    fn decrypt_entries<'r>(
+    fn group_entries(
         &self,
-        ciphertext: impl Iterator<Item = &'r Vec<u8>>,
-    ) -> anyhow::Result<(SubjectsByRules, SubjectsByRules)> {
+        entries: Vec<ErasureJournalEntry>,
+    ) -> (SubjectsByRules, SubjectsByRules) {
         let (mut erasures, mut opt_outs) = (SubjectsByRules::new(), SubjectsByRules::new());
-        for ciphertext in ciphertext {
-            let entry = ErasureJournalEntry::decrypt(self.keys, ciphertext)
-                .map_err(|reason| anyhow!("an erasure journal entry {reason:#}; restore with all keys of the source store's Secret \
-                     STORE-backup-keys"))?;
+        for entry in entries {
             let rules = serde_json::to_string(&entry.rules).unwrap_or_default();
             let groups = if entry.opt_out {
                 &mut opt_outs
@@ -295,7 +314,7 @@ impl ErasureReplay<'_> {
             });
             group.1.extend(entry.subjects);
         }
-        Ok((erasures, opt_outs))
+        (erasures, opt_outs)
     }
 
     /// Verifies that every table and column in the rules exists in the backup, or that the user has
@@ -356,6 +375,7 @@ impl ErasureReplay<'_> {
     /// that the user has declared absent may in fact have been renamed.
     async fn check_rename_candidates(
         &self,
+        client: &mut Client,
         subjects: &SubjectsByRules,
         in_backup: &RestoredTables,
     ) -> anyhow::Result<()> {
@@ -371,7 +391,10 @@ impl ErasureReplay<'_> {
                     continue;
                 }
                 let found = match &candidate.rule {
-                    Some(rule) => self.has_matching_rows(rule, subjects).await,
+                    Some(rule) => {
+                        replay_role::grant_for_search(client, rule).await?;
+                        self.has_matching_rows(rule, subjects).await
+                    }
                     None => true,
                 };
                 if found {
@@ -431,19 +454,22 @@ impl ErasureReplay<'_> {
             .into_iter()
             .collect::<Result<_, _>>()
             .map_err(erase_error)?;
-        let execute = async |sql: String| {
-            client
-                .batch_execute(&sql)
+        let socket = self.server.socket();
+        let maintain = async |command: &str, table: &(String, String)| {
+            let name = quote_name(&table.0, &table.1);
+            let maintained = async {
+                let cleanup = CleanupConnection::open(client, &socket, &name, "").await?;
+                execute(&cleanup.connection.client, &format!("{command} {name}")).await
+            };
+            Box::pin(maintained)
                 .await
-                .map_err(|e| redact_error(&e))
                 .context("failed to refresh or vacuum a relation after re-applying erasures")
         };
         let rule_tables: BTreeSet<_> = rules.iter().map(|rule| split_name(&rule.table)).collect();
         for table in &rule_tables {
             // A materialized view holds its own copy of the rows.
             if tables.get(table).is_some_and(|table| table.kind == "m") {
-                let name = quote_name(&table.0, &table.1);
-                execute(format!("REFRESH MATERIALIZED VIEW {name}")).await?;
+                maintain("REFRESH MATERIALIZED VIEW", table).await?;
             }
         }
         let probed = connector
@@ -466,8 +492,7 @@ impl ErasureReplay<'_> {
         if found > 0 {
             for table in &rule_tables {
                 if tables.get(table).is_some_and(|table| table.kind != "m") {
-                    let name = quote_name(&table.0, &table.1);
-                    execute(format!("VACUUM {name}")).await?;
+                    maintain("VACUUM", table).await?;
                 }
             }
         }
@@ -483,7 +508,7 @@ impl ErasureReplay<'_> {
             dir: self.server.run_dir.clone(),
             port: POSTGRES_PORT,
             database: self.database.to_owned(),
-            role: RESTORE_ROLE.to_owned(),
+            role: REPLAY_ROLE.to_owned(),
         };
         // Use long timeouts: no client waits for locks here, and the restore cannot finish without
         // these erasures.
@@ -501,130 +526,48 @@ impl ErasureReplay<'_> {
 /// Returns the IDs of the erasures that the restored database has recorded, and the highest journal
 /// object number among them.
 async fn read_applied_erasures(client: &Client) -> anyhow::Result<(BTreeSet<Uuid>, u64)> {
-    let read_error = |e: tokio_postgres::Error| {
-        redact_error(&e).context("failed to read domicile.erased in the restored database")
-    };
-    let journal_exists = "SELECT to_regclass('domicile.erased') IS NOT NULL";
-    let journal_exists = client
-        .query_one(journal_exists, &[])
-        .await
-        .map_err(read_error)?;
-    if !journal_exists.try_get::<_, bool>(0).map_err(read_error)? {
-        return Ok((BTreeSet::new(), 0));
+    let mut entries: Vec<(Uuid, Option<i64>)> = Vec::new();
+    let trusted = client.query_one(JOURNAL_TRUSTED_SQL, &[]).await;
+    if trusted
+        .map_err(|e| redact_error(&e))?
+        .try_get::<_, Option<bool>>(0)?
+        == Some(true)
+    {
+        let rows = client
+            .query("SELECT id, object FROM domicile.erased", &[])
+            .await;
+        for row in rows.map_err(|e| redact_error(&e))? {
+            entries.push((row.try_get(0)?, row.try_get(1)?));
+        }
     }
-    let rows = client
-        .query("SELECT id, object FROM domicile.erased", &[])
-        .await;
-    let (mut ids, mut last_number) = (BTreeSet::new(), 0);
-    for row in rows.map_err(read_error)? {
-        ids.insert(row.try_get(0).map_err(read_error)?);
-        let object: Option<i64> = row.try_get(1).map_err(read_error)?;
-        last_number = last_number.max(object.and_then(|n| u64::try_from(n).ok()).unwrap_or(0));
-    }
-    Ok((ids, last_number))
+    let numbers = entries
+        .iter()
+        .filter_map(|(_, object)| u64::try_from((*object)?).ok());
+    let last_number = numbers.max().unwrap_or(0);
+    Ok((entries.into_iter().map(|(id, _)| id).collect(), last_number))
 }
 
 /// Records the re-applied erasures, so that the next restore does not erase a data subject who has
 /// since returned as a customer. Object number 0 means that the new lineage does not have to
 /// archive them.
 async fn record_applied_erasures(
-    client: &Client,
+    client: &mut Client,
     entries: BTreeMap<Uuid, Vec<u8>>,
 ) -> anyhow::Result<()> {
-    let write_error = |e: tokio_postgres::Error| {
-        redact_error(&e).context("failed to record the re-applied erasures in domicile.erased")
-    };
-    let create_schema =
-        "CREATE SCHEMA IF NOT EXISTS domicile; REVOKE ALL ON SCHEMA domicile FROM PUBLIC;";
-    let create_table = format!("{create_schema} {}", grants::CREATE_JOURNAL_SQL);
-    client
-        .batch_execute(&create_table)
-        .await
-        .map_err(write_error)?;
-    let entries: Vec<(Uuid, Vec<u8>)> = entries.into_iter().collect();
-    for batch in entries.chunks(INSERT_BATCH_SIZE) {
-        let (ids, ciphertext): (Vec<Uuid>, Vec<&[u8]>) = batch
-            .iter()
-            .map(|(id, ciphertext)| (*id, ciphertext.as_slice()))
-            .unzip();
-        let sql = "INSERT INTO domicile.erased (id, sealed, object) \
-             SELECT u.id, u.sealed, 0 FROM unnest($1::uuid[], $2::bytea[]) AS u(id, sealed) ON CONFLICT DO NOTHING";
-        client
-            .execute(sql, &[&ids, &ciphertext])
-            .await
-            .map_err(write_error)?;
-    }
-    Ok(())
-}
-
-/// Creates [`RESTORE_ROLE`].
-async fn create_role(client: &Client, database: &str) -> anyhow::Result<()> {
-    let sql = format!(
-        "DROP ROLE IF EXISTS {RESTORE_ROLE}; \
-         CREATE ROLE {RESTORE_ROLE} LOGIN BYPASSRLS IN ROLE pg_read_all_data, pg_write_all_data; \
-         ALTER ROLE {RESTORE_ROLE} SET session_replication_role = origin; \
-         GRANT CONNECT ON DATABASE {} TO {RESTORE_ROLE};",
-        escape_identifier(database)
-    );
-    client
-        .batch_execute(&sql)
-        .await
-        .map_err(|e| redact_error(&e))
-        .with_context(|| format!("failed to create role {RESTORE_ROLE}"))
-}
-
-/// Drops [`RESTORE_ROLE`].
-pub async fn drop_role(server: &RecoveredPostgres, database: &str) -> anyhow::Result<()> {
-    let drop_failed = || format!("failed to drop role {RESTORE_ROLE}");
-    let connection =
-        LocalConnection::connect(&server.run_dir, POSTGRES_PORT, database, "", SQL_TIMEOUT)
-            .await
-            .with_context(drop_failed)?;
-    let sql = format!("DROP OWNED BY {RESTORE_ROLE}; DROP ROLE {RESTORE_ROLE};");
-    connection
-        .client
-        .batch_execute(&sql)
-        .await
-        .map_err(|e| redact_error(&e))
-        .with_context(drop_failed)
-}
-
-/// Runs the user's restore checks. Fails unless each query returns a single row with the value
-/// true.
-pub async fn run_checks(
-    server: &RecoveredPostgres,
-    database: &str,
-    checks: &[String],
-) -> anyhow::Result<()> {
-    if checks.is_empty() {
+    let transaction = client.transaction().await.map_err(|e| redact_error(&e))?;
+    if journal_schema::ensure(&transaction, true).await? != SchemaState::Current {
+        warn!(
+            "failed to record the re-applied erasures: {}",
+            journal_schema::conflict_message()
+        );
         return Ok(());
     }
-    let address = PgConnector::from_socket(
-        &server.run_dir,
-        POSTGRES_PORT,
-        database,
-        RESTORE_ROLE,
-        "domicile",
-    );
-    for check in checks {
-        // Use a new connection for each check, so that one check cannot affect the next.
-        let session = address.connect_primary(SQL_TIMEOUT).await?;
-        session
-            .client
-            .batch_execute("BEGIN READ ONLY")
-            .await
-            .map_err(|e| redact_error(&e))
-            .context("failed to begin the transaction for a restore check")?;
-        let rows = session
-            .client
-            .query(check.as_str(), &[])
-            .await
-            .map_err(|e| redact_error(&e))
-            .with_context(|| format!("failed to run restore check `{check}`"))?;
-        let value = rows.first().and_then(|row| row.try_get::<_, bool>(0).ok());
-        if rows.len() != 1 || value != Some(true) {
-            bail!("restore check `{check}` did not return a single row with the value true");
-        }
-    }
-    Ok(())
+    let entries = entries.into_iter().map(|(id, sealed)| StoredEntry {
+        id,
+        sealed,
+        erased_at: None,
+        object: Some(0),
+    });
+    journal_schema::insert(&transaction, &Vec::from_iter(entries)).await?;
+    transaction.commit().await.map_err(|e| redact_error(&e))
 }

@@ -15,17 +15,18 @@ use tracing::info;
 
 use super::recovery::RecoveredPostgres;
 use super::selection::{self, SelectedBackup};
-use super::{RestoreContext, SQL_TIMEOUT, open_lineage};
+use super::{RestoreContext, open_lineage};
 use crate::postgres::binaries;
 use crate::postgres::jobs::{JobContext, run_tool};
-use crate::postgres::session::{LocalConnection, redact_error, superuser_options};
+use crate::postgres::session::redact_error;
 use crate::postgres::volume::OLD_DATA_DIR;
-use domicile_api::names::{POSTGRES_PORT, SUPERUSER, rights};
+use domicile_api::names::{POSTGRES_PORT, rights};
 use domicile_backup::base_backup::RecoveryTarget;
 use domicile_backup::layout::WORKFLOWS_MARKER_FILE;
 use domicile_backup::mounted_secret::BackupSecret;
 use domicile_ledger::audit_log::log_restore;
 use domicile_ledger::roles;
+use domicile_shared::postgres::local::Login;
 
 const LIST_LEDGERS_SQL: &str =
     "SELECT datname::text FROM pg_database WHERE datname LIKE 'rights-%' ORDER BY 1";
@@ -47,7 +48,7 @@ pub async fn source_had_ledgers(
 }
 
 async fn list_workflows_with_ledger(server: &RecoveredPostgres) -> anyhow::Result<Vec<String>> {
-    let connection = connect(server, "postgres").await?;
+    let connection = server.connect("postgres").await?;
     let rows = connection
         .client
         .query(LIST_LEDGERS_SQL, &[])
@@ -61,12 +62,6 @@ async fn list_workflows_with_ledger(server: &RecoveredPostgres) -> anyhow::Resul
     Ok(names
         .filter_map(|name| name.strip_prefix(&prefix).map(str::to_owned))
         .collect())
-}
-
-async fn connect(server: &RecoveredPostgres, database: &str) -> anyhow::Result<LocalConnection> {
-    LocalConnection::connect(&server.run_dir, POSTGRES_PORT, database, "", SQL_TIMEOUT)
-        .await
-        .context("failed to connect to the restored PostgreSQL server")
 }
 
 /// Replaces the ledgers on the `restored` server with their latest archived state.
@@ -133,14 +128,14 @@ async fn restore_ledger(
     workflow: &str,
     file: &Path,
 ) -> anyhow::Result<()> {
-    let connection = connect(target, "postgres").await?;
+    let connection = target.connect("postgres").await?;
     let restore_error = |e: anyhow::Error| {
         e.context(format!(
             "failed to restore the ledger of workflow {workflow}"
         ))
     };
     // The workflow's roles may have been created after the recovery target.
-    roles::ensure_roles_and_database(&connection.client, workflow)
+    roles::ensure_roles_and_database(&connection.client, workflow, false)
         .await
         .map_err(restore_error)?;
     let name = escape_identifier(&rights::database(workflow));
@@ -155,7 +150,7 @@ async fn restore_ledger(
     add_connection_args(&mut command, target, "postgres");
     command.arg(file);
     run_tool(command, "pg_restore", tools, None, Duration::MAX).await?;
-    let connection = connect(target, &rights::database(workflow)).await?;
+    let connection = target.connect(&rights::database(workflow)).await?;
     log_restore(&connection.client).await.map_err(restore_error)
 }
 
@@ -167,8 +162,7 @@ fn add_connection_args(
     command
         .arg(format!("--host={}", server.run_dir.display()))
         .arg(format!("--port={POSTGRES_PORT}"))
-        .arg(format!("--username={SUPERUSER}"))
         .arg(format!("--dbname={database}"))
         .arg("--no-password")
-        .env("PGOPTIONS", superuser_options(""));
+        .envs(Login::Superuser.client_env(""));
 }

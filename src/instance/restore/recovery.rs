@@ -15,13 +15,13 @@ use anyhow::{Context as _, bail};
 use jiff::Timestamp;
 use tracing::info;
 
+use super::SQL_TIMEOUT;
 use super::wal_server::{WalServer, WalSource};
-use super::{RESTORE_ROLE, SQL_TIMEOUT};
 use crate::postgres::hba;
 use crate::postgres::jobs::JobContext;
 use crate::postgres::logs::LogEvents;
 use crate::postgres::postmaster::{self, Postmaster, RunMode, ShutdownMode};
-use crate::postgres::session::LocalConnection;
+use crate::postgres::session::{LocalConnection, PostgresSocket};
 use crate::postgres::{binaries, settings};
 use domicile_api::names::{POSTGRES_PORT, SUPERUSER};
 use domicile_backup::base_backup::RecoveryTarget;
@@ -185,14 +185,13 @@ async fn start_and_wait(
     }
 }
 
-/// Writes `pg_hba.conf` and `pg_ident.conf`, which admit only this OS user, as the superuser or the
-/// restore role.
+/// Writes `pg_hba.conf` and `pg_ident.conf`, which admit only this OS user.
 fn write_auth_config(run_dir: &Path) -> anyhow::Result<()> {
     let passwd = std::fs::read_to_string("/etc/passwd").unwrap_or_default();
     let user = hba::user_name(&passwd, nix::unistd::geteuid().as_raw());
     let user = user.unwrap_or_else(|| SUPERUSER.to_owned());
-    let hba_conf = format!("local all {SUPERUSER},{RESTORE_ROLE} peer map=restore\n");
-    let ident_conf = format!("restore \"{user}\" {SUPERUSER}\nrestore \"{user}\" {RESTORE_ROLE}\n");
+    let hba_conf = "local all all peer map=domicile\n".to_owned();
+    let ident_conf = hba::render_local_logins(&user);
     for (name, text) in [("pg_hba.conf", hba_conf), ("pg_ident.conf", ident_conf)] {
         files::replace(&run_dir.join("conf").join(name), text.as_bytes(), 0o600)
             .with_context(|| format!("failed to write {name}"))?;
@@ -268,6 +267,21 @@ fn render_config(
 }
 
 impl RecoveredPostgres {
+    #[must_use]
+    pub fn socket(&self) -> PostgresSocket {
+        PostgresSocket {
+            run_dir: self.run_dir.clone(),
+            port: POSTGRES_PORT,
+        }
+    }
+
+    /// Connects to `database` as the superuser.
+    pub async fn connect(&self, database: &str) -> anyhow::Result<LocalConnection> {
+        LocalConnection::connect(&self.run_dir, POSTGRES_PORT, database, "", SQL_TIMEOUT)
+            .await
+            .with_context(|| format!("failed to connect to the restored database {database}"))
+    }
+
     /// Shuts the server down cleanly and restores `postgresql.auto.conf`, which leaves a complete
     /// data directory.
     pub async fn stop(&mut self) -> anyhow::Result<()> {

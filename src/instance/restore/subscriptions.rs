@@ -8,10 +8,8 @@
 use postgres_protocol::escape::escape_identifier;
 use tracing::info;
 
-use super::SQL_TIMEOUT;
 use super::recovery::RecoveredPostgres;
-use crate::postgres::session::{LocalConnection, redact_error};
-use domicile_api::names::POSTGRES_PORT;
+use crate::postgres::session::redact_error;
 
 const ENABLED_SUBSCRIPTIONS_SQL: &str = "SELECT d.datname::text, s.subname::text FROM pg_subscription s JOIN pg_database d ON d.oid = s.subdbid \
     WHERE s.subenabled ORDER BY 1, 2";
@@ -20,12 +18,7 @@ const ENABLED_SUBSCRIPTIONS_SQL: &str = "SELECT d.datname::text, s.subname::text
 pub async fn disable_all(server: &RecoveredPostgres) -> anyhow::Result<()> {
     let disable_error =
         |e: anyhow::Error| e.context("failed to disable logical replication subscriptions");
-    let connect = |database: String| async move {
-        LocalConnection::connect(&server.run_dir, POSTGRES_PORT, &database, "", SQL_TIMEOUT).await
-    };
-    let connection = connect("postgres".to_owned())
-        .await
-        .map_err(disable_error)?;
+    let connection = server.connect("postgres").await.map_err(disable_error)?;
     let rows = connection
         .client
         .query(ENABLED_SUBSCRIPTIONS_SQL, &[])
@@ -36,7 +29,7 @@ pub async fn disable_all(server: &RecoveredPostgres) -> anyhow::Result<()> {
                 .map_err(|e| disable_error(redact_error(&e)))
         };
         let (database, name): (String, String) = (text(0)?, text(1)?);
-        let connection = connect(database.clone()).await.map_err(disable_error)?;
+        let connection = server.connect(&database).await.map_err(disable_error)?;
         let sql = format!("ALTER SUBSCRIPTION {} DISABLE", escape_identifier(&name));
         connection
             .client

@@ -8,8 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use postgres_protocol::escape::escape_identifier;
 
-use super::DOMICILE_SCHEMA;
+use crate::journal_schema::SCHEMA;
 use domicile_api::privacy_data_store::TableAccess;
+use domicile_api::schema_pattern::is_system_schema;
 use domicile_api::table_name::split_or;
 
 /// The schema of unqualified table names.
@@ -73,6 +74,13 @@ pub(super) fn desired_grants(
     let mut missing = Vec::new();
     for access in desired {
         let (schema, name) = split_name(&access.table);
+        if is_system_schema(&schema) {
+            missing.push(format!(
+                "{} is in a system schema, which no rule may use",
+                access.table
+            ));
+            continue;
+        }
         let Some(table) = tables.get(&(schema.clone(), name.clone())) else {
             missing.push(format!("table {} does not exist", access.table));
             continue;
@@ -172,7 +180,7 @@ pub(super) fn grant_changes_sql(
     }
     let mut schemas: BTreeSet<String> = desired.iter().map(|r| r.schema.clone()).collect();
     if needs_domicile_schema {
-        schemas.insert(DOMICILE_SCHEMA.to_owned());
+        schemas.insert(SCHEMA.to_owned());
     }
     for schema in usable_schemas.difference(&schemas) {
         let schema = escape_identifier(schema);

@@ -205,7 +205,7 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET j
                 (SELECT d.datconnlimit FROM pg_database d WHERE d.datname = current_database() AND d.datconnlimit >= 0)
                     - count(*) FILTER (WHERE a.datname = current_database())))
             FROM pg_stat_activity a WHERE a.datid IS NOT NULL AND a.usesysid IS NOT NULL
-                AND a.usename IS DISTINCT FROM regexp_replace(session_user, '-(observer|gateway)$', '-worker')))
+                AND coalesce(a.usename, '') !~ regexp_replace('^' || session_user, '-(observer|gateway)$', '-(worker|ledger)$')))
 $$;
 
 -- Returns the exponential decay factor for the time elapsed since `since`, with a half-life of

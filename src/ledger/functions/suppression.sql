@@ -142,6 +142,7 @@ DECLARE
     request_ids uuid[];
     request_id uuid;
     latest timestamptz;
+    refusal text;
 BEGIN
     PERFORM ledger.durably();
     SELECT coalesce(array_agg(DISTINCT s.request ORDER BY s.request), '{}'), max(s.since) INTO request_ids, latest
@@ -152,9 +153,15 @@ BEGIN
     -- An open request lists `processing` only after its lookup.
     WHERE s.purposes && lifted OR (SELECT r.purposes FROM ledger.request r WHERE r.id = s.request) && lifted;
     IF latest > consented_at THEN
-        RETURN 'newer';
+        refusal := 'newer';
     ELSIF EXISTS (SELECT FROM ledger.request r WHERE r.id = ANY (request_ids)) THEN
-        RETURN 'pending';
+        refusal := 'pending';
+    END IF;
+    -- A refusal reveals that the data subject has opted out. The entry changes no request.
+    IF refusal IS NOT NULL THEN
+        PERFORM ledger.write_down(NULL, actor, jsonb_build_object('act', 'opt-in-refused', 'details',
+            jsonb_build_object('purposes', lifted, 'consentedAt', consented_at, 'found', request_ids)));
+        RETURN refusal;
     END IF;
     -- The same lock order as in worker.forget.
     PERFORM FROM ledger.closed c WHERE c.id = ANY (request_ids) ORDER BY c.id FOR UPDATE;

@@ -16,7 +16,6 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use domicile_api::names::rights::{Role, role};
 use domicile_shared::backoff::Backoff;
 use tokio::time::{Instant, sleep};
 use tokio_postgres::error::SqlState;
@@ -125,7 +124,7 @@ pub(super) async fn remove(client: &Client, workflow: &str) -> anyhow::Result<()
 
 /// Waits until the clients' transactions that are open now have ended. Delays no call.
 async fn wait_for_running_calls(client: &Client, workflow: &str) -> anyhow::Result<()> {
-    let roles = Vec::from(Role::ALL.map(|client_role| role(workflow, client_role)));
+    let roles = crate::roles::login_roles(workflow);
     let deadline = Instant::now() + WAIT_TIMEOUT;
     let mut open: Option<Vec<String>> = None;
     loop {

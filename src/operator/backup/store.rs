@@ -32,11 +32,13 @@ pub mod inventory;
 pub mod key_escrow;
 pub mod keys;
 mod pruning;
+mod residency;
 pub mod restore;
 pub mod restore_test;
 pub mod restore_test_volume;
 pub mod scheduling;
 pub mod secret;
+mod source_access;
 pub mod source_journal;
 pub mod spans;
 pub mod target;
@@ -65,7 +67,7 @@ use backup_status::BackupStatusFields;
 use catalog::BackupCatalog;
 use domicile_api::conditions::reasons;
 use domicile_api::store_backup::Restore;
-use domicile_api::{PrivacyDataStore, labels, names};
+use domicile_api::{BackupLocation, PrivacyDataStore, labels, names};
 use enabled::EnabledBackups;
 use keys::PrivateKeys;
 use restore::RestoreProgress;
@@ -169,17 +171,51 @@ pub async fn run(controller: Arc<BackupController>, queue: WorkQueue) {
         .await;
 }
 
+fn is_paused(store: &PrivacyDataStore) -> bool {
+    let value = store.annotations().get(labels::PAUSE_RECONCILIATION);
+    value.is_some_and(|value| value == "true")
+}
+
+/// Stops the uploads and the restore test of a paused store if its namespace's policy forbids them.
+pub async fn enforce_namespace_policy(
+    ctx: &Context,
+    store: &PrivacyDataStore,
+) -> anyhow::Result<Requeue> {
+    let owned = &OwnedObjects::new(ctx, store, "store", labels::STORE);
+    let policies = residency::StorePolicies::read(ctx, store).await?;
+    if let Some(permissions) = &policies.namespace {
+        restore_test::cancel_if_forbidden(owned, permissions).await?;
+    }
+    let mut region = None;
+    if let Some(backup) = store
+        .spec
+        .backup
+        .as_ref()
+        .filter(|_| policies.namespace.is_some())
+    {
+        let locations = Api::<BackupLocation>::namespaced(ctx.client.clone(), owned.namespace());
+        let location = locations.get_opt(&backup.location_ref.name);
+        let location = Box::pin(call_api("get the BackupLocation", location)).await?;
+        region = location.map(|location| location.spec.region);
+    }
+    if let Some(rejection) = target::namespace_rejection(&policies, store, region.as_deref()) {
+        let hold_wal_until = Some(Timestamp::now().checked_add(WAL_HOLD_PERIOD)?);
+        let files = secret::read_backup_files(owned).await?;
+        secret::suspend_uploads(owned, store, &files, None, hold_wal_until).await?;
+        let mut status_update = BackupStatusFields::from_store(store);
+        status_update.set_problem(Some(rejection.problem));
+        backup_status::write(ctx, store, &status_update).await?;
+    }
+    Ok(Requeue::Resync)
+}
+
 /// Returns whether this controller has any work to do for the store.
 fn needs_reconcile(store: &PrivacyDataStore) -> bool {
     let has_status = store.status.as_ref().is_some_and(|s| s.backup.is_some());
-    let paused = store
-        .annotations()
-        .get(labels::PAUSE_RECONCILIATION)
-        .is_some_and(|v| v == "true");
     let has_spec = store.spec.backup.is_some() || store.spec.restore.is_some();
     // The other clusters may have backups, and wait for this cluster's settings.
     let is_multi_cluster = store.spec.is_multi_cluster();
-    !paused && !is_shutting_down(store) && (has_spec || has_status || is_multi_cluster)
+    !is_paused(store) && !is_shutting_down(store) && (has_spec || has_status || is_multi_cluster)
 }
 
 async fn reconcile(
@@ -197,6 +233,13 @@ async fn reconcile(
     };
     let result = match needs_reconcile(&cached) {
         true => Box::pin(reconcile_latest(controller, namespace, name)).await,
+        false
+            if is_paused(&cached)
+                && !is_shutting_down(&cached)
+                && backed_up_condition(&cached).is_some() =>
+        {
+            Box::pin(enforce_namespace_policy(&controller.ctx, &cached)).await
+        }
         false => Ok(Requeue::Never),
     };
     if !needs_reconcile(&cached) || result.as_ref().is_err_and(|error| !is_conflict(error)) {
@@ -382,7 +425,7 @@ async fn reconcile_agreed_backups(
                 secret::suspend_uploads(owned, store, &files, None, hold_wal_until).await?;
             }
             if let Some(status) = &mut status_update.backup {
-                restore_test::collect_result(owned, None, status).await?;
+                restore_test::collect_result(owned, store, None, status).await?;
             }
             return Err(error.into());
         }
@@ -418,7 +461,7 @@ async fn reconcile_agreed_backups(
         status.wanted = None;
     }
     Box::pin(agreement::resign(ctx, store)).await;
-    restore_test::collect_result(owned, None, status).await?;
+    restore_test::collect_result(owned, store, None, status).await?;
     status_update.set_problem(Some(rejection.problem));
     backup_status::write(ctx, store, status_update).await
 }

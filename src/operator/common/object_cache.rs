@@ -12,6 +12,7 @@ mod compact;
 mod events;
 mod index;
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -25,7 +26,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::context::watch_config;
-use super::work_queue::{Priority, WorkQueue};
+use super::work_queue::{ObjectKey, Priority, WorkQueue};
 use compact::RawObject;
 use index::KindIndex;
 
@@ -155,6 +156,18 @@ impl ObjectCache {
     #[must_use]
     pub fn list<K: DeserializeOwned>(&self, kind: &str, owner: Owner<'_>) -> Option<Vec<K>> {
         self.read(kind, Some(owner.label), owner.namespace, owner.name)
+    }
+
+    /// Returns the owners that have a cached object of this kind.
+    #[must_use]
+    pub fn owners(&self, kind: &str, label: &str) -> BTreeSet<ObjectKey> {
+        let watches = lock(&self.0);
+        let watch = watches
+            .iter()
+            .find(|w| w.kind == kind && w.owner_label == Some(label));
+        watch
+            .map(|watch| lock(&watch.state).index.owners())
+            .unwrap_or_default()
     }
 
     /// Returns a cluster-scoped object, if it is cached.

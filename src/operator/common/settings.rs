@@ -34,6 +34,8 @@ pub struct Settings {
     pub enforcement_limits: EnforcementLimits,
     /// The backup buckets for which the operator may use its own cloud identity.
     pub allowed_buckets: Vec<AllowedBucket>,
+    /// The identity providers that desks may use. Empty allows all.
+    pub allowed_issuers: Vec<String>,
     pub network_env: NetworkEnv,
     /// Whether writing a pod's address to an EndpointSlice needs an extra permission, as on
     /// OpenShift.

@@ -23,6 +23,7 @@ use jiff::Timestamp;
 
 use super::ca_rotation;
 use super::declared;
+use super::hardening;
 use super::instances::Instance;
 use super::observed_state::{
     ChildObjects, NodeTopology, ObservedSecrets, StorageClasses, Workload,
@@ -172,6 +173,7 @@ pub fn assess(input: &AssessmentInput<'_>) -> StatusDraft {
         input.primary_update_pending(),
     ));
     conditions.extend(pool_capacity::condition(store, input.clusters));
+    conditions.extend(hardening::condition(store, leader.name));
     conditions.extend([
         ca_rotation::certified_condition(input.rotation),
         provisioned,

@@ -14,7 +14,7 @@ use kube::runtime::reflector::Store;
 use super::attest::Attestor;
 use super::evidence_retries::EvidenceRetries;
 use super::residency_violations;
-use super::stop_limiter::{StopLimiter, StopMode};
+use super::stop_limiter::{StopLimiter, StopMode, StoreId};
 use crate::common::context::Context;
 use domicile_api::PrivacyDataStore;
 
@@ -28,7 +28,7 @@ pub struct StoreControllerState {
     /// The reflector cache of all stores.
     cache: Store<PrivacyDataStore>,
     /// Rate-limits stopping stores for residency violations (running in a forbidden region).
-    stop_limiter: Mutex<StopLimiter>,
+    stop_limiter: Mutex<Option<StopLimiter>>,
     /// The term (election number, as in Raft) of the last reported failover, by store UID. It only
     /// avoids retrying the event on every reconciliation.
     reported_failovers: Mutex<HashMap<String, i64>>,
@@ -76,18 +76,22 @@ impl StoreControllerState {
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
         let stores = self.cache.state();
-        // Also count the stores that a previous operator process stopped.
-        for other in &stores {
-            if let Some(stopped_at) = residency_violations::stopped_since(other) {
-                limiter.record_observed(&other.uid().unwrap_or_default(), stopped_at);
-            }
-        }
-        let uid = store.uid().unwrap_or_default();
+        let id = |store: &PrivacyDataStore| StoreId {
+            namespace: store.namespace().unwrap_or_default(),
+            uid: store.uid().unwrap_or_default(),
+        };
+        // The statuses are read only once, because a store's users can make it fail again and again.
+        let limiter = limiter.get_or_insert_with(|| {
+            let stopped = stores
+                .iter()
+                .filter_map(|other| Some((id(other), residency_violations::stopped_since(other)?)));
+            StopLimiter::new(stopped, now)
+        });
         if mode == StopMode::Immediate {
-            limiter.grant(&uid, now);
+            limiter.record_confirmed(id(store), now);
             return true;
         }
         let percent = self.ctx.settings.enforcement_limits.max_stopped_percent;
-        limiter.try_acquire(&uid, stores.len(), percent, now)
+        limiter.try_acquire(&id(store), stores.len(), percent, now)
     }
 }

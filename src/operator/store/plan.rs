@@ -8,6 +8,7 @@
 //! - `basis`: the decisions that all phases share: residency violations, placement and the primary
 //! - `phases`: the phases that `plan_phases` runs in order
 //! - `children`: the phase that plans Services, RBAC objects, poolers and Secrets
+//! - `namespace_policy`: what is still enforced while the store is paused or has no valid policy
 //!
 //! The order of steps matters. The first primary is recorded before any pod exists, the objects
 //! that pods depend on are created before the pods, and removals come last. Every region in a step
@@ -15,6 +16,7 @@
 
 pub(super) mod basis;
 mod children;
+mod namespace_policy;
 mod phases;
 
 use std::time::Duration;
@@ -146,7 +148,8 @@ fn plan_objects(observed: &ObservedState, settings: &Settings, now: Timestamp) -
                 draining_nodes: &topology.draining_nodes,
                 adding_temporary_standby: effective.adding_temporary_standby,
             });
-            Plan::certificates_only(store, &workload.pods, secrets, now, draft)
+            let plan = Plan::certificates_only(store, &workload.pods, secrets, now, draft);
+            namespace_policy::enforce(plan, observed, now)
         }
     }
 }
@@ -179,13 +182,8 @@ fn plan_if_on_hold(observed: &ObservedState, now: Timestamp) -> Option<Plan> {
     let pause = store.annotations().get(labels::PAUSE_RECONCILIATION);
     if pause.is_some_and(|value| value == "true") {
         let draft = assess::paused(&availability);
-        return Some(Plan::certificates_only(
-            store,
-            &workload.pods,
-            secrets,
-            now,
-            draft,
-        ));
+        let plan = Plan::certificates_only(store, &workload.pods, secrets, now, draft);
+        return Some(namespace_policy::enforce(plan, observed, now));
     }
     let leftovers = PredecessorLeftovers::detect(observed)?;
     let draft = assess::waiting_for_predecessor(&availability, &leftovers.message());

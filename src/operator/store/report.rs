@@ -172,7 +172,7 @@ pub async fn update_status(
     if owned_fields(&old) == owned_fields(&new) {
         return Ok(None);
     }
-    write_status(ctx, store, &new).await
+    Box::pin(write_status(ctx, store, &new)).await
 }
 
 /// Patches the store status, emits the resulting events, and returns the patched store. A store

@@ -171,7 +171,7 @@ impl ResidencyViolations {
                 instance_status(store, &name).is_some_and(|e| e.leaving == Some(true));
             let released =
                 marked_leaving && name != leader.name && has_left_quorum(store, leader, &name);
-            let remaining = match pvc.map(ViolationMark::from_pvc) {
+            let remaining = match pvc.map(|pvc| ViolationMark::from_pvc(pvc, now)) {
                 Some(Some(ViolationMark::Evicting(since))) => {
                     now.duration_until(since + QUORUM_EXIT_TIMEOUT)
                 }
@@ -219,7 +219,7 @@ impl ResidencyViolations {
             if names::slot(&store_name, &name).is_none() {
                 continue;
             }
-            let current = ViolationMark::from_pvc(pvc);
+            let current = ViolationMark::from_pvc(pvc, now);
             let desired = if self.to_stop.contains_key(&name) {
                 match current {
                     Some(ViolationMark::Evicting(_)) => current,
@@ -317,7 +317,8 @@ impl ResidencyViolations {
                 continue;
             };
             let grace_period = residency.enforcement_limits.grace;
-            if !ViolationMark::from_pvc(pvc).is_some_and(|m| m.is_grace_expired(grace_period, now))
+            if !ViolationMark::from_pvc(pvc, now)
+                .is_some_and(|m| m.is_grace_expired(grace_period, now))
             {
                 continue;
             }

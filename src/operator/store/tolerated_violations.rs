@@ -50,7 +50,7 @@ impl ToleratedViolations {
     ) -> Self {
         let mark_of = |name: &str| {
             let pvc = pvcs.iter().find(|c| c.name_any() == name);
-            pvc.and_then(ViolationMark::from_pvc)
+            pvc.and_then(|pvc| ViolationMark::from_pvc(pvc, now))
         };
         let mut instances = BTreeMap::new();
         let mut deadline: Option<Timestamp> = None;

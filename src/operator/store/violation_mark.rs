@@ -8,6 +8,9 @@ use kube::ResourceExt;
 
 use domicile_api::labels;
 
+/// How far the clock of an earlier leader may have been ahead.
+const MAX_CLOCK_SKEW: SignedDuration = SignedDuration::from_mins(1);
+
 /// The state of a residency violation, stored as an annotation on the instance's PVC.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ViolationMark {
@@ -18,10 +21,14 @@ pub enum ViolationMark {
 }
 
 impl ViolationMark {
-    /// Reads the mark from the annotations of a PVC.
+    /// Reads the mark from the annotations of a PVC. The namespace's users can edit them, so a time
+    /// in the future counts as no mark.
     #[must_use]
-    pub fn from_pvc(pvc: &PersistentVolumeClaim) -> Option<Self> {
-        let parse_timestamp = |annotation: &str| pvc.annotations().get(annotation)?.parse().ok();
+    pub fn from_pvc(pvc: &PersistentVolumeClaim, now: Timestamp) -> Option<Self> {
+        let parse_timestamp = |annotation: &str| {
+            let time: Timestamp = pvc.annotations().get(annotation)?.parse().ok()?;
+            (time.duration_since(now) <= MAX_CLOCK_SKEW).then_some(time)
+        };
         parse_timestamp(labels::LEAVES_SINCE)
             .map(Self::Evicting)
             .or_else(|| parse_timestamp(labels::TOLERATED_SINCE).map(Self::Tolerated))

@@ -71,6 +71,8 @@ pub struct ClusterSnapshot {
     /// Whether no node gets the verified region label. Existing labels are then removed, because
     /// they would go stale.
     pub without_node_labels: bool,
+    /// The name of this Kubernetes cluster, if it has one.
+    pub cluster: Option<String>,
 }
 
 impl ClusterSnapshot {
@@ -293,6 +295,7 @@ fn policy_status(
         nodes,
         within,
         copies: copies.under_policy(&name, snapshot),
+        cluster: snapshot.cluster.clone(),
     }
 }
 

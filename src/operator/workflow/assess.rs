@@ -131,6 +131,64 @@ pub fn stalled(observed: &ObservedState, problems: &[Problem]) -> StatusDraft {
     )
 }
 
+/// Adds the violations of the namespace's policy to the status of a workflow that is on hold.
+pub(super) fn report_violations_on_hold(
+    draft: &mut StatusDraft,
+    validated: &ValidatedSpec<'_>,
+    findings: &PlanFindings,
+) {
+    let resident = resident_condition(validated, findings);
+    if resident.status == Some(false) {
+        draft.conditions.retain(|c| c.kind != conditions::RESIDENT);
+        draft.conditions.push(resident);
+    }
+    // It stays false until the hold ends. The Deployments are not updated meanwhile, so each
+    // replacement pod would otherwise get a new grace period.
+    if !findings.tolerated.is_empty() {
+        draft.conditions.push(respected_condition(findings));
+    }
+}
+
+/// Returns the `Hardened` condition.
+fn hardened_condition(observed: &ObservedState) -> ConditionDraft {
+    let workflow = &observed.workflow;
+    let audience = names::audience(
+        &workflow.namespace().unwrap_or_default(),
+        &workflow.name_any(),
+    );
+    if workflow.spec.gateway.shared_audience == Some(false) {
+        let flag = format!("--audience={audience}");
+        let has_flag = |pod: &Pod| {
+            let containers = pod.spec.iter().flat_map(|spec| &spec.containers);
+            containers
+                .flat_map(|c| c.command.iter().flatten())
+                .any(|argument| *argument == flag)
+        };
+        if !observed.pods_of(&[GATEWAY, DESK]).all(has_flag) {
+            let message = "waiting for the replacement of the pods that accept the shared audience";
+            return ConditionDraft::new(
+                conditions::HARDENED,
+                false,
+                reasons::SHARED_AUDIENCE,
+                message,
+            );
+        }
+        let message = format!("only tokens with the audience {audience} are accepted");
+        return ConditionDraft::new(conditions::HARDENED, true, reasons::AS_SPECIFIED, message);
+    }
+    let message = format!(
+        "tokens with the audience {} are accepted, so any other gateway that a client calls can use its token here: give the clients \
+         the audience {audience}, and set spec.gateway.sharedAudience to false",
+        names::SHARED_AUDIENCE
+    );
+    ConditionDraft::new(
+        conditions::HARDENED,
+        false,
+        reasons::SHARED_AUDIENCE,
+        message,
+    )
+}
+
 /// Returns the status of a workflow whose namespace is terminating while requests may be open.
 #[must_use]
 pub fn deletion_blocked(observed: &ObservedState) -> StatusDraft {
@@ -230,6 +288,7 @@ pub fn assess(
         resident_condition(validated, findings),
     );
     draft.conditions.push(respected_condition(findings));
+    draft.conditions.push(hardened_condition(observed));
     draft.conditions.extend(findings.keys_condition.clone());
     draft
 }
@@ -283,6 +342,10 @@ fn resident_condition(validated: &ValidatedSpec<'_>, findings: &PlanFindings) ->
             validated.permissions.policy_name()
         );
         return ConditionDraft::new(kind, false, reasons::RULES_CHANGED, message);
+    }
+    if !validated.store_conflicts.is_empty() {
+        let message = validated.store_conflicts.join("; ");
+        return ConditionDraft::new(kind, false, reasons::LAXER_THAN_STORE, message);
     }
     if !findings.unverified.is_empty() {
         let message = findings.unverified.join("; ");

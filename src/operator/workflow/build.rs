@@ -51,21 +51,41 @@ pub struct BuildInput<'a> {
     /// Whether gateways and desks reject new requests. They still accept the calls that complete
     /// open ones.
     pub draining: bool,
+    /// Whether all gateways and desks accept the workflow's own token audience.
+    pub accepts_own_audience: bool,
 }
 
 /// The flag that makes a gateway or a desk refuse to serve exports.
 pub const NO_EXPORTS_FLAG: &str = "--no-exports";
 
 /// Returns the subcommand of the gateway or the desk, with the flags that restrict it.
-fn frontend_command<'a>(input: &BuildInput<'_>, subcommand: &'a str) -> Vec<&'a str> {
-    let mut command = vec![subcommand];
+fn frontend_command(input: &BuildInput<'_>, subcommand: &str) -> Vec<String> {
+    let mut command = vec![subcommand.to_owned()];
     if input.draining {
-        command.push("--no-new-requests");
+        command.push("--no-new-requests".to_owned());
     }
     if !input.validated.may_serve_exports() {
-        command.push(NO_EXPORTS_FLAG);
+        command.push(NO_EXPORTS_FLAG.to_owned());
+    }
+    if input.workflow.spec.gateway.shared_audience == Some(false) {
+        command.push(format!("--audience={}", audience(input.workflow)));
     }
     command
+}
+
+fn client_settings(input: &BuildInput<'_>) -> Value {
+    let mut data = json!({ "ca.crt": input.ca_bundle });
+    if input.accepts_own_audience {
+        data[names::AUDIENCE_KEY] = json!(audience(input.workflow));
+    }
+    data
+}
+
+fn audience(workflow: &RightsWorkflow) -> String {
+    names::audience(
+        &workflow.namespace().unwrap_or_default(),
+        &workflow.name_any(),
+    )
 }
 
 /// Returns the labels that every object of a workflow carries.
@@ -159,7 +179,7 @@ pub fn children(input: &BuildInput<'_>) -> Vec<(ChildKind, DynamicObject)> {
             ChildKind::ConfigMap,
             json!({
                 "metadata": component_metadata(&names::gateway_ca(&name), GATEWAY),
-                "data": { "ca.crt": input.ca_bundle },
+                "data": client_settings(input),
             }),
         ),
         (

@@ -14,6 +14,10 @@ use super::observe::ObservedState;
 use super::referenced_secrets::missing_key_message;
 use super::shared_keys::cookie_inventory;
 use super::step::Step;
+use crate::common::effective_policy::Problem;
+use crate::common::settings::Settings;
+use domicile_api::RightsWorkflow;
+use domicile_api::conditions::reasons;
 use domicile_api::rights_desk::DeskSpec;
 use domicile_api::rights_targets::SecretKeyRef;
 
@@ -67,4 +71,18 @@ pub fn plan_cookie_keys(observed: &ObservedState, now: Timestamp) -> Option<Step
         inventory.has_hash_key && has_days
     });
     (!up_to_date).then_some(Step::RenewCookieKeys { epochs })
+}
+
+/// Returns a problem if the desk's identity provider is not allowed. Its editor could otherwise sign
+/// in as any user.
+pub(super) fn issuer_problem(workflow: &RightsWorkflow, settings: &Settings) -> Option<Problem> {
+    let issuer = &workflow.spec.desk.as_ref()?.sign_in.as_ref()?.issuer;
+    let allowed = &settings.allowed_issuers;
+    (!allowed.is_empty() && !allowed.contains(issuer)).then(|| Problem {
+        reason: reasons::ISSUER_NOT_ALLOWED,
+        message: format!(
+            "single sign-on is turned off, because the issuer {issuer} is not allowed: correct spec.desk.signIn.issuer, or have an \
+             administrator add it to the chart value desk.allowedIssuers"
+        ),
+    })
 }

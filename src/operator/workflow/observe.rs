@@ -12,13 +12,12 @@
 
 use k8s_openapi::api::core::v1::{Pod, Secret};
 use k8s_openapi::api::rbac::v1::ClusterRoleBinding;
-use kube::api::{DynamicObject, GetParams, ListParams, Request};
+use kube::api::{DynamicObject, ListParams};
 use kube::{Api, Resource, ResourceExt};
-use serde::Deserialize;
-use serde::de::IgnoredAny;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use super::build::deployments::OWN_LOGINS_ANNOTATION;
 use super::child_kinds::ChildKind;
 use super::child_names::is_child;
 use super::clusters::ObservedClusters;
@@ -27,7 +26,7 @@ use super::controller_state::WorkflowControllerState;
 use super::keys;
 use super::ledger_summary::LedgerState;
 use super::locality::Locality;
-use super::referenced_secrets::{SecretKeys, referenced_secrets};
+use super::referenced_secrets::{SecretKeys, UrlDatabase, postgres_urls, referenced_secrets};
 use super::scaling::state::ScalingReport;
 use super::step::Frontend;
 use crate::common::certificates::{self, CaSet, CertificateInfo};
@@ -62,6 +61,8 @@ pub struct ObservedState {
     /// The policy that limits all policies in the namespace, if the namespace names one that
     /// exists.
     pub namespace_policy: Option<Arc<ResidencyPolicy>>,
+    /// The existing policies of the namespace's stores, by name.
+    pub store_policies: BTreeMap<String, Arc<ResidencyPolicy>>,
     /// All Regions, sorted by name.
     pub regions: Vec<Arc<Region>>,
     /// All nodes.
@@ -94,6 +95,8 @@ pub struct ObservedState {
     pub proxy_secret: Option<proxy_secret::Fingerprint>,
     /// The key names of each referenced Secret. Secrets that the operator may not read are omitted.
     pub referenced_secrets: BTreeMap<String, SecretKeys>,
+    /// The databases that the targets' PostgreSQL URLs name.
+    pub url_databases: Vec<UrlDatabase>,
     /// The last known state of the ledger.
     pub ledger: LedgerState,
     /// The latest scaling decision for the workers.
@@ -211,13 +214,12 @@ pub async fn observe(
         .iter()
         .find(|s| s.name_any() == workflow.spec.ledger_ref.name);
     let local = Locality::new(&workflow, ledger.map(AsRef::as_ref)).local_part();
-    let secret_reads = referenced_secrets(&local)
-        .into_iter()
-        .map(|name| async move {
-            let keys = read_secret_key_names(ctx, namespace, name).await?;
-            anyhow::Ok(keys.map(|keys| (name.to_owned(), keys)))
-        });
+    let secret_reads = referenced_secrets(&local).into_iter().map(|name| {
+        let url_keys = postgres_urls(&local).filter(|url| url.name == name);
+        read_referenced_secret(ctx, namespace, name, url_keys.map(|url| &url.key).collect())
+    });
     let referenced = futures::future::try_join_all(secret_reads).await?;
+    let (referenced, url_databases): (_, Vec<_>) = referenced.into_iter().flatten().unzip();
     let mut store_cas = BTreeMap::new();
     for store in referenced_stores(&local) {
         let secret = names::ca_secret(store);
@@ -252,6 +254,11 @@ pub async fn observe(
             .get(labels::RESIDENCY)
             .and_then(|name| ctx.policy(name)),
         namespace_labels,
+        store_policies: stores
+            .iter()
+            .map(|store| &store.spec.residency_policy_ref.name)
+            .filter_map(|name| Some((name.clone(), ctx.policy(name)?)))
+            .collect(),
         regions,
         nodes: ctx.node_facts(),
         stores: stores.into_iter().map(|s| (s.name_any(), s)).collect(),
@@ -269,7 +276,8 @@ pub async fn observe(
         desk_binding: desk_binding.map(|b| observe_binding(&b, Frontend::Desk, namespace, name)),
         cookie_keys: None,
         proxy_secret: None,
-        referenced_secrets: referenced.into_iter().flatten().collect(),
+        referenced_secrets: referenced,
+        url_databases: url_databases.concat(),
         ledger: controller_state
             .backlogs
             .ledger_state(workflow.uid().as_deref()),
@@ -332,35 +340,38 @@ fn assess_ownership(
     Ownership::assess(owner, &objects, |kind, name| is_child(workflow, kind, name))
 }
 
-/// Returns the key names of a user's Secret, skipping the values during deserialization. Returns
-/// `None` if the operator is not permitted to read the Secret.
-async fn read_secret_key_names(
+/// Returns the name and key names of a user's Secret, and the databases that its `url_keys` name.
+/// Returns `None` if the operator may not read it.
+async fn read_referenced_secret(
     ctx: &Context,
     namespace: &str,
     name: &str,
-) -> anyhow::Result<Option<SecretKeys>> {
-    #[derive(Deserialize)]
-    struct Keys {
-        #[serde(default)]
-        data: Option<BTreeMap<String, IgnoredAny>>,
-    }
-    let path = Secret::url_path(&(), Some(namespace));
-    let request = Request::new(path).get(name, &GetParams::default())?;
+    url_keys: Vec<&String>,
+) -> anyhow::Result<Option<((String, SecretKeys), Vec<UrlDatabase>)>> {
+    let secrets: Api<Secret> = Api::namespaced(ctx.client.clone(), namespace);
     let response = call_api(
         "get a Secret that the workflow references",
-        ctx.client.request::<Keys>(request),
+        secrets.get(name),
     );
-    match response.await {
-        Ok(response) => Ok(Some(Some(
-            response.data.unwrap_or_default().into_keys().collect(),
-        ))),
-        Err(error) if is_not_found(&error) => Ok(Some(None)),
-        Err(error) if is_forbidden(&error) => Ok(None),
-        Err(error) => Err(error),
-    }
+    let data = match Box::pin(response).await {
+        Ok(secret) => Some(secret.data.unwrap_or_default()),
+        Err(error) if is_not_found(&error) => None,
+        Err(error) if is_forbidden(&error) => return Ok(None),
+        Err(error) => return Err(error),
+    };
+    let urls = url_keys
+        .into_iter()
+        .filter_map(|key| data.as_ref()?.get(key));
+    let databases = urls.filter_map(|url| UrlDatabase::parse(&url.0)).collect();
+    let keys = data.map(|data| data.into_keys().collect());
+    Ok(Some(((name.to_owned(), keys), databases)))
 }
 
-fn has_owner_labels(object_labels: &BTreeMap<String, String>, label: &str, value: &str) -> bool {
+pub(super) fn has_owner_labels(
+    object_labels: &BTreeMap<String, String>,
+    label: &str,
+    value: &str,
+) -> bool {
     object_labels.get(label).is_some_and(|v| v == value)
         && object_labels
             .get(labels::MANAGED_BY)
@@ -396,6 +407,20 @@ fn observe_binding(
 }
 
 impl ObservedState {
+    /// Returns the unfinished pods of these components.
+    pub(super) fn pods_of<'a>(&'a self, components: &'a [&str]) -> impl Iterator<Item = &'a Pod> {
+        self.pods.iter().filter(|pod| {
+            let component = pod.labels().get(labels::COMPONENT);
+            component.is_some_and(|c| components.contains(&c.as_str())) && !is_pod_finished(pod)
+        })
+    }
+
+    /// Returns whether a pod of these components predates [`OWN_LOGINS_ANNOTATION`].
+    pub(super) fn has_earlier_pods(&self, components: &[&str]) -> bool {
+        let mut pods = self.pods_of(components);
+        pods.any(|pod| !pod.annotations().contains_key(OWN_LOGINS_ANNOTATION))
+    }
+
     #[must_use]
     pub fn ledger_store(&self) -> Option<&Arc<PrivacyDataStore>> {
         self.stores.get(&self.workflow.spec.ledger_ref.name)

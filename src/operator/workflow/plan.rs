@@ -48,7 +48,7 @@ use children::{ChildOptions, ensure_children};
 use deletion::{can_finalize, finalization_steps, is_blocked, is_draining};
 use domicile_api::conditions::{self, reasons};
 use domicile_api::labels;
-use residency::{fence_violating_pods, is_grace_expired};
+use residency::{enforce_namespace_policy, fence_violating_pods, is_grace_expired};
 
 /// The result of planning one reconciliation.
 #[derive(Clone, Debug)]
@@ -113,20 +113,19 @@ fn plan_objects(observed: &ObservedState, settings: &Settings, now: Timestamp) -
         let mut steps = plan_renewals(observed, now);
         // The administrator may be restoring a backup, so do not destroy keys during the pause.
         steps.retain(|step| !matches!(step, Step::DestroyDailyKeys { .. }));
-        return Plan {
-            steps,
-            draft: assess::on_hold(observed, reasons::PAUSED, &message, false),
-        };
+        let draft = assess::on_hold(observed, reasons::PAUSED, &message, false);
+        return enforce_namespace_policy(Plan { steps, draft }, observed, settings, now);
     }
     let mut validated = match validate(observed) {
         Ok(validated) => validated,
         Err(problem) => {
             // A briefly missing policy (renamed or re-applied) must not take anything down, and the
             // running pods still need a new key every day.
-            return Plan {
+            let plan = Plan {
                 steps: plan_renewals(observed, now),
                 draft: assess::stalled(observed, &[problem]),
             };
+            return enforce_namespace_policy(plan, observed, settings, now);
         }
     };
     let mut steps = Vec::new();
@@ -152,6 +151,7 @@ fn plan_objects(observed: &ObservedState, settings: &Settings, now: Timestamp) -
         &mut steps,
     );
     let may_create = problems.is_empty();
+    problems.extend(desk::issuer_problem(workflow, settings));
     if may_create {
         ensure_store_access(observed, &validated, &mut steps);
     }

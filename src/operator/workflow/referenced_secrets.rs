@@ -1,7 +1,8 @@
 //! Lists the user-provided Secrets that a `RightsWorkflow` references, and describes their missing
 //! keys. They belong to its targets (the systems to erase from) and to its web console, the desk.
 //!
-//! This module does no I/O, and sees only the key names of Secrets, never their values.
+//! This module does no I/O. Of the Secrets' values, it keeps only the user and database of
+//! PostgreSQL URLs.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,6 +16,44 @@ const MAX_LISTED_KEYS: usize = 10;
 
 /// The key names of a Secret, or `None` if the Secret does not exist.
 pub type SecretKeys = Option<BTreeSet<String>>;
+
+/// The login in the URL of a PostgreSQL target. The host is left out, because a store can have any
+/// number of aliases.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct UrlDatabase {
+    pub user: String,
+    pub database: String,
+}
+
+impl UrlDatabase {
+    /// Returns `None` for an invalid URL, which the workers report.
+    #[must_use]
+    pub fn parse(url: &[u8]) -> Option<Self> {
+        // The query parameters can name files, which the parser rejects.
+        let url = std::str::from_utf8(url).ok()?.trim().split('?').next()?;
+        let config: tokio_postgres::Config = url.parse().ok()?;
+        let user = config.get_user()?;
+        Some(Self {
+            user: user.to_owned(),
+            database: config.get_dbname().unwrap_or(user).to_owned(),
+        })
+    }
+}
+
+/// Returns the Secret keys that hold the URLs of PostgreSQL targets.
+pub(super) fn postgres_urls(workflow: &RightsWorkflow) -> impl Iterator<Item = &SecretKeyRef> {
+    let targets = workflow.spec.targets.iter();
+    targets.filter_map(|target| {
+        Some(
+            &target
+                .postgresql
+                .as_ref()?
+                .url_from
+                .as_ref()?
+                .secret_key_ref,
+        )
+    })
+}
 
 /// Returns the names of the Secrets that the targets, the mail relay and the desk reference.
 #[must_use]

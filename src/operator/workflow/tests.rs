@@ -1,6 +1,7 @@
 //! Tests of the workflow planner. Plans are applied to an in-memory cluster, and can be interrupted
 //! after any step.
 
+mod access_boundaries;
 mod clusters;
 mod coverage;
 mod deletion;

@@ -7,6 +7,7 @@
 //! - the policy permits a gateway (the requests API), and the exports that it serves, in some region
 //! - the policy permits workers in each pool's region
 //! - every target (system to erase from) has a worker pool that may access it
+//! - the policies of the target stores permit the workflow's locations (`store_residency`)
 //!
 //! Validation does no I/O. If the spec requests any forbidden region, the operator stops creating
 //! objects for the workflow in all regions until the spec is fixed. Existing pods in permitted
@@ -16,18 +17,21 @@ use kube::ResourceExt;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use super::components::WORKER;
 use super::observe::ObservedState;
 use super::rule_checks::check_rules;
 use super::store_database::store_database;
+use super::store_residency;
 use crate::common::effective_policy::{PolicyUsage, Problem};
 use crate::coordination::CoordinationError;
-use domicile_api::PrivacyDataStore;
 use domicile_api::conditions::reasons;
 use domicile_api::privacy_data_store::{RightsAccess, TableAccess};
 use domicile_api::residency_policy::Data;
 use domicile_api::rights_targets::{PostgreSqlTarget, Resolution, TableErasure, Target};
 use domicile_api::rights_workflow::WorkerPool;
+use domicile_api::schema_pattern::is_system_schema;
 use domicile_api::table_name::split_or;
+use domicile_api::{PrivacyDataStore, RightsWorkflowSpec};
 use domicile_coordination::store_declaration::merge_table_access;
 use domicile_ledger::workflow_file;
 use domicile_rules::residency::ResidencyPermissions;
@@ -47,9 +51,25 @@ pub struct ValidatedSpec<'a> {
     pub access: BTreeMap<String, RightsAccess>,
     /// Validation problems. The operator creates nothing new while this is not empty.
     pub problems: Vec<Problem>,
+    /// Where the workflow holds a target store's data against that store's policy.
+    pub store_conflicts: Vec<String>,
 }
 
 impl ValidatedSpec<'_> {
+    /// Returns a spec of which nothing has been validated yet.
+    #[must_use]
+    pub fn new(permissions: ResidencyPermissions) -> Self {
+        Self {
+            permissions,
+            gateway_regions: Vec::new(),
+            pools: Vec::new(),
+            config: None,
+            access: BTreeMap::new(),
+            problems: Vec::new(),
+            store_conflicts: Vec::new(),
+        }
+    }
+
     /// Returns whether exports are permitted wherever this cluster's gateways and desks may run.
     #[must_use]
     pub fn may_serve_exports(&self) -> bool {
@@ -126,15 +146,23 @@ pub fn validate(observed: &ObservedState) -> Result<ValidatedSpec<'_>, Problem> 
     }
     gateway_regions.retain(|region| locality.has_region(region));
     let mut validated = ValidatedSpec {
-        permissions,
         gateway_regions,
         pools,
-        config: None,
-        access: BTreeMap::new(),
         problems,
+        ..ValidatedSpec::new(permissions)
     };
+    let mut is_refused = false;
+    for conflict in store_residency::find_conflicts(observed, &validated) {
+        is_refused |= conflict.is_new;
+        validated.problems.extend(conflict.is_new.then(|| Problem {
+            reason: reasons::LAXER_THAN_STORE,
+            message: conflict.message.clone(),
+        }));
+        validated.store_conflicts.push(conflict.message);
+    }
     match resolve_config(observed, &mut validated.access) {
-        Ok(config) => validated.config = Some(config),
+        // The running pods must not receive a refused target.
+        Ok(config) => validated.config = Some(config).filter(|_| !is_refused),
         Err(problems) => validated.problems.extend(problems),
     }
     Ok(validated)
@@ -170,6 +198,7 @@ fn resolve_config(
         let initial = RightsAccess {
             workflow: name.clone(),
             drill: workflow.is_shadow(),
+            ledger_login: !workflow.is_shadow() && !observed.has_earlier_pods(&[WORKER]),
             ..RightsAccess::default()
         };
         access.entry(store.to_owned()).or_insert(initial).clone()
@@ -202,6 +231,15 @@ fn resolve_config(
                 .tables
                 .extend(table_access(postgres, resolution));
             access.insert(store.name.clone(), store_access);
+        }
+    }
+    for (store, found) in &observed.stores {
+        let application = &found.spec.database;
+        let mut urls = observed.url_databases.iter();
+        if urls.any(|url| url.user == application.owner && url.database == application.name) {
+            let mut store_access = entry(access, store);
+            store_access.owner_login = true;
+            access.insert(store.clone(), store_access);
         }
     }
     for store_access in access.values_mut() {
@@ -318,6 +356,7 @@ fn resolve_target(
         }
         Some(reference) => {
             let field = format!("target {}", target.name);
+            check_system_schemas(spec, target)?;
             let store = observed.stores.get(&reference.name);
             // Stores of the same name in several clusters would count as one target.
             if locality.is_shared()
@@ -426,14 +465,27 @@ fn check_joined_tables(
     }
 }
 
+/// Checks that no rule for a store names a table of PostgreSQL or Domicile, on which the workers
+/// would get privileges.
+fn check_system_schemas(spec: &RightsWorkflowSpec, target: &Target) -> Result<(), Problem> {
+    let tables = target.postgresql.iter();
+    let mut tables =
+        tables.flat_map(|postgres| table_access(postgres, spec.resolution_at(&target.name)));
+    match tables.find(|access| is_system_schema(&split_or("public", &access.table).0)) {
+        None => Ok(()),
+        Some(access) => Err(Problem {
+            reason: reasons::INVALID,
+            message: format!(
+                "target {}: table {} is in a system schema, which no rule may use: remove the rule",
+                target.name, access.table
+            ),
+        }),
+    }
+}
+
 /// Returns the table privileges that each rule of a PostgreSQL target needs.
 fn table_access(postgres: &PostgreSqlTarget, resolution: Option<&Resolution>) -> Vec<TableAccess> {
-    let erased = postgres.erase.iter().map(|e| TableAccess {
-        table: e.table.clone(),
-        delete: e.clear_columns.is_empty(),
-        clear_columns: e.clear_columns.clone(),
-        referenced: !e.referenced_by.is_empty(),
-    });
+    let erased = postgres.erase.iter().map(TableAccess::from);
     let read_only = |table: &String| TableAccess {
         table: table.clone(),
         ..TableAccess::default()

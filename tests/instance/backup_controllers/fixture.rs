@@ -218,8 +218,10 @@ impl OperatorFixture {
         }
         let region = json!({ "nodes": { "labels": { "a": "b" } }, "buckets": { "endpoints": [minio.endpoint] } });
         let region_without_buckets = json!({ "nodes": { "labels": { "a": "c" } } });
-        let policy =
-            json!({ "basis": "Policy", "permits": [{ "data": "Backup", "regions": ["west"] }] });
+        let policy = |name, region: &str| {
+            let spec = json!({ "basis": "Policy", "permits": [{ "data": "Backup", "regions": [region] }] });
+            ResidencyPolicy::new(name, serde_json::from_value(spec).unwrap())
+        };
         let ctx = Context {
             regions: reflector_store(vec![
                 Region::new("west", serde_json::from_value(region).unwrap()),
@@ -228,10 +230,7 @@ impl OperatorFixture {
                     serde_json::from_value(region_without_buckets).unwrap(),
                 ),
             ]),
-            policies: reflector_store(vec![ResidencyPolicy::new(
-                "p",
-                serde_json::from_value(policy).unwrap(),
-            )]),
+            policies: reflector_store(vec![policy("p", "west"), policy("east-only", "east")]),
             ..server.operator_context()
         };
         Self {

@@ -142,6 +142,7 @@ impl BackupFixture {
             absent_tables: Vec::new(),
             renamed: BTreeMap::new(),
             unrelated: Vec::new(),
+            skip_journal_entries: Vec::new(),
             checks: vec!["SELECT count(*) >= 0 FROM customer".into()],
         }
     }

@@ -82,7 +82,19 @@ type ConventionCheck = fn(&SchemaNode<'_>) -> Option<String>;
 
 /// Boolean fields that will never need a third value, each with the reason. A path that starts
 /// with a dot stands for every field of that name.
-const ALLOWED_BOOLEANS: [(&str, &str); 27] = [
+const ALLOWED_BOOLEANS: [(&str, &str); 30] = [
+    (
+        "PrivacyDataStore.status.rights[].ledgerLogin",
+        "an observation: all workers use the ledger's own login or don't",
+    ),
+    (
+        "PrivacyDataStore.status.rights[].ownerLogin",
+        "a privilege, like delete: it is needed or not",
+    ),
+    (
+        "RightsWorkflow.spec.gateway.sharedAudience",
+        "there is only one shared audience, which is accepted or not",
+    ),
     (
         ".recordsErasures",
         "an observation: PostgreSQL has loaded the erasure journal's settings or has not",

@@ -191,6 +191,22 @@ fn accepts_sample_store() {
 }
 
 #[test]
+fn checks_the_placement_of_the_local_cluster() {
+    let (mut store, mut policy, ns) = compliant_sample();
+    let spec = store["spec"].as_object_mut().unwrap();
+    let placement = spec.remove("placement");
+    store["spec"]["clusters"] = json!([
+        { "name": "first", "firstInstance": 1, "placement": placement },
+        { "name": "second", "firstInstance": 101, "placement": [{ "region": "eu-central", "instances": 1 }] },
+    ]);
+    for (cluster, is_rejected) in [("first", false), ("second", true)] {
+        policy["status"]["cluster"] = json!(cluster);
+        let rejection = placement_rejection(&store, &Value::Null, &policy, &ns);
+        assert_eq!(rejection.is_some(), is_rejected, "{rejection:?}");
+    }
+}
+
+#[test]
 fn applies_only_policy_that_store_references() {
     let (store, mut policy, ns) = violating_sample();
     assert!(placement_rejection(&store, &Value::Null, &policy, &ns).is_some());

@@ -15,6 +15,30 @@ use crate::servers::TestCa;
 use crate::with_timeout;
 
 #[tokio::test(flavor = "multi_thread")]
+async fn accepts_the_shared_audience_only_until_it_is_turned_off() {
+    with_timeout(async {
+        let fixture = GatewayFixture::new().await;
+        let own_only = format!(
+            "--audience=domicile.dev/records/{}",
+            super::fixture::WORKFLOW
+        );
+        for (args, shared) in [(&[][..], 201), (&[own_only.as_str()][..], 401)] {
+            let gateway = fixture.start_gateway(args).await;
+            for (token, status) in [
+                ("own-token", 201),
+                ("forms-token", shared),
+                ("foreign-token", 401),
+            ] {
+                let submission = deletion_request(&format!("{token}-{shared}"));
+                let response = gateway.client(token).submit(None, &submission).await;
+                assert_eq!(response.status, status, "{token} with {args:?}");
+            }
+        }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn rejects_unauthenticated_and_unauthorized_callers() {
     with_timeout(async {
         let fixture = GatewayFixture::new().await;

@@ -86,6 +86,16 @@ impl Default for State {
         // A token whose audience is the API server instead of the gateway.
         let identity = ("forms".to_owned(), "kubernetes".to_owned());
         state.tokens.insert("api-server-token".to_owned(), identity);
+        for (token, workflow) in [
+            ("own-token", super::fixture::WORKFLOW),
+            ("foreign-token", "other"),
+        ] {
+            let identity = (
+                "forms".to_owned(),
+                format!("domicile.dev/records/{workflow}"),
+            );
+            state.tokens.insert(token.to_owned(), identity);
+        }
         state
     }
 }

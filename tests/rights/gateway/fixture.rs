@@ -45,7 +45,7 @@ impl GatewayFixture {
         let client = connect(&postgres.superuser_config("postgres"))
             .await
             .unwrap();
-        roles::ensure_roles_and_database(&client, WORKFLOW)
+        roles::ensure_roles_and_database(&client, WORKFLOW, true)
             .await
             .unwrap();
 

@@ -255,6 +255,11 @@ async fn check_opt_in(fixture: &GatewayFixture, site: &mut Website) {
     let sql = "SELECT request::text FROM ledger.record WHERE entry::jsonb ->> 'act' = 'opt-in' AND entry LIKE '%website%'";
     let entry = fixture.superuser().await.query_one(sql, &[]).await.unwrap();
     assert_eq!(entry.get::<_, String>(0), id);
+    // Each refusal told the caller that the data subject has opted out.
+    let sql = "SELECT FROM ledger.record WHERE entry::jsonb ->> 'act' = 'opt-in-refused' \
+        AND entry LIKE '%website%' AND strpos(entry, $1) > 0";
+    let refusals = fixture.superuser().await.query(sql, &[&id]).await.unwrap();
+    assert_eq!(refusals.len(), 2);
 }
 
 async fn check_repeats(site: &mut Website) {

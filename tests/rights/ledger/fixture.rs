@@ -181,7 +181,7 @@ impl PostgresFixture {
 
     async fn create_roles(&self, workflow: &str) -> Session {
         let postgres = self.superuser("postgres").await;
-        roles::ensure_roles_and_database(&postgres, workflow)
+        roles::ensure_roles_and_database(&postgres, workflow, true)
             .await
             .unwrap();
         let session = self.superuser(&database(workflow)).await;

@@ -206,7 +206,7 @@ async fn role_setup_is_idempotent_and_reverts_drift() {
             row.get(0)
         };
         let before = xid().await;
-        domicile::ledger::roles::ensure_roles_and_database(&superuser, "w")
+        domicile::ledger::roles::ensure_roles_and_database(&superuser, "w", true)
             .await
             .unwrap();
         assert_eq!(xid().await, before, "an up-to-date setup writes nothing");

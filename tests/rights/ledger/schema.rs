@@ -13,7 +13,7 @@ async fn concurrent_migrations_create_one_schema() {
     with_timeout(async {
         let fixture = PostgresFixture::start(&[]).await;
         let superuser = fixture.superuser("postgres").await;
-        roles::ensure_roles_and_database(&superuser, "w")
+        roles::ensure_roles_and_database(&superuser, "w", true)
             .await
             .unwrap();
         let mut tasks = Vec::new();

@@ -155,6 +155,12 @@ spec:
           status:
             description: Observed state of the policy, resolved against the current Regions.
             properties:
+              cluster:
+                description: >-
+                  Name of this Kubernetes cluster, if the operator has one. The admission
+                  policies use it to find the local entry in a store's `spec.clusters`.
+                maxLength: 63
+                type: string
               conditions:
                 description: "Conditions of the policy. `Ready`: every Region in `spec.permits` exists, and each jurisdiction in `spec.permits` matches at least one Region. `Enforced`: in namespaces labeled with this policy, the API server rejects pods on nodes that the policy does not permit. `Respected`: all data of the stores that use this policy is in permitted regions. `Enforceable`: `spec.permits` lists neither `Snapshot` nor `Export`, which Domicile cannot enforce completely."
                 items:
@@ -198,7 +204,7 @@ spec:
                   - status
                   - type
                   type: object
-                maxItems: 16
+                maxItems: 32
                 type: array
                 x-kubernetes-list-map-keys:
                 - type

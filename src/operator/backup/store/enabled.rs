@@ -77,6 +77,7 @@ impl EnabledBackups<'_> {
         let mut catalog = controller.take_catalog(&uid).for_folder(&target.folder);
         catalog.set_revision(shared.agreement.catalog_revision);
         let mut status = status_update.backup.take().unwrap_or_default();
+        status.region = Some(target.region.clone());
         let whole = Box::new(whole_store(store, &shared.view)?);
         let clusters = ClusterHealth {
             store: &whole,
@@ -151,7 +152,7 @@ impl EnabledBackups<'_> {
             }
             inventory => {
                 let collected =
-                    restore_test::collect_result(owned, inventory.as_ref(), &mut status);
+                    restore_test::collect_result(owned, store, inventory.as_ref(), &mut status);
                 collected.await.map(|_| false)
             }
         };

@@ -70,10 +70,15 @@ impl BackupKeys {
         let is_new = existing.is_none();
         let mut secret = existing.map_or_else(|| set.new_secret(SecretKind::Mounted), Ok)?;
         set.check_ownership(SecretKind::Mounted, &secret)?;
+        // A restore in another namespace finds only a labeled Secret, and a user's copy has no labels.
+        let is_labeled = secret.labels().contains_key(domicile_api::labels::STORE);
+        secret
+            .labels_mut()
+            .extend(set.new_secret(SecretKind::Mounted)?.labels().clone());
         let data = secret.data.get_or_insert_default();
         let merged = !is_new && merge(data, previous);
         let missing = missing_days(data.keys().map(String::as_str), now);
-        if missing.is_empty() && !merged {
+        if missing.is_empty() && !merged && is_labeled {
             return Ok(Self {
                 secret,
                 replication: None,

@@ -13,7 +13,7 @@ use domicile_api::store_backup::{Restore, RestoreRecord};
 use domicile_api::{BackupLocation, PrivacyDataStore, RightsWorkflow, labels, names};
 use domicile_backup::base_backup::RecoveryTarget;
 use domicile_backup::erasure_journal::{JournalBatch, JournalRow, UNARCHIVED_ROWS_FILE};
-use domicile_backup::restore_request::{RESTORE_REQUEST_FILE, RestoreRequest};
+use domicile_backup::restore_request::{CHECKED_KEYS_FILE, RESTORE_REQUEST_FILE, RestoreRequest};
 use domicile_coordination::store_declaration::whole_store;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{
@@ -26,6 +26,7 @@ use serde_json::json;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use super::source_access::{self, SourceAccess};
 use super::target_adoption::targets_for_store;
 use super::{secret, source_journal, target};
 use crate::backup::{access, credentials};
@@ -180,13 +181,22 @@ pub async fn prepare(
     let namespace = owned.namespace();
     let source = restore.store.split_once('/');
     let (source_namespace, source_store) = source.unwrap_or((namespace, &restore.store));
-    let source = ObjectRef::new(source_store).within(source_namespace);
-    let source = references.stores.get(&source);
-    let source = source.filter(|s| s.spec.is_multi_cluster() && s.uid() != store.uid());
-    let remote = source.map_or(Ok(None), |source| erasing_workflow(owned, &source));
-    let workflows = references.workflows.state();
-    if let Some(no_workflow) = missing_workflow_problem(store, restore, &workflows, remote) {
-        return Ok(Err(no_workflow));
+    let keys = keys_secret_name(restore);
+    let access = Box::pin(source_access::check(
+        owned,
+        &keys,
+        (source_namespace, source_store),
+    ))
+    .await?;
+    if let SourceAccess::Allowed = access {
+        let source = ObjectRef::new(source_store).within(source_namespace);
+        let source = references.stores.get(&source);
+        let source = source.filter(|s| s.spec.is_multi_cluster() && s.uid() != store.uid());
+        let remote = source.map_or(Ok(None), |source| erasing_workflow(owned, &source));
+        let workflows = references.workflows.state();
+        if let Some(no_workflow) = missing_workflow_problem(store, restore, &workflows, remote) {
+            return Ok(Err(no_workflow));
+        }
     }
     let request = match RestoreRequest::new(restore, namespace, owned.name(), &store.spec.database)
     {
@@ -214,7 +224,7 @@ pub async fn prepare(
         Ok(credentials) => credentials,
         Err(missing) => return Ok(Err(missing)),
     };
-    let (keys, secrets) = (keys_secret_name(restore), owned.secrets());
+    let secrets = owned.secrets();
     let keys_metadata = call_api(
         "get the backup keys Secret",
         secrets.get_metadata_opt(&keys),
@@ -236,7 +246,13 @@ pub async fn prepare(
     let saved_entries = existing.filter(|_| same_source);
     let saved_entries = saved_entries
         .and_then(|existing| Some(secret_value(existing, UNARCHIVED_ROWS_FILE)?.to_vec()));
-    let unarchived = match observed.matches_spec
+    let has_read_source = observed.matches_spec
+        && existing.is_some_and(|existing| secret_value(existing, CHECKED_KEYS_FILE).is_none());
+    if let SourceAccess::Denied(checked_keys) = access {
+        files.insert(CHECKED_KEYS_FILE.to_owned(), checked_keys);
+    }
+    let unarchived = match has_read_source
+        || files.contains_key(CHECKED_KEYS_FILE)
         || (source_namespace, source_store) == (namespace, owned.name())
     {
         // Erasures since the Secret was written also ran on this store. A store that is restored
@@ -244,16 +260,14 @@ pub async fn prepare(
         true => Ok(saved_entries),
         // Keep the saved entries: the source store was their only other holder and may have been
         // deleted.
-        false => match source_journal::read_unarchived_entries(
-            &owned.ctx.client,
-            source_namespace,
-            source_store,
-        )
-        .await?
-        {
-            Ok(rows) => Ok(merge_journal_entries(saved_entries, rows)?),
-            Err(problem) => Err(problem),
-        },
+        false => {
+            match source_journal::read_unarchived_entries(owned.ctx, source_namespace, source_store)
+                .await?
+            {
+                Ok(rows) => Ok(merge_journal_entries(saved_entries, rows)?),
+                Err(problem) => Err(problem),
+            }
+        }
     };
     match unarchived {
         Ok(rows) => files.extend(rows.map(|rows| (UNARCHIVED_ROWS_FILE.to_owned(), rows))),

@@ -6,12 +6,15 @@
 
 use std::collections::BTreeMap;
 
+use anyhow::{Context as _, anyhow};
 use domicile_api::conditions;
+use domicile_api::residency_policy::Data;
 use domicile_api::store_backup::{BackupStatus, Drill, RestoreTestResult};
 use domicile_api::{PrivacyDataStore, labels, names};
 use domicile_backup::base_backup::RecoveryTarget;
 use domicile_backup::restore_request::{RESTORE_REQUEST_FILE, RestoreRequest};
 use domicile_rules::placement::SlotAssignment;
+use domicile_rules::residency::ResidencyPermissions;
 use domicile_rules::schedule::last_due;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
@@ -21,6 +24,7 @@ use serde_json::{Value, json};
 
 use super::backup_status::ceil_to_second;
 use super::inventory::BackupInventory;
+use super::residency::StorePolicies;
 use super::restore::{self, RestoreProgress};
 use super::restore_test_volume;
 use super::secret;
@@ -78,10 +82,35 @@ pub async fn cancel(owned: &OwnedObjects<'_>) -> anyhow::Result<()> {
     delete_pod_and_secret(owned, &pod).await
 }
 
+/// Returns whether a restore test may put its decrypted copy in `region`.
+fn permits_copy(permissions: &ResidencyPermissions, region: &str) -> bool {
+    permissions.permits(Data::Standby, region) || permissions.permits(Data::Primary, region)
+}
+
+fn is_forbidden(pod: &Pod, permissions: Option<&ResidencyPermissions>) -> bool {
+    let region = pod.labels().get(labels::REGION);
+    permissions
+        .zip(region)
+        .is_some_and(|(permissions, region)| !permits_copy(permissions, region))
+}
+
+/// Cancels a restore test in a region that `permissions` forbid.
+pub async fn cancel_if_forbidden(
+    owned: &OwnedObjects<'_>,
+    permissions: &ResidencyPermissions,
+) -> anyhow::Result<()> {
+    match find_pod(owned).await? {
+        Some(pod) if is_forbidden(&pod, Some(permissions)) => cancel(owned).await,
+        _ => Ok(()),
+    }
+}
+
 /// Records the result of a finished restore test and then deletes its pod, even if the bucket is
-/// unreachable or not permitted. Returns whether a test pod was found.
+/// unreachable or not permitted. Cancels a test whose region is no longer permitted. Returns
+/// whether a test pod was found.
 pub async fn collect_result(
     owned: &OwnedObjects<'_>,
+    store: &PrivacyDataStore,
     inventory: Option<&BackupInventory>,
     status: &mut BackupStatus,
 ) -> anyhow::Result<bool> {
@@ -111,6 +140,11 @@ pub async fn collect_result(
         } else {
             status.last_drill = Some(result);
         }
+    } else if is_forbidden(
+        &pod,
+        StorePolicies::read(owned.ctx, store).await?.enforced(),
+    ) {
+        delete_pod_and_secret(owned, &pod).await?;
     }
     Ok(true)
 }
@@ -124,12 +158,20 @@ pub async fn reconcile(
     status: &mut BackupStatus,
     now: Timestamp,
 ) -> anyhow::Result<bool> {
-    if collect_result(owned, Some(inputs.inventory), status).await? {
+    if collect_result(owned, store, Some(inputs.inventory), status).await? {
         return Ok(false);
     }
     let Some(target_time) = due_recovery_target(store, inputs, status, now) else {
         return Ok(false);
     };
+    let permissions = StorePolicies::read(owned.ctx, store).await?.effective;
+    let permissions = permissions.map_err(|problem| anyhow!(problem.message))?;
+    let region = choose_region(store, &inputs.target.region, |region| {
+        permits_copy(&permissions, region)
+    });
+    let region = region.context(
+        "the residency policy permits none of the store's regions: correct its placement",
+    )?;
     let request = RestoreRequest {
         store: format!("{}/{}", owned.namespace(), owned.name()),
         recovery_target: RecoveryTarget::Time(target_time),
@@ -139,6 +181,7 @@ pub async fn reconcile(
         absent_tables: Vec::new(),
         renamed: BTreeMap::new(),
         unrelated: Vec::new(),
+        skip_journal_entries: Vec::new(),
         checks: inputs
             .spec
             .map(|drill| drill.checks.clone())
@@ -151,7 +194,6 @@ pub async fn reconcile(
     );
     secret::put(owned, store, &pod_name(owned.name()), files).await?;
     let regions = owned.ctx.regions.state();
-    let region = choose_region(store, &inputs.target.region);
     let location_signals = NodeRequirements::for_region(&regions, &region, &owned.ctx.settings);
     let mut pod = build_pod(store, &region, &location_signals, &owned.ctx.settings);
     if inputs.target.folder.bucket.workload_identity {
@@ -247,15 +289,18 @@ fn test_result(pod: &Pod) -> Option<RestoreTestResult> {
     })
 }
 
-/// Returns the Region for the test pod: the bucket's Region if the store has instances there, and
-/// otherwise the store's first Region.
-fn choose_region(store: &PrivacyDataStore, bucket_region: &str) -> String {
-    let mut regions = store.spec.placement().iter().map(|p| p.region.as_str());
-    let colocated = regions.clone().find(|region| *region == bucket_region);
-    colocated
-        .or(regions.next())
-        .unwrap_or(bucket_region)
-        .to_owned()
+/// Returns the Region for the test pod, among the store's Regions that are `permitted`: the bucket's
+/// Region if possible, and otherwise the first.
+fn choose_region(
+    store: &PrivacyDataStore,
+    bucket_region: &str,
+    permitted: impl Fn(&str) -> bool,
+) -> Option<String> {
+    let regions = store.spec.placement().iter().map(|p| p.region.as_str());
+    let regions = regions.filter(|region| permitted(region));
+    regions
+        .min_by_key(|region| *region != bucket_region)
+        .map(str::to_owned)
 }
 
 /// Builds the test pod from an instance pod, without the labels, certificate and PVC that make a
@@ -276,7 +321,8 @@ fn build_pod(
     let mut pod = build::pod(store, &placement, settings, false, location_signals);
     pod["metadata"] = json!({
         "name": name, "namespace": store.namespace(), "ownerReferences": [build::owner_reference(store)],
-        "labels": { labels::MANAGED_BY: labels::MANAGED_BY_VALUE, labels::COMPONENT: "drill", labels::DRILL_OF: store_name },
+        "labels": { labels::MANAGED_BY: labels::MANAGED_BY_VALUE, labels::COMPONENT: "drill", labels::DRILL_OF: store_name,
+                    labels::REGION: region },
     });
     service_accounts::label_pod(&mut pod["metadata"], store.spec.service_account.as_ref());
     let spec = &mut pod["spec"];
@@ -434,10 +480,21 @@ mod tests {
     }
 
     #[test]
+    fn chooses_a_permitted_region_near_the_bucket() {
+        let store = store("True");
+        let choose = |bucket_region, forbidden: &[&str]| {
+            choose_region(&store, bucket_region, |region| !forbidden.contains(&region))
+        };
+        assert_eq!(choose("west", &[]).unwrap(), "west");
+        assert_eq!(choose("north", &[]).unwrap(), "east");
+        assert_eq!(choose("west", &["west"]).unwrap(), "east");
+        assert_eq!(choose("north", &["east"]).unwrap(), "west");
+        assert_eq!(choose("west", &["east", "west"]), None);
+    }
+
+    #[test]
     fn pod_is_not_an_instance_and_has_ephemeral_volume() {
         let store = store("True");
-        assert_eq!(choose_region(&store, "west"), "west");
-        assert_eq!(choose_region(&store, "north"), "east");
         let pod = build_pod(
             &store,
             "west",

@@ -15,21 +15,22 @@ use std::time::Duration;
 use anyhow::{Context as _, anyhow};
 use domicile_api::conditions::reasons;
 use domicile_api::{PrivacyDataStore, names};
-use domicile_backup::erasure_journal::{JournalBatch, JournalRow};
+use domicile_backup::erasure_journal::{JOURNAL_TRUSTED_SQL, JournalBatch, JournalRow};
 use domicile_backup::mounted_secret::SUSPENDED_FILE;
-use domicile_shared::postgres::PgConnector;
+use domicile_shared::postgres::{PgConnector, StoreDatabase};
 use k8s_openapi::api::core::v1::Secret;
-use kube::{Api, Client};
+use kube::Api;
 
-use crate::common::context::call_api;
+use crate::common::context::{Context, call_api};
 use crate::common::effective_policy::Problem;
+use crate::store::remote_clusters::select_local_cluster;
+use crate::workflow::store_database::store_database;
 
 /// Timeout for the connection, and again for the queries.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// The space for journal entries in the restore Secret, which leaves room for its other contents.
 const MAX_JOURNAL_BYTES: usize = 700 << 10;
 const SESSION_OPTIONS: &str = "-c statement_timeout=4s -c lock_timeout=1s";
-const JOURNAL_EXISTS_SQL: &str = "SELECT to_regclass('domicile.erased') IS NOT NULL";
 /// Selects entries that are not uploaded, with their cumulative size and total count, so that the
 /// caller can keep only as many as fit in a Secret. The column `sealed` is the encrypted entry, and
 /// `object` is NULL until the entry is uploaded.
@@ -42,27 +43,38 @@ const UNARCHIVED_ENTRIES_SQL: &str = "SELECT id::text, sealed, (sum(length(seale
 /// The inner error explains why the journal may be incomplete. The outer error is a Kubernetes API
 /// failure.
 pub async fn read_unarchived_entries(
-    client: &Client,
+    ctx: &Context,
     namespace: &str,
     name: &str,
 ) -> anyhow::Result<Result<Option<Vec<u8>>, Problem>> {
+    let client = &ctx.client;
     let stores: Api<PrivacyDataStore> = Api::namespaced(client.clone(), namespace);
     let store = call_api("get the source store of the restore", stores.get_opt(name)).await?;
     let secrets: Api<Secret> = Api::namespaced(client.clone(), namespace);
     let backup = names::backup_secret(name);
     let backup = call_api("get a Secret of the source store", secrets.get_opt(&backup)).await?;
     // In a multi-cluster store, another cluster may be the only one that ever had the Secret.
-    if !store.is_some_and(|store| backup.is_some() || store.spec.is_multi_cluster()) {
+    let store = store.filter(|store| backup.is_some() || store.spec.is_multi_cluster());
+    let Some(mut store) = store.map(Box::new) else {
         return Ok(Ok(None));
-    }
+    };
+    // The store's own status reports a mismatch.
+    let _ = select_local_cluster(&mut store.spec, &ctx.settings.cluster);
     let app = call_api(
         "get a Secret of the source store",
         secrets.get_opt(&names::app_secret(name)),
     )
     .await?;
-    let result = match app {
-        Some(app) => Box::pin(query_journal(&app)).await,
-        None => Err(anyhow!("its application Secret does not exist")),
+    // The Secret's own addresses are not used, because the namespace's users can change them.
+    let result = match (
+        app,
+        store_database(&store, store.spec.database.name.clone()),
+    ) {
+        (Some(app), Some(database)) => {
+            Box::pin(query_journal(&database, &store.spec.database.owner, &app)).await
+        }
+        (None, _) => Err(anyhow!("its application Secret does not exist")),
+        (_, None) => Err(anyhow!("it has no instances")),
     };
     let problem = |message| {
         let reason = reasons::LIST_INCOMPLETE;
@@ -93,32 +105,48 @@ pub async fn read_unarchived_entries(
     }
 }
 
-/// Connects with the application Secret `app`, and returns as many unarchived entries as fit in a
-/// Secret, together with the total count.
-pub async fn query_journal(app: &Secret) -> anyhow::Result<(JournalBatch, usize)> {
-    let secret_value = |name: &str| app.data.as_ref().and_then(|data| data.get(name));
-    let uri = secret_value("uri")
-        .and_then(|uri| std::str::from_utf8(&uri.0).ok())
-        .context("its application Secret has no uri key")?;
-    // The query parameters are meant for application drivers.
-    let uri = uri.split('?').next().unwrap_or_default();
-    let ca = secret_value("ca.crt").map(|ca| ca.0.as_slice());
+/// Connects as `owner` with the password in the application Secret `app`, and returns as many
+/// unarchived entries as fit in a Secret, together with the total count.
+pub async fn query_journal(
+    database: &StoreDatabase,
+    owner: &str,
+    app: &Secret,
+) -> anyhow::Result<(JournalBatch, usize)> {
+    let secret_value = |key: &str| {
+        let value = app.data.as_ref().and_then(|data| data.get(key));
+        value.with_context(|| format!("its application Secret has no key {key}"))
+    };
+    let (login, ca) = (
+        (owner, &*secret_value("password")?.0),
+        secret_value("ca.crt")?,
+    );
     let address =
-        PgConnector::from_url(uri, ca, "domicile-operator")?.with_options(SESSION_OPTIONS);
+        PgConnector::for_store_with_password(database, login, &ca.0, "domicile-operator")?;
+    let address = address.with_options(SESSION_OPTIONS);
     let session = Box::pin(address.connect_primary(QUERY_TIMEOUT)).await?;
     let query_failed = |_| anyhow!("the query on domicile.erased failed");
     let query = async {
-        let exists = session.client.query_one(JOURNAL_EXISTS_SQL, &[]).await?;
-        match exists.try_get(0)? {
-            true => session.client.query(UNARCHIVED_ENTRIES_SQL, &[]).await,
-            false => Ok(Vec::new()),
+        let trusted = session.client.query_one(JOURNAL_TRUSTED_SQL, &[]).await;
+        match trusted
+            .and_then(|row| row.try_get(0))
+            .map_err(query_failed)?
+        {
+            Some(true) => session
+                .client
+                .query(UNARCHIVED_ENTRIES_SQL, &[])
+                .await
+                .map_err(query_failed),
+            Some(false) => Err(anyhow!(
+                "Domicile does not own the table domicile.erased; see that store's Hardened condition"
+            )),
+            None => Ok(Vec::new()),
         }
     };
     let result = tokio::time::timeout(QUERY_TIMEOUT, query)
         .await
         .map_err(|_| anyhow!("the query timed out after {}s", QUERY_TIMEOUT.as_secs()))?;
     let (mut rows, mut total) = (JournalBatch::default(), 0);
-    for row in result.map_err(query_failed)? {
+    for row in result? {
         let count: i64 = row.try_get(3).map_err(query_failed)?;
         total = usize::try_from(count).unwrap_or(usize::MAX);
         let bytes: i64 = row.try_get(2).map_err(query_failed)?;

@@ -5,24 +5,23 @@
 //! in its Region, and the bucket is verified to be in that Region. No bucket is passed to the
 //! store's PostgreSQL instances unless all three pass.
 
-use std::collections::BTreeMap;
-
 use domicile_api::backup_location::BucketSeen;
 use domicile_api::conditions::{self, reasons};
 use domicile_api::residency_policy::Data;
-use domicile_api::{BackupLocation, PrivacyDataStore, labels};
+use domicile_api::{BackupLocation, PrivacyDataStore};
 use domicile_backup::layout::store_dir;
 use domicile_backup::mounted_secret::BackupDestination;
-use k8s_openapi::api::core::v1::Namespace;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::{Api, ResourceExt};
 
+use super::residency::StorePolicies;
 use crate::backup::access;
 use crate::backup::credentials::ResolvedCredentials;
 use crate::backup::location::assessment::permits_backups;
 use crate::backup::location::probe;
 use crate::common::context::{Context, call_api};
-use crate::common::effective_policy::{PolicyUsage, Problem};
+use crate::common::effective_policy::Problem;
+use domicile_rules::residency::ResidencyPermissions;
 
 /// A bucket that is permitted to hold a store's backups.
 #[derive(Clone, Debug)]
@@ -56,11 +55,9 @@ pub async fn resolve(
     let namespace = store.namespace().unwrap_or_default();
     let locations: Api<BackupLocation> = Api::namespaced(ctx.client.clone(), &namespace);
     let location = call_api("get the BackupLocation", locations.get_opt(name)).await?;
-    let namespaces: Api<Namespace> = Api::all(ctx.client.clone());
-    let labels = call_api("get the namespace", namespaces.get_opt(&namespace)).await?;
-    let labels = labels.map(|n| n.labels().clone()).unwrap_or_default();
+    let policies = StorePolicies::read(ctx, store).await?;
     let location = match validate_location(location.as_ref(), name, |region| {
-        check_region_permitted(ctx, store, &namespace, &labels, region)
+        check_region_permitted(&policies, store, region)
     }) {
         Ok(location) => location,
         Err(rejection) => return Ok(Err(rejection)),
@@ -111,33 +108,34 @@ fn transient_rejection(reason: &'static str, message: String) -> TargetRejection
 
 /// Checks that the store's residency policy permits backups in `region`.
 fn check_region_permitted(
-    ctx: &Context,
+    policies: &StorePolicies,
     store: &PrivacyDataStore,
-    namespace: &str,
-    labels: &BTreeMap<String, String>,
     region: &str,
 ) -> Result<(), TargetRejection> {
-    let policies = ctx.policies.state();
-    let find = |name: &str| policies.iter().find(|p| p.name_any() == name);
-    let name = &store.spec.residency_policy_ref.name;
-    let regions = ctx.regions.state();
-    let binding = PolicyUsage {
-        policy_name: name,
-        policy: find(name).map(AsRef::as_ref),
-        namespace_policy: labels
-            .get(labels::RESIDENCY)
-            .and_then(|name| find(name))
-            .map(AsRef::as_ref),
-        namespace,
-        namespace_labels: labels,
-        regions: &regions,
-    };
-    // A missing policy may reappear shortly, and the instances also keep running without it.
-    let effective_policy = binding.resolve();
-    let effective_policy =
-        effective_policy.map_err(|problem| transient_rejection(problem.reason, problem.message))?;
-    effective_policy
-        .permissions
+    match &policies.effective {
+        Ok(permissions) => check_backup_region(permissions, region),
+        // A missing policy may reappear shortly, and the instances also keep running without it.
+        Err(problem) => Err(namespace_rejection(policies, store, Some(region))
+            .unwrap_or_else(|| transient_rejection(problem.reason, problem.message.clone()))),
+    }
+}
+
+/// Returns a rejection if the namespace's policy forbids the bucket that the instances upload to.
+pub(super) fn namespace_rejection(
+    policies: &StorePolicies,
+    store: &PrivacyDataStore,
+    location_region: Option<&str>,
+) -> Option<TargetRejection> {
+    // Earlier releases did not record the region.
+    let recorded = store.status.as_ref()?.backup.as_ref()?.region.as_deref();
+    check_backup_region(policies.namespace.as_ref()?, recorded.or(location_region)?).err()
+}
+
+fn check_backup_region(
+    permissions: &ResidencyPermissions,
+    region: &str,
+) -> Result<(), TargetRejection> {
+    permissions
         .check(Data::Backup, region)
         .map_err(|rejection| TargetRejection {
             problem: Problem {

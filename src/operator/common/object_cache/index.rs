@@ -1,6 +1,6 @@
 //! Holds the cached objects of one kind, indexed by their owner, and applies watch events to them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use kube::ResourceExt;
@@ -61,6 +61,10 @@ impl KindIndex {
         with_prefix(&self.entries, &format!("{namespace}/{owner}/"))
             .map(|(_, entry)| codec.decompress(&entry.object))
             .collect()
+    }
+
+    pub fn owners(&self) -> BTreeSet<ObjectKey> {
+        self.entries.keys().map(|path| owner_of(path)).collect()
     }
 
     /// Applies a watch event, and returns the owners whose objects have changed.

@@ -29,7 +29,7 @@ impl ResidencyViolations {
     ) -> ResidencySummary {
         let enforced_since = |name: &String| {
             let pvc = pvcs.iter().find(|c| c.name_any() == *name);
-            match pvc.and_then(ViolationMark::from_pvc) {
+            match pvc.and_then(|pvc| ViolationMark::from_pvc(pvc, now)) {
                 Some(ViolationMark::Evicting(enforced_since)) => enforced_since,
                 _ => now,
             }

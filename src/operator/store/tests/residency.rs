@@ -5,7 +5,9 @@ use std::sync::Arc;
 use kube::ResourceExt;
 
 use super::super::observed_state::ObservedStorageClass;
+use super::drift::{advance_time, name_set, pod_names, reconcile, spread_world};
 use super::world::{World, node, policy, region, sample_world};
+use crate::common::settings::EnforcementLimits;
 use domicile_api::conditions::{self, reasons};
 use domicile_api::{ResidencyPolicy, labels};
 use domicile_rules::residency::storage_class::StorageClassFacts;
@@ -114,6 +116,33 @@ fn later_namespace_policy_prevents_recreating_forbidden_pods() {
             .any(|p| p.labels()[labels::REGION] == "us-west"),
         "compliant pods keep running"
     );
+}
+
+#[test]
+fn namespace_policy_holds_for_paused_store_and_missing_policy() {
+    let pause = |world: &mut World| {
+        let key = labels::PAUSE_RECONCILIATION.to_owned();
+        world.update_store(|s| drop(s.annotations_mut().insert(key, "true".into())));
+    };
+    let name_missing_policy = |world: &mut World| world.observed.residency.policy = None;
+    for hold in [pause, name_missing_policy] {
+        let mut world = spread_world();
+        hold(&mut world);
+        limit_namespace(&mut world, Some(west_only_policy()), "west-only");
+        for pvc in &mut world.observed.workload.pvcs {
+            let forged = "9999-12-30T22:00:00Z".to_owned();
+            pvc.annotations_mut()
+                .insert(labels::TOLERATED_SINCE.into(), forged);
+        }
+        reconcile(&mut world);
+        assert_eq!(pod_names(&world).len(), 3, "the grace period applies");
+        for _ in 0..3 {
+            advance_time(&mut world, EnforcementLimits::default().grace);
+            reconcile(&mut world);
+        }
+        assert_eq!(pod_names(&world), name_set(&["consumers-1", "consumers-2"]));
+        assert_eq!(world.condition(conditions::RESIDENT).0, "False");
+    }
 }
 
 fn storage_class(immediate: bool) -> ObservedStorageClass {

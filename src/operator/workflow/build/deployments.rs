@@ -32,6 +32,8 @@ pub const HTTPS_PORT_NAME: &str = "https";
 /// The pod annotation that holds the hash of the startup configuration. A changed hash rolls the
 /// pods.
 const CONFIG_HASH_ANNOTATION: &str = "domicile.dev/config-hash";
+/// Marks the pods that accept the workflow's own token audience and use the ledger's own login.
+pub const OWN_LOGINS_ANNOTATION: &str = "domicile.dev/own-logins";
 /// The configuration field that increases with every spec change, even one that does not affect the
 /// pods. It is excluded from the hash, because the pods reload it themselves.
 const REVISION_FIELD: &str = "revision";
@@ -62,7 +64,8 @@ pub fn gateway_deployment(input: &BuildInput<'_>, config: &str) -> Value {
         { "name": HTTPS_PORT_NAME, "containerPort": names::GATEWAY_PORT, "protocol": "TCP" },
         { "name": probe_port_name(workflow), "containerPort": HTTP_PORT, "protocol": "TCP" },
     ]);
-    let mut command = frontend_command(input, "gateway");
+    let command = frontend_command(input, "gateway");
+    let mut command = Vec::from_iter(command.iter().map(String::as_str));
     let ca_path = format!("{}/ca.crt", paths::TLS);
     if workflow.is_shadow() {
         // The drill client has a certificate from the store's CA, with the run's name as its CN.
@@ -225,7 +228,7 @@ pub(super) fn deployment(
         "template": {
             "metadata": {
                 "labels": labels,
-                "annotations": { CONFIG_HASH_ANNOTATION: config_hash(config) },
+                "annotations": { CONFIG_HASH_ANNOTATION: config_hash(config), OWN_LOGINS_ANNOTATION: "true" },
             },
             "spec": pod,
         },

@@ -150,6 +150,7 @@ fn deployment(input: &BuildInput<'_>, desk: &DeskSpec, config: &str) -> Value {
     volumes.extend(super::mail::letters_volume(&input.workflow.spec));
     let ports = [("--https", names::DESK_PORT), ("--http", HTTP_PORT)];
     let command = frontend_command(input, "desk");
+    let command = Vec::from_iter(command.iter().map(String::as_str));
     let regions: Vec<&str> = input
         .validated
         .gateway_regions

@@ -15,6 +15,7 @@ use crate::common::settings::Settings;
 use crate::workflow::build::{self, deployments};
 use crate::workflow::child_kinds::ChildKind;
 use crate::workflow::components::{DESK, GATEWAY, WORKER};
+use crate::workflow::desk;
 use crate::workflow::observe::ObservedState;
 use crate::workflow::step::{ObjectKind, Step};
 use crate::workflow::validate::ValidatedSpec;
@@ -66,7 +67,12 @@ pub(super) fn ensure_children(
         Some(config) => config.to_json().ok(),
         None => observed.running_config_text().map(str::to_owned),
     };
-    let (ledger, local) = (observed.ledger_store(), observed.locality().local_part());
+    let (ledger, mut local) = (observed.ledger_store(), observed.locality().local_part());
+    if desk::issuer_problem(workflow, settings).is_some()
+        && let Some(desk) = &mut local.to_mut().spec.desk
+    {
+        (desk.sign_in, desk.url) = (None, None);
+    }
     let own_pull_secrets = &workflow.spec.image_pull_secrets;
     let input = build::BuildInput {
         workflow: &local,
@@ -82,6 +88,7 @@ pub(super) fn ensure_children(
         }),
         frontends_stopped,
         draining,
+        accepts_own_audience: !observed.has_earlier_pods(&[GATEWAY, DESK]),
     };
     let is_deployment = |(kind, _): &(ChildKind, String)| *kind == ChildKind::Deployment;
     if may_create || observed.children.keys().any(is_deployment) {

@@ -6,19 +6,23 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 
-use super::PlanFindings;
+use super::{Plan, PlanFindings};
 use crate::common::owned_objects::needs_fencing;
 use crate::common::selectors;
 use crate::common::settings::Settings;
 use crate::store::pod::is_pod_finished;
+use crate::workflow::assess;
 use crate::workflow::build::NO_EXPORTS_FLAG;
+use crate::workflow::child_kinds::ChildKind;
 use crate::workflow::components::{DESK, GATEWAY, WORKER};
 use crate::workflow::observe::ObservedState;
-use crate::workflow::step::Step;
+use crate::workflow::step::{ObjectKind, Step};
 use crate::workflow::validate::ValidatedSpec;
 use domicile_api::conditions::{self, reasons};
 use domicile_api::labels;
+use domicile_api::names::rights as names;
 use domicile_api::residency_policy::Data;
+use domicile_rules::residency::ResidencyPermissions;
 use domicile_rules::residency::violations::{Compliance, ViolationFinder};
 
 /// Returns whether the grace period for correcting a mistaken policy or Region change has expired.
@@ -119,4 +123,45 @@ pub(super) fn fence_violating_pods(
             }
         }
     }
+}
+
+/// Adds the enforcement of the namespace's policy to the `plan` of a workflow that is on hold. The
+/// workflow's editors can pause it or name a missing policy, which must not turn that off.
+pub(super) fn enforce_namespace_policy(
+    mut plan: Plan,
+    observed: &ObservedState,
+    settings: &Settings,
+    now: Timestamp,
+) -> Plan {
+    let Some(policy) = &observed.namespace_policy else {
+        return plan;
+    };
+    let regions = observed.regions.iter().map(AsRef::as_ref);
+    let validated = ValidatedSpec::new(ResidencyPermissions::resolve(policy, regions));
+    let (mut findings, mut steps) = (PlanFindings::default(), Vec::new());
+    let grace_expired = is_grace_expired(observed, settings, now);
+    fence_violating_pods(
+        observed,
+        &validated,
+        grace_expired,
+        &mut findings,
+        &mut steps,
+    );
+    // Their node affinity is not updated during the hold, so they would replace the fenced pods.
+    for region in observed.regions.iter().map(|region| region.name_any()) {
+        let name = names::worker(&observed.workflow.name_any(), &region);
+        let deployment = observed
+            .children
+            .get(&(ChildKind::Deployment, name.clone()));
+        if let Some(uid) = deployment.and_then(ResourceExt::uid)
+            && grace_expired
+            && !validated.permissions.permits(Data::Worker, &region)
+        {
+            let object = ObjectKind::Child(ChildKind::Deployment);
+            steps.push(Step::Delete { object, name, uid });
+        }
+    }
+    plan.steps.splice(..0, steps);
+    assess::report_violations_on_hold(&mut plan.draft, &validated, &findings);
+    plan
 }

@@ -3,7 +3,7 @@
 use super::*;
 use crate::common::network_env::NetworkEnv;
 
-fn desk_spec() -> Value {
+pub(super) fn desk_spec() -> Value {
     json!({
         "url": "https://privacy.example.com",
         "certificateFrom": { "secretRef": { "name": "privacy-tls" } },
@@ -15,7 +15,7 @@ fn desk_spec() -> Value {
     })
 }
 
-fn cluster_with_desk(spec: &Value) -> FakeCluster {
+pub(super) fn cluster_with_desk(spec: &Value) -> FakeCluster {
     let mut cluster = settled_cluster();
     for (name, keys) in [
         ("login", &["secret"][..]),

@@ -184,6 +184,8 @@ impl FakeCluster {
                 desk_binding: None,
                 cookie_keys: None,
                 proxy_secret: None,
+                url_databases: Vec::new(),
+                store_policies: BTreeMap::new(),
                 referenced_secrets: [("sessions".to_owned(), Some(["address".to_owned()].into()))]
                     .into(),
                 ledger: LedgerState::Unread,
