@@ -38,6 +38,13 @@ pub(super) async fn admission_limits_tenants(fixture: &ApiFixture) -> Result<()>
         .apply_store("consumers", &[("us-west", 2)])
         .await?;
     namespace.wait_for_placement("consumers", 2).await?;
+    // kubectl reads the subresource before it patches it.
+    for command in [
+        "create role reader -n tenant --verb=get --resource=privacydatastores/status",
+        "create rolebinding reader -n tenant --role=reader --serviceaccount=tenant:consumers-instance",
+    ] {
+        fixture.kubectl(&Vec::from_iter(command.split(' '))).await?;
+    }
     let as_instance = "--as=system:serviceaccount:tenant:consumers-instance";
     let status = format!("pds consumers --subresource=status {as_instance}");
     let slice = format!("endpointslice consumers-rw {as_instance}");

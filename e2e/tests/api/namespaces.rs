@@ -58,7 +58,7 @@ fn specs() -> [(&'static str, &'static str, Value); 9] {
     let key = json!({ "secretKeyRef": { "name": FOREIGN, "key": "key" } });
     let store = |mut spec: Value| {
         spec["residencyPolicyRef"] = json!({ "name": "records" });
-        spec["placement"] = json!([{ "region": "us-west", "instances": 1 }]);
+        spec["placement"] = json!([{ "region": "us-west", "instances": 2 }]);
         spec["storage"] = json!({ "size": "1Gi" });
         spec
     };
@@ -218,7 +218,7 @@ pub(super) async fn reads_nothing_for_another_namespace(fixture: &ApiFixture) ->
     assert_eq!(audited_reads(fixture)?, [""; 0]);
 
     // The source exists and is erased from, which the restore must learn only with the source's key.
-    audited.apply_store("consumers", &[("us-west", 1)]).await?;
+    audited.apply_store("consumers", &[("us-west", 2)]).await?;
     super::workflows::create_workflow(&audited).await?;
     let key = KeyPair::new();
     let labels = json!({ "app.kubernetes.io/managed-by": "domicile.dev", "domicile.dev/store": "consumers" });
