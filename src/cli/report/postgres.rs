@@ -14,7 +14,8 @@ pub const DIAGNOSTICS_SQL: &str = "SELECT json_build_object( \
         current_setting(name) ORDER BY name), '{}') FROM pg_settings \
         WHERE source IN ('configuration file', 'command line') AND setting IS DISTINCT FROM boot_val \
             AND (vartype <> 'string' OR name IN ('shared_preload_libraries', 'synchronous_standby_names'))), \
-    'settingsOfRolesAndDatabases', (SELECT count(*) FROM pg_db_role_setting), \
+    'settingsOfRolesAndDatabases', (SELECT count(*) FROM pg_db_role_setting \
+        WHERE pg_get_userbyid(setrole) <> 'domicile-cleanup'), \
     'pendingRestart', (SELECT coalesce(json_agg(name ORDER BY name), '[]') FROM pg_settings \
         WHERE pending_restart AND (vartype <> 'string' OR name NOT LIKE '%.%')), \
     'walSize', (SELECT pg_size_pretty(sum(size)) FROM pg_ls_waldir()), \
