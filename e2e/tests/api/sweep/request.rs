@@ -99,6 +99,13 @@ impl ApiRequest {
             // The status of a Region counts its stores, so the operators would overwrite each
             // other forever.
             "regions" => (self.method, self.body) = (Method::GET, Value::Null),
+            // The workflows of other runs are hidden, so their bindings seem orphaned.
+            "clusterrolebindings"
+                if self.method == Method::DELETE
+                    && self.name.split(':').nth(1) != Some(namespace) =>
+            {
+                (self.method, self.body) = (Method::GET, Value::Null);
+            }
             resource if CLUSTER_SCOPED_RESOURCES.contains(&resource) => {}
             _ if self.namespace.is_empty() => namespace.clone_into(&mut self.namespace),
             // A ClusterRoleBinding reveals the workflow of another run, which must not be found.
