@@ -10,9 +10,9 @@ use kube::ResourceExt;
 
 use super::observe::ObservedState;
 use super::validate::ValidatedSpec;
-use domicile_api::PrivacyDataStore;
 use domicile_api::residency_policy::Data;
 use domicile_api::rights_targets::Target;
+use domicile_api::{PrivacyDataStore, names};
 use domicile_rules::residency::ResidencyPermissions;
 
 /// A target whose store's policy forbids a location of the workflow.
@@ -34,27 +34,15 @@ pub(super) fn find_conflicts(
         .iter()
         .filter(|_| !observed.workflow.is_shadow());
     let targets = targets.filter(|target| observed.locality().has_target(target));
-    let store_of = |target: &Target| {
-        observed
-            .stores
-            .get(&target.postgresql.as_ref()?.store_ref.as_ref()?.name)
-    };
-    let targets = Vec::from_iter(targets.filter_map(|target| Some((target, store_of(target)?))));
-    let conflicts = targets.iter().filter_map(|(target, store)| {
+    let conflicts = targets.filter_map(|target| {
+        let store = store_of(observed, target)?;
         let policy = &store.spec.residency_policy_ref.name;
         let regions = observed.regions.iter().map(AsRef::as_ref);
         let permissions = ResidencyPermissions::resolve(observed.store_policies.get(policy)?, regions);
-        let locations = forbidden_locations(observed, validated, store, &permissions);
+        let locations = forbidden_locations(observed, validated, target, store, &permissions);
         if locations.is_empty() {
             return None;
         }
-        let has_access = |store: &PrivacyDataStore| {
-            let mut rights = store.status.iter().flat_map(|status| &status.rights);
-            rights.any(|access| access.workflow == observed.workflow.name_any() && !access.tables.is_empty())
-        };
-        // The keys outlive the workflow, so one that is recreated after a disaster is not new.
-        let is_running = (observed.running_config().is_none() && observed.keys.is_some())
-            || observed.stores.values().any(|other| other.spec.residency_policy_ref.name == *policy && has_access(other));
         Some(StoreConflict {
             message: format!(
                 "target {}: ResidencyPolicy {policy} of store {} does not permit its data in the workflow's {}. Give the workflow and \
@@ -63,16 +51,48 @@ pub(super) fn find_conflicts(
                 store.name_any(),
                 Vec::from_iter(locations).join(", ")
             ),
-            is_new: !is_running,
+            is_new: !is_running(observed, target, policy),
         })
     });
     conflicts.collect()
+}
+
+/// Returns the store that a target names, or whose connection Secret it uses.
+fn store_of<'a>(observed: &'a ObservedState, target: &Target) -> Option<&'a PrivacyDataStore> {
+    let postgres = target.postgresql.as_ref()?;
+    if let Some(reference) = &postgres.store_ref {
+        return observed.stores.get(&reference.name).map(AsRef::as_ref);
+    }
+    let secret = &postgres.url_from.as_ref()?.secret_key_ref.name;
+    observed.stores.iter().find_map(|(name, store)| {
+        let roles = store.spec.roles.iter();
+        let mut secrets = roles.map(|role| names::role_secret(name, &role.name));
+        (*secret == names::app_secret(name) || secrets.any(|s| s == *secret)).then_some(&**store)
+    })
+}
+
+/// Returns whether the workflow already reads `target`, or another store that has this policy.
+fn is_running(observed: &ObservedState, target: &Target, policy: &str) -> bool {
+    let Some(running) = observed.running_config() else {
+        // The keys outlive the workflow, so one that is recreated after a disaster is not new.
+        return observed.keys.is_some();
+    };
+    let has_access = |store: &PrivacyDataStore| {
+        let mut rights = store.status.iter().flat_map(|status| &status.rights);
+        store.spec.residency_policy_ref.name == policy
+            && rights.any(|a| a.workflow == observed.workflow.name_any() && !a.tables.is_empty())
+    };
+    // A store does not record who connects with a URL.
+    let has_url = target.postgresql.iter().any(|p| p.url_from.is_some());
+    (has_url && running.targets.iter().any(|t| t.name == target.name))
+        || observed.stores.values().any(|store| has_access(store))
 }
 
 /// Describes the locations of the workflow that `permissions`, the policy of `store`, forbid.
 fn forbidden_locations(
     observed: &ObservedState,
     validated: &ValidatedSpec<'_>,
+    target: &Target,
     store: &PrivacyDataStore,
     permissions: &ResidencyPermissions,
 ) -> BTreeSet<String> {
@@ -92,10 +112,13 @@ fn forbidden_locations(
     let mut forbidden = BTreeSet::new();
     let has_other_policy = |policy: &str| policy != permissions.policy_name();
     if has_other_policy(validated.permissions.policy_name()) {
-        // Workers reach a store only from its own regions.
+        // Only the workers in a target's own regions reach it.
+        let reachable = target
+            .region
+            .clone()
+            .map_or_else(|| regions_of(store), |r| vec![r]);
         let workers = validated.pools.iter().map(|pool| &pool.region);
-        let workers =
-            workers.filter(|r| regions_of(store).contains(r) && !permits(Data::Worker, r));
+        let workers = workers.filter(|r| reachable.contains(r) && !permits(Data::Worker, r));
         forbidden.extend(workers.map(|region| format!("workers in {region}")));
         let gateways = validated.gateway_regions.iter().filter(|r| {
             !permits(Data::Gateway, r)

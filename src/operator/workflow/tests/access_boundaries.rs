@@ -51,22 +51,37 @@ fn policy_laxer_than_the_stores_is_refused_when_new_and_otherwise_reported() {
         });
         cluster.settle();
     };
-    let mut new = sample_cluster();
-    restrict_store(&mut new);
-    let (_, reason, message) = new.condition(conditions::STALLED);
-    assert_eq!(reason, reasons::LAXER_THAN_STORE);
-    assert!(
-        message.contains("gateways in us-east, workers in us-east"),
-        "{message}"
-    );
-    assert!(new.observed.pods.is_empty());
+    let use_url = |cluster: &mut FakeCluster| {
+        cluster.update_workflow(|w| {
+            let target = &mut w.spec.targets[0];
+            target.region = Some("us-east".into());
+            let postgres = target.postgresql.as_mut().unwrap();
+            let source = json!({ "secretKeyRef": { "name": "main-app", "key": "uri" } });
+            (postgres.store_ref, postgres.url_from) =
+                (None, serde_json::from_value(source).unwrap());
+        });
+        cluster.settle();
+    };
+    for connect in [|_: &mut FakeCluster| {}, use_url] {
+        let mut new = sample_cluster();
+        restrict_store(&mut new);
+        connect(&mut new);
+        let (_, reason, message) = new.condition(conditions::STALLED);
+        assert_eq!(reason, reasons::LAXER_THAN_STORE);
+        assert!(
+            message.contains("gateways in us-east, workers in us-east"),
+            "{message}"
+        );
+        assert!(new.observed.pods.is_empty());
 
-    let mut running = settled_cluster();
-    let pods = running.pod_placements();
-    restrict_store(&mut running);
-    let (status, reason, _) = running.condition(conditions::RESIDENT);
-    assert_eq!((&*status, &*reason), ("False", reasons::LAXER_THAN_STORE));
-    assert_eq!(running.pod_placements(), pods);
+        let mut running = settled_cluster();
+        connect(&mut running);
+        let pods = running.pod_placements();
+        restrict_store(&mut running);
+        let (status, reason, _) = running.condition(conditions::RESIDENT);
+        assert_eq!((&*status, &*reason), ("False", reasons::LAXER_THAN_STORE));
+        assert_eq!(running.pod_placements(), pods);
+    }
 }
 
 #[test]
