@@ -601,7 +601,8 @@ pub struct RightsWorkflowStatus {
     /// `spec.acceptedOmissions`. `Reviewed`: no privacy request is waiting for manual review. `KeysPresent`: the keys that decrypt open
     /// privacy requests are available. `DeadlinesFeasible`: all deadlines can be met without exceeding the `max` of any worker pool.
     /// `Scaled`: each region has the workers needed to meet the deadlines. `BacklogKnown`: the operator could read the backlog from the
-    /// ledger. `ClustersAgree`: the workflow is the same in all Kubernetes clusters of a multi-cluster ledger.
+    /// ledger. `Hardened`: only tokens with the workflow's own audience are accepted. `ClustersAgree`: the workflow is the same in all
+    /// Kubernetes clusters of a multi-cluster ledger.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "conditions_schema")]
     pub conditions: Vec<Condition>,

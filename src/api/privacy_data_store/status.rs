@@ -24,7 +24,8 @@ pub struct PrivacyDataStoreStatus {
     /// `Attested`: the latest residency attestation is signed and stored in the ConfigMap `STORE-attestations`. `Certified`: the instance
     /// certificates are valid and not about to expire. `Provisioned`: the volumes match `spec.storage`. `BackedUp`: point-in-time recovery
     /// is possible for the last `spec.backup.keepDays` days. `Declared`: the databases, roles and extensions in the spec exist. `PoolsFit`:
-    /// the connection pools fit within `max_connections`. Multi-cluster stores also have these conditions. `ClustersAgree`: all Kubernetes
+    /// the connection pools fit within `max_connections`. `Hardened`: no known vulnerability or privilege weakens the store's access
+    /// boundaries. Multi-cluster stores also have these conditions. `ClustersAgree`: all Kubernetes
     /// clusters have the same release and store-wide settings. `KeysReplicated`: at least two clusters hold each encryption key.
     /// `KeysDestroyed`: every cluster has deleted the expired keys.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

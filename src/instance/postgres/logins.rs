@@ -43,7 +43,7 @@ pub async fn role_exists(client: &Client, login: Login) -> anyhow::Result<bool> 
     Ok(found.map_err(|e| redact_error(&e))?.is_some())
 }
 
-/// Creates the role of [`Login::Replay`] anew, with no privilege but to connect to `database`.
+/// Recreates the role of [`Login::Replay`], with no privilege but to connect to `database`.
 pub async fn create_replay_role(client: &Client, database: &str) -> anyhow::Result<()> {
     drop_replay_role(client).await?;
     let sql = format!(

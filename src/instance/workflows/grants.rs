@@ -168,7 +168,7 @@ pub async fn reconcile(
 }
 
 /// Describes a superuser's materialized view that a rule names. A refresh runs as the view's owner,
-/// whoever requests it, and erasures could not complete without it.
+/// regardless of the login, and erasures could not complete without it.
 async fn find_superuser_view(
     transaction: &Transaction<'_>,
     members: &BTreeSet<String>,
