@@ -418,3 +418,37 @@ async fn restore_skips_an_unreadable_entry_only_when_told_to() {
     let sql = "SELECT count, datconnlimit FROM removals, pg_database WHERE datname = 'app'";
     assert_eq!(node.sql_in("app", sql).await.as_deref(), Ok("1|0"));
 }
+
+#[tokio::test]
+#[ignore = "make soak: takes a base backup and restores it"]
+async fn restore_gives_one_owners_trigger_no_access_to_anothers_tables() {
+    let (fixture, node) = start_store().await;
+    let backups = BackupFixture::new(&fixture, 1).await;
+    node.app_sql("CREATE TABLE secrets ()").await.unwrap();
+    let billing = "CREATE ROLE billing; CREATE SCHEMA billing AUTHORIZATION billing; SET ROLE billing; \
+        CREATE TABLE billing.invoice AS SELECT 'eva' AS customer; CREATE TABLE billing.audit (id serial, reads_secrets bool); \
+        CREATE FUNCTION billing.audit() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN INSERT INTO billing.audit (reads_secrets) \
+          VALUES (has_table_privilege('public.secrets', 'SELECT')); RETURN NULL; END $$; \
+        CREATE TRIGGER audited AFTER DELETE ON billing.invoice FOR EACH ROW EXECUTE FUNCTION billing.audit()";
+    node.sql_in("app", billing).await.unwrap();
+    let tables = ["customer", "billing.invoice", "missing"].map(|t| table_access(t, true, &[]));
+    request_access(&fixture, consumers_access(tables.into()));
+    fixture.wait_for_message(1, "table missing").await;
+    let lineage = backups.take_base_backup(&fixture, "s-1").await;
+    let mut request = BackupFixture::restore_request(current_time_target(&node).await);
+    let migration = "DROP TRIGGER audited ON billing.invoice";
+    node.sql_in("app", migration).await.unwrap();
+    let rules = r#"[{"table": "customer", "where": {"id": "name"}}, {"table": "billing.invoice", "where": {"customer": "name"}}]"#;
+    erase_as_worker(&*worker_connector(&fixture, &node, rules), "eva").await;
+    wait_for_archive(&node, &lineage).await;
+
+    request.checks = [
+        "SELECT array_agg(reads_secrets) = '{f}' FROM billing.audit",
+        "SELECT NOT has_table_privilege('pg_authid', 'SELECT')",
+    ]
+    .map(String::from)
+    .into();
+    let restored = Fixture::new(1, "Preferred");
+    let record = backups.run_restore(&restored, &request).await.unwrap();
+    assert_eq!((record.erased, record.left), (1, 0));
+}
