@@ -25,6 +25,9 @@ spec:
   - expression: oldObject != null || has(object.spec.restore) || !object.spec.?database.?owner.orValue('').startsWith('domicile_')
     reason: Invalid
     message: "role names that start with 'domicile_' are reserved: choose a different spec.database.owner"
+  - expression: oldObject != null || !(object.spec.?database.?owner.orValue('') in ['public', 'none'])
+    reason: Invalid
+    message: "PostgreSQL reserves the role names 'public' and 'none': choose a different spec.database.owner"
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding

@@ -117,12 +117,11 @@ pub(super) async fn admission_limits_tenants(fixture: &ApiFixture) -> Result<()>
         patch(object, path, &value).await?;
     }
     let mut store = namespace.store_manifest("owned", &[("us-west", 2)]);
-    store["spec"]["database"] = json!({ "owner": "domicile_rights" });
-    let error = fixture
-        .apply(&store)
-        .await
-        .err()
-        .context("the owner was admitted")?;
-    ensure!(error.to_string().contains("are reserved"), "{error}");
+    for owner in ["domicile_rights", "public"] {
+        store["spec"]["database"] = json!({ "owner": owner });
+        let error = fixture.apply(&store).await.err();
+        let error = error.with_context(|| format!("the owner {owner} was admitted"))?;
+        ensure!(error.to_string().contains("reserve"), "{error}");
+    }
     Ok(())
 }
