@@ -70,11 +70,15 @@ fn build_draft(
     message: &str,
     resident: ConditionDraft,
 ) -> StatusDraft {
+    let mut targets_ready = targets::targets_ready_condition(&targets::collect_issues(observed));
+    // The workers report only on the targets that they were given, which may not be the spec's.
+    if matches!(progress, Progress::Stalled) && targets_ready.status == Some(true) {
+        let message = "the workflow is stalled, so its targets may not be in effect; see the Stalled condition";
+        targets_ready =
+            ConditionDraft::unknown(conditions::TARGETS_READY, reasons::UNKNOWN, message);
+    }
     let mut drafts = progress.conditions(reason, message).to_vec();
-    drafts.push(resident);
-    drafts.push(targets::targets_ready_condition(&targets::collect_issues(
-        observed,
-    )));
+    drafts.extend([resident, targets_ready]);
     drafts.push(coverage::rules_complete_condition(observed));
     drafts.extend(ledger_conditions(observed));
     drafts.push(worker_status::scaled_condition(observed));
@@ -337,9 +341,8 @@ fn resident_condition(validated: &ValidatedSpec<'_>, findings: &PlanFindings) ->
     if !findings.tolerated.is_empty() {
         let message = format!(
             "{}. The residency policy or a Region changed after these pods were scheduled, so the pods keep running for a grace \
-             period. Correct ResidencyPolicy {}, its Regions or spec.workers.pools",
-            findings.tolerated.join("; "),
-            validated.permissions.policy_name()
+             period. Correct that policy, its Regions or spec.workers.pools",
+            findings.tolerated.join("; ")
         );
         return ConditionDraft::new(kind, false, reasons::RULES_CHANGED, message);
     }

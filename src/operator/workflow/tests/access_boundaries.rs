@@ -100,6 +100,7 @@ fn rule_for_a_system_table_requests_no_privilege() {
         let message = cluster.condition(conditions::STALLED).2;
         assert!(message.contains("is in a system schema"), "{message}");
         assert_eq!(access(&cluster), before);
+        assert_eq!(cluster.condition(conditions::TARGETS_READY).0, "Unknown");
     }
 }
 
