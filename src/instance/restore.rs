@@ -493,11 +493,17 @@ fn read_keys(dir: &Path, restore_dir: &Path) -> anyhow::Result<Keyring> {
         }
         let text = read_bounded(&path, 64 << 10).context(READ_FAILED)?;
         let text = String::from_utf8(text.unwrap_or_default());
-        keys.push(text.map_err(|_| anyhow!("backup key {name} is not valid UTF-8"))?);
+        let key = text.ok().filter(|key| Keyring::new([key]).is_ok());
+        keys.push(key.with_context(|| {
+            format!(
+                "entry {name} of the Secret with the backup keys is not an age private key; copy the source store's Secret unchanged, \
+                 or correct spec.restore.keysSecretRef"
+            )
+        })?);
     }
     if keys.is_empty() {
         bail!(
-            "no backup keys were found; check that the source store's Secret STORE-backup-keys exists, or correct \
+            "no backup keys were found; check that the Secret with the source store's backup keys exists, or correct \
              spec.restore.keysSecretRef"
         );
     }
@@ -511,4 +517,21 @@ fn read_keys(dir: &Path, restore_dir: &Path) -> anyhow::Result<Keyring> {
         );
     }
     Ok(Keyring::new(keys)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn invalid_key_is_named_but_not_shown() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::write(dir.path().join("2026-12-01"), "half-a-key").unwrap();
+        let error = read_keys(dir.path(), dir.path()).err().unwrap();
+        let message = format!("{error:#}");
+        assert!(
+            message.starts_with("entry 2026-12-01 of the Secret") && !message.contains("half"),
+            "{message}"
+        );
+    }
 }

@@ -48,7 +48,7 @@ pub fn decrypt_entries(
     };
     bail!(
         "erasure journal entry {first} {reason:#} (unreadable entries: {}). If a key is missing, restore with all keys of the source \
-         store's Secret STORE-backup-keys. To restore without these entries, whose data subjects are then not erased again, add [{values}] \
+         store's backup keys Secret. To restore without these entries, whose data subjects are then not erased again, add [{values}] \
          to spec.restore.skipJournalEntries",
         unreadable.len()
     )

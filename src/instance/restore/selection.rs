@@ -159,8 +159,8 @@ pub async fn select_backup(
         return Err(match undecryptable {
             0 => anyhow!(reason),
             _ => anyhow!(
-                "{reason}. {undecryptable} base backup(s) in {} are encrypted with keys that were not provided; restore with all keys of the \
-                 source store's Secret STORE-backup-keys",
+                "{reason}. {undecryptable} base backup(s) in {} are encrypted with keys that were not provided; restore with all backup keys of the \
+                 source store, or correct spec.restore.keysSecretRef",
                 mounted.destination.folder
             ),
         });

@@ -18,7 +18,6 @@ use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt;
 
 use super::violation_mark::ViolationMark;
-use domicile_api::PrivacyDataStore;
 
 /// The instances that keep running although they violate the residency policy.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -110,12 +109,11 @@ impl ToleratedViolations {
     /// Returns status messages that explain where the instances are, why they keep running and for
     /// how long. `stop_command` is the command that stops them immediately.
     #[must_use]
-    pub fn status_messages(&self, store: &PrivacyDataStore, stop_command: &str) -> Vec<String> {
+    pub fn status_messages(&self, stop_command: &str) -> Vec<String> {
         let mut messages: Vec<String> = self.violations().cloned().collect();
         if messages.is_empty() {
             return messages;
         }
-        let policy = &store.spec.residency_policy_ref.name;
         let duration_note = match self.deadline {
             Some(deadline) => format!(
                 "they keep running until {}",
@@ -126,7 +124,7 @@ impl ToleratedViolations {
         };
         messages.push(format!(
             "these instances have not moved, but violate the residency policy because the policy or a Region has changed; {duration_note}. \
-             Correct ResidencyPolicy {policy}, its Regions or the store's placement. To stop the instances now, run: {stop_command}"
+             Correct that policy, its Regions or the store's placement. To stop the instances now, run: {stop_command}"
         ));
         messages
     }

@@ -404,7 +404,7 @@ fn missing_workflow_problem(
         reasons::NOT_A_TARGET,
         format!(
             "source store {source_namespace}/{source} is a target of RightsWorkflow {workflow}, but no workflow runs erasures on the new store. To \
-             let the restore start, add {name} to the targets of a RightsWorkflow in namespace {namespace} of this cluster"
+             let the restore start, add store {name} to the targets of a RightsWorkflow in namespace {namespace} of this cluster"
         ),
     ))
 }

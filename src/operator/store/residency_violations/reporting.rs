@@ -72,14 +72,14 @@ impl ResidencyViolations {
         }
         message.extend(
             self.tolerated
-                .status_messages(store, &self.confirmation_command(store)),
+                .status_messages(&self.confirmation_command(store)),
         );
         message.extend(self.retained.iter().map(|(name, message)| {
             if self.primary.as_ref() == Some(name) {
-                format!("{message} (the PVC holds the primary's data: return its node to a permitted region)")
+                format!("{message} (the PVC holds the primary's data: correct the policy or the node's region, or restore the store in a permitted region)")
             } else {
                 format!(
-                    "{message} (delete the PVC once it is no longer needed, or return its node to a permitted region)"
+                    "{message} (delete the PVC once it is no longer needed, or correct the policy or the node's region)"
                 )
             }
         }));

@@ -279,7 +279,7 @@ fn violating_primary_switches_over_before_it_is_fenced() {
         message.starts_with(
             "PVC consumers-1 is retained on node w1: region eu-central is not permitted"
         ) && message.ends_with(
-            "(delete the PVC once it is no longer needed, or return its node to a permitted region)"
+            "(delete the PVC once it is no longer needed, or correct the policy or the node's region)"
         ),
         "{message}"
     );

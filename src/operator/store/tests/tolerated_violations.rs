@@ -39,7 +39,7 @@ fn narrowed_policy_stops_forbidden_instance_after_grace_period() {
         "consumers-3 is on node e1: region us-east is not permitted for Standby by ResidencyPolicy records (basis Policy: Records \
          policy 12); permitted for Standby: us-west; these instances have not moved, but violate the residency policy because the \
          policy or a Region has changed; they keep \
-         running until 1970-01-01T00:10:00Z. Correct ResidencyPolicy records, its Regions or the store's placement. To stop the \
+         running until 1970-01-01T00:10:00Z. Correct that policy, its Regions or the store's placement. To stop the \
          instances now, run: kubectl annotate pds consumers -n ns domicile.dev/stop-outside=WORD"
             .replace("WORD", message.rsplit('=').next().unwrap())
     );
