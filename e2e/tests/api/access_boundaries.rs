@@ -117,11 +117,14 @@ pub(super) async fn admission_limits_tenants(fixture: &ApiFixture) -> Result<()>
         patch(object, path, &value).await?;
     }
     let mut store = namespace.store_manifest("owned", &[("us-west", 2)]);
-    for owner in ["domicile_rights", "public"] {
+    for (owner, refusal) in [
+        ("domicile_rights", "are reserved"),
+        ("public", "PostgreSQL reserves"),
+    ] {
         store["spec"]["database"] = json!({ "owner": owner });
         let error = fixture.apply(&store).await.err();
         let error = error.with_context(|| format!("the owner {owner} was admitted"))?;
-        ensure!(error.to_string().contains("reserve"), "{error}");
+        ensure!(error.to_string().contains(refusal), "{error}");
     }
     Ok(())
 }
