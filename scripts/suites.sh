@@ -10,9 +10,11 @@ tests() {
 }
 export "$(cargo_variable "$TARGET" RUNNER)=$SOURCE/scripts/time-tests"
 
-# Lists the failed tests at the end of a run, because their output has usually scrolled away.
+# Lists the failed tests and their panic messages at the end of a run, because their output has usually scrolled away.
 list_failed_tests() {
-  ! grep --quiet ' FAILED$' "$TIMES" || printf '\nFailed tests, with their duration in seconds:\n%s\n' "$(sed -n 's/ FAILED$//p' "$TIMES" | sed 's/^/  /')"
+  grep --quiet ' FAILED$' "$TIMES" || return 0
+  printf '\nFailed tests, with their duration in seconds:\n'
+  sed --quiet 's/\(.*\) FAILED$/  \1/p; s/^0 thread /  thread /p' "$TIMES"
 }
 
 # Checks the dependencies against deny.toml. Passing the metadata keeps cargo-deny from fetching crates that only other platforms need.
