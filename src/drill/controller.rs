@@ -16,12 +16,15 @@ use rustls::pki_types::{CertificateDer, ServerName};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-use domicile_api::drill_progress::{CHECK, CONTROL_PORT, HEARTBEAT, Progress};
+use domicile_api::drill_progress::{
+    CHECK, CONTROL_PORT, HEARTBEAT, HEARTBEAT_TIMEOUT_SECONDS, Progress,
+};
 
 use crate::identity::RunCertificate;
 
-/// Half of the heartbeat timeout after which the client stops its load.
-const COMMAND_TIMEOUT: Duration = Duration::from_secs(1);
+/// Half of the heartbeat timeout, which leaves time for a second attempt. With a shorter timeout,
+/// no TLS handshake would finish on a node that is busy with the failover.
+const COMMAND_TIMEOUT: Duration = Duration::from_millis(HEARTBEAT_TIMEOUT_SECONDS * 500);
 /// A progress report with a minute of samples takes a few kilobytes.
 const MAX_RESPONSE_BYTES: usize = 64 << 10;
 
@@ -49,7 +52,7 @@ impl DrillClientHandle {
         })
     }
 
-    /// Tells the client to start or continue its load. Call this every 250 ms: after two seconds
+    /// Tells the client to start or continue its load. After [`HEARTBEAT_TIMEOUT_SECONDS`]
     /// without a call, the client stops the load permanently.
     pub async fn continue_load(&self) -> anyhow::Result<Progress> {
         self.send_command(HEARTBEAT).await
@@ -64,7 +67,7 @@ impl DrillClientHandle {
     async fn send_command(&self, path: &str) -> anyhow::Result<Progress> {
         let result = tokio::time::timeout(COMMAND_TIMEOUT, self.post(path)).await;
         result
-            .context("timed out after 1 s")
+            .with_context(|| format!("timed out after {COMMAND_TIMEOUT:?}"))
             .flatten()
             .with_context(|| {
                 format!(

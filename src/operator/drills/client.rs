@@ -16,8 +16,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
 use crate::common::pod_http::get_json;
 
-/// Interval between polls of a drill's state, and between heartbeats. The client stops after eight
-/// missed heartbeats.
+/// Interval between polls of a drill's state, and between heartbeats.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Enough for an hour of per-second samples of about 60 bytes each.
 const MAX_TIME_SERIES_BYTES: usize = 512 << 10;

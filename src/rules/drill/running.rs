@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use domicile_api::drill_progress::{ClientPhase, Progress, Second};
+use domicile_api::drill_progress::{ClientPhase, HEARTBEAT_TIMEOUT_SECONDS, Progress, Second};
 use domicile_api::privacy_data_store::{InstanceRole, InstanceStatus};
 use domicile_api::{FailoverDrillSpec, PrivacyDataStore, RightsWorkflow};
 use jiff::{SignedDuration, Timestamp};
@@ -84,6 +84,14 @@ fn measurement_failure(run: &RunSnapshot<'_>) -> Option<String> {
             .unwrap_or("no cause was reported");
         return Some(format!("the drill client failed: {cause}"));
     }
+    // The load never resumes, so the failover could not be seen to complete.
+    if progress.phase > ClientPhase::Steady {
+        return Some(format!(
+            "the drill client stopped its load, because it received no heartbeat from the operator \
+             for {HEARTBEAT_TIMEOUT_SECONDS} s; check the CPU load of their nodes, and the network \
+             between them"
+        ));
+    }
     if run.progress_age >= CLIENT_RESPONSE_TIMEOUT {
         return Some(format!(
             "the drill client has not responded for {} s",
@@ -129,8 +137,7 @@ fn check_write_outage(run: &RunSnapshot<'_>) -> Option<RunEnd> {
     let expected = i64::from(run.drill.expect.writes_again_seconds);
     let timeout_secs = expected.max(MIN_WRITE_OUTAGE_TIMEOUT.as_secs());
     let outage_millis = run.progress.silent_millis.unwrap_or(0);
-    let committing = run.progress.phase <= ClientPhase::Steady;
-    if !committing || outage_millis < timeout_secs.saturating_mul(1000) {
+    if outage_millis < timeout_secs.saturating_mul(1000) {
         return None;
     }
     Some(match run.injected {

@@ -149,18 +149,6 @@ fn normal_failover_symptoms_do_not_abort() {
         abort_reason(&run_after_kill(&drill, &slow, &steady_progress(10), 599)),
         None
     );
-    // The client does not commit while it checks for lost commits.
-    progress.phase = ClientPhase::Checking;
-    progress.silent_millis = Some(300_000);
-    assert_eq!(
-        abort_reason(&run_after_kill(
-            &drill,
-            &store_after_failover(),
-            &progress,
-            400
-        )),
-        None
-    );
 }
 
 #[test]
@@ -283,6 +271,16 @@ fn aborts_if_client_cannot_measure() {
         abort_reason(&ramping_up),
         failed("the drill client did not reach 20 commits per second within 4 minutes")
     );
+    for stopped in [ClientPhase::Checking, ClientPhase::Done] {
+        progress.phase = stopped;
+        assert_eq!(
+            abort_reason(&run_after_kill(&drill, &store, &progress, 1)),
+            failed(
+                "the drill client stopped its load, because it received no heartbeat from the \
+                 operator for 5 s; check the CPU load of their nodes, and the network between them"
+            )
+        );
+    }
     progress.phase = ClientPhase::Failed;
     progress.trouble = Some("the store has no connection left".to_owned());
     assert_eq!(
