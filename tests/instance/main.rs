@@ -30,6 +30,7 @@ mod drill_databases;
 mod drivers;
 mod failover;
 mod freeze;
+mod history;
 mod key_replication;
 mod libraries;
 mod locale;

@@ -26,6 +26,8 @@ pub struct BackupFixture {
     pub minio: Option<Minio>,
     pub access: BucketAccess,
     pub key: KeyPair,
+    /// The namespace and name of the store that writes the backups.
+    pub store: String,
     /// Number of stores that have been restored in sequence, each from the previous one.
     generation: u32,
     /// Erasure journal rows that are not in the bucket and are passed to the restore separately.
@@ -41,17 +43,26 @@ impl BackupFixture {
     }
 
     pub fn in_bucket(access: &BucketAccess, fixture: &Fixture, instances: u32) -> Self {
-        let backups = Self {
-            minio: None,
-            access: access.clone(),
-            key: KeyPair::new(),
-            generation: 0,
-            unarchived_erasures: None,
-        };
+        let backups = Self::of_store(access, STORE_PREFIX.trim_end_matches('/'));
         for instance in 1..=instances {
             backups.mount_backup_secret(fixture, instance);
         }
         backups
+    }
+
+    pub fn of_store(access: &BucketAccess, store: &str) -> Self {
+        Self {
+            minio: None,
+            access: access.clone(),
+            key: KeyPair::new(),
+            store: store.to_owned(),
+            generation: 0,
+            unarchived_erasures: None,
+        }
+    }
+
+    fn prefix(&self) -> String {
+        format!("{}/", self.store)
     }
 
     /// Makes the next restored store write its own backups, under the same prefix but with a new
@@ -68,14 +79,14 @@ impl BackupFixture {
     pub async fn wait_for_lineage(&self) -> BackupBucket {
         let (mut own_prefix, uid) = (None, self.uid());
         wait_until("the bucket has the store's lineage", async || {
-            let prefixes = self.access.bucket(STORE_PREFIX).list_dirs("").await;
-            let mut prefixes = prefixes.unwrap_or_default().into_iter();
+            let prefixes = self.access.bucket(&self.prefix()).list_dirs("").await;
+            let mut prefixes = prefixes.unwrap_or_default().into_iter().rev();
             own_prefix = prefixes.find(|prefix| parse_lineage_term(prefix, Some(&uid)).is_some());
             own_prefix.is_some()
         })
         .await;
         self.access
-            .bucket(STORE_PREFIX)
+            .bucket(&self.prefix())
             .with_subdir(&own_prefix.unwrap())
     }
 
@@ -84,8 +95,8 @@ impl BackupFixture {
         let dir = fixture.path(instance, "backup");
         let recipients = format!("2026-01-01 {}\n", self.key.public);
         self.access
-            .write_backup_secret(STORE_PREFIX, &recipients, &dir);
-        let mut bucket_config = self.access.backup_destination(STORE_PREFIX);
+            .write_backup_secret(&self.prefix(), &recipients, &dir);
+        let mut bucket_config = self.access.backup_destination(&self.prefix());
         bucket_config.store_uid = self.uid();
         std::fs::write(
             dir.join("place.json"),
@@ -96,12 +107,21 @@ impl BackupFixture {
 
     /// Requests a base backup from `instance`, waits for it to finish, and returns the lineage.
     pub async fn take_base_backup(&self, fixture: &Fixture, instance: &str) -> BackupBucket {
-        let lineage = self.wait_for_lineage().await;
-        request_backup(fixture, BACKUP_ID, instance);
+        self.take_base_backup_as(fixture, instance, BACKUP_ID).await
+    }
+
+    pub async fn take_base_backup_as(
+        &self,
+        fixture: &Fixture,
+        instance: &str,
+        id: &str,
+    ) -> BackupBucket {
+        let mut lineage = self.wait_for_lineage().await;
+        request_backup(fixture, id, instance);
         wait_until("the base backup is finished", async || {
-            let done = lineage
-                .get(&format!("base/{BACKUP_ID}/done.json"), 1 << 20)
-                .await;
+            // A store whose backups were disabled begins a new lineage.
+            lineage = self.wait_for_lineage().await;
+            let done = lineage.get(&format!("base/{id}/done.json"), 1 << 20).await;
             done.unwrap().is_some()
         })
         .await;
@@ -113,7 +133,7 @@ impl BackupFixture {
     pub async fn add_foreign_lineage(&self, lineage: &BackupBucket) {
         let other = self
             .access
-            .bucket(STORE_PREFIX)
+            .bucket(&self.prefix())
             .with_subdir("another_00000001/");
         for object in lineage.list("", "").await.unwrap() {
             let mut bytes = lineage.get(&object.name, 64 << 20).await.unwrap().unwrap();
@@ -179,7 +199,8 @@ impl BackupFixture {
         key: &str,
     ) -> Result<RestoreRecord, String> {
         let (restore, keys) = (destination.path(1, "restore"), destination.path(1, "keys"));
-        self.access.write_backup_secret(STORE_PREFIX, "", &restore);
+        self.access
+            .write_backup_secret(&self.prefix(), "", &restore);
         if let Some(rows) = &self.unarchived_erasures {
             std::fs::write(
                 restore.join(UNARCHIVED_ROWS_FILE),

@@ -1,0 +1,318 @@
+//! The processes of a history: a store with backups, a gateway and a worker. This
+//! module writes the files and the status fields that the operator would.
+
+use std::fs::File;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+
+use domicile::api::names::rights::{Role, database, role};
+use domicile::api::privacy_data_store::{InstanceRole, TableAccess};
+use domicile::backup::bucket::BackupBucket;
+use domicile::backup::mounted_secret::{DESTINATION_FILE, SUSPENDED_FILE, SuspendedBackups};
+use domicile::ledger::workflow_file::{System, Workflow};
+use domicile_test_support::gateway_client::{GatewayClient, plain_http_get};
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
+use serde_json::{Value, json};
+use tokio::process::{Child, Command};
+
+use super::application::BILLING_DATABASE;
+use crate::backup::wait_for_archive;
+use crate::fixture::{Fixture, Node, PASSWORD, PORT, domicile_binary, psql, wait_until};
+use crate::restore::BackupFixture;
+use crate::workflow_access::{WORKFLOW, conninfo, consumers_access, request_access, table_access};
+
+/// The number of the loopback address on which the gateway and the worker listen.
+const PODS_HOST: u8 = 21;
+
+pub struct Store {
+    /// The gateway and the worker. Fields are dropped in order, so the directory goes last.
+    gateway: Option<Child>,
+    worker: Option<Child>,
+    /// The primary comes first.
+    nodes: Vec<(u32, Node)>,
+    pub backups: BackupFixture,
+    /// Unset while backups are disabled.
+    lineage: Option<BackupBucket>,
+    fixture: Fixture,
+}
+
+impl Store {
+    pub fn new_fixture(instances: u32) -> Fixture {
+        let mut fixture = Fixture::new(instances, "Preferred");
+        // The oracle reads dumps, not files, and the cleanup takes CPU time.
+        fixture.residue_check_interval = std::time::Duration::from_secs(3600);
+        fixture
+    }
+
+    /// Starts the instances, on empty volumes or on a restored one, and takes a base backup.
+    pub async fn start(fixture: Fixture, instances: u32, backups: BackupFixture) -> Self {
+        let mut nodes = Vec::new();
+        for instance in 1..=instances {
+            nodes.push((instance, fixture.start(instance)));
+            fixture.wait_for_ready(instance).await;
+        }
+        let mut store = Self {
+            gateway: None,
+            worker: None,
+            nodes,
+            backups,
+            lineage: None,
+            fixture,
+        };
+        store.enable_backups().await;
+        store
+    }
+
+    pub fn primary(&self) -> &Node {
+        &self.nodes[0].1
+    }
+
+    fn path(&self, relative: &str) -> PathBuf {
+        self.fixture.dir.path().join(relative)
+    }
+
+    fn pod_address(&self, port: u16) -> SocketAddr {
+        SocketAddr::new(self.fixture.address(PODS_HOST), port)
+    }
+
+    fn conninfo(&self, database: &str) -> String {
+        self.primary().app_conninfo(&format!("dbname={database}"))
+    }
+
+    /// Runs SQL as the application.
+    pub async fn sql(&self, database: &str, sql: &str) -> String {
+        psql(&self.conninfo(database), sql).await.expect(sql)
+    }
+
+    pub async fn dump(&self, database: &str) -> String {
+        let mut command = Command::new(self.fixture.bin_dir.join("pg_dump"));
+        command.args([
+            "--data-only",
+            "--exclude-schema=domicile",
+            &self.conninfo(database),
+        ]);
+        command.env_clear().env("PGPASSWORD", PASSWORD);
+        let output = command.output().await.unwrap();
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    }
+
+    pub async fn add_database(&self, name: &str) {
+        let declared = serde_json::from_value(json!({"name": name, "owner": "app"})).unwrap();
+        self.fixture
+            .update_store(|store| store.spec.databases = vec![declared]);
+        wait_until("the database exists", async || {
+            psql(&self.conninfo(name), "SELECT").await.is_ok()
+        })
+        .await;
+    }
+
+    pub fn instances(&self) -> u32 {
+        self.nodes.len().try_into().unwrap()
+    }
+
+    /// Kills the primary, and starts it again once a standby is promoted.
+    pub async fn fail_over(&mut self) {
+        let mut standbys = Vec::from_iter(self.nodes[1..].iter().map(|(instance, _)| *instance));
+        standbys.sort_unstable();
+        self.fixture
+            .wait_for_sync_standbys(self.primary(), &standbys)
+            .await;
+        let (instance, node) = self.nodes.remove(0);
+        node.kill().await;
+        wait_until("a standby is promoted", async || {
+            self.nodes.rotate_left(1);
+            let status = self.primary().status().await;
+            status.is_some_and(|status| status.role == InstanceRole::Primary && status.ready)
+        })
+        .await;
+        self.nodes.push((instance, self.fixture.start(instance)));
+        self.fixture.wait_for_ready(instance).await;
+    }
+
+    pub fn has_backups(&self) -> bool {
+        self.lineage.is_some()
+    }
+
+    pub async fn wait_for_archive(&self) {
+        if let Some(lineage) = &self.lineage {
+            wait_for_archive(self.primary(), lineage).await;
+        }
+    }
+
+    pub async fn enable_backups(&mut self) {
+        for instance in 1..=self.instances() {
+            self.backups.mount_backup_secret(&self.fixture, instance);
+            let suspension = self.fixture.path(instance, "backup").join(SUSPENDED_FILE);
+            let _ = std::fs::remove_file(suspension);
+        }
+        let id = Timestamp::now().strftime("%Y%m%dT%H%M%SZ").to_string();
+        let instance = &self.primary().config.instance;
+        let backup = self
+            .backups
+            .take_base_backup_as(&self.fixture, instance, &id);
+        self.lineage = Some(backup.await);
+    }
+
+    pub async fn disable_backups(&mut self) {
+        self.wait_for_archive().await;
+        self.lineage = None;
+        let suspension = SuspendedBackups {
+            recipient: self.backups.key.public.clone(),
+            gone_after_days: None,
+            retain_wal_until: None,
+        };
+        for instance in 1..=self.instances() {
+            let dir = self.fixture.path(instance, "backup");
+            replace_file(&dir.join(SUSPENDED_FILE), &json!(suspension).to_string());
+            std::fs::remove_file(dir.join(DESTINATION_FILE)).unwrap();
+        }
+        wait_until("backups are disabled", async || {
+            let setting = self.primary().sql("SHOW domicile.backups_rest").await;
+            setting.as_deref() == Ok("on")
+        })
+        .await;
+    }
+
+    fn hosts(&self) -> Vec<String> {
+        let hosts = (1..).take(self.nodes.len());
+        Vec::from_iter(hosts.map(|host| self.fixture.address(host).to_string()))
+    }
+
+    /// Returns a database's address in the form that `workflow.json` has.
+    pub fn address_of(&self, database: &str) -> Value {
+        json!({"hosts": self.hosts(), "port": PORT, "name": database})
+    }
+
+    /// Applies a revision of the workflow, and returns a client once it is in effect. The worker
+    /// keeps running, and the gateway is replaced, because it reloads only every five seconds.
+    pub async fn apply_workflow(&mut self, mut workflow: Value, revision: usize) -> GatewayClient {
+        let settings = json!({
+            "name": WORKFLOW, "namespace": "n", "regimes": ["eu-gdpr"], "revision": revision,
+            "promptnessSeconds": 10, "closedRequestsMonths": 24, "ledger": self.address_of(&database(WORKFLOW)),
+            "nobodyFound": {"requests": "Close", "lists": "Close"},
+        });
+        for (key, value) in settings.as_object().unwrap() {
+            workflow[key] = value.clone();
+        }
+        let workflow: Workflow = serde_json::from_value(workflow).unwrap();
+        self.grant_access(&workflow).await;
+        replace_file(&self.path("workflow.json"), &workflow.to_json().unwrap());
+        if self.worker.is_none() {
+            self.write_pod_files();
+            let listen = format!("--listen={}", self.pod_address(8009));
+            let arguments = [
+                "--region=here",
+                "--name=worker",
+                "--targets=targets",
+                &listen,
+            ];
+            self.worker = Some(self.spawn("worker", &arguments));
+        }
+        if let Some(mut gateway) = self.gateway.take() {
+            gateway.kill().await.unwrap();
+        }
+        let arguments = [
+            "--serving=serving",
+            "--client-ca=serving/ca.crt",
+            "--allow-cn=staff",
+            &format!("--http={}", self.pod_address(8008)),
+            &format!("--https={}", self.pod_address(8443)),
+        ];
+        self.gateway = Some(self.spawn("gateway", &arguments));
+        wait_until("the revision is in effect", async || {
+            let (ledger, sql) = (database(WORKFLOW), "SELECT revision FROM ledger.revision");
+            self.primary().sql_in(&ledger, sql).await == Ok(revision.to_string())
+                && plain_http_get(self.pod_address(8008), "/readyz").await.0 == 200
+        })
+        .await;
+        let (ca, address) = (&self.fixture.ca, self.pod_address(8443));
+        GatewayClient::new(address, &ca.pem, None, Some(ca.issue_pem(&["staff"])))
+    }
+
+    async fn grant_access(&self, workflow: &Workflow) {
+        let System::PostgreSql { erase, retain, .. } = &workflow.targets[0].system else {
+            panic!("the first target is the store");
+        };
+        let mut tables = Vec::from_iter(erase.iter().map(TableAccess::from));
+        tables.extend(retain.iter().map(|r| table_access(&r.table, false, &[])));
+        tables.push(table_access("customer", false, &["no_sale", "no_calls"]));
+        let reads = tables
+            .iter()
+            .map(|t| format!("SELECT FROM {} LIMIT 0;", t.table));
+        let reads = Vec::from_iter(reads).concat();
+        request_access(&self.fixture, consumers_access(tables));
+        let worker = role(WORKFLOW, Role::Worker);
+        let worker = conninfo(&self.fixture, self.primary(), "app", &worker, Some(&worker));
+        wait_until("the worker has its privileges", async || {
+            psql(&worker, &reads).await.is_ok()
+        })
+        .await;
+    }
+
+    fn write_pod_files(&self) {
+        let ca = &self.fixture.ca;
+        ca.write_tls_secret(&self.path("gateway"), &role(WORKFLOW, Role::Gateway));
+        ca.write_tls_secret(&self.path("worker"), &role(WORKFLOW, Role::Worker));
+        ca.write_tls_secret(&self.path("serving"), "localhost");
+        // The workflow's keys outlive a store.
+        let today = Timestamp::now().to_zoned(TimeZone::UTC).date();
+        replace_file(&self.path("keys/hash"), &"h".repeat(32));
+        for day in [today.yesterday().unwrap(), today, today.tomorrow().unwrap()] {
+            replace_file(
+                &self.path(&format!("keys/epoch-{day}")),
+                &format!("{day:-<32}", day = day.to_string()),
+            );
+        }
+        let password = Vec::from_iter(PASSWORD.bytes().map(|byte| format!("%{byte:02X}"))).concat();
+        let hosts =
+            Vec::from_iter(self.hosts().iter().map(|host| format!("{host}:{PORT}"))).join(",");
+        let url = format!(
+            "postgresql://app:{password}@{hosts}/{BILLING_DATABASE}?target_session_attrs=read-write"
+        );
+        let credentials = self.path("targets").join(BILLING_DATABASE);
+        replace_file(&credentials.join("url"), &url);
+        replace_file(&credentials.join("ca.crt"), &ca.pem);
+        // The gateway authenticates its client by certificate, and never calls this API server.
+        let kubeconfig = json!({
+            "apiVersion": "v1", "kind": "Config", "current-context": "c",
+            "contexts": [{"name": "c", "context": {"cluster": "c", "user": "u"}}],
+            "clusters": [{"name": "c", "cluster": {"server": format!("http://{}", self.pod_address(1))}}],
+            "users": [{"name": "u", "user": {}}],
+        });
+        replace_file(&self.path("kubeconfig"), &kubeconfig.to_string());
+    }
+
+    fn spawn(&self, name: &str, arguments: &[&str]) -> Child {
+        let log = File::create(self.path(&format!("{name}.log"))).unwrap();
+        let mut command = Command::new(domicile_binary());
+        command
+            .args([name, "--config=workflow.json", "--keys=keys", "--tls", name])
+            .args(arguments)
+            .current_dir(self.fixture.dir.path())
+            .env("KUBECONFIG", "kubeconfig")
+            .stdin(Stdio::null())
+            .stdout(log.try_clone().unwrap())
+            .stderr(log);
+        command.kill_on_drop(true).spawn().unwrap()
+    }
+
+    /// Stops all processes, and returns the backups that the store leaves behind.
+    pub async fn destroy(self) -> BackupFixture {
+        for mut pod in self.gateway.into_iter().chain(self.worker) {
+            pod.kill().await.unwrap();
+        }
+        crate::fixture::kill_all(self.nodes.into_iter().map(|(_, node)| node)).await;
+        self.backups
+    }
+}
+
+/// Writes a file atomically, as the kubelet does.
+fn replace_file(path: &Path, content: &str) {
+    std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+    let temporary = path.with_extension("new");
+    std::fs::write(&temporary, content).unwrap();
+    std::fs::rename(temporary, path).unwrap();
+}

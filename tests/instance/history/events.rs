@@ -1,0 +1,161 @@
+//! The events of a history, and their generator.
+//!
+//! An event that is impossible when its turn comes is skipped, so any part of a history is one too.
+
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom as _;
+use rand::{Rng as _, SeedableRng as _};
+
+const EVENTS: usize = 50;
+
+/// The number of a data subject, which the product never sees.
+pub type Subject = u32;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    Deletion,
+    Access,
+    Correction,
+    OptOut,
+}
+
+/// The identifiers that a data subject puts in a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Given {
+    Id,
+    Address,
+    AddressAndId,
+    CapitalizedAddress,
+    /// The ID is mistyped, and is that of another data subject.
+    AddressAndIdOf(Subject),
+    FormattedPhone,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Approval {
+    NotNeeded,
+    Needed,
+}
+
+/// How the rows of a new table refer to their customer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Link {
+    NoForeignKey,
+    SetNull,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Event {
+    SignUp(Subject),
+    /// Writes a row that belongs to both data subjects.
+    Message(Subject, Subject),
+    ChangeAddress(Subject),
+    /// The first data subject takes the address with which the second signed up, if it is free.
+    TakeAddressOf(Subject, Subject),
+    Request(Kind, Subject, Given, Approval),
+    /// Staff approve the waiting requests, select the requesters' accounts, and make corrections.
+    Review,
+    Hold(Subject),
+    Release(Subject),
+    OptIn(Subject),
+    /// A migration adds a table with a row for each customer, and no rule covers it yet.
+    AddTable(Link),
+    CoverTables,
+    /// Adds an opt-out rule that matches telephone numbers.
+    AddPhoneRule,
+    /// Adds a database to the store, and a target for it.
+    AddDatabase,
+    RenameTarget,
+    RenameIdentifier,
+    Failover,
+    DisableBackups,
+    EnableBackups,
+    MarkRecoveryTarget,
+    /// Replaces the store with its state at the marked recovery target.
+    Restore,
+    /// Repeats the last restore from the same source.
+    RestoreAgain,
+}
+
+impl Event {
+    pub fn subjects(self) -> Vec<Subject> {
+        match self {
+            Self::Message(a, b)
+            | Self::TakeAddressOf(a, b)
+            | Self::Request(_, a, Given::AddressAndIdOf(b), _) => vec![a, b],
+            Self::SignUp(a)
+            | Self::ChangeAddress(a)
+            | Self::Request(_, a, ..)
+            | Self::Hold(a)
+            | Self::Release(a)
+            | Self::OptIn(a) => vec![a],
+            _ => Vec::new(),
+        }
+    }
+}
+
+/// Returns the history of a seed. Three in ten consecutive seeds have a restore.
+///
+/// Each seed leaves out a random half of the less common events (swarm testing). Otherwise the most
+/// likely defect would end every history, and hide the others.
+pub fn generate(seed: u64) -> Vec<Event> {
+    let rng = &mut StdRng::seed_from_u64(seed);
+    let enabled: u32 = rng.random();
+    let mut history = Vec::from_iter((1..=3).map(Event::SignUp));
+    let mut subjects = 3;
+    while history.len() < EVENTS {
+        // Recent data subjects are the most likely to have an account still.
+        let mut recent = || subjects - rng.random_range(0..subjects.min(5));
+        let (a, b) = (recent(), recent());
+        let kinds = [Kind::Deletion, Kind::Deletion, Kind::Access, Kind::OptOut];
+        let kind = *kinds.choose(rng).unwrap();
+        let request = |kind, given| Event::Request(kind, a, given, Approval::NotNeeded);
+        let waiting = |given| Event::Request(Kind::Deletion, a, given, Approval::Needed);
+        let common = [
+            (10, Event::SignUp(subjects + 1)),
+            (4, request(kind, Given::Address)),
+            (4, request(kind, Given::AddressAndId)),
+            (2, Event::Review),
+        ];
+        let optional: [&[(u32, Event)]; 15] = [
+            &[(6, Event::Message(a, b))],
+            &[(4, Event::ChangeAddress(a))],
+            &[(3, Event::TakeAddressOf(a, b))],
+            &[
+                (2, waiting(Given::Address)),
+                (2, waiting(Given::AddressAndId)),
+            ],
+            &[(1, request(kind, Given::CapitalizedAddress))],
+            &[(1, request(kind, Given::AddressAndIdOf(b)))],
+            &[(1, request(Kind::Correction, Given::AddressAndId))],
+            &[(3, Event::Hold(a)), (2, Event::Release(a))],
+            &[(2, request(Kind::OptOut, Given::Id)), (2, Event::OptIn(a))],
+            &[
+                (1, Event::AddPhoneRule),
+                (1, request(Kind::OptOut, Given::FormattedPhone)),
+            ],
+            &[
+                (1, Event::AddTable(Link::NoForeignKey)),
+                (1, Event::AddTable(Link::SetNull)),
+                (2, Event::CoverTables),
+            ],
+            &[(1, Event::AddDatabase)],
+            &[(1, Event::RenameTarget), (1, Event::RenameIdentifier)],
+            &[(1, Event::Failover)],
+            &[(1, Event::DisableBackups), (3, Event::EnableBackups)],
+        ];
+        let optional = (0..).zip(optional).filter(|(n, _)| enabled >> n & 1 == 1);
+        let choices = Vec::from_iter(common.iter().chain(optional.flat_map(|(_, e)| e)));
+        let (_, event) = choices.choose_weighted(rng, |(weight, _)| *weight).unwrap();
+        subjects += u32::from(matches!(event, Event::SignUp(_)));
+        history.push(*event);
+    }
+    if seed % 10 < 3 {
+        if rng.random() {
+            history.insert(rng.random_range(40..48), Event::RestoreAgain);
+        }
+        history.insert(rng.random_range(22..36), Event::Restore);
+        history.insert(rng.random_range(6..20), Event::MarkRecoveryTarget);
+    }
+    history
+}

@@ -1,0 +1,163 @@
+//! Decides whether the product has broken a guarantee. Every row carries a unique marker, and the
+//! oracle searches dumps and exports for those markers. It knows nothing of the workflow's rules.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use serde_json::Value;
+
+use super::events::{Kind, Subject};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ViolationKind {
+    BystanderErased,
+    BystanderExported,
+    BystanderReportedErased,
+    HeldRowErased,
+    ErasedRowCameBack,
+    RowOutlivedErasure,
+    OptOutMissing,
+    RequestRejected,
+    RequestLost,
+    RequestStuck,
+    RestoreRefused,
+}
+
+#[derive(Clone, Debug)]
+pub struct Violation {
+    pub kind: ViolationKind,
+    /// The data subjects whose events probably matter.
+    pub subjects: Vec<Subject>,
+    pub detail: String,
+}
+
+impl ViolationKind {
+    pub fn of<T>(self, subjects: &[Subject], detail: impl fmt::Display) -> Result<T, Violation> {
+        Err(Violation {
+            kind: self,
+            subjects: subjects.to_vec(),
+            detail: detail.to_string(),
+        })
+    }
+}
+
+impl fmt::Display for Violation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:?} {:?}: {}", self.kind, self.subjects, self.detail)
+    }
+}
+
+/// A row that the application has written. The application deletes none.
+#[derive(Clone, Debug)]
+pub struct MarkedRow {
+    pub marker: String,
+    pub table: String,
+    pub owners: Vec<Subject>,
+    /// The position of the event in the history.
+    pub written_at: usize,
+}
+
+/// A request that the gateway has accepted.
+pub struct Request {
+    pub id: String,
+    pub kind: Kind,
+    /// The real requester, whatever identifiers the request has.
+    pub subject: Subject,
+    /// The gateway's latest response for the request.
+    pub view: Value,
+    /// The position of the event after which the request had finished.
+    pub finished_at: Option<usize>,
+}
+
+impl Request {
+    /// Returns whether the outcome states that rows of `table` remain.
+    fn mentions(&self, table: &str) -> bool {
+        let mut steps = self.view["steps"].as_array().into_iter().flatten();
+        steps.any(|step| {
+            let evidence = &step["evidence"];
+            [&step["omissions"], &evidence["retained"]]
+                .iter()
+                .any(|part| part.to_string().contains(&format!("\"{table}\"")))
+        })
+    }
+}
+
+#[derive(Default)]
+pub struct Oracle {
+    pub requests: Vec<Request>,
+    pub held: BTreeSet<Subject>,
+    /// The accepted opt-outs, with their purposes, that no opt-in has lifted.
+    pub opt_outs: BTreeSet<(Subject, &'static str)>,
+    /// The markers that have been erased in any store of the history.
+    erased: BTreeSet<String>,
+}
+
+impl Oracle {
+    fn deletions<'a>(&'a self, subjects: &'a [Subject]) -> impl Iterator<Item = &'a Request> {
+        self.requests.iter().filter(|request| {
+            request.kind == Kind::Deletion
+                && subjects.contains(&request.subject)
+                && request.view["state"] != "awaiting-approval"
+        })
+    }
+
+    /// Checks a dump of all databases, to which the application has written `rows`.
+    pub fn check_dump(&mut self, rows: &[MarkedRow], dump: &str) -> Result<(), Violation> {
+        for row in rows {
+            let (owners, table) = (&row.owners, &row.table);
+            match (
+                dump.contains(&row.marker),
+                self.erased.contains(&row.marker),
+            ) {
+                (true, true) => return ViolationKind::ErasedRowCameBack.of(owners, table),
+                (true, false) => {
+                    let mut finished = self
+                        .deletions(owners)
+                        .filter(|request| request.finished_at > Some(row.written_at));
+                    if let Some(request) = finished.find(|request| !request.mentions(table)) {
+                        let detail = format!("{table}, in state {}", request.view["state"]);
+                        return ViolationKind::RowOutlivedErasure.of(owners, detail);
+                    }
+                }
+                (false, true) => {}
+                (false, false) if owners.iter().any(|owner| self.held.contains(owner)) => {
+                    return ViolationKind::HeldRowErased.of(owners, table);
+                }
+                (false, false) if self.deletions(owners).next().is_none() => {
+                    return ViolationKind::BystanderErased.of(owners, table);
+                }
+                (false, false) => drop(self.erased.insert(row.marker.clone())),
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks a lookup by all identifiers of a data subject's account, and one by its ID alone.
+    pub fn check_lookups(
+        &self,
+        subject: Subject,
+        [by_all, by_id]: [&Value; 2],
+        is_complete: bool,
+    ) -> Result<(), Violation> {
+        let reported = by_all["optedOut"].as_array().unwrap();
+        for (_, purpose) in self.opt_outs.iter().filter(|(s, _)| *s == subject) {
+            if is_complete && !reported.iter().any(|reported| reported == purpose) {
+                return ViolationKind::OptOutMissing.of(&[subject], purpose);
+            }
+        }
+        if !by_id["erasedAt"].is_null() && self.deletions(&[subject]).next().is_none() {
+            return ViolationKind::BystanderReportedErased.of(&[subject], "by ID");
+        }
+        Ok(())
+    }
+}
+
+pub fn check_export(subject: Subject, rows: &[MarkedRow], export: &str) -> Result<(), Violation> {
+    let mut exported = rows.iter().filter(|row| export.contains(&row.marker));
+    match exported.find(|row| !row.owners.contains(&subject)) {
+        Some(row) => {
+            ViolationKind::BystanderExported.of(&[&[subject], &*row.owners].concat(), &row.table)
+        }
+        None => Ok(()),
+    }
+}

@@ -1,0 +1,529 @@
+//! Carries out the events of a history as the application, its staff and its administrator. After
+//! each event, it waits until every request has finished or has a reason to wait, and consults the
+//! oracle.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::io::{Cursor, Read as _};
+use std::time::{Duration, Instant};
+
+use domicile::backup::base_backup::RecoveryTarget;
+use domicile::backup::restore_request::RestoreRequest;
+use domicile_test_support::gateway_client::{GatewayClient, GatewayResponse};
+use serde_json::{Value, json};
+
+use super::application::{
+    ACCOUNTS_SQL, Account, BILLING_DATABASE, BILLING_SCHEMA_SQL, Data, Manifest, SCHEMA_SQL,
+    change_address_sql, first_address,
+};
+use super::deployment::Store;
+use super::events::{Approval, Event, Given, Kind, Subject};
+use super::oracle::{Oracle, Request, Violation, ViolationKind, check_export};
+use crate::fixture::{poll_until, wait_until};
+use crate::minio::Minio;
+use crate::restore::{BackupFixture, current_time_target};
+use crate::subnet::Subnet;
+
+/// Longer than the minute after which a worker checks its rules and its held requests again.
+const STUCK_AFTER: Duration = Duration::from_secs(90);
+
+/// A violation, and the events up to the one that revealed it.
+#[derive(Debug)]
+pub struct Failure {
+    pub history: Vec<Event>,
+    pub violation: Violation,
+}
+
+impl fmt::Display for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "{}", self.violation)?;
+        let mut events = self.history.iter();
+        events.try_for_each(|event| writeln!(f, "    {event:?},"))
+    }
+}
+
+#[derive(Clone)]
+struct RecoveryPoint {
+    target: RecoveryTarget,
+    data: Data,
+}
+
+struct Runner {
+    store: Store,
+    gateway: GatewayClient,
+    minio: Minio,
+    /// The position of the current event.
+    now: usize,
+    data: Data,
+    manifest: Manifest,
+    accounts: Vec<Account>,
+    hold_ids: BTreeMap<Subject, String>,
+    recovery_point: Option<RecoveryPoint>,
+    last_restore: Option<(BackupFixture, RecoveryPoint)>,
+    oracle: Oracle,
+}
+
+/// Runs the history, and then removes every reason to wait, after which all requests must finish.
+pub async fn run(history: &[Event]) -> Result<(), Failure> {
+    // A failover needs three voters. Without one, standbys would only take CPU time.
+    let instances = if history.contains(&Event::Failover) {
+        3
+    } else {
+        1
+    };
+    let mut runner = Box::pin(Runner::start(instances)).await;
+    let holds = history.iter().filter_map(|event| match event {
+        Event::Hold(subject) => Some(Event::Release(*subject)),
+        _ => None,
+    });
+    // An approved request can ask for a selection of accounts, which takes a second review.
+    let ending = holds.chain([Event::CoverTables, Event::Review, Event::Review]);
+    let mut result = Ok(());
+    let mut done = Vec::new();
+    for (position, event) in history.iter().copied().chain(ending).enumerate() {
+        runner.now = position + 1;
+        let applied = Box::pin(runner.apply(event)).await;
+        if matches!(applied, Ok(false)) {
+            continue;
+        }
+        done.extend(history.get(position));
+        // A failover interrupts the request before it.
+        result = match applied {
+            Ok(_) if history.get(position + 1) == Some(&Event::Failover) => Ok(()),
+            Ok(_) => Box::pin(runner.check()).await,
+            Err(violation) => Err(violation),
+        };
+        if result.is_err() {
+            break;
+        }
+    }
+    let unfinished = runner
+        .oracle
+        .requests
+        .iter()
+        .find(|r| r.finished_at.is_none());
+    let result = result.and(unfinished.map_or(Ok(()), stuck));
+    runner.store.destroy().await;
+    result.map_err(|violation| Failure {
+        history: done,
+        violation,
+    })
+}
+
+fn stuck(request: &Request) -> Result<(), Violation> {
+    let view = &request.view;
+    let steps = view["steps"].as_array().into_iter().flatten();
+    let reasons = [
+        &view["state"],
+        &view["waitingFor"],
+        &view["heldUp"]["detail"],
+    ];
+    let reasons = reasons.into_iter().chain(steps.map(|step| &step["detail"]));
+    let reasons = Vec::from_iter(reasons.filter_map(Value::as_str)).join("; ");
+    ViolationKind::RequestStuck.of(&[request.subject], format!("{:?}: {reasons}", request.kind))
+}
+
+impl Runner {
+    async fn start(instances: u32) -> Self {
+        let fixture = Store::new_fixture(instances);
+        let minio = Minio::start(&Subnet::new(), 1).await;
+        let backups = BackupFixture::of_store(&minio, "n/store-0");
+        let mut store = Store::start(fixture, instances, backups).await;
+        store.sql("app", SCHEMA_SQL).await;
+        let (data, manifest) = (Data::default(), Manifest::new());
+        let workflow = manifest.to_workflow(&data, &store.address_of("app"));
+        Self {
+            gateway: store.apply_workflow(workflow, 1).await,
+            store,
+            minio,
+            now: 0,
+            data,
+            manifest,
+            accounts: Vec::new(),
+            hold_ids: BTreeMap::new(),
+            recovery_point: None,
+            last_restore: None,
+            oracle: Oracle::default(),
+        }
+    }
+
+    async fn apply_workflow(&mut self) {
+        let address = self.store.address_of("app");
+        let workflow = self.manifest.to_workflow(&self.data, &address);
+        self.gateway = self.store.apply_workflow(workflow, self.now + 1).await;
+    }
+
+    /// Sends a request until the gateway no longer asks to repeat it.
+    async fn call(&mut self, path: &str, body: Option<&Value>) -> GatewayResponse {
+        let mut response = None;
+        wait_until(path, async || {
+            let sent = match body {
+                Some(body) => self.gateway.post(path, body).await,
+                None => self.gateway.get(path).await,
+            };
+            response.insert(sent).status != 503
+        })
+        .await;
+        response.unwrap()
+    }
+
+    /// Sends a request that has no reason to fail.
+    async fn post(&mut self, path: &str, body: &Value) -> Value {
+        let response = self.call(path, Some(body)).await;
+        assert!(response.status < 300, "{path}: {}", response.text);
+        response.body
+    }
+
+    fn account(&self, subject: Subject) -> Option<Account> {
+        self.accounts.iter().find(|a| a.subject == subject).cloned()
+    }
+
+    async fn read_accounts(&mut self) {
+        let lines = self.store.sql("app", ACCOUNTS_SQL).await;
+        self.accounts = lines.lines().map(Account::parse).collect();
+    }
+
+    fn all_identifiers(&self, account: &Account) -> Value {
+        json!({&self.manifest.id: account.id, "email": account.email, "phone": account.phone})
+    }
+
+    fn has_uncovered_tables(&self) -> bool {
+        let mut tables = self.data.added_tables.iter();
+        tables.any(|table| !self.manifest.covered_tables.contains(table))
+    }
+
+    /// Carries out the event, and returns whether it was possible.
+    async fn apply(&mut self, event: Event) -> Result<bool, Violation> {
+        let accounts = Vec::from_iter(event.subjects().into_iter().map(|s| self.account(s)));
+        match (event, &accounts[..]) {
+            (Event::SignUp(subject), _) => self.sign_up(subject).await,
+            (Event::Message(..), [Some(from), Some(to)]) => {
+                let sql = self.data.message_sql(from, to, self.now);
+                self.store.sql("app", &sql).await;
+            }
+            (Event::ChangeAddress(_), [Some(account)]) => {
+                let address = format!("later-{}@example.com", self.now);
+                self.store
+                    .sql("app", &change_address_sql(account, &address))
+                    .await;
+            }
+            (Event::TakeAddressOf(_, other), [Some(account), _])
+                if self
+                    .accounts
+                    .iter()
+                    .all(|a| a.email != first_address(other)) =>
+            {
+                let sql = change_address_sql(account, &first_address(other));
+                self.store.sql("app", &sql).await;
+            }
+            (Event::Request(kind, _, given, approval), [Some(account), ..]) => {
+                return self.submit(kind, account, given, approval).await;
+            }
+            (Event::Review, _) => return Ok(self.review().await),
+            (Event::Hold(subject), [Some(account)]) if !self.oracle.held.contains(&subject) => {
+                let identifiers = self.all_identifiers(account);
+                let hold = json!({"identifiers": identifiers, "basis": "litigation", "reference": "Case 1"});
+                let hold = self.post("/v1/holds", &hold).await;
+                self.hold_ids
+                    .insert(subject, hold["id"].as_str().unwrap().into());
+                self.oracle.held.insert(subject);
+            }
+            (Event::Release(subject), _) if self.oracle.held.remove(&subject) => {
+                let path = format!("/v1/holds/{}/release", self.hold_ids[&subject]);
+                let response = self.call(&path, Some(&json!({}))).await;
+                if response.status >= 300 {
+                    return ViolationKind::RequestLost.of(&[subject], response.text);
+                }
+            }
+            (Event::OptIn(subject), [Some(account)]) => {
+                let body =
+                    json!({"identifiers": self.all_identifiers(account), "purposes": ["sale"]});
+                if self.call("/v1/opt-ins", Some(&body)).await.status != 204 {
+                    return Ok(false);
+                }
+                self.oracle.opt_outs.remove(&(subject, "sale"));
+            }
+            _ => return Box::pin(self.administer(event)).await,
+        }
+        Ok(true)
+    }
+
+    /// Like [`Self::apply`], for the events that concern no particular data subject.
+    async fn administer(&mut self, event: Event) -> Result<bool, Violation> {
+        match event {
+            Event::AddTable(link) => {
+                let sql = self.data.add_table_sql(link, &self.accounts, self.now);
+                self.store.sql("app", &sql).await;
+            }
+            Event::CoverTables if self.has_uncovered_tables() => {
+                self.manifest.covered_tables = self.data.added_tables.clone();
+                self.apply_workflow().await;
+            }
+            Event::AddPhoneRule if !self.manifest.has_phone_rule => {
+                self.manifest.has_phone_rule = true;
+                self.apply_workflow().await;
+            }
+            Event::AddDatabase if !self.data.has_billing => {
+                self.data.has_billing = true;
+                self.store.add_database(BILLING_DATABASE).await;
+                let fill = self.data.fill_sql("payer", &self.accounts, self.now);
+                let sql = format!("{BILLING_SCHEMA_SQL}; {fill}");
+                self.store.sql(BILLING_DATABASE, &sql).await;
+                self.apply_workflow().await;
+            }
+            Event::RenameTarget => {
+                let former =
+                    std::mem::replace(&mut self.manifest.target, format!("shop-{}", self.now));
+                self.apply_workflow().await;
+                let path = format!("/v1/targets/{former}/retire");
+                while self.post(&path, &json!({"reason": "renamed"})).await["complete"] != true {}
+            }
+            Event::RenameIdentifier => {
+                self.manifest.id = format!("userId{}", self.now);
+                self.apply_workflow().await;
+            }
+            Event::Failover => self.store.fail_over().await,
+            Event::DisableBackups if self.store.has_backups() => self.store.disable_backups().await,
+            Event::EnableBackups if !self.store.has_backups() => self.store.enable_backups().await,
+            Event::MarkRecoveryTarget => {
+                if !self.store.has_backups() {
+                    self.store.enable_backups().await;
+                }
+                self.recovery_point = Some(RecoveryPoint {
+                    target: current_time_target(self.store.primary()).await,
+                    data: self.data.clone(),
+                });
+            }
+            Event::Restore | Event::RestoreAgain => {
+                return Box::pin(self.restore(event == Event::RestoreAgain)).await;
+            }
+            _ => return Ok(false),
+        }
+        Ok(true)
+    }
+
+    async fn sign_up(&mut self, subject: Subject) {
+        let sql = self.data.sign_up_sql(subject, self.now);
+        self.store.sql("app", &sql).await;
+        self.read_accounts().await;
+        let account = [self.account(subject).unwrap()];
+        let sql = ["purchase", "invoice"].map(|t| self.data.fill_sql(t, &account, self.now));
+        self.store.sql("app", &sql.concat()).await;
+        if self.data.has_billing {
+            let sql = self.data.fill_sql("payer", &account, self.now);
+            self.store.sql(BILLING_DATABASE, &sql).await;
+        }
+    }
+
+    async fn submit(
+        &mut self,
+        kind: Kind,
+        account: &Account,
+        given: Given,
+        approval: Approval,
+    ) -> Result<bool, Violation> {
+        let (id, email, subject) = (&self.manifest.id, &account.email, account.subject);
+        let identifiers = match given {
+            Given::Id => json!({id: account.id}),
+            Given::Address => json!({"email": email}),
+            Given::AddressAndId => json!({"email": email, id: account.id}),
+            Given::CapitalizedAddress => json!({"email": email[..1].to_uppercase() + &email[1..]}),
+            Given::AddressAndIdOf(other) => match self.account(other) {
+                Some(other) => json!({"email": email, id: other.id}),
+                None => return Ok(false),
+            },
+            Given::FormattedPhone if !self.manifest.has_phone_rule => return Ok(false),
+            Given::FormattedPhone => json!({"phone": account.formatted_phone()}),
+        };
+        let purpose = match given {
+            Given::FormattedPhone => "marketing",
+            _ => "sale",
+        };
+        let mut body = match kind {
+            Kind::Deletion => json!({"kind": "deletion"}),
+            Kind::Access => json!({"kind": "access"}),
+            Kind::Correction => json!({"kind": "correction"}),
+            Kind::OptOut => json!({"kind": "opt-out", "purposes": [purpose]}),
+        };
+        body["identifiers"] = identifiers;
+        body["needsApproval"] = json!(approval == Approval::Needed);
+        let response = self.call("/v1/requests", Some(&body)).await;
+        if response.status != 201 {
+            return ViolationKind::RequestRejected.of(&[subject], &response.body["detail"]);
+        }
+        if kind == Kind::OptOut {
+            self.oracle.opt_outs.insert((subject, purpose));
+        }
+        self.oracle.requests.push(Request {
+            id: response.id(),
+            kind,
+            subject,
+            view: response.body,
+            finished_at: None,
+        });
+        Ok(true)
+    }
+
+    /// Returns whether any request was waiting for staff.
+    async fn review(&mut self) -> bool {
+        let waiting = self.oracle.requests.iter().filter(|r| waits_for_staff(r));
+        let waiting = Vec::from_iter(waiting.map(|r| (r.id.clone(), r.subject, r.view.clone())));
+        for (id, subject, view) in &waiting {
+            let path = |action| format!("/v1/requests/{id}/{action}");
+            if view["state"] == "in-review" {
+                self.post(&path("close"), &json!({"outcome": "done"})).await;
+            } else if view["steps"][0]["evidence"]["awaitsSelection"] == true {
+                let revealed = self.post(&path("reveal"), &json!({})).await;
+                let own_id = self.account(*subject).map(|account| json!(account.id));
+                let is_own = |candidate: &Value| {
+                    let mut values = candidate.as_object().unwrap().values();
+                    values.any(|value| Some(value) == own_id.as_ref())
+                };
+                let candidates = (1..).zip(revealed["candidates"].as_array().into_iter().flatten());
+                let own: Vec<u32> = candidates
+                    .filter(|(_, c)| is_own(c))
+                    .map(|(n, _)| n)
+                    .collect();
+                self.post(&path("accounts"), &json!({"accounts": own}))
+                    .await;
+            } else {
+                self.post(&path("approve"), &json!({})).await;
+            }
+        }
+        !waiting.is_empty()
+    }
+
+    async fn restore(&mut self, is_repeat: bool) -> Result<bool, Violation> {
+        let (source, point) = match (is_repeat, &self.recovery_point, &self.last_restore) {
+            (false, Some(point), _) => (&self.store.backups, point.clone()),
+            (true, _, Some((source, point))) => (source, point.clone()),
+            _ => return Ok(false),
+        };
+        self.store.wait_for_archive().await;
+        let name = format!("n/store-{}", self.now);
+        let mut absent_tables = self.data.added_tables.clone();
+        absent_tables.retain(|table| !point.data.added_tables.contains(table));
+        let request = RestoreRequest {
+            store: source.store.clone(),
+            into: Some(name.clone()),
+            absent_tables,
+            unrelated: [&*point.data.added_tables, &["invoice".into()]].concat(),
+            ..BackupFixture::restore_request(point.target)
+        };
+        let instances = self.store.instances();
+        let fixture = Store::new_fixture(instances);
+        match source.run_restore(&fixture, &request).await {
+            Ok(_) => {}
+            // The source's bucket may lack erasures and requests, so the current store stays.
+            Err(_) if is_repeat || !self.store.has_backups() => return Ok(true),
+            Err(message) => return ViolationKind::RestoreRefused.of(&[], message),
+        }
+        let restored = Store::start(
+            fixture,
+            instances,
+            BackupFixture::of_store(&self.minio, &name),
+        )
+        .await;
+        let replaced = std::mem::replace(&mut self.store, restored).destroy().await;
+        self.data = point.data.clone();
+        self.recovery_point = None;
+        if !is_repeat {
+            self.last_restore = Some((replaced, point));
+        }
+        self.apply_workflow().await;
+        Ok(true)
+    }
+
+    /// Returns whether the product reports a reason to wait that the history confirms.
+    fn has_reason_to_wait(&self, request: &Request) -> bool {
+        let view = &request.view;
+        let mut steps = view["steps"].as_array().into_iter().flatten();
+        let is_blocked = !view["heldUp"].is_null() || steps.any(|step| !step["heldUp"].is_null());
+        waits_for_staff(request)
+            || view["waitingFor"] == "hold" && !self.oracle.held.is_empty()
+            || is_blocked && self.has_uncovered_tables()
+    }
+
+    /// Reads a request's state, and downloads its export if that is ready.
+    async fn refresh(&mut self, index: usize) -> Result<(), Violation> {
+        let Request { id, subject, .. } = &self.oracle.requests[index];
+        let (path, subject) = (format!("/v1/requests/{id}"), *subject);
+        let response = self.call(&path, None).await;
+        if response.status != 200 {
+            return ViolationKind::RequestLost.of(&[subject], response.text);
+        }
+        // The state stays `ready` until the gateway has confirmed the delivery.
+        let was_ready = self.oracle.requests[index].view["state"] == "ready";
+        if response.body["state"] == "ready" && !was_ready {
+            let archive = self.call(&format!("{path}/archive"), None).await;
+            check_export(subject, &self.data.rows, &unzip(&archive.bytes))?;
+        }
+        let request = &mut self.oracle.requests[index];
+        request.view = response.body;
+        if !request.view["closedAt"].is_null() {
+            request.finished_at.get_or_insert(self.now);
+        }
+        Ok(())
+    }
+
+    async fn check(&mut self) -> Result<(), Violation> {
+        let started = Instant::now();
+        for index in 0..self.oracle.requests.len() {
+            let mut result = Ok(());
+            poll_until(async || {
+                result = self.refresh(index).await;
+                let request = &self.oracle.requests[index];
+                let is_settled =
+                    !request.view["closedAt"].is_null() || self.has_reason_to_wait(request);
+                if result.is_ok() && !is_settled && started.elapsed() > STUCK_AFTER {
+                    result = stuck(request);
+                }
+                is_settled || result.is_err()
+            })
+            .await;
+            result?;
+        }
+        let mut dump = self.store.dump("app").await;
+        if self.data.has_billing {
+            dump += &self.store.dump(BILLING_DATABASE).await;
+        }
+        self.oracle.check_dump(&self.data.rows, &dump)?;
+        self.read_accounts().await;
+        self.check_lookups().await
+    }
+
+    async fn check_lookups(&mut self) -> Result<(), Violation> {
+        if self.accounts.is_empty() {
+            return Ok(());
+        }
+        let subjects = self.accounts.iter();
+        let subjects =
+            subjects.flat_map(|a| [self.all_identifiers(a), json!({&self.manifest.id: a.id})]);
+        let body = json!({"subjects": Vec::from_iter(subjects)});
+        let lookup = self.post("/v1/lookups", &body).await;
+        let results = lookup["results"].as_array().unwrap().chunks(2);
+        for (account, results) in self.accounts.iter().zip(results) {
+            let is_complete = lookup["completeSince"].is_null();
+            self.oracle
+                .check_lookups(account.subject, [&results[0], &results[1]], is_complete)?;
+        }
+        Ok(())
+    }
+}
+
+fn waits_for_staff(request: &Request) -> bool {
+    let view = &request.view;
+    view["state"] == "awaiting-approval" && view["waitingFor"] != "resolution"
+        || view["state"] == "in-review" && request.kind == Kind::Correction
+}
+
+/// Returns the contents of all files in a ZIP archive.
+fn unzip(bytes: &[u8]) -> String {
+    let mut archive = zip::ZipArchive::new(Cursor::new(bytes)).unwrap();
+    let mut text = String::new();
+    for index in 0..archive.len() {
+        let mut file = archive.by_index(index).unwrap();
+        file.read_to_string(&mut text).unwrap();
+    }
+    text
+}
