@@ -546,6 +546,37 @@ spec:
                 - fieldPath: .url
                   message: "signIn requires url, because the identity provider redirects browsers to it: set spec.desk.url to the external URL of the desk"
                   rule: "!has(self.signIn) || has(self.url)"
+              formerIdentifiers:
+                description: >-
+                  Names that you have removed from `identifiers`. Legal holds, opt-outs and open
+                  requests refer to identifiers by name, so keep each entry for as long as the
+                  workflow exists. If a name is removed without an entry, lookups report that they are
+                  incomplete, and a hold with that name stops all erasures at its targets.
+                items:
+                  description: An identifier that was renamed or removed.
+                  properties:
+                    name:
+                      description: The name that the identifier had.
+                      maxLength: 32
+                      minLength: 1
+                      pattern: ^[a-z][A-Za-z0-9]*$
+                      type: string
+                    renamedTo:
+                      description: >-
+                        The identifier's current name. If unset, you confirm that holds and opt-outs no
+                        longer apply by this identifier.
+                      maxLength: 32
+                      minLength: 1
+                      pattern: ^[a-z][A-Za-z0-9]*$
+                      type: string
+                  required:
+                  - name
+                  type: object
+                maxItems: 32
+                type: array
+                x-kubernetes-list-map-keys:
+                - name
+                x-kubernetes-list-type: map
               gateway:
                 default:
                   replicas:
@@ -789,7 +820,7 @@ spec:
                 - name
                 type: object
                 x-kubernetes-validations:
-                - message: "spec.ledgerRef cannot be changed, because the workflow's requests are stored there: create a new RightsWorkflow, and delete this one after its requests are closed"
+                - message: "spec.ledgerRef cannot be changed, because the workflow's requests are stored there: a workflow with another ledger would have none of its requests, legal holds and opt-outs"
                   rule: self == oldSelf
               mail:
                 description: >-
@@ -1054,6 +1085,12 @@ spec:
                     x-kubernetes-list-map-keys:
                     - column
                     x-kubernetes-list-type: map
+                  ifNoAccount:
+                    description: Handling of a request whose lookup finds no account.
+                    enum:
+                    - Proceed
+                    - Review
+                    type: string
                   table:
                     description: >-
                       Name of the table that lists the accounts, such as `customer` or
@@ -4441,6 +4478,15 @@ spec:
               rule: >-
                 self.targets.all(t, !has(t.webhook) || t.webhook.identifiers.all(i, i in
                 self.identifiers))
+            - fieldPath: .formerIdentifiers
+              message: "a former identifier is still in spec.identifiers, or its renamedTo is not: list only removed names, each with its current name"
+              rule: "!has(self.formerIdentifiers) || self.formerIdentifiers.all(f, !(f.name in self.identifiers) && (!has(f.renamedTo) || f.renamedTo in self.identifiers))"
+            - fieldPath: .identifiers
+              message: "legal holds and opt-outs refer to identifiers by name: to rename one, add {name: OLD, renamedTo: NEW} to spec.formerIdentifiers. If the old identifier has no successor, omit renamedTo"
+              rule: >-
+                self.identifiers.all(i, i in oldSelf.identifiers) || oldSelf.identifiers.all(i,
+                i in self.identifiers || has(self.formerIdentifiers) &&
+                self.formerIdentifiers.exists(f, f.name == i))
             - fieldPath: .workers.pools
               message: "a target is in a region without a worker pool, and workers access only targets in their own region: add a pool for that region to spec.workers.pools"
               rule: >-

@@ -220,6 +220,8 @@ pub mod reasons {
     pub const KEYS_LOST: &str = "KeysLost";
     /// Some of the ledger's encryption keys are missing or corrupt.
     pub const KEYS_DAMAGED: &str = "KeysDamaged";
+    /// The workflow has used another ledger, whose legal holds and opt-outs the current one lacks.
+    pub const LEDGER_REPLACED: &str = "LedgerReplaced";
     /// An administrator accepted the loss of the keys, and new keys are being generated.
     pub const LOST_KEYS_ACCEPTED: &str = "LostKeysAccepted";
     /// The ledger is unreachable.

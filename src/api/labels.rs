@@ -142,6 +142,14 @@ pub const DRAIN_REQUESTS: &str = "domicile.dev/drain-requests";
 /// workflow continues with new keys. The value is `REASON@TIME` of the `KeysPresent` condition, so
 /// it applies to that loss only. The operator removes the annotation and records an event.
 pub const ACCEPT_LOST_KEYS: &str = "domicile.dev/accept-lost-keys";
+/// On a RightsWorkflow: an administrator accepts that its ledger lacks the legal holds and opt-outs of
+/// an earlier one. The value is the system identifier of the earlier ledger's store.
+pub const ACCEPT_LOST_LEDGER: &str = "domicile.dev/accept-lost-ledger";
+/// On a workflow's key Secret: a JSON record of the ledger in which the workflow has stored data.
+pub const LEDGER: &str = "domicile.dev/ledger";
+/// On a store's backup keys Secret: a JSON record of the events after which the erasure journal in the
+/// bucket may be incomplete.
+pub const ERASURE_HISTORY: &str = "domicile.dev/erasure-history";
 /// On a RightsWorkflow: a comma-separated list of regions in which the operator should resume
 /// scaling the workers, although a user or another controller last set their number. An
 /// administrator sets it, and the operator removes it after taking over.

@@ -25,9 +25,9 @@ pub use self::declared::{
 };
 pub use self::pooler::Pooler;
 pub use self::status::{
-    AgreedConfiguration, FailedBackup, InstanceElsewhere, InstanceRole, InstanceStatus,
-    LastFailover, PrivacyDataStoreStatus, RefusedImage, RightsAccess, RightsTrouble, TableAccess,
-    failover_reasons, feature_level,
+    AgreedConfiguration, DatabaseAccess, FailedBackup, InstanceElsewhere, InstanceRole,
+    InstanceStatus, LastFailover, PrivacyDataStoreStatus, RefusedImage, RightsAccess,
+    RightsTrouble, TableAccess, failover_reasons, feature_level,
 };
 use super::authentication::ServiceAccountSettings;
 use super::backup_location::{AzureBlobLocation, GcsLocation, S3Location};

@@ -46,7 +46,7 @@ pub use self::documents::{CollectionErasure, IndexErasure, MongoDbTarget, OpenSe
 pub use self::manual::ManualTarget;
 pub use self::opt_outs::{OptOutPurpose, OptOutRule};
 pub use self::requirements::{IdentifierRequirements, MissingIdentifiers};
-pub use self::resolution::Resolution;
+pub use self::resolution::{NoAccountAction, Resolution};
 pub use self::retention::RetainRule;
 pub use self::system::{KafkaCluster, Service, System};
 pub use self::tables::{Comparison, ComparisonMode, MySqlTarget, PostgreSqlTarget, TableErasure};

@@ -80,6 +80,10 @@ use super::secrets::SecretRef;
         .message("a prefix or object pattern of an AzureBlob target has a placeholder that is not listed in spec.identifiers: correct the placeholder, or add it to that list").field_path(".targets"),
     validation = Rule::new("self.targets.all(t, !has(t.webhook) || t.webhook.identifiers.all(i, i in self.identifiers))")
         .message("a Webhook target lists an undeclared identifier: correct the name, or add it to spec.identifiers").field_path(".targets"),
+    validation = Rule::new("!has(self.formerIdentifiers) || self.formerIdentifiers.all(f, !(f.name in self.identifiers) && (!has(f.renamedTo) || f.renamedTo in self.identifiers))")
+        .message("a former identifier is still in spec.identifiers, or its renamedTo is not: list only removed names, each with its current name").field_path(".formerIdentifiers"),
+    validation = Rule::new("self.identifiers.all(i, i in oldSelf.identifiers) || oldSelf.identifiers.all(i, i in self.identifiers || has(self.formerIdentifiers) && self.formerIdentifiers.exists(f, f.name == i))")
+        .message("legal holds and opt-outs refer to identifiers by name: to rename one, add {name: OLD, renamedTo: NEW} to spec.formerIdentifiers. If the old identifier has no successor, omit renamedTo").field_path(".identifiers"),
     validation = Rule::new("self.targets.all(t, !has(t.region) || self.workers.pools.exists(p, p.region == t.region))")
         .message("a target is in a region without a worker pool, and workers access only targets in their own region: add a pool for that region to spec.workers.pools").field_path(".workers.pools"),
     validation = Rule::new("!('us-ca-ccpa' in self.regimes) || self.retention.closedRequestsMonths >= 24")
@@ -88,7 +92,7 @@ use super::secrets::SecretRef;
 pub struct RightsWorkflowSpec {
     /// Reference to the PrivacyDataStore, in the same namespace, that hosts the ledger (the database of privacy requests). The ledger has
     /// the same replication, failover and data residency as the rest of that store. The reference cannot be changed.
-    #[x_kube(validation = Rule::new("self == oldSelf").message("spec.ledgerRef cannot be changed, because the workflow's requests are stored there: create a new RightsWorkflow, and delete this one after its requests are closed"))]
+    #[x_kube(validation = Rule::new("self == oldSelf").message("spec.ledgerRef cannot be changed, because the workflow's requests are stored there: a workflow with another ledger would have none of its requests, legal holds and opt-outs"))]
     pub ledger_ref: NameRef,
 
     /// Reference to the ResidencyPolicy that defines the regions in which the workflow's pods may run. Gateways and the desk run only where
@@ -109,6 +113,14 @@ pub struct RightsWorkflowSpec {
     )]
     #[x_kube(merge_strategy = ListMerge::Set)]
     pub identifiers: Vec<String>,
+
+    /// Names that you have removed from `identifiers`. Legal holds, opt-outs and open requests refer to identifiers by name, so keep each
+    /// entry for as long as the workflow exists. If a name is removed without an entry, lookups report that they are incomplete, and a hold
+    /// with that name stops all erasures at its targets.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 32))]
+    #[x_kube(merge_strategy = ListMerge::Map(vec!["name".into()]))]
+    pub former_identifiers: Vec<FormerIdentifier>,
 
     /// Systems that hold personal data, each with the rules for finding and erasing a data subject. A privacy request completes only after
     /// it has completed in every target.
@@ -621,6 +633,20 @@ pub struct RightsWorkflowStatus {
     /// Summary of the open privacy requests, as of the last time that the operator read the ledger.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backlog: Option<Backlog>,
+}
+
+/// An identifier that was renamed or removed.
+#[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct FormerIdentifier {
+    /// The name that the identifier had.
+    #[schemars(length(min = 1, max = 32), regex(pattern = r"^[a-z][A-Za-z0-9]*$"))]
+    pub name: String,
+
+    /// The identifier's current name. If unset, you confirm that holds and opt-outs no longer apply by this identifier.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 32), regex(pattern = r"^[a-z][A-Za-z0-9]*$"))]
+    pub renamed_to: Option<String>,
 }
 
 /// Status of the worker pool in one region.

@@ -169,6 +169,14 @@ pub struct Restore {
     )]
     #[x_kube(merge_strategy = ListMerge::Set)]
     pub skip_journal_entries: Vec<String>,
+
+    /// Stores, as `NAMESPACE/NAME`, whose erasures the restore may miss. A restore stops if it cannot know that it has all erasures of the
+    /// source store, and of the stores that were restored from it. Its error names the stores and the causes. Data subjects whose erasure
+    /// is missing come back, so submit their requests again.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 32), inner(length(min = 1, max = 104)))]
+    #[x_kube(merge_strategy = ListMerge::Set)]
+    pub accept_missing_erasures: Vec<String>,
 }
 
 /// Recovery target of a restore.

@@ -1,7 +1,7 @@
 //! `kubectl domicile holds`: places, lists, reviews and releases the legal holds of a workflow.
 
 use anyhow::Context as _;
-use domicile_gateway::api_types::legal_holds::{HoldPage, LegalHold};
+use domicile_gateway::api_types::legal_holds::{HeldSubject, HoldPage, LegalHold};
 use domicile_ledger::legal_holds::HOLD_BASES;
 use jiff::civil::Date;
 use reqwest::{Method, Response};
@@ -24,6 +24,8 @@ pub enum HoldsCommand {
     Place(PlaceArgs),
     /// Show a hold and the erasures that it covers.
     Show(HoldArgs),
+    /// Show whose data a hold covers. Also needs the verb identify, and is recorded in the audit log.
+    Reveal(HoldArgs),
     /// Keep a hold, and set the date of its next review.
     Review {
         #[command(flatten)]
@@ -85,7 +87,10 @@ impl HoldsCommand {
     pub(crate) async fn execute(self) -> anyhow::Result<()> {
         let common = match &self {
             Self::List(common) | Self::Place(PlaceArgs { common, .. }) => common,
-            Self::Show(args) | Self::Release(args) | Self::Review { args, .. } => &args.common,
+            Self::Show(args)
+            | Self::Reveal(args)
+            | Self::Release(args)
+            | Self::Review { args, .. } => &args.common,
         };
         let (client, namespace) = common.cluster.connect().await?;
         let session = GatewaySession::open(
@@ -98,6 +103,7 @@ impl HoldsCommand {
         .await?;
         let response = match &self {
             Self::List(_) => return print_list(&session, &common.output).await,
+            Self::Reveal(args) => return print_subject(&session, args).await,
             Self::Place(args) => {
                 let identifiers = read_workflow_identifiers(
                     &client,
@@ -147,6 +153,19 @@ async fn parse_response<T: DeserializeOwned>(response: Response) -> anyhow::Resu
         .context("failed to parse the gateway's response")
 }
 
+async fn print_subject(session: &GatewaySession, args: &HoldArgs) -> anyhow::Result<()> {
+    let path = format!("/v1/holds/{}/reveal", args.id);
+    let subject: HeldSubject = parse_response(session.call(Method::POST, &path).await?).await?;
+    let rows = [("IDENTIFIER", "VALUE")]
+        .into_iter()
+        .chain(subject.identifiers.iter());
+    let rows = Vec::from_iter(rows.map(|(name, value)| [name, value].map(str::to_owned)));
+    match args.common.output.format {
+        OutputFormat::Text => print_text(&format_table(&rows)),
+        OutputFormat::Json => print_json(&subject),
+    }
+}
+
 async fn print_list(session: &GatewaySession, output: &OutputArgs) -> anyhow::Result<()> {
     let (mut holds, mut next_path) = (Vec::new(), Some("/v1/holds".to_owned()));
     while let Some(path) = next_path {
@@ -172,6 +191,7 @@ fn render(holds: &[LegalHold]) -> String {
         let status = match hold.released_at {
             Some(_) => "released",
             None if hold.unmatchable => "unmatchable",
+            None if !hold.protects_rows => "requests-only",
             None => "active",
         };
         let targets = match hold.excluded_targets.as_slice() {

@@ -10,6 +10,7 @@
 //!   subjects' data from document databases
 //! - `withholding`: a wrapper for every connector that keeps configured fields out of exports
 //! - `unsearched_identifiers`: a wrapper that records the identifiers that a request lacked
+//! - `recorded_keys`: a wrapper that lets a repeated erasure act on the keys of erased rows
 //! - `login`: client certificates and TLS configuration
 //! - `legacy_text`: the exact wording of warnings that users accepted in earlier releases
 //!
@@ -24,6 +25,7 @@ mod mongodb;
 mod mysql;
 mod nats;
 mod opensearch;
+mod recorded_keys;
 mod redis;
 mod retention;
 mod s3;
@@ -33,13 +35,17 @@ mod unsearched_identifiers;
 mod webhook;
 mod withholding;
 
+pub use domicile_erasure::account_search::AccountTable;
+pub use domicile_erasure::connector::merge_results;
 pub use domicile_erasure::{
     Connector, ConnectorLimits, ExportWriter, Presence, Residue, Subject, SubjectResults,
 };
+pub use domicile_erasure::{guards, row_keys};
 pub use domicile_shared::target_error::{FailureReason, TargetError};
 
 use std::path::Path;
 
+use self::recorded_keys::use_recorded_keys;
 use self::retention::apply_retention;
 use domicile_erasure::PostgreSqlConnector;
 use domicile_erasure::opt_out::SqlOptOuts;
@@ -58,33 +64,38 @@ pub fn build_connector(
     limits: ConnectorLimits,
 ) -> anyhow::Result<Box<dyn Connector>> {
     let connector: Box<dyn Connector> = match &target.system {
-        System::PostgreSql {
-            store,
-            erase,
-            retain,
-            ..
-        } => {
-            let build = |rules: &[_]| {
-                PostgreSqlConnector::new(
-                    target,
-                    store.as_ref(),
-                    rules,
-                    tls_dir,
-                    credentials_dir,
-                    role,
-                    limits,
-                )
-            };
-            let eraser = build(erase).with_opt_outs(SqlOptOuts::new(target, build(&[]), limits));
-            apply_retention(Box::new(eraser), erase, retain, |rules| {
-                build(rules).for_reading()
+        System::PostgreSql { store, erase, .. } => {
+            let (target, store, role) = (target.clone(), store.clone(), role.to_owned());
+            let (tls_dir, credentials_dir) = (tls_dir.to_owned(), credentials_dir.to_owned());
+            use_recorded_keys(erase, move |erase| {
+                let build = |rules: &[_]| {
+                    PostgreSqlConnector::new(
+                        &target,
+                        store.as_ref(),
+                        rules,
+                        &tls_dir,
+                        &credentials_dir,
+                        &role,
+                        limits,
+                    )
+                };
+                let eraser =
+                    build(erase).with_opt_outs(SqlOptOuts::new(&target, build(&[]), limits));
+                apply_retention(eraser, erase, target.system.retain_rules(), |rules| {
+                    build(rules).for_reading()
+                })
             })
         }
-        System::MySql { erase, retain, .. } => {
-            let build =
-                |rules: &[_]| mysql::MySqlConnector::new(target, rules, credentials_dir, limits);
-            let eraser = build(erase).with_opt_outs(SqlOptOuts::new(target, build(&[]), limits));
-            apply_retention(Box::new(eraser), erase, retain, build)
+        System::MySql { erase, .. } => {
+            let (target, credentials_dir) = (target.clone(), credentials_dir.to_owned());
+            use_recorded_keys(erase, move |erase| {
+                let build = |rules: &[_]| {
+                    mysql::MySqlConnector::new(&target, rules, &credentials_dir, limits)
+                };
+                let eraser =
+                    build(erase).with_opt_outs(SqlOptOuts::new(&target, build(&[]), limits));
+                apply_retention(eraser, erase, target.system.retain_rules(), build)
+            })
         }
         System::MongoDb { erase } => Box::new(mongodb::MongoDbConnector::new(
             target,

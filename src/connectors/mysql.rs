@@ -37,6 +37,7 @@ mod connection;
 mod erase;
 mod error;
 mod export;
+mod guards;
 mod legacy_text;
 mod login;
 mod opt_out;
@@ -71,6 +72,7 @@ use domicile_erasure::connector::{
 };
 use domicile_erasure::credentials::CredentialsVersion;
 use domicile_erasure::export::{ExportWriter, TableColumns};
+use domicile_erasure::guards::{ErasureGuards, TargetVersion};
 use domicile_erasure::opt_out::{SqlOptOuts, apply_opt_outs, check_opt_outs};
 use domicile_ledger::model::{Evidence, Finding, Identifiers};
 use domicile_ledger::workflow_file::{Resolution, Target};
@@ -98,6 +100,8 @@ pub struct MySqlConnector {
     opt_outs: Option<Box<SqlOptOuts>>,
     /// Whether `rules` record opt-outs instead of erasing data.
     writes_opt_outs: bool,
+    /// Resolves the target's `retain` rules. Its connections stay unused.
+    retained: Option<Box<Self>>,
 }
 
 /// Quotes an SQL identifier.
@@ -139,6 +143,7 @@ impl MySqlConnector {
             foreign_keys: Mutex::new(None),
             opt_outs: None,
             writes_opt_outs: false,
+            retained: None,
         }
     }
 
@@ -273,7 +278,28 @@ impl Connector for MySqlConnector {
         &'a self,
         subjects: &'a [Subject<'a>],
     ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>> {
-        self.erase_subjects(subjects).boxed()
+        self.erase_guarded(subjects, ErasureGuards::default())
+    }
+
+    fn erase_guarded<'a>(
+        &'a self,
+        subjects: &'a [Subject<'a>],
+        guards: ErasureGuards<'a>,
+    ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>> {
+        self.erase_subjects(subjects, guards).boxed()
+    }
+
+    fn read_version(&self) -> BoxFuture<'_, Result<Option<TargetVersion>, TargetError>> {
+        let read = move |mut connection: MySqlConnection| async move {
+            (
+                self.query_version(&mut connection).await.map(Some),
+                connection,
+            )
+        };
+        let version = self.with_connection(&self.probe_connection, "domicile-rights-checker", read);
+        version
+            .map(|result| result.map_err(|error| error.failure))
+            .boxed()
     }
 
     fn probe<'a>(

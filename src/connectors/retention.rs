@@ -1,7 +1,7 @@
 //! Wraps a SQL connector to apply the target's `retain` rules.
 //!
-//! The connector that erases never sees these rules, so neither it nor the erasure journal can
-//! mistake one for an erasure rule.
+//! The connector that erases has these rules only inside a reader, so neither it nor the erasure
+//! journal can mistake one for an erasure rule.
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
@@ -12,23 +12,24 @@ use crate::{
 use domicile_api::rights_targets::{RetainRule, TableErasure};
 use domicile_erasure::connector::rule_error_to_finding;
 use domicile_erasure::export::TableColumns;
+use domicile_erasure::guards::ErasureGuards;
 use domicile_erasure::retention::{RetentionRules, SqlReader};
 use domicile_ledger::model::{Evidence, Finding};
 
 /// Wraps `eraser` if there are `retain` rules. `build_reader` creates a connector to the same
 /// database that is used only to read.
 pub fn apply_retention<R: SqlReader + 'static>(
-    eraser: Box<dyn Connector>,
+    eraser: R,
     erase: &[TableErasure],
     retain: &[RetainRule],
     build_reader: impl Fn(&[TableErasure]) -> R,
 ) -> Box<dyn Connector> {
     if retain.is_empty() {
-        return eraser;
+        return Box::new(eraser);
     }
     let retained = Vec::from_iter(retain.iter().map(RetainRule::to_table_rule));
     Box::new(RetainingConnector {
-        eraser,
+        eraser: Box::new(eraser.protecting(build_reader(&retained))),
         all_rows: build_reader(&[erase, &retained].concat()),
         retained_rows: build_reader(&retained),
         rules: RetentionRules {
@@ -50,6 +51,14 @@ impl<R: SqlReader> Connector for RetainingConnector<R> {
         &'a self,
         subjects: &'a [Subject<'a>],
     ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>> {
+        self.erase_guarded(subjects, ErasureGuards::default())
+    }
+
+    fn erase_guarded<'a>(
+        &'a self,
+        subjects: &'a [Subject<'a>],
+        guards: ErasureGuards<'a>,
+    ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>> {
         async move {
             // Count first, because the erasure may clear the column that leads to the rows.
             let (foreign_keys, counts) = self
@@ -59,7 +68,7 @@ impl<R: SqlReader> Connector for RetainingConnector<R> {
             if let Some(conflict) = self.rules.find_conflict(&foreign_keys) {
                 return Err(TargetError::new(FailureReason::Refused, conflict));
             }
-            let mut results = self.eraser.erase(subjects).await?;
+            let mut results = self.eraser.erase_guarded(subjects, guards).await?;
             for (index, result) in results.iter_mut().enumerate() {
                 let retained = self.rules.to_evidence(&counts, index);
                 if let Ok(Evidence(fields)) = result

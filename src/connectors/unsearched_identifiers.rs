@@ -12,6 +12,7 @@ use serde_json::json;
 
 use crate::{Connector, ExportWriter, Presence, Residue, Subject, SubjectResults, TargetError};
 use domicile_api::rights_targets::IdentifierRequirements;
+use domicile_erasure::guards::ErasureGuards;
 use domicile_ledger::model::{Evidence, Finding};
 use domicile_ledger::workflow_file::{System, Target};
 
@@ -58,6 +59,14 @@ impl Connector for UnsearchedReporter {
         subjects: &'a [Subject<'a>],
     ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>> {
         self.inner.erase(subjects)
+    }
+
+    fn erase_guarded<'a>(
+        &'a self,
+        subjects: &'a [Subject<'a>],
+        guards: ErasureGuards<'a>,
+    ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>> {
+        self.inner.erase_guarded(subjects, guards)
     }
 
     fn probe<'a>(

@@ -22,6 +22,7 @@ use self::redaction::{Redactor, covers};
 use self::secrets::{SecretScanner, unwithheld_secrets};
 use self::selectors::{Layout, Selector, cursors, resolve, table_names};
 use domicile_erasure::export::{ExportWriter, TableColumns};
+use domicile_erasure::guards::ErasureGuards;
 use domicile_erasure::{Connector, Presence, Residue, Subject, SubjectResults};
 use domicile_ledger::export_omissions::WITHHOLD_ALL;
 use domicile_ledger::model::{Evidence, Finding, Severity};
@@ -111,6 +112,14 @@ impl Connector for WithholdingConnector {
         subjects: &'a [Subject<'a>],
     ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>> {
         self.inner.erase(subjects)
+    }
+
+    fn erase_guarded<'a>(
+        &'a self,
+        subjects: &'a [Subject<'a>],
+        guards: ErasureGuards<'a>,
+    ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>> {
+        self.inner.erase_guarded(subjects, guards)
     }
 
     fn probe<'a>(

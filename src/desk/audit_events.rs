@@ -71,6 +71,7 @@ pub fn describe_action(event: &AuditEvent) -> String {
         "opt-in-refused" => "tried to record an opt-in, and learned of an opt-out",
         "place-hold" => "placed a legal hold",
         "review-hold" => "reviewed and kept a legal hold",
+        "extend-hold" => "extended a legal hold to a system that has changed",
         "release-hold" => "released a legal hold",
         "except" => "recorded an exception",
         "confirm-targets" => "confirmed the deletion in new or renamed systems",
@@ -80,6 +81,7 @@ pub fn describe_action(event: &AuditEvent) -> String {
         "permit" => "reset the lookup limit of another user",
         "fetch" => "downloaded the export",
         "look" if event.details.get("found").is_some() => "searched for a data subject",
+        "look" if detail("hold").is_some() => "viewed the data subject of a legal hold",
         "look" => "viewed the identifiers of the data subject",
         "retire" => "closed the pending work for a removed system",
         "letter" => match detail("letter") {

@@ -305,6 +305,12 @@ pub fn task_instructions(task: TaskKind, kind: PrivacyRequestKind, targets: &[St
 pub const SELECT_ACCOUNTS: &str = "An account that matches this request may belong to another person, because the address is shared or \
     may have a new owner. Show the data subject, verify the requester's identity, and select the requester's accounts.";
 
+pub const CONTRADICTORY_IDENTIFIERS: &str = "The identifiers in this request belong to different accounts, so one of them may be \
+    mistyped or outdated. Show the data subject, verify the requester's identity, and select the requester's accounts.";
+
+pub const NO_ACCOUNT: &str = "No account has this address. If the requester has an account under another one, withdraw the request and \
+    submit it again with the account's ID. Otherwise, show the data subject and continue without an account.";
+
 pub const SUPPLY_ACCOUNT_ID: &str = "An earlier deletion request with this address may have left data under the ID of an account that \
     can no longer be looked up. The address may have a new owner. If that account was the requester's, get its ID from the requester or \
     from the retained records, withdraw this request, and submit it again with the ID and the same date of receipt. To continue without \
@@ -382,6 +388,10 @@ pub fn describe_blocker(target: Option<&str>, reason: &str, detail: Option<&str>
         ),
         "refused" => (format!("{target} rejects the operation"), CONTACT_TARGET_ADMIN),
         "locked" => (format!("the data in {target} is locked by other clients"), CONTACT_TARGET_ADMIN),
+        "legal-hold" => (
+            format!("the deletion would change data in {target} that a legal hold protects"),
+            "It continues once the hold is released. If the hold will outlast the deadline, record an exception.",
+        ),
         "still-there" => (
             format!("data reappeared in {target} after it was deleted"),
             CONTACT_TARGET_ADMIN,

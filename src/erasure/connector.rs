@@ -15,6 +15,7 @@ use futures::future::BoxFuture;
 use jiff::{SignedDuration, Timestamp};
 
 use crate::export::{ExportWriter, TableColumns};
+use crate::guards::{ErasureGuards, TargetVersion};
 use domicile_api::rights_targets::OptOutPurpose;
 use domicile_ledger::corrections::CorrectionValues;
 use domicile_ledger::model::{Evidence, Finding, Identifiers, Severity};
@@ -107,6 +108,23 @@ pub trait Connector: Send + Sync {
         &'a self,
         subjects: &'a [Subject<'a>],
     ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>>;
+
+    /// Like [`Self::erase`], but commits only what `guards` allow. Only SQL targets can do that.
+    fn erase_guarded<'a>(
+        &'a self,
+        subjects: &'a [Subject<'a>],
+        _guards: ErasureGuards<'a>,
+    ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>> {
+        self.erase(subjects)
+    }
+
+    /// Reads the identity of a SQL target's database and schema.
+    fn read_version(&self) -> BoxFuture<'_, Result<Option<TargetVersion>, TargetError>> {
+        match self.inner() {
+            Some(inner) => inner.read_version(),
+            None => Box::pin(std::future::ready(Ok(None))),
+        }
+    }
 
     /// Checks whether any data of `subjects` remains, using a different connection than the
     /// erasure. `erased` is the evidence that [`Connector::erase`] returned for each subject. It

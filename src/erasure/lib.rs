@@ -23,6 +23,9 @@
 //! - [`cascade_export`]: plans the export of rows that only `ON DELETE CASCADE` reaches
 //! - [`cascading_deletes`]: warns when an erasure also deletes other people's rows
 //! - [`polymorphic_columns`]: detects ID columns that refer to several types of entity
+//! - [`account_search`]: finds accounts by address and by ID
+//! - [`guards`]: keeps an erasure from changing held or retained rows, or an unscanned schema
+//! - [`row_keys`]: records the keys of the rows that an address found
 //! - `table_name_matching`: guesses from its name which table a column refers to
 //! - `legacy_text`: the texts of findings in earlier releases, which users may have accepted
 //! - `postgresql`: the PostgreSQL connector
@@ -30,6 +33,7 @@
 //! The PostgreSQL connector is in this crate because restores use it to replay erasures. All other
 //! connectors are in the `connectors` crate, which also explains how to write one.
 
+pub mod account_search;
 pub mod bisection;
 pub mod cascade_export;
 pub mod cascading_deletes;
@@ -42,6 +46,7 @@ pub mod enums;
 pub mod export;
 pub mod export_values;
 pub mod grantor;
+pub mod guards;
 pub mod identifier_formats;
 pub mod identifiers;
 pub mod joins;
@@ -50,6 +55,7 @@ pub mod polymorphic_columns;
 pub mod rds_iam;
 pub mod resolution;
 pub mod retention;
+pub mod row_keys;
 pub mod rule_graph;
 pub mod secret_names;
 pub mod tenants;

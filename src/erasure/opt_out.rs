@@ -31,6 +31,9 @@ pub trait OptOutWriter: Send + Sync {
     /// NULL, which an erasure leaves alone.
     fn set_rules(&mut self, rules: Vec<TableErasure>, requirements: IdentifierRequirements);
 
+    /// Records the purposes of each rule, for a connector that keeps a journal.
+    fn set_purposes(&mut self, _purposes: Vec<Vec<OptOutPurpose>>) {}
+
     /// Writes the rules' values. The evidence counts only the rows that changed.
     fn write<'a>(
         &'a self,
@@ -70,7 +73,7 @@ impl SqlOptOuts {
         })
     }
 
-    fn select_rules(&self, purposes: &[OptOutPurpose]) -> Vec<TableErasure> {
+    fn select_rules(&self, purposes: &[OptOutPurpose]) -> Vec<&OptOutRule> {
         // A table rule without values would delete the rows.
         let rules = self
             .system
@@ -78,17 +81,19 @@ impl SqlOptOuts {
             .iter()
             .filter(|rule| !rule.set.is_empty());
         let rules = rules.filter(|rule| rule.purposes.iter().any(|p| purposes.contains(p)));
-        rules.map(OptOutRule::to_table_rule).collect()
+        rules.collect()
     }
 
     async fn write_and_verify(
         &self,
         subjects: &[Subject<'_>],
-        mut rules: Vec<TableErasure>,
+        selected: Vec<&OptOutRule>,
     ) -> Result<SubjectResults<Evidence>, TargetError> {
+        let mut rules = Vec::from_iter(selected.iter().map(|rule| rule.to_table_rule()));
         let requirements = self.system.table_requirements(&rules);
         let mut writer = self.writer.lock().await;
         writer.set_rules(rules.clone(), requirements.clone());
+        writer.set_purposes(selected.iter().map(|rule| rule.purposes.clone()).collect());
         let written = writer.write(subjects).await?;
         let evidence = Vec::from_iter(
             written
@@ -181,7 +186,8 @@ pub async fn check_opt_outs(
         return Ok(findings);
     };
     let mut writer = opt_outs.writer.lock().await;
-    let rules = opt_outs.select_rules(&OptOutPurpose::ALL);
+    let rules = opt_outs.select_rules(&OptOutPurpose::ALL).into_iter();
+    let rules = rules.map(OptOutRule::to_table_rule).collect();
     findings.splice(..0, check_rules(&mut **writer, rules).await?);
     Ok(findings)
 }

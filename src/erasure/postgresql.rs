@@ -10,6 +10,7 @@
 //! - `opt_out`: writes and verifies opt-outs
 //! - `resolution`: looks up a data subject's accounts
 //! - `retention`: counts the rows that `retain` rules keep
+//! - `guards`: the reads before and after the statements of an erasure
 //! - `dry_run`: finds the rows that an erasure would change
 //! - `erasure_journal`: records each erasure, so that a restore can repeat it
 //! - `replayable_rules`: selects the rules that a restore can safely run again
@@ -46,6 +47,7 @@ mod erasure_journal;
 mod error;
 mod export;
 mod finding_kinds;
+mod guards;
 mod keys;
 mod missing_indexes;
 mod opt_out;
@@ -90,6 +92,7 @@ use crate::connector::{
 use crate::credentials::{CredentialsVersion, read_secret, read_target_ca};
 use crate::export::{ExportWriter, TableColumns};
 use crate::grantor::Grantor;
+use crate::guards::{ErasureGuards, TargetVersion};
 use crate::opt_out::{SqlOptOuts, apply_opt_outs, check_opt_outs};
 use crate::rds_iam::{RdsLogin, UrlLogin};
 use crate::tenants::{ExpandedRules, TenantSchemas};
@@ -128,6 +131,10 @@ pub struct PostgreSqlConnector {
     opt_outs: Option<Box<SqlOptOuts>>,
     /// Whether `rules` record opt-outs instead of erasing data.
     writes_opt_outs: bool,
+    /// The purposes of each of `rules`, if they record opt-outs.
+    opt_out_purposes: Vec<Vec<OptOutPurpose>>,
+    /// Resolves the target's `retain` rules. Its connections stay unused.
+    retained: Option<Box<Self>>,
 }
 
 /// Where the connector gets its address and credentials from.
@@ -305,6 +312,8 @@ impl PostgreSqlConnector {
             is_read_only: false,
             opt_outs: None,
             writes_opt_outs: false,
+            opt_out_purposes: Vec::new(),
+            retained: None,
         }
     }
 
@@ -634,7 +643,32 @@ impl Connector for PostgreSqlConnector {
         &'a self,
         subjects: &'a [Subject<'a>],
     ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>> {
-        async move { self.explain_failures(self.erase_all(subjects).await).await }.boxed()
+        self.erase_guarded(subjects, ErasureGuards::default())
+    }
+
+    fn erase_guarded<'a>(
+        &'a self,
+        subjects: &'a [Subject<'a>],
+        guards: ErasureGuards<'a>,
+    ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>> {
+        async move {
+            self.explain_failures(self.erase_all(subjects, guards).await)
+                .await
+        }
+        .boxed()
+    }
+
+    fn read_version(&self) -> BoxFuture<'_, Result<Option<TargetVersion>, TargetError>> {
+        async move {
+            let connection = self.connect("domicile-rights-surveyor").await?;
+            let version = self
+                .query_version(&connection)
+                .await
+                .map_err(|error| error.failure)?;
+            self.scan_cache.observe(&version);
+            Ok(Some(version))
+        }
+        .boxed()
     }
 
     fn probe<'a>(

@@ -16,6 +16,10 @@ use domicile_shared::target_error::TargetError;
 
 /// The reads that `retain` rules need from a SQL connector.
 pub trait SqlReader: Connector {
+    /// Makes erasures roll back if they delete a row that the rules of `retained` select.
+    #[must_use]
+    fn protecting(self, retained: Self) -> Self;
+
     /// Reads the current foreign keys that refer to the tables of `all_rows`, directly or
     /// indirectly, and counts the rows that each of this connector's rules selects for each subject.
     /// Omits counts of zero, and subjects with invalid identifiers.

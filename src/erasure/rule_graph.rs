@@ -12,7 +12,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use crate::grantor::Grantor;
-use crate::table_name_matching::is_named_after;
+use crate::table_name_matching::{is_named_after, is_variant_of};
 use domicile_api::rights_targets::TableErasure;
 use domicile_api::table_name::split_or;
 
@@ -27,6 +27,8 @@ pub struct KeyConstraint {
     /// For a primary key: those of `columns` that the database generates (serial, identity and
     /// `AUTO_INCREMENT` columns).
     pub auto_increment: Vec<String>,
+    /// For a primary key: all columns of the table.
+    pub table_columns: Vec<String>,
     /// For a foreign key: the parent table, and its columns in the order of `columns`.
     pub refers_to: Option<(u32, Vec<String>)>,
     /// The parent table's name, as written in a workflow.
@@ -217,6 +219,24 @@ impl<'a> RuleGraph<'a> {
     pub fn is_auto_increment(&self, table: u32, column: &String) -> bool {
         let key = self.primary_keys.get(&table);
         key.is_some_and(|key| key.auto_increment.contains(column))
+    }
+
+    /// Returns whether a table is an archive or a shard of `original`: it is named after that table, has
+    /// at least half of its columns, and has no further column that refers to it.
+    #[must_use]
+    pub fn is_copy_of(&self, table: u32, original: u32) -> bool {
+        let columns = |table| {
+            self.primary_keys
+                .get(&table)
+                .map_or(&[][..], |key| &key.table_columns)
+        };
+        let (common, further): (Vec<_>, Vec<_>) = columns(table)
+            .iter()
+            .partition(|c| columns(original).contains(c));
+        let name = self.table_name(original);
+        is_variant_of(self.table_name(table), name)
+            && (columns(table).is_empty() || 2 * common.len() >= columns(original).len())
+            && !further.iter().any(|column| is_named_after(column, name))
     }
 
     pub fn foreign_keys(&self) -> impl Iterator<Item = &ForeignKey<'a>> {

@@ -309,6 +309,7 @@ fn api_routes() -> OpenApiRouter<SharedGateway> {
         .routes(routes!(exceptions::record))
         .routes(routes!(legal_holds::place, legal_holds::list))
         .routes(routes!(legal_holds::get_hold))
+        .routes(routes!(legal_holds::reveal))
         .routes(routes!(legal_holds::review))
         .routes(routes!(legal_holds::release))
         .routes(routes!(targets::retire))
@@ -422,7 +423,7 @@ mod tests {
         let doc = openapi_json();
         assert!(doc["openapi"].as_str().unwrap().starts_with("3.1"), "{doc}");
         let paths = doc["paths"].as_object().unwrap();
-        assert_eq!(paths.len(), 31, "{:?}", paths.keys());
+        assert_eq!(paths.len(), 32, "{:?}", paths.keys());
         for (path, methods) in paths {
             for (method, operation) in methods.as_object().unwrap() {
                 let security = operation["security"].to_string();

@@ -333,7 +333,7 @@ async fn run_maintenance_loop(
         let delay = match result {
             Ok(counts) => {
                 if let Err(error) = ledger.register_hash_key(&gateway.settings.keyring()).await {
-                    warn!(%error, "failed to register the hash key for lookups");
+                    warn!(%error, "failed to register the hash key and the identifiers for lookups");
                 }
                 if counts_tx.borrow().is_none() {
                     info!("connected to the ledger");

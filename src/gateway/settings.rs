@@ -72,6 +72,8 @@ impl GatewaySettings {
                 sources.keys_dir.display()
             )
         })?;
+        keyring.configure(&initial);
+        let reloaded_keyring = keyring.clone();
         let ledger_handle = connect_ledger(&sources, &initial)?;
         let (workflow_tx, workflow) = watch::channel(Arc::new(initial));
         let (ledger_handle_tx, ledger_handle) = watch::channel(ledger_handle);
@@ -90,6 +92,7 @@ impl GatewaySettings {
                             ledger_handle_tx.send_replace(ledger_handle);
                         }
                         info!("reloaded the workflow configuration");
+                        reloaded_keyring.configure(&current);
                         workflow_tx.send_replace(Arc::new(current));
                     }
                     // This can also happen while the kubelet is updating the volume.

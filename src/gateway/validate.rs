@@ -190,10 +190,17 @@ pub fn validate_submission(
     };
     let kind = parse_kind(&mut fields, &mut faults);
     let regimes = parse_regimes(&mut fields, workflow, &mut faults);
-    let identifiers = parse_identifiers(&mut fields, workflow, kind, mode, &mut faults);
+    let options = opt_outs::parse_opt_out(&mut fields, kind, &mut faults);
+    let identifiers = parse_identifiers(
+        &mut fields,
+        workflow,
+        kind,
+        &options.purposes,
+        mode,
+        &mut faults,
+    );
     let channel = parse_channel(&mut fields, &mut faults);
     let received_at = parse_received_at(&mut fields, now, &mut faults);
-    let options = opt_outs::parse_opt_out(&mut fields, kind, &mut faults);
     // This purpose can lock an account. The laws that forbid verification do so for other purposes.
     let stops_processing = options.purposes.contains(&OptOutPurpose::Processing);
     let needs_approval = fields

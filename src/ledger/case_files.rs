@@ -15,7 +15,6 @@ use crate::encryption::{CryptoError, Keyring, WrappedKey};
 use crate::model::Identifiers;
 use crate::notes::{NOTE_PURPOSE, Note};
 use crate::pool::Query;
-use crate::resolution::CANDIDATES_PURPOSE;
 
 /// Returns the tickets, or NULL if the user has reached the limit.
 const LOG_ACCESS_QUERY: Query = Query {
@@ -57,7 +56,7 @@ impl CaseFile {
         let notes = encrypted.notes.iter();
         let notes = notes.map(|note| keyring.decrypt_json(&key, NOTE_PURPOSE, note));
         let candidates = encrypted.candidates.as_ref();
-        let candidates = candidates.map(|c| keyring.decrypt_json(&key, CANDIDATES_PURPOSE, c));
+        let candidates = candidates.map(|c| keyring.decrypt_candidates(&key, c));
         Ok(Self {
             candidates: candidates.transpose()?.unwrap_or_default(),
             identifiers: match &*encrypted.ciphertext {

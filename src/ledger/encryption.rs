@@ -37,12 +37,14 @@ use ring::rand::{SecureRandom as _, SystemRandom};
 use uuid::Uuid;
 use zeroize::Zeroizing;
 
+use super::identifier_scheme::IdentifierScheme;
 use super::identifier_variants::{fold, normalize};
 use super::json::variant_name;
 use super::key_pins::{KeyFingerprint, fingerprint};
 use super::model::{Identifiers, SubjectMessage, Submission};
 use super::notices::Recipient;
 use super::types::{EncryptedSubmission, KeyedHash};
+use super::workflow_file::Workflow;
 pub(crate) use casework::WrappedKey;
 pub use chunks::ChunkKey;
 
@@ -94,6 +96,7 @@ pub struct Keyring {
 
 struct KeyCache {
     keys: Arc<KeySet>,
+    scheme: Arc<IdentifierScheme>,
     loaded_at: Instant,
     /// The last reload error, so that it is logged only once.
     last_error: Option<String>,
@@ -137,10 +140,26 @@ impl Keyring {
             dir: dir.to_owned(),
             cache: Arc::new(Mutex::new(KeyCache {
                 keys,
+                scheme: Arc::default(),
                 loaded_at: Instant::now(),
                 last_error: None,
             })),
         })
+    }
+
+    /// Makes this keyring and its clones follow the workflow's use of identifiers.
+    pub fn configure(&self, workflow: &Workflow) {
+        let scheme = Arc::new(IdentifierScheme::new(workflow));
+        self.cache
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .scheme = scheme;
+    }
+
+    #[must_use]
+    pub fn scheme(&self) -> Arc<IdentifierScheme> {
+        let cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
+        cache.scheme.clone()
     }
 
     /// Returns the keys, reloading them first if they are older than `max_age`. Keeps the cached
@@ -211,9 +230,18 @@ impl Keyring {
         let hash = |(name, value): (&str, &str)| (name.to_owned(), keys.hash(name, value));
         let search_hash =
             |(name, value): (&str, &str)| truncate_hash(keys.hash(name, &normalize(value)));
+        let scheme = self.scheme();
         let folded_hashes = identifiers()
-            .filter_map(|(name, value)| Some(truncate_hash(keys.hash(name, &fold(value)?))));
+            .flat_map(|(name, value)| hold_forms(&scheme, name, value))
+            .map(|(name, form)| truncate_hash(keys.hash(name, &form)));
         let mut options = submission.options.to_json();
+        let canonical_hashes = Vec::from_iter(identifiers().filter_map(|(name, value)| {
+            let canonical = scheme.canonical(name, value)?;
+            Some(hex::encode(truncate_hash(keys.hash(name, &canonical))))
+        }));
+        if !canonical_hashes.is_empty() {
+            options.insert("spellings".to_owned(), canonical_hashes.into());
+        }
         if let Some(recipient) = &submission.options.recipient {
             // In the format of identifiers, because it becomes the closed request's contact address.
             let contact = serde_json::json!({ Recipient::IDENTIFIER: recipient.as_str() });
@@ -283,8 +311,8 @@ impl Keyring {
         Ok(encrypted)
     }
 
-    /// Decrypts a request's identifiers. Fails if the epoch key is unavailable, or if the
-    /// ciphertext was modified or belongs to another request.
+    /// Decrypts a request's identifiers, and gives them their current names. Fails if the epoch key is
+    /// unavailable, or if the ciphertext was modified or belongs to another request.
     pub fn decrypt_identifiers(
         &self,
         request: Uuid,
@@ -299,7 +327,10 @@ impl Keyring {
             &associated_data("identifiers", request, None),
         )?;
         // Discard the parser's error, which could quote the plaintext.
-        serde_json::from_slice(&plaintext).map_err(|_| CryptoError::Decrypt)
+        let mut identifiers: Identifiers =
+            serde_json::from_slice(&plaintext).map_err(|_| CryptoError::Decrypt)?;
+        identifiers.rename(&self.scheme().renames);
+        Ok(identifiers)
     }
 
     /// Decrypts the data subject's message. Fails like [`Self::decrypt_identifiers`].
@@ -355,6 +386,13 @@ impl Keyring {
         self.keys(RELOAD_INTERVAL).hash(name, value)
     }
 
+    /// Returns the hashes of a value under the identifier's current name and its former ones.
+    #[must_use]
+    pub fn hash_under_all_names(&self, name: &str, value: &str) -> Vec<KeyedHash> {
+        let scheme = self.scheme();
+        Vec::from_iter(scheme.names(name).map(|name| self.hash(name, value)))
+    }
+
     pub(crate) fn hash_key_fingerprint(&self) -> KeyFingerprint {
         self.keys(RELOAD_INTERVAL).hash_fingerprint
     }
@@ -364,6 +402,23 @@ impl Keyring {
     pub fn epochs(&self) -> Vec<Date> {
         self.keys(RELOAD_INTERVAL).epochs.keys().copied().collect()
     }
+}
+
+/// Returns the names and forms of a value that only legal holds match: without separators, and as it
+/// was hashed before a rename.
+pub(crate) fn hold_forms<'a>(
+    scheme: &'a IdentifierScheme,
+    name: &'a str,
+    value: &str,
+) -> Vec<(&'a str, String)> {
+    let folded = fold(value);
+    let mut forms = Vec::from_iter(
+        scheme
+            .names(name)
+            .filter_map(|n| Some((n, folded.clone()?))),
+    );
+    forms.extend(scheme.names(name).skip(1).map(|n| (n, normalize(value))));
+    forms
 }
 
 impl KeySet {

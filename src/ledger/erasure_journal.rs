@@ -9,17 +9,21 @@
 
 use crate::model::Identifiers;
 use anyhow::anyhow;
-use domicile_api::rights_targets::TableErasure;
+use domicile_api::rights_targets::{OptOutPurpose, Resolution, TableErasure};
 use domicile_shared::encryption::{self, Keyring};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::io::Read as _;
 
 /// Inserts an entry. The journal's trigger accepts only this exact text as the client's statement,
 /// and the workers of all releases send it, so it must not change.
 pub const INSERT_ENTRY_SQL: &str = "INSERT INTO domicile.erased (id, sealed) VALUES ($1, $2)";
 
+/// The identifier that holds an opt-out's request ID, by which a restore learns of a later opt-in.
+pub const REQUEST_ID_NAME: &str = "(request)";
+
 /// The data subjects that one transaction erased, and the rules that it applied.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ErasureJournalEntry {
     /// Includes data subjects without a match, because an older backup may contain their data.
@@ -27,6 +31,16 @@ pub struct ErasureJournalEntry {
     pub subjects: Vec<Identifiers>,
     /// The rules that select the data subjects' rows.
     pub rules: Vec<TableErasure>,
+    /// For the rules that search by an address, by their index: a rule that selects the same rows by
+    /// the primary keys that `subjects` have.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub key_rules: BTreeMap<usize, TableErasure>,
+    /// The workflow's account lookup, if it runs in this database.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub resolution: Option<Resolution>,
+    /// For an opt-out, the purposes of each rule.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub purposes: Vec<Vec<OptOutPurpose>>,
     /// Whether the rules record an opt-out, so that the data subjects were not erased.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub opt_out: bool,
@@ -75,7 +89,7 @@ mod tests {
         let entry = ErasureJournalEntry {
             subjects,
             rules,
-            opt_out: false,
+            ..ErasureJournalEntry::default()
         };
         let ciphertext = entry.encrypt(&key.public).unwrap();
         let decrypt = |key: &KeyPair| {

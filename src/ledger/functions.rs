@@ -10,7 +10,7 @@ use tokio_postgres::{Error, Transaction};
 pub(super) const TABLE_FUNCTIONS_SQL: &str = include_str!("functions/of_tables.sql");
 
 /// All other functions. They may reference any table, and each other in any order.
-const FUNCTION_FILES: [&str; 22] = [
+const FUNCTION_FILES: [&str; 23] = [
     include_str!("functions/shared.sql"),
     include_str!("functions/steps.sql"),
     include_str!("functions/endings.sql"),
@@ -28,6 +28,7 @@ const FUNCTION_FILES: [&str; 22] = [
     include_str!("functions/operations.sql"),
     include_str!("functions/resolution.sql"),
     include_str!("functions/legal_holds.sql"),
+    include_str!("functions/target_changes.sql"),
     include_str!("functions/suppression.sql"),
     include_str!("functions/staff_work.sql"),
     include_str!("functions/outbox.sql"),
@@ -63,7 +64,7 @@ mod tests {
     use crate::migrate::SCHEMA_VERSION;
 
     /// The current schema version and the digest of its functions.
-    const VERSION_AND_DIGEST: (i32, &str) = (38, "6ccab176bb9eb7fd");
+    const VERSION_AND_DIGEST: (i32, &str) = (39, "31f8bd0f5c7b0907");
 
     fn lines() -> impl Iterator<Item = &'static str> {
         let files = std::iter::once(TABLE_FUNCTIONS_SQL).chain(FUNCTION_FILES);

@@ -3,9 +3,11 @@
 //!
 //! - `coverage`: the targets and spellings that a new hold covers
 //! - `key_rotation`: moves holds and their requests to the current keys
+//! - `subjects`: decrypts the identifiers of holds
 
 mod coverage;
 mod key_rotation;
+mod subjects;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -83,6 +85,8 @@ pub struct HoldView {
     pub released_at: Option<Timestamp>,
     /// Whether the hold's hash key was lost, so that it suspends all erasures at its targets.
     pub unmatchable: bool,
+    /// Whether workers can read the identifiers, and so keep other requests from erasing the rows.
+    pub protects_rows: bool,
     /// Unset in lists.
     pub erasures: Option<Vec<ErasureView>>,
 }

@@ -20,6 +20,7 @@
 //! - [`workflow_file`]: the resolved workflow that gateways and workers read
 //! - [`encryption`]: per-request encryption and keyed hashes of identifiers
 //! - [`identifier_variants`]: equivalent spellings of an identifier
+//! - [`identifier_scheme`]: the names, spellings and combinations that a workflow treats as equal
 //! - [`combinations`]: the limit on the combinations of identifier values that a rule searches for
 //! - [`erasure_journal`]: the entries from which a restore replays erasures
 //! - [`evidence_labels`]: display labels for evidence in the CLI and the desk
@@ -75,6 +76,7 @@ pub mod evidence_labels;
 pub mod exceptions;
 pub mod export_format;
 pub mod export_omissions;
+pub mod identifier_scheme;
 pub mod identifier_variants;
 pub mod key_pins;
 pub mod legal_holds;

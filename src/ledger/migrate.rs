@@ -269,10 +269,16 @@ const MIGRATIONS: &[Migration] = &[
         compatible_since: 4,
         sql: "",
     },
+    Migration {
+        version: 39,
+        name: "subject_identity",
+        compatible_since: 4,
+        sql: include_str!("migrations/0039_subject_identity.sql"),
+    },
 ];
 
 /// The schema version that this release installs. The release cannot use an older schema.
-pub const SCHEMA_VERSION: i32 = 38;
+pub const SCHEMA_VERSION: i32 = 39;
 
 /// The advisory lock that serializes migrations. The value is arbitrary, but must be the same in
 /// all releases.

@@ -104,6 +104,40 @@ impl Identifiers {
         self.0.contains_key(name) && !self.has(name)
     }
 
+    /// Adds all values of `other`.
+    pub fn merge(&mut self, other: &Self) {
+        for (name, value) in other.iter() {
+            self.add(name, value);
+        }
+    }
+
+    /// Returns the values of the identifiers whose names satisfy `keep`.
+    #[must_use]
+    pub fn only(&self, keep: impl Fn(&str) -> bool) -> Self {
+        self.iter().filter(|(name, _)| keep(name)).collect()
+    }
+
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.iter().next().is_none()
+    }
+
+    /// Moves the values of each former name in `renames` to its current name.
+    pub(crate) fn rename(&mut self, renames: &BTreeMap<String, String>) {
+        for (former, current) in renames {
+            for suffix in ["", SHARED_SUFFIX] {
+                let Some(values) = self.0.remove(&format!("{former}{suffix}")) else {
+                    continue;
+                };
+                let name = format!("{current}{suffix}");
+                self.0.entry(name.clone()).or_insert_with(|| values.clone());
+                for value in values.as_slice() {
+                    self.add(&name, value);
+                }
+            }
+        }
+    }
+
     pub(crate) fn waive(&mut self, name: &str) {
         self.0
             .insert(name.to_owned(), IdentifierValues::Many(Vec::new()));

@@ -13,10 +13,12 @@ mod storage;
 
 use std::ops::Not;
 
+use domicile_api::rights_targets::Resolution;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use uuid::Uuid;
 
+use crate::identifier_variants::normalize;
 use crate::model::Identifiers;
 use crate::types::{RequestView, StepView};
 use crate::workflow_file::Workflow;
@@ -42,6 +44,9 @@ pub struct ResolutionSummary {
     /// that the lookup no longer finds. Only staff can tell whether the data subject is the same.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub earlier_deletion: Option<Uuid>,
+    /// Whether the submitted identifiers lead to different accounts.
+    #[serde(skip_serializing_if = "Not::not")]
+    pub contradictory: bool,
     /// Whether the candidates cannot be processed in one request.
     #[serde(skip_serializing_if = "Not::not")]
     pub select_only_one: bool,
@@ -51,6 +56,41 @@ pub struct ResolutionSummary {
     /// The identifiers that rules would search by, but that another account also has.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub shared_identifiers: Vec<String>,
+}
+
+/// What a lookup starts from.
+#[derive(Clone, Debug, Default)]
+pub struct AccountSearch {
+    pub submitted: Identifiers,
+    /// The accounts that earlier lookups found.
+    pub known: Vec<Identifiers>,
+}
+
+/// The accounts that a lookup found. Each has the identifiers in `yields` and, from a SQL target, the
+/// address as stored.
+#[derive(Clone, Debug, Default)]
+pub struct FoundAccounts {
+    /// The accounts that have the submitted address.
+    pub matches: Vec<Identifiers>,
+    /// The other accounts that have a submitted or known ID.
+    pub named: Vec<Identifiers>,
+    /// Each other address of the named and known accounts, with all accounts that have it now.
+    pub holders: Vec<(Identifiers, Vec<Identifiers>)>,
+}
+
+/// Returns the identifiers that tell an account from others.
+#[must_use]
+pub fn account_key(resolution: &Resolution, account: &Identifiers) -> Identifiers {
+    account.only(|name| resolution.yields.contains_key(name))
+}
+
+/// Returns whether two accounts have a value of `name` that differs at most in case and whitespace.
+#[must_use]
+pub fn share_value(a: &Identifiers, b: &Identifiers, name: &str) -> bool {
+    let others = Vec::from_iter(b.values(name).iter().map(|value| normalize(value)));
+    a.values(name)
+        .iter()
+        .any(|value| others.contains(&normalize(value)))
 }
 
 impl RequestView {
@@ -76,13 +116,15 @@ impl StepView {
 }
 
 impl Workflow {
-    /// Returns the target at which a new request is resolved. Returns `None` if the request lacks
-    /// the identifiers to search by, or has all that the lookup would add.
+    /// Returns the target at which a new request is resolved, unless the request lacks the identifiers
+    /// to search by. A submitted ID does not replace the lookup, because it may be mistyped.
     #[must_use]
     pub fn resolve_target_for(&self, identifiers: &Identifiers) -> Option<String> {
         let resolution = self.resolve.as_ref()?;
-        let has = |name: &String| identifiers.has(name);
-        let is_needed = resolution.columns.values().all(has) && !resolution.yields.keys().all(has);
+        let is_needed = resolution
+            .columns
+            .values()
+            .all(|name| identifiers.has(name));
         is_needed.then(|| resolution.target.clone())
     }
 }

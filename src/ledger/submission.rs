@@ -63,19 +63,19 @@ macro_rules! types {
 /// `how` is `new`, `same` (a duplicate) or `conflict`, and `request` is the stored request's ID.
 const GATEWAY_SUBMIT_QUERY: Query = Query {
     sql: "SELECT number, how, request FROM gateway.submit($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, \
-          $15, $16, $17, $18, $19, $20, $22, $23, NULL, NULL) WHERE shared.require_pinned_keys($21)",
+          $15, $16, $17, $18, $19, $20, $22, $23, NULL, NULL) WHERE shared.require_pinned_keys($21) AND (SELECT staff.use_hash_key(($21)[1]))",
     types: types!(),
     timeout: SUBMIT_TIMEOUT,
 };
 const AUDITED_SUBMIT_QUERY: Query = Query {
     sql: "SELECT number, how, request FROM gateway.submit($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, \
-          $15, $16, $17, $18, $19, $20, $22, $23, $24, $25) WHERE shared.require_pinned_keys($21)",
+          $15, $16, $17, $18, $19, $20, $22, $23, $24, $25) WHERE shared.require_pinned_keys($21) AND (SELECT staff.use_hash_key(($21)[1]))",
     types: types!(TEXT, UUID_ARRAY),
     timeout: SUBMIT_TIMEOUT,
 };
 const DESK_SUBMIT_QUERY: Query = Query {
     sql: "SELECT number, how, request FROM desk.submit($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, \
-          $15, $16, $17, $18, $19, $20, $22, $23, $24) WHERE shared.require_pinned_keys($21)",
+          $15, $16, $17, $18, $19, $20, $22, $23, $24) WHERE shared.require_pinned_keys($21) AND (SELECT staff.use_hash_key(($21)[1]))",
     types: types!(TEXT),
     timeout: SUBMIT_TIMEOUT,
 };
@@ -144,7 +144,9 @@ impl Ledger {
         let (names, regions) = target_params(targets);
         let fingerprints = submissions.iter().flat_map(|s| &s.key_fingerprints);
         let fingerprints: BTreeSet<&[u8]> = fingerprints.map(|f| &f[..]).collect();
-        let fingerprints = Vec::from_iter(fingerprints);
+        // The query registers the first element as the hash key.
+        let hash_key = submissions.last().and_then(|s| s.key_fingerprints.first());
+        let fingerprints = Vec::from_iter(hash_key.map(|f| &f[..]).into_iter().chain(fingerprints));
         // The ledger takes a faster path if both of these are null.
         let capabilities = TargetCapabilities::by_name(targets, None);
         let is_basic = capabilities.values().all(TargetCapabilities::is_basic);

@@ -1,7 +1,7 @@
 //! Reads and updates the suppression list, which tells whether a data subject has opted out or was
 //! erased. The ledger receives only keyed hashes. `functions/suppression.sql` maintains the list.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -10,12 +10,15 @@ use domicile_api::names::rights::{Role, role};
 use domicile_api::rights_targets::OptOutPurpose;
 use jiff::Timestamp;
 use serde::Deserialize;
+use serde_json::{Value, json};
 use tokio::task::JoinSet;
+use tokio_postgres::Client;
 use tokio_postgres::types::{ToSql, Type};
+use uuid::Uuid;
 
 use crate::encryption::Keyring;
 use crate::identifier_variants::normalize;
-use crate::json::{decode_error, decode_json};
+use crate::json::{decode_error, decode_json, encode_bytea};
 use crate::model::Identifiers;
 use crate::pool::Query;
 use crate::standby_reads::{LedgerReader, MAX_FRESH_AGE, OwnedParams, select_with_lsn};
@@ -25,24 +28,31 @@ use crate::{Ledger, LedgerError};
 const CONNECTIONS_PER_INSTANCE: usize = 4;
 
 const LOOKUP_QUERY: Query = Query {
-    sql: select_with_lsn!("gateway.look_up($1, $2)"),
-    types: &[Type::BYTEA_ARRAY, Type::BYTEA],
+    sql: select_with_lsn!("gateway.look_up_keys($1, $2, $3, $4)"),
+    types: &[
+        Type::BYTEA_ARRAY,
+        Type::TEXT_ARRAY,
+        Type::BYTEA,
+        Type::TEXT_ARRAY,
+    ],
     timeout: Duration::from_secs(2),
 };
 const OPT_IN_QUERY: Query = Query {
-    sql: "SELECT to_jsonb(gateway.opt_in($1, $2, $3, $4)) WHERE shared.require_pinned_keys(ARRAY[$5])",
+    sql: "SELECT to_jsonb(gateway.record_consent($1, $6, $7, $2, $3, $4)) WHERE shared.require_pinned_keys(ARRAY[$5])",
     types: &[
         Type::BYTEA_ARRAY,
         Type::TEXT_ARRAY,
         Type::TIMESTAMPTZ,
         Type::TEXT,
         Type::BYTEA,
+        Type::TEXT_ARRAY,
+        Type::JSONB,
     ],
     timeout: Duration::from_secs(5),
 };
 const REGISTER_KEY_QUERY: Query = Query {
-    sql: "SELECT gateway.register_hash_key($1) WHERE shared.require_pinned_keys(ARRAY[$1])",
-    types: &[Type::BYTEA],
+    sql: "SELECT gateway.register_hash_key($1), gateway.register_identifiers($2) WHERE shared.require_pinned_keys(ARRAY[$1])",
+    types: &[Type::BYTEA, Type::TEXT_ARRAY],
     timeout: Duration::from_secs(2),
 };
 
@@ -68,7 +78,7 @@ pub struct SuppressionSnapshot {
     pub statuses: Vec<SubjectStatus>,
 }
 
-/// The result of `gateway.look_up`.
+/// The result of `gateway.look_up_keys`.
 #[derive(Deserialize)]
 struct StoredEntries {
     complete_since: Option<Timestamp>,
@@ -108,16 +118,18 @@ impl SuppressionReader {
             JoinSet::from_iter([async move { reader.track_primary_lsn().await }])
         });
         let fingerprint = keyring.hash_key_fingerprint().to_vec();
-        let (owners, hashes): (Vec<usize>, Vec<Vec<u8>>) = subjects
-            .iter()
-            .enumerate()
-            .flat_map(|(index, subject)| {
-                hash_spellings(keyring, subject)
-                    .into_iter()
-                    .map(move |hash| (index, hash))
-            })
-            .unzip();
-        let params: OwnedParams = vec![Box::new(hashes), Box::new(fingerprint)];
+        let (mut hashed, mut owners) = (HashedKeys::default(), Vec::new());
+        for (index, keys) in subjects.iter().enumerate() {
+            hashed.add_subject(keyring, keys);
+            owners.resize(hashed.hashes.len(), index);
+        }
+        let names = keyring.scheme().known_names.clone();
+        let params: OwnedParams = vec![
+            Box::new(hashed.hashes),
+            Box::new(hashed.overridden_by),
+            Box::new(fingerprint),
+            Box::new(names),
+        ];
         let result = self.reader.query(&LOOKUP_QUERY, params).await?;
         // Read the clock before the age, so that a delay in between can only make `as_of` earlier.
         let now = Timestamp::now();
@@ -148,27 +160,78 @@ impl SuppressionReader {
     }
 }
 
-/// Hashes each key in its normalized form, and also as written, which earlier releases stored. The
-/// hashes of a key's values are concatenated.
-fn hash_spellings(keyring: &Keyring, keys: &[LookupKey]) -> Vec<Vec<u8>> {
-    let mut hashes = Vec::new();
-    for key in keys {
-        let (mut normalized_hashes, mut differs) = (Vec::new(), false);
-        for (name, value) in key.iter() {
-            let normalized = normalize(value);
-            normalized_hashes.extend(keyring.hash(name, &normalized));
-            differs |= normalized != value;
-        }
-        hashes.push(normalized_hashes);
-        if differs {
-            hashes.push(
-                key.iter()
-                    .flat_map(|(name, value)| keyring.hash(name, value))
-                    .collect(),
-            );
+/// The hashes to search the list for. `functions/suppression.sql` describes both arrays.
+#[derive(Default)]
+struct HashedKeys {
+    hashes: Vec<Vec<u8>>,
+    overridden_by: Vec<Option<String>>,
+}
+
+impl HashedKeys {
+    fn add_subject(&mut self, keyring: &Keyring, keys: &[LookupKey]) {
+        let scheme = keyring.scheme();
+        let names = keys
+            .iter()
+            .flat_map(Identifiers::iter)
+            .map(|(name, _)| name);
+        let unique = names.filter(|name| !scheme.is_auxiliary(name));
+        let unique = Vec::from_iter(unique.flat_map(|name| scheme.names(name))).join(",");
+        for key in keys {
+            let is_auxiliary = key.iter().all(|(name, _)| scheme.is_auxiliary(name));
+            let overridden_by = (is_auxiliary && !unique.is_empty()).then(|| unique.clone());
+            self.hashes.extend(hash_spellings(keyring, key));
+            self.overridden_by.resize(self.hashes.len(), overridden_by);
         }
     }
-    hashes
+}
+
+/// Hashes a key in its normalized form, in its canonical form, and as written, which earlier releases
+/// stored. The hashes of a key's values are concatenated, for each combination of their names.
+fn hash_spellings(keyring: &Keyring, key: &LookupKey) -> Vec<Vec<u8>> {
+    let scheme = keyring.scheme();
+    let mut spellings = [Vec::new(), Vec::new(), Vec::new()];
+    for (name, value) in key.iter() {
+        let normalized = normalize(value);
+        let canonical = scheme
+            .canonical(name, value)
+            .unwrap_or_else(|| normalized.clone());
+        for (spelling, form) in spellings
+            .iter_mut()
+            .zip([normalized, canonical, value.to_owned()])
+        {
+            spelling.push((name, form));
+        }
+    }
+    let hash = |spelling: Vec<(&str, String)>| {
+        spelling
+            .iter()
+            .fold(vec![Vec::new()], |prefixes: Vec<Vec<u8>>, (name, form)| {
+                let hashes = keyring.hash_under_all_names(name, form);
+                let extended = prefixes
+                    .iter()
+                    .flat_map(|p| hashes.iter().map(move |h| [&p[..], &h[..]].concat()));
+                extended.collect()
+            })
+    };
+    BTreeSet::from(spellings)
+        .into_iter()
+        .flat_map(hash)
+        .collect()
+}
+
+/// Returns the parameter `given` of `gateway.record_consent`.
+fn describe_identifiers(keyring: &Keyring, keys: &[LookupKey]) -> Value {
+    let (scheme, mut hashes) = (keyring.scheme(), BTreeMap::<&str, Vec<String>>::new());
+    for (name, value) in keys.iter().flat_map(Identifiers::iter) {
+        let spellings = hash_spellings(keyring, &LookupKey::from_iter([(name, value)]));
+        let search_hashes = spellings
+            .iter()
+            .map(|hash| encode_bytea(hash.split_at(16).0));
+        hashes.entry(name).or_default().extend(search_hashes);
+    }
+    Value::from_iter(hashes.into_iter().map(|(name, hashes)| {
+        json!({"names": Vec::from_iter(scheme.names(name)), "hashes": hashes, "auxiliary": scheme.is_auxiliary(name)})
+    }))
 }
 
 /// A data subject's consent to purposes that they had opted out of.
@@ -198,22 +261,60 @@ impl Ledger {
         consent: &Consent,
         actor: &str,
     ) -> Result<OptInOutcome, LedgerError> {
-        let hashes = hash_spellings(keyring, &consent.keys);
+        let mut hashed = HashedKeys::default();
+        hashed.add_subject(keyring, &consent.keys);
+        let given = describe_identifiers(keyring, &consent.keys);
         let purposes = Vec::from_iter(consent.purposes.iter().map(|purpose| purpose.as_str()));
         let fingerprint = keyring.hash_key_fingerprint().to_vec();
-        let params: [&(dyn ToSql + Sync); 5] =
-            [&hashes, &purposes, &consent.given_at, &actor, &fingerprint];
+        let params: [&(dyn ToSql + Sync); 7] = [
+            &hashed.hashes,
+            &purposes,
+            &consent.given_at,
+            &actor,
+            &fingerprint,
+            &hashed.overridden_by,
+            &given,
+        ];
         let rows = self.pool.query(&OPT_IN_QUERY, &params).await?;
         decode_json(rows.first().ok_or_else(decode_error)?.try_get(0)?)
     }
 
-    /// Records which hash key is in use. Lookups fail until then. A change of the key sets
+    /// Records which hash key and identifier names are in use. Lookups fail until then. A new key sets
     /// [`SuppressionSnapshot::complete_since`].
     pub async fn register_hash_key(&self, keyring: &Keyring) -> Result<(), LedgerError> {
         let fingerprint = keyring.hash_key_fingerprint().to_vec();
         self.pool
-            .query(&REGISTER_KEY_QUERY, &[&fingerprint])
+            .query(
+                &REGISTER_KEY_QUERY,
+                &[&fingerprint, &keyring.scheme().known_names],
+            )
             .await?;
         Ok(())
     }
+}
+
+/// Records that opt-outs from before now may be missing. Requires a superuser's connection to a ledger,
+/// which may predate the list.
+pub async fn mark_incomplete(client: &Client) -> Result<(), LedgerError> {
+    let sql = "DO $$ BEGIN IF to_regclass('ledger.suppression_state') IS NOT NULL \
+        THEN UPDATE ledger.suppression_state SET complete_since = now(); END IF; END $$";
+    Ok(client.batch_execute(sql).await?)
+}
+
+/// Returns the purposes that are still listed for each of these requests that has closed. Requires the
+/// same connection as [`mark_incomplete`].
+pub async fn listed_purposes(
+    client: &Client,
+    requests: &[Uuid],
+) -> Result<Vec<(Uuid, Vec<String>)>, LedgerError> {
+    let has_list = client.query_one("SELECT to_regclass('ledger.suppression') IS NOT NULL", &[]);
+    if !has_list.await?.try_get::<_, bool>(0)? {
+        return Ok(Vec::new());
+    }
+    let sql = "SELECT c.id, ARRAY(SELECT unnest(s.purposes) FROM ledger.suppression s WHERE s.request = c.id) \
+        FROM ledger.closed c WHERE c.id = ANY ($1)";
+    let rows = client.query(sql, &[&requests]).await?;
+    rows.iter()
+        .map(|row| Ok((row.try_get(0)?, row.try_get(1)?)))
+        .collect()
 }

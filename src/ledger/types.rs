@@ -612,6 +612,9 @@ pub struct LedgerCounts {
     /// subjects.
     #[serde(default)]
     pub empty: bool,
+    /// Whether any legal hold is active.
+    #[serde(default)]
+    pub has_holds: bool,
 }
 
 impl LedgerCounts {

@@ -15,6 +15,7 @@ use std::borrow::Borrow;
 use std::time::Duration;
 
 use jiff::Timestamp;
+use sha2::{Digest as _, Sha256};
 use tokio_postgres::Row;
 use tokio_postgres::types::{Json, ToSql, Type};
 use uuid::Uuid;
@@ -33,9 +34,22 @@ use crate::workflow_file::{LostKeys, Target};
 use domicile_api::rights_workflow::AcceptedOmission;
 
 const CLAIM_QUERY: Query = Query {
-    sql: "SELECT * FROM worker.claim($1, $2, $3, $4, $5)",
-    types: &[Type::TEXT, Type::TEXT, Type::TEXT, Type::INT4, Type::FLOAT8],
+    sql: "SELECT *, (SELECT worker.held_subjects_digest($1)) AS holds FROM worker.claim_erasures($1, $2, $3, $4, $5, $6)",
+    types: &[
+        Type::TEXT,
+        Type::TEXT,
+        Type::TEXT,
+        Type::INT4,
+        Type::FLOAT8,
+        Type::TEXT,
+    ],
     timeout: Duration::from_secs(5),
+};
+/// The timeout allows for a change of the system, which updates the open requests.
+const REPORT_SYSTEM_QUERY: Query = Query {
+    sql: "SELECT worker.report_system($1, $2, $3, $4)",
+    types: &[Type::TEXT, Type::TEXT, Type::TEXT, Type::BOOL],
+    timeout: Duration::from_secs(50),
 };
 const RENEW_LEASES_QUERY: Query = Query {
     sql: "SELECT worker.renew($1, $2, $3, $4)",
@@ -162,22 +176,53 @@ impl Ledger {
         limit: u32,
         lease_duration: Duration,
     ) -> Result<Vec<ClaimedStep>, LedgerError> {
-        let limit = i32::try_from(limit).unwrap_or(i32::MAX);
+        let claim = self.claim_erasures_with((target, None), region, worker, limit, lease_duration);
+        Ok(claim.await?.0)
+    }
+
+    /// Like [`Self::claim_erasures`], for a worker with this digest of the target's rules. Also returns
+    /// a digest of [`Self::held_subjects`] as of the claim, or `None` if there are none.
+    pub async fn claim_erasures_with(
+        &self,
+        (target, rules_digest): (&str, Option<&str>),
+        region: &str,
+        worker: &str,
+        limit: u32,
+        lease_duration: Duration,
+    ) -> Result<(Vec<ClaimedStep>, Option<String>), LedgerError> {
+        let (limit, seconds) = (
+            i32::try_from(limit).unwrap_or(i32::MAX),
+            lease_duration.as_secs_f64(),
+        );
+        let params: [&(dyn ToSql + Sync); 6] =
+            [&target, &region, &worker, &limit, &seconds, &rules_digest];
+        let rows = self.pool.query(&CLAIM_QUERY, &params).await?;
+        let holds = rows.first().map_or(Ok(None), |row| row.try_get("holds"))?;
+        Ok((
+            rows.iter()
+                .map(parse_claimed_step)
+                .collect::<Result<_, _>>()?,
+            holds,
+        ))
+    }
+
+    /// Records which system the workers with one `source` of credentials reach under a target's name, and whether it
+    /// resolves identities. The ledger receives only a hash of `identity`.
+    pub async fn report_system(
+        &self,
+        target: &str,
+        source: &str,
+        identity: &str,
+        resolves: bool,
+    ) -> Result<(), LedgerError> {
+        let digest = hex::encode(Sha256::digest(identity));
         self.pool
             .query(
-                &CLAIM_QUERY,
-                &[
-                    &target,
-                    &region,
-                    &worker,
-                    &limit,
-                    &lease_duration.as_secs_f64(),
-                ],
+                &REPORT_SYSTEM_QUERY,
+                &[&target, &source, &digest, &resolves],
             )
-            .await?
-            .iter()
-            .map(parse_claimed_step)
-            .collect()
+            .await?;
+        Ok(())
     }
 
     /// Extends leases to the given duration from now. Returns for each lease, in order, whether it

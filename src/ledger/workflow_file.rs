@@ -22,7 +22,7 @@ use crate::model::PrivacyRequestKind;
 use domicile_api::rights_desk::RequestKind;
 use domicile_api::rights_mail::MailSpec;
 use domicile_api::rights_targets::{self, TableErasure};
-use domicile_api::rights_workflow::{AcceptedOmission, NobodyFound, Regime};
+use domicile_api::rights_workflow::{AcceptedOmission, FormerIdentifier, NobodyFound, Regime};
 use domicile_api::schema_pattern::SchemaPattern;
 use domicile_rules::deadlines::may_require_approval;
 use domicile_shared::postgres::StoreDatabase;
@@ -45,6 +45,8 @@ pub struct Workflow {
     pub regimes: Vec<Regime>,
     /// Names of identifiers that requests may carry.
     pub identifiers: Vec<String>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub former_identifiers: Vec<FormerIdentifier>,
     /// The service level objective for completing a request, in seconds.
     pub promptness_seconds: i32,
     /// The retention period of closed requests, in months.
@@ -66,6 +68,9 @@ pub struct Workflow {
     /// When an administrator accepted the loss of an individual day's key, by day.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub lost_days: BTreeMap<Date, Timestamp>,
+    /// Set if the workflow has used another ledger, whose legal holds and opt-outs this one lacks.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ledger_replacement: Option<LedgerReplacement>,
     /// Request kinds that a different user must approve when staff submit them
     /// (`spec.desk.secondPerson`).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -88,6 +93,13 @@ pub struct Workflow {
     /// The connection parameters of the ledger.
     pub ledger: StoreDatabase,
     pub targets: Vec<Target>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LedgerReplacement {
+    pub at: Timestamp,
+    /// Whether an administrator has accepted the loss. Until then, workers erase nothing.
+    pub accepted: bool,
 }
 
 /// The settings of `spec.mail`, without the credentials.
@@ -242,15 +254,20 @@ pub struct Target {
 }
 
 impl Target {
+    /// Returns the erasure rules of a SQL target.
+    #[must_use]
+    pub fn table_rules(&self) -> &[TableErasure] {
+        match &self.system {
+            System::PostgreSql { erase, .. } | System::MySql { erase, .. } => erase,
+            _ => &[],
+        }
+    }
+
     /// Returns whether the target uses a field that format 1 workers (commit 19dc5ed and earlier)
     /// would ignore. Every new field that changes how a target is erased or exported must be
     /// checked here.
     #[must_use]
     pub fn uses_v2_features(&self) -> bool {
-        let table_rules: &[TableErasure] = match &self.system {
-            System::PostgreSql { erase, .. } | System::MySql { erase, .. } => erase,
-            _ => &[],
-        };
         let is_v2 = |rule: &TableErasure| {
             !rule.referenced_by.is_empty() || SchemaPattern::split(&rule.table).is_some()
         };
@@ -264,7 +281,7 @@ impl Target {
             || !login.is_unset()
             || is_cloud_bucket
             || matches!(self.system, System::Redis { managed: true, .. })
-            || table_rules.iter().any(is_v2)
+            || self.table_rules().iter().any(is_v2)
             || self.system.is_manual()
             || self.system.handles(RequestKind::OptOut)
             || self.system.handles(RequestKind::Correction)

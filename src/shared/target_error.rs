@@ -30,6 +30,8 @@ pub enum FailureReason {
     StillThere,
     /// The target sent an invalid response, such as a standby that claims to be the primary.
     Protocol,
+    /// The erasure would change data that a legal hold protects.
+    LegalHold,
 }
 
 impl FailureReason {
@@ -47,6 +49,7 @@ impl FailureReason {
             Self::Locked => "locked",
             Self::StillThere => "still-there",
             Self::Protocol => "protocol",
+            Self::LegalHold => "legal-hold",
         }
     }
 
@@ -60,7 +63,11 @@ impl FailureReason {
             | Self::Missing
             | Self::Timeout
             | Self::Protocol => true,
-            Self::Identifier | Self::Refused | Self::Locked | Self::StillThere => false,
+            Self::Identifier
+            | Self::Refused
+            | Self::Locked
+            | Self::StillThere
+            | Self::LegalHold => false,
         }
     }
 }

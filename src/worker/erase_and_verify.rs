@@ -483,7 +483,10 @@ fn requires_new_erasure(failure: &TargetError) -> bool {
 
 /// Returns whether the request itself causes the failure, regardless of the target's health.
 fn is_request_fault(failure: &TargetError) -> bool {
-    failure.reason == FailureReason::Identifier
+    matches!(
+        failure.reason,
+        FailureReason::Identifier | FailureReason::LegalHold
+    )
 }
 
 /// The per-subject results of one call, with each subject's index in the batch.

@@ -26,9 +26,10 @@ use super::batch_stats::BatchStatsRecorder;
 use super::bisection::TargetHealth;
 use super::breaker::{BreakerPermit, CircuitBreaker};
 use super::clock::BootInstant;
-use super::decrypt::decrypt_identifiers;
+use super::decrypt::{decrypt_identifiers, decryption_failure};
 use super::erase_and_verify::{BatchOutcome, ErasureStep, erase_and_verify};
 use super::evidence::merge_erasures;
+use super::guards::{GuardedConnector, HeldSubjects};
 use super::lease::{self, LocalLease};
 use super::load_monitor::LoadMonitor;
 use super::metrics::{Metrics, TargetMetrics};
@@ -41,12 +42,14 @@ use super::rule_check::{CheckerSignals, RuleChecker, should_reschedule, wait_for
 use super::step_outcome::{ErasureResult, StepContext, decide_outcome, estimate_database_time};
 use super::throttle::ExecutedBatch;
 use super::wakeups::WakeupReceiver;
+use domicile_connectors::guards::ErasureGuards;
+use domicile_connectors::row_keys::is_key_name;
 use domicile_connectors::{Connector, FailureReason, TargetError};
 use domicile_ledger::encryption::Keyring;
 use domicile_ledger::log_fields::batch_span;
-use domicile_ledger::model::{Evidence, PrivacyRequestKind};
+use domicile_ledger::model::{Evidence, Identifiers, PrivacyRequestKind};
 use domicile_ledger::workflow_file::{Target, Workflow};
-use domicile_ledger::{AttemptResult, ClaimedStep, Ledger};
+use domicile_ledger::{AttemptResult, ClaimedStep, FinishedStep, Ledger};
 
 /// Maximum number of batches whose results are being recorded concurrently. At this limit, the loop
 /// waits.
@@ -59,6 +62,11 @@ const RELEASED_POLL_DELAY: Duration = Duration::from_millis(100);
 const HEALTH_REPORT_INTERVAL: Duration = Duration::from_secs(10);
 /// How long each report stays valid. This exceeds the longest delay between two attempts.
 const HEALTH_REPORT_TTL: Duration = Duration::from_secs(45);
+
+/// After this many, one batch runs on the latest scan, so that constant migrations cannot stop erasures.
+const MAX_OUTDATED_SCANS: u32 = 3;
+/// How long to wait for the scan of a changed target.
+const RESCAN_WAIT: Duration = Duration::from_secs(60);
 
 /// The erasure loop of one target.
 pub struct ErasureLoop {
@@ -102,6 +110,9 @@ struct TargetState {
     /// When a recovery last caused the failed steps to be rescheduled.
     rescheduled_at: Option<BootInstant>,
     signals: Arc<CheckerSignals>,
+    holds: HeldSubjects,
+    /// How many batches in a row were rolled back because the target had changed since its scan.
+    outdated_scans: u32,
 }
 
 impl ErasureLoop {
@@ -145,8 +156,8 @@ impl ErasureLoop {
             // Measure the lease from before the claim is sent, so that network latency shortens the
             // local lease instead of extending it.
             let claim_sent_at = BootInstant::now();
-            let claim = self.ledger.claim_erasures(
-                &self.target.name,
+            let claim = self.ledger.claim_erasures_with(
+                (&self.target.name, Some(&self.rules_digest)),
                 &self.region,
                 &self.worker,
                 limit,
@@ -162,7 +173,7 @@ impl ErasureLoop {
                     let delay = LEDGER_RETRY_DELAY.sample(&mut rand::rng());
                     self.sleep(delay).await;
                 }
-                Ok(claimed) => {
+                Ok((claimed, holds)) => {
                     let count = u32::try_from(claimed.len()).unwrap_or(u32::MAX);
                     if count == 0 {
                         // The loop is idle, so reporting inline delays no step.
@@ -172,7 +183,9 @@ impl ErasureLoop {
                         metrics.record_claim(claimed.len());
                         let batch = self.describe_batch(&claimed, claim_sent_at);
                         let span = batch_span(claimed.iter().map(|c| c.step.request));
-                        let execution = self.execute_batch(&mut state, claim_sent_at, claimed);
+                        let mut scans = signals.scanned.subscribe();
+                        let execution =
+                            self.execute_batch(&mut state, claim_sent_at, claimed, holds);
                         let results = execution.instrument(span.clone()).await;
                         while report_tasks.len() >= MAX_PENDING_REPORTS {
                             drop(report_tasks.join_next().await);
@@ -191,6 +204,11 @@ impl ErasureLoop {
                         };
                         report_tasks.spawn(report.instrument(span));
                         self.report_target_health(&mut state).await;
+                        if state.outdated_scans > 0 {
+                            signals.check_rules.notify_one();
+                            let rescan = tokio::time::timeout(RESCAN_WAIT, scans.changed());
+                            self.stop.run_until_cancelled(rescan).await;
+                        }
                         self.yield_to_foreground(batch, claim_sent_at).await;
                     }
                     // A partial batch means that the queue is drained.
@@ -286,6 +304,7 @@ impl ErasureLoop {
         state: &mut TargetState,
         claim_sent_at: BootInstant,
         claimed: Vec<ClaimedStep>,
+        holds_digest: Option<String>,
     ) -> results::BatchReport {
         let lease = LocalLease::new(claim_sent_at);
         let metrics = self.metrics.for_target(&self.target, &self.region);
@@ -295,8 +314,15 @@ impl ErasureLoop {
         let held_leases = renewal::step_leases(&claimed);
         let (mut steps, mut erasure_steps, mut results) = (Vec::new(), Vec::new(), Vec::new());
         for mut step in claimed {
-            let prior_evidence = step.prior_evidence.take().unwrap_or_default();
-            match decrypt_identifiers(&self.keys, &step, PrivacyRequestKind::Deletion) {
+            let mut prior_evidence = step.prior_evidence.take().unwrap_or_default();
+            let row_keys = self.keys.detach_row_keys(&step, &mut prior_evidence);
+            let identifiers = decrypt_identifiers(&self.keys, &step, PrivacyRequestKind::Deletion)
+                .and_then(|mut identifiers| {
+                    identifiers
+                        .merge(&row_keys.map_err(|error| decryption_failure(&step, &error))?);
+                    Ok(identifiers)
+                });
+            match identifiers {
                 Ok(identifiers) => {
                     erasure_steps.push(ErasureStep {
                         request: step.step.request,
@@ -323,16 +349,26 @@ impl ErasureLoop {
             }
         }
         let started_at = BootInstant::now();
-        let was_healthy = state.breaker.is_known_healthy();
-        let outcome = tokio::select! {
-            outcome = erase_and_verify(&*self.connector, &lease, &self.stop, &erasure_steps, was_healthy, metrics) => outcome,
+        let (mut outcome, row_keys) = tokio::select! {
+            result = self.erase_guarded(state, &lease, &erasure_steps, holds_digest) => result,
             never = renewal::keep_renewing(&self.ledger, &lease, &held_leases, metrics) => match never {},
             never = renewal::abandon_on_shutdown(&lease, &self.stop) => match never {},
         };
-        let prior_evidence: Vec<Evidence> = erasure_steps
+        if state.outdated_scans > 0 {
+            // Neither the target nor a step has failed.
+            outcome.health = None;
+            for result in outcome
+                .results
+                .iter_mut()
+                .filter(|r| !matches!(r, ErasureResult::Absent { .. }))
+            {
+                *result = ErasureResult::NotAttempted;
+            }
+        }
+        let prior_evidence = erasure_steps
             .into_iter()
             .map(|p| p.prior_evidence)
-            .collect();
+            .zip(row_keys);
         let elapsed = BootInstant::now().duration_since(started_at);
         if !steps.is_empty() {
             let calls = if outcome.any_failed {
@@ -349,10 +385,10 @@ impl ErasureLoop {
             self.update_target_health(state, &outcome, elapsed, metrics);
         }
         let result = outcome.unverified.into_iter().zip(outcome.results);
-        for ((step, prior_evidence), (unverified, result)) in
+        for ((step, (prior_evidence, row_keys)), (unverified, result)) in
             steps.into_iter().zip(prior_evidence).zip(result)
         {
-            let report = self.finish_step(
+            let mut report = self.finish_step(
                 state,
                 claim_sent_at,
                 &step,
@@ -360,6 +396,7 @@ impl ErasureLoop {
                 unverified,
                 result,
             );
+            self.attach_row_keys(&step, &row_keys, &mut report.finished);
             if matches!(report.finished.result, AttemptResult::Done(..)) {
                 state
                     .stats
@@ -370,6 +407,67 @@ impl ErasureLoop {
         results::BatchReport {
             results,
             claim_sent_at,
+        }
+    }
+
+    /// Erases and verifies the steps. Also returns the keys of each step's rows, if it found new ones.
+    async fn erase_guarded(
+        &self,
+        state: &mut TargetState,
+        lease: &LocalLease,
+        steps: &[ErasureStep],
+        holds_digest: Option<String>,
+    ) -> (BatchOutcome, Vec<Identifiers>) {
+        let (workflow, name) = (self.workflow.borrow().clone(), &self.target.name);
+        let refreshed = state
+            .holds
+            .refresh((&self.ledger, &self.keys), &workflow, name, holds_digest)
+            .await;
+        let scanned = state.signals.scanned.borrow().clone();
+        let guards = ErasureGuards {
+            scanned: scanned
+                .as_ref()
+                .filter(|_| state.outdated_scans < MAX_OUTDATED_SCANS),
+            resolution: workflow.resolve.as_ref().filter(|r| r.target == *name),
+            ..ErasureGuards::default()
+        };
+        let connector =
+            GuardedConnector::new(&*self.connector, refreshed.map(|()| &state.holds), guards);
+        let (was_healthy, metrics) = (
+            state.breaker.is_known_healthy(),
+            self.metrics.for_target(&self.target, &self.region),
+        );
+        let outcome =
+            erase_and_verify(&connector, lease, &self.stop, steps, was_healthy, metrics).await;
+        let row_keys = Vec::from_iter(steps.iter().map(|step| {
+            let mut keys = connector.row_keys(&step.identifiers);
+            if !keys.is_empty() {
+                keys.merge(&step.identifiers.only(is_key_name));
+            }
+            keys
+        }));
+        state.outdated_scans = if connector.has_target_changed() {
+            state.outdated_scans + 1
+        } else {
+            0
+        };
+        (outcome, row_keys)
+    }
+
+    fn attach_row_keys(&self, step: &ClaimedStep, keys: &Identifiers, finished: &mut FinishedStep) {
+        let evidence = match &mut finished.result {
+            AttemptResult::Done(_, evidence)
+            | AttemptResult::Settle {
+                erasure: evidence, ..
+            } => Some(evidence),
+            AttemptResult::Retry { .. } | AttemptResult::Release => {
+                finished.unverified_evidence.as_mut()
+            }
+        };
+        if let Some(evidence) = evidence.filter(|_| !keys.is_empty())
+            && let Err(error) = self.keys.attach_row_keys(step, keys, evidence)
+        {
+            warn!(%error, "failed to record the keys of erased rows");
         }
     }
 

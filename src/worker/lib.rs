@@ -35,7 +35,8 @@ pub mod erasure_loop;
 pub mod evidence;
 pub mod export_loop;
 pub mod failing_connector;
-pub mod http;
+pub mod guards;
+mod http;
 pub mod lease;
 pub mod load_monitor;
 pub mod mail;
@@ -263,6 +264,7 @@ impl Worker {
                 self.keys.get_or_init(|| keys).clone()
             }
         };
+        keys.configure(&workflow);
         Ok((workflow, keys))
     }
 

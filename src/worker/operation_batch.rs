@@ -17,6 +17,7 @@ use domicile_api::rights_targets::OptOutPurpose;
 use domicile_connectors::{Connector, FailureReason, Subject, SubjectResults, TargetError};
 use domicile_ledger::corrections::CorrectionValues;
 use domicile_ledger::encryption::Keyring;
+use domicile_ledger::erasure_journal::REQUEST_ID_NAME;
 use domicile_ledger::model::{Evidence, FinalOutcome, Identifiers, PrivacyRequestKind};
 use domicile_ledger::operations::{Operation, OperationStep, TargetCapabilities};
 use domicile_ledger::workflow_file::{Target, Workflow};
@@ -182,7 +183,7 @@ impl OperationExecutor {
             .collect();
         let results = match self.operation {
             Operation::Resolve => {
-                let steps: Vec<_> = steps.iter().map(|s| (s.claim, &s.identifiers)).collect();
+                let steps: Vec<_> = steps.iter().map(|s| s.claim).collect();
                 resolve_batch(
                     &self.ledger,
                     &self.keys,
@@ -192,7 +193,19 @@ impl OperationExecutor {
                 )
                 .await?
             }
-            Operation::OptOut => self.connector.opt_out(&subjects, purposes).await?,
+            Operation::OptOut => {
+                let identifiers = Vec::from_iter(steps.iter().map(|step| {
+                    let mut identifiers = step.identifiers.clone();
+                    identifiers.add(REQUEST_ID_NAME, step.claim.step.request.to_string());
+                    identifiers
+                }));
+                let subjects = Vec::from_iter(
+                    identifiers
+                        .iter()
+                        .map(|identifiers| Subject { identifiers }),
+                );
+                self.connector.opt_out(&subjects, purposes).await?
+            }
             Operation::Correct => {
                 let values: Vec<_> = steps.iter().map(|step| step.values.clone()).collect();
                 self.connector.correct(&subjects, &values).await?

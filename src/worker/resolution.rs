@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
-use domicile_connectors::{Connector, FailureReason, Subject, SubjectResults, TargetError};
+use domicile_connectors::{AccountTable, Connector, FailureReason, SubjectResults, TargetError};
 use domicile_ledger::encryption::Keyring;
-use domicile_ledger::model::{Evidence, Identifiers};
-use domicile_ledger::workflow_file::Workflow;
+use domicile_ledger::model::Evidence;
+use domicile_ledger::workflow_file::{Target, Workflow};
 use domicile_ledger::{ClaimedStep, Ledger, retry_while_unavailable};
 
 /// A backstop. While the ledger is unavailable, the lease expires first and cancels the batch.
@@ -18,28 +18,25 @@ pub async fn resolve_batch(
     keys: &Keyring,
     connector: &dyn Connector,
     workflow: &Workflow,
-    steps: &[(&ClaimedStep, &Identifiers)],
+    steps: &[&ClaimedStep],
 ) -> Result<SubjectResults<Evidence>, TargetError> {
     let resolution = workflow
         .resolve
         .as_ref()
         .ok_or_else(|| failure("the workflow no longer has spec.resolve"))?;
-    let identifiers = Vec::from_iter(
-        steps
-            .iter()
-            .map(|(_, identifiers)| identifiers.with_shared()),
-    );
-    let subjects = Vec::from_iter(
-        identifiers
-            .iter()
-            .map(|identifiers| Subject { identifiers }),
-    );
-    let matches = connector.resolve(resolution, &subjects).await?;
-    let lookups: Vec<(&ClaimedStep, &[Identifiers])> = steps
+    let searches = retry_while_unavailable(LEDGER_TIMEOUT, || ledger.account_searches(keys, steps));
+    let searches = searches.await.map_err(failure)?;
+    let resolver = workflow
+        .targets
         .iter()
-        .zip(&matches)
-        .filter_map(|((step, _), found)| Some((*step, found.as_deref().ok()?)))
-        .collect();
+        .find(|t| t.name == resolution.target);
+    let rules = resolver.map_or(&[][..], Target::table_rules);
+    let matches = AccountTable::new(connector, resolution, rules)
+        .search(&searches)
+        .await?;
+    let lookups = steps.iter().zip(&matches);
+    let lookups =
+        Vec::from_iter(lookups.filter_map(|(step, found)| Some((*step, found.as_ref().ok()?))));
     let finish = || ledger.finish_resolutions(keys, resolution, &workflow.targets, &lookups);
     let mut recorded = retry_while_unavailable(LEDGER_TIMEOUT, finish)
         .await

@@ -24,6 +24,7 @@ use super::clock::BootInstant;
 use super::maintenance;
 use super::metrics::Metrics;
 use super::step_outcome::failure_scope;
+use domicile_connectors::guards::TargetVersion;
 use domicile_connectors::{Connector, FailureReason, TargetError};
 use domicile_ledger::model::{Finding, Severity};
 use domicile_ledger::workflow_file::{Target, Workflow};
@@ -71,6 +72,8 @@ pub struct CheckerSignals {
     pub retry_failed: Notify,
     /// From the checker: a problem may have been fixed, so the loop can stop waiting.
     pub maybe_fixed: Notify,
+    /// From the checker: the state of a SQL target whose findings the ledger has.
+    pub scanned: watch::Sender<Option<TargetVersion>>,
 }
 
 /// Becomes true once the ledger has the target's findings, or once a check has failed. Until then,
@@ -123,7 +126,8 @@ impl RuleChecker {
         let mut reported: Option<(Vec<Finding>, BootInstant)> = None;
         let mut reschedule_pending = false;
         loop {
-            let result = tokio::time::timeout(CHECK_TIMEOUT, self.check()).await;
+            let mut version = None;
+            let result = tokio::time::timeout(CHECK_TIMEOUT, self.check(&mut version)).await;
             let timed_out = |_| {
                 let seconds = CHECK_TIMEOUT.as_secs();
                 let message =
@@ -131,6 +135,7 @@ impl RuleChecker {
                 Err(TargetError::new(FailureReason::Timeout, message))
             };
             let result = result.unwrap_or_else(timed_out);
+            let is_scanned = result.is_ok() && self.report_system(version.as_ref()).await;
             if result.is_err() {
                 // Unblock the loops: no request can finish at a failing target, and the waiting
                 // steps should report the error immediately.
@@ -154,6 +159,9 @@ impl RuleChecker {
                     maintenance::resume_held_requests(&self.ledger).await;
                 }
             }
+            if is_scanned && reported.is_some() {
+                self.signals.scanned.send_replace(version);
+            }
             reschedule_pending |= update.maybe_fixed;
             if reschedule_pending {
                 reschedule_pending = !self.reschedule_failed_steps().await;
@@ -169,7 +177,12 @@ impl RuleChecker {
         }
     }
 
-    async fn check(&self) -> Result<Vec<Finding>, TargetError> {
+    /// Reads `version` first, so that a migration during the check makes it outdated.
+    async fn check(
+        &self,
+        version: &mut Option<TargetVersion>,
+    ) -> Result<Vec<Finding>, TargetError> {
+        *version = self.connector.read_version().await?;
         let mut findings = self.connector.check().await?;
         let resolution = self.workflow.borrow().resolve.clone();
         // A lookup without data subjects checks the table, its columns and the privileges.
@@ -181,6 +194,49 @@ impl RuleChecker {
             findings.push(Finding::new(Severity::Blocking, detail));
         }
         Ok(findings)
+    }
+
+    /// Reports which system the target leads to, and returns whether the call succeeded. A target
+    /// without a `version` is identified by the address in its URL, if it has one.
+    async fn report_system(&self, version: Option<&TargetVersion>) -> bool {
+        let address = || {
+            let url = std::fs::read_to_string(self.credentials_dir.join("url")).ok()?;
+            let (_, rest) = url.trim().split_once("://")?;
+            Some(rest.rsplit('@').next()?.split('?').next()?.to_owned())
+        };
+        let Some(identity) = version
+            .map(|version| version.system.clone())
+            .or_else(address)
+        else {
+            return true;
+        };
+        // Workers with different Secrets may reach one system at different addresses.
+        let source = {
+            let (workflow, mount) = (
+                self.workflow.borrow(),
+                self.credentials_dir
+                    .parent()
+                    .unwrap_or(&self.credentials_dir),
+            );
+            format!(
+                "{} {} {}",
+                workflow.cluster.as_deref().unwrap_or_default(),
+                self.region,
+                mount.display()
+            )
+        };
+        let name = &self.target.name;
+        let resolves = self
+            .workflow
+            .borrow()
+            .resolve
+            .as_ref()
+            .is_some_and(|r| r.target == *name);
+        let result = self
+            .ledger
+            .report_system(name, &source, &identity, resolves)
+            .await;
+        self.record_call_result("report", &result)
     }
 
     /// Reports the findings to the ledger, and returns whether the ledger accepted them.
@@ -377,6 +433,7 @@ fn is_transient(reason: FailureReason) -> bool {
         FailureReason::Credentials
         | FailureReason::Missing
         | FailureReason::Identifier
+        | FailureReason::LegalHold
         | FailureReason::Refused => false,
     }
 }

@@ -37,6 +37,7 @@ pub fn failure_scope(reason: FailureReason) -> FailureScope {
         | FailureReason::Refused
         | FailureReason::Locked
         | FailureReason::Identifier
+        | FailureReason::LegalHold
         | FailureReason::StillThere => FailureScope::TargetOrSubject,
     }
 }

@@ -170,7 +170,7 @@ async fn manual_restore_recovers_commits_from_two_primaries() {
     let erased = ErasureJournalEntry {
         subjects: vec![subject],
         rules: Vec::new(),
-        opt_out: false,
+        ..ErasureJournalEntry::default()
     };
     let row = JournalRow {
         id: Uuid::from_u128(7),

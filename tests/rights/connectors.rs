@@ -2,6 +2,7 @@
 //! and tests specific to each target type.
 
 mod alternative_identifiers;
+mod erasure_guards;
 mod foreign_keys;
 pub mod kafka;
 pub mod kafka_client;

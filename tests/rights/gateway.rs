@@ -9,6 +9,7 @@ mod failover;
 mod fake_api_server;
 pub mod fixture;
 mod forward_compatibility;
+mod identity_changes;
 mod input;
 mod input_formats;
 mod legal_holds;

@@ -185,10 +185,38 @@ pub struct RightsAccess {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub owner_login: bool,
 
+    /// The store's additional databases from which the workflow erases through `urlFrom`. Each gets its own erasure journal.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 64))]
+    #[x_kube(merge_strategy = ListMerge::Atomic)]
+    pub databases: Vec<DatabaseAccess>,
+
     /// Whether the workers log in to the ledger as `rights-WORKFLOW-ledger`. The role `rights-WORKFLOW-worker`, which runs the
     /// application's triggers, then cannot connect to the ledger. Unset for the workers of earlier releases.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub ledger_login: bool,
+}
+
+impl RightsAccess {
+    /// Returns whether the workflow erases from any database of the store.
+    #[must_use]
+    pub fn erases(&self) -> bool {
+        !self.drill && (!self.tables.is_empty() || self.owner_login || !self.databases.is_empty())
+    }
+}
+
+/// An additional database from which a workflow erases.
+#[derive(
+    KubeSchema, Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
+pub struct DatabaseAccess {
+    /// Name of the database, from `spec.databases`.
+    #[schemars(length(min = 1, max = 63))]
+    pub name: String,
+
+    /// The role in the target's URL, which can add entries to the database's erasure journal.
+    #[schemars(length(min = 1, max = 63))]
+    pub role: String,
 }
 
 /// Privileges that a workflow's workers need on one table.

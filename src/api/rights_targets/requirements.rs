@@ -13,7 +13,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::system::sorted_unique;
 use super::{
-    CollectionErasure, IndexErasure, OptOutRule, Resolution, RetainRule, System, TableErasure,
+    CollectionErasure, IndexErasure, OptOutPurpose, OptOutRule, Resolution, RetainRule, System,
+    TableErasure,
 };
 use crate::rights_desk::RequestKind;
 use crate::table_name::split_or;
@@ -174,16 +175,21 @@ impl IdentifierRequirements {
 }
 
 impl<Store> System<Store> {
-    /// Returns the identifiers that a request of this kind must carry for this target.
+    /// Returns the identifiers that a request of this kind must carry for this target. An opt-out
+    /// needs only those of the rules for its `purposes`.
     #[must_use]
-    pub fn requirements_for(&self, kind: RequestKind) -> IdentifierRequirements {
+    pub fn requirements_for(
+        &self,
+        kind: RequestKind,
+        purposes: &[OptOutPurpose],
+    ) -> IdentifierRequirements {
         let opt_out = self.opt_out_rules();
         if !self.handles(kind) {
             IdentifierRequirements::default()
         } else if kind == RequestKind::OptOut && !opt_out.is_empty() {
-            self.table_requirements(&Vec::from_iter(
-                opt_out.iter().map(OptOutRule::to_table_rule),
-            ))
+            let applies = |rule: &&OptOutRule| rule.purposes.iter().any(|p| purposes.contains(p));
+            let rules = opt_out.iter().filter(applies);
+            self.table_requirements(&Vec::from_iter(rules.map(OptOutRule::to_table_rule)))
         } else {
             self.requirements()
         }

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use kube::KubeSchema;
-use schemars::{Schema, SchemaGenerator, json_schema};
+use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
 
 use super::Comparison;
@@ -45,6 +45,21 @@ pub struct Resolution {
     /// field names that the service returns. Privacy requests may omit these identifiers.
     #[schemars(schema_with = "yields_schema")]
     pub yields: BTreeMap<String, String>,
+
+    /// What happens if the lookup finds no account, which can mean that the account has another address. With `Proceed`, or if unset, the
+    /// rules that search by the address run without an account. With `Review`, the request waits for staff. Opt-outs wait only for the
+    /// purpose `processing`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub if_no_account: Option<NoAccountAction>,
+}
+
+/// Handling of a request whose lookup finds no account.
+#[derive(JsonSchema, Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum NoAccountAction {
+    /// The request continues without an account.
+    Proceed,
+    /// The request waits for staff.
+    Review,
 }
 
 fn yields_schema(_: &mut SchemaGenerator) -> Schema {

@@ -218,7 +218,12 @@ impl Catalog {
             let referenced = parts.iter().map(|(_, _, column)| column.clone()).collect();
             let columns: Vec<String> = parts.into_iter().map(|(_, column, _)| column).collect();
             let auto_increment_column = auto_increment.get(&name).filter(|c| columns.contains(c));
+            let table = catalog.tables.get(&name).filter(|_| parent.1.is_empty());
             catalog.keys.push(KeyConstraint {
+                table_columns: table
+                    .iter()
+                    .flat_map(|t| t.columns.keys().cloned())
+                    .collect(),
                 auto_increment: Vec::from_iter(auto_increment_column.cloned()),
                 table_name: table_name::join(database, &name.0, &name.1),
                 parent_name: table_name::join(database, &parent.0, &parent.1),

@@ -130,6 +130,13 @@ impl ServerVariables {
 }
 
 impl MySqlConnection {
+    /// Returns the host and port in the target's URL.
+    #[must_use]
+    pub fn endpoint(&self) -> String {
+        let options = self.conn.opts();
+        format!("{}:{}", options.ip_or_hostname(), options.tcp_port())
+    }
+
     /// Reads the credentials, connects and sets up the session. `program_name` is sent as a
     /// connection attribute.
     pub async fn open(

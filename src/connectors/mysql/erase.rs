@@ -23,7 +23,9 @@ use super::shared_rows::Locking;
 use super::{MAX_BATCH_SIZE, MySqlConnector, quote_identifier};
 use domicile_erasure::bisection::{BatchBisection, BatchItem, ConnectorError};
 use domicile_erasure::connector::{Subject, SubjectResults};
+use domicile_erasure::guards::ErasureGuards;
 use domicile_erasure::joins::SHARED_ROWS_KEPT_KEY;
+use domicile_erasure::row_keys::put_keys;
 use domicile_ledger::model::{Evidence, Identifiers};
 use domicile_shared::target_error::{FailureReason, TargetError};
 
@@ -56,6 +58,7 @@ impl MySqlConnector {
     pub(super) async fn erase_subjects(
         &self,
         subjects: &[Subject<'_>],
+        guards: ErasureGuards<'_>,
     ) -> Result<SubjectResults<Evidence>, TargetError> {
         let (valid_subjects, results) = self.partition_subjects(subjects);
         let mut bisection =
@@ -66,7 +69,9 @@ impl MySqlConnector {
                     &self.erase_connection,
                     "domicile-rights-eraser",
                     |mut connection| async move {
-                        let result = self.erase_batch(&mut connection, batch, lock_timeout).await;
+                        let result = self
+                            .erase_batch(&mut connection, batch, guards, lock_timeout)
+                            .await;
                         (result, connection)
                     },
                 )
@@ -81,6 +86,7 @@ impl MySqlConnector {
         &self,
         connection: &mut MySqlConnection,
         batch: &[BatchItem<'_>],
+        guards: ErasureGuards<'_>,
         lock_timeout: std::time::Duration,
     ) -> Result<Vec<Evidence>, ConnectorError> {
         let variables = connection.server_variables().await?;
@@ -94,6 +100,12 @@ impl MySqlConnector {
         let mut criteria = SearchCriteria::new(&rules, batch);
         let shared = self
             .collect_unshared_rows(connection, &rules, &mut criteria, Locking::ForUpdate)
+            .await?;
+        let keys = self
+            .read_row_keys(connection, &rules, (batch, &criteria), guards)
+            .await?;
+        let protected = self
+            .read_protected_rows(connection, &rules, batch, guards)
             .await?;
         let mut counts = RowCounts::new();
         for rule_indexes in erasure_order(&rules, &catalog) {
@@ -111,6 +123,8 @@ impl MySqlConnector {
             };
             self.erase_table(connection, &table, &mut counts).await?;
         }
+        self.check_guards(connection, &rules, &protected, guards)
+            .await?;
         let committed = connection.execute("COMMIT", "commit the erasure").await;
         committed.map_err(|error| {
             if error.connection_broken {
@@ -119,14 +133,12 @@ impl MySqlConnector {
                 error
             }
         })?;
-        Ok(build_evidence(
-            &rules,
-            &criteria,
-            batch,
-            &counts,
-            &shared,
-            &variables.id(),
-        ))
+        let mut evidence =
+            build_evidence(&rules, &criteria, batch, &counts, &shared, &variables.id());
+        for (evidence, keys) in evidence.iter_mut().zip(&keys) {
+            put_keys(evidence, keys);
+        }
+        Ok(evidence)
     }
 
     /// Locks and erases the batch's rows in one table, and adds their number to `counts`.

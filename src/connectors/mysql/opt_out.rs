@@ -7,6 +7,7 @@ use super::{MySqlConnector, quote_identifier, quote_table_name};
 use domicile_api::rights_targets::{IdentifierRequirements, TableErasure};
 use domicile_erasure::bisection::ConnectorError;
 use domicile_erasure::connector::{Presence, Subject, SubjectResults};
+use domicile_erasure::guards::ErasureGuards;
 use domicile_erasure::opt_out::{OptOutWriter, SqlOptOuts, list_rule_identifiers};
 use domicile_ledger::model::Evidence;
 use domicile_shared::target_error::TargetError;
@@ -41,7 +42,8 @@ impl OptOutWriter for MySqlConnector {
         &'a self,
         subjects: &'a [Subject<'a>],
     ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>> {
-        self.erase_subjects(subjects).boxed()
+        self.erase_subjects(subjects, ErasureGuards::default())
+            .boxed()
     }
 
     fn read_back<'a>(

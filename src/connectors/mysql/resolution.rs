@@ -102,7 +102,7 @@ impl MySqlConnector {
     }
 }
 
-fn format_value(column_type: &ColumnType, value: &Value) -> Option<String> {
+pub(super) fn format_value(column_type: &ColumnType, value: &Value) -> Option<String> {
     let text = column_type.canonical_value(value)?;
     match column_type {
         ColumnType::UuidBytes => Some(Uuid::try_parse(&text).ok()?.to_string()),

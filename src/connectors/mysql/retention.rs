@@ -17,6 +17,13 @@ use domicile_erasure::retention::{ForeignKeys, RowCount, SqlReader};
 use domicile_shared::target_error::{FailureReason, TargetError};
 
 impl SqlReader for MySqlConnector {
+    fn protecting(self, retained: Self) -> Self {
+        Self {
+            retained: Some(Box::new(retained)),
+            ..self
+        }
+    }
+
     fn read_retention<'a>(
         &'a self,
         all_rows: &'a Self,

@@ -20,6 +20,7 @@ use super::columns::{ColumnType, pad_in_list};
 use super::quote_identifier;
 use super::rules::{IdentifierColumn, ResolvedRule};
 use domicile_erasure::bisection::BatchItem;
+use domicile_erasure::joins::Join;
 
 /// The values that one rule's identifier columns may hold for a batch of data subjects.
 #[derive(Default)]
@@ -295,19 +296,11 @@ impl RowQuery<'_> {
             self.conditions.push(format!("({})", nulls.join(" OR ")));
         }
         if !rule.columns.is_empty() {
-            let candidates = criteria.by_rule.get(tree.rule)?;
-            if candidates.subjects_by_values.is_empty() {
-                return None;
-            }
-            for (column, values) in rule.columns.iter().zip(&candidates.values) {
-                let expression = format!("{alias}.{}", quote_identifier(&column.name));
-                let (condition, parameters) = column.matcher.condition(&expression, values);
-                self.conditions.push(condition);
-                self.parameters.extend(parameters);
-                self.match_expressions
-                    .push(column.matcher.kind.select_expression(&expression));
-            }
-            self.source_rules.push(tree.rule);
+            self.add_candidates(
+                tree.rule,
+                &alias,
+                &Vec::from_iter(rule.columns.iter().map(|c| &c.name)),
+            )?;
         }
         for only in &rule.only {
             let (condition, parameters) = only.condition(&alias);
@@ -315,6 +308,10 @@ impl RowQuery<'_> {
             self.parameters.extend(parameters);
         }
         for (join, branch) in rule.joins.iter().zip(&tree.branches) {
+            if let Some(columns) = self.child_columns(join, branch) {
+                self.add_candidates(branch.rule, &alias, &columns)?;
+                continue;
+            }
             let joined_alias = self.add_tree(branch)?;
             for (column, referenced) in &join.column_pairs {
                 let (column, referenced) = (quote_identifier(column), quote_identifier(referenced));
@@ -323,6 +320,48 @@ impl RowQuery<'_> {
             }
         }
         Some(alias)
+    }
+
+    /// Compares the columns `names` of the table `alias` with the values for a rule's identifier
+    /// columns. Returns `None` if there are no values.
+    fn add_candidates(&mut self, rule: usize, alias: &str, names: &[&String]) -> Option<()> {
+        let candidates = self.criteria.by_rule.get(rule)?;
+        if candidates.subjects_by_values.is_empty() {
+            return None;
+        }
+        let columns = self.rules.get(rule)?.columns.iter().zip(names);
+        for ((column, name), values) in columns.zip(&candidates.values) {
+            let expression = format!("{alias}.{}", quote_identifier(name));
+            let (condition, parameters) = column.matcher.condition(&expression, values);
+            self.conditions.push(condition);
+            self.parameters.extend(parameters);
+            self.match_expressions
+                .push(column.matcher.kind.select_expression(&expression));
+        }
+        self.source_rules.push(rule);
+        Some(())
+    }
+
+    /// Returns the child's column for each identifier column of the parent's rule, if the join refers
+    /// to exactly those. Child rows are then found even if their parent was erased before their rule
+    /// was added.
+    fn child_columns<'j>(&self, join: &'j Join, parent: &JoinTree) -> Option<Vec<&'j String>> {
+        let rule = self.rules.get(parent.rule)?;
+        let is_plain = !parent.collected
+            && rule.only.is_empty()
+            && rule.joins.is_empty()
+            && rule.exclusions.null_keys.is_empty();
+        if !is_plain || rule.columns.len() != join.column_pairs.len() {
+            return None;
+        }
+        let child_column = |column: &IdentifierColumn| {
+            let pair = join
+                .column_pairs
+                .iter()
+                .find(|(_, referenced)| *referenced == column.name)?;
+            column.matcher.is_indexable().then_some(&pair.0)
+        };
+        rule.columns.iter().map(child_column).collect()
     }
 
     /// Returns whether indexes lead to the rows, so that no full table scan is needed.
@@ -428,7 +467,6 @@ mod tests {
     use super::super::columns::ColumnMatcher;
     use super::*;
     use domicile_erasure::connector::Subject;
-    use domicile_erasure::joins::Join;
     use domicile_ledger::model::Identifiers;
 
     fn rule(table: &str, columns: &[&str], follows: &[(&[usize], &str)]) -> ResolvedRule {

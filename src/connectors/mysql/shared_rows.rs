@@ -98,7 +98,7 @@ impl MySqlConnector {
     }
 
     /// Returns the rows that any of the given rules of one table finds.
-    async fn find_keyed_rows(
+    pub(super) async fn find_keyed_rows(
         &self,
         connection: &mut MySqlConnection,
         rules: &[ResolvedRule],

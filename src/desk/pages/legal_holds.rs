@@ -1,5 +1,5 @@
 //! The pages on which staff list, place, review and release legal holds. They read only from the
-//! ledger's primary, and never show a data subject's identifiers.
+//! ledger's primary, and show a data subject's identifiers only on request.
 
 use std::sync::Arc;
 
@@ -39,6 +39,8 @@ struct ListPage {
 #[template(path = "legal_hold.html")]
 struct HoldPage {
     hold: HoldView,
+    may_identify: bool,
+    identifiers: Option<Identifiers>,
     today: Date,
 }
 
@@ -165,20 +167,25 @@ pub(super) async fn hold_page(
 ) -> Response {
     let (desk, user) = (&*desk, &user);
     with_session(desk, user, |session| async move {
-        let hold = session
-            .get_hold(id.parse().map_err(|_| CaseworkError::NotFound)?)
-            .await?;
-        Ok(render(
-            desk,
-            user,
-            "Legal hold",
-            &HoldPage {
-                hold,
-                today: today(),
-            },
-        ))
+        let id = id.parse().map_err(|_| CaseworkError::NotFound)?;
+        Ok(render_hold(desk, user, session.get_hold(id).await?, None))
     })
     .await
+}
+
+fn render_hold(
+    desk: &Desk,
+    user: &User,
+    hold: HoldView,
+    identifiers: Option<Identifiers>,
+) -> Response {
+    let page = HoldPage {
+        hold,
+        may_identify: user.permissions.identify,
+        identifiers,
+        today: today(),
+    };
+    render(desk, user, "Legal hold", &page)
 }
 
 /// Handles `POST /holds/{id}`. Each form has one field, whose name selects the action.
@@ -188,12 +195,24 @@ pub(super) async fn update(
     Path(id): Path<String>,
     Form(fields): Form<Vec<(String, String)>>,
 ) -> Response {
-    let notifier = &desk.notifier;
-    with_session(&desk, &user, |session| async move {
+    let (notifier, desk, user) = (&desk.notifier, &*desk, &user);
+    with_session(desk, user, |session| async move {
         let id = id.parse().map_err(|_| CaseworkError::NotFound)?;
         let (name, value) = fields.into_iter().next().unwrap_or_default();
         match (&*name, value.parse().ok()) {
             ("reviewBy", Some(date)) => session.review_hold(id, Some(date)).await?,
+            ("reveal", _) if !user.permissions.identify => {
+                return Ok(forbidden(desk, user, "identify"));
+            }
+            ("reveal", _) => {
+                let identifiers = session.reveal_hold(id).await?;
+                return Ok(render_hold(
+                    desk,
+                    user,
+                    session.get_hold(id).await?,
+                    Some(identifiers),
+                ));
+            }
             ("release", _) => session.release_hold(id).await.map(|()| notifier.notify())?,
             _ => {
                 return Err(CaseworkError::invalid(

@@ -382,6 +382,10 @@ fn build_page(
                 ui_text::NEEDS_OTHER_REVIEWER.to_owned()
             } else if resolution.awaits_selection && resolution.earlier_deletion.is_some() {
                 ui_text::SUPPLY_ACCOUNT_ID.to_owned()
+            } else if resolution.awaits_selection && resolution.contradictory {
+                ui_text::CONTRADICTORY_IDENTIFIERS.to_owned()
+            } else if resolution.awaits_selection && !resolution.found {
+                ui_text::NO_ACCOUNT.to_owned()
             } else if resolution.awaits_selection {
                 ui_text::SELECT_ACCOUNTS.to_owned()
             } else if task == TaskKind::Approve && view.is_appeal() {

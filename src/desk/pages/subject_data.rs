@@ -159,7 +159,9 @@ async fn stream_export(desk: &Desk, user: &User, id: Uuid) -> Result<Response, B
 /// Loads the workflow's encryption keys. On failure, returns an error page that links to
 /// `back_url`.
 pub(super) fn load_keyring(desk: &Desk, back_url: &str) -> Result<Keyring, Box<Response>> {
-    Keyring::load(&desk.keys_dir).map_err(|e| {
+    let keyring =
+        Keyring::load(&desk.keys_dir).inspect(|keyring| keyring.configure(&desk.workflow));
+    keyring.map_err(|e| {
         warn!(error = format!("{e:#}"), "failed to read the encryption keys of the workflow");
         let message = "The desk cannot read the workflow's encryption keys. Ask the workflow administrator to check the desk's logs.";
         let notice = Notice::new("Encryption keys unavailable").paragraph(message).link(back_url, "Back");

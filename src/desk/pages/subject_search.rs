@@ -150,7 +150,7 @@ pub(super) async fn search(
     let hashes = search_variants(&input.value);
     let hashes = hashes
         .iter()
-        .map(|value| keyring.hash(&input.identifier, value));
+        .flat_map(|value| keyring.hash_under_all_names(&input.identifier, value));
     let hashes: Vec<_> = hashes.collect();
     let actor = audit_events::actor_id(&user.name);
     let (ledger, actor, hashes) = (&desk.writer, &*actor, &*hashes);

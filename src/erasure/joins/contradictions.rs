@@ -12,9 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::JoinError;
 use crate::polymorphic_columns::normalize_name;
 use crate::rule_graph::{ForeignKey, RuleGraph, reachable};
-use crate::table_name_matching::{
-    NameMatch, entity_name, is_generic, is_named_after, is_variant_of, match_name,
-};
+use crate::table_name_matching::{NameMatch, entity_name, is_generic, is_named_after, match_name};
 
 /// A column of a table in the rule graph.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -63,10 +61,7 @@ fn have_separate_sequences(
 ) -> bool {
     graph.is_auto_increment(key.table, key.name)
         && graph.is_auto_increment(original.table, original.name)
-        && !is_variant_of(
-            graph.table_name(key.table),
-            graph.table_name(original.table),
-        )
+        && !graph.is_copy_of(key.table, original.table)
 }
 
 /// Checks a `follow` of the rule at index `rule`. It compares `column`, which has no foreign key,
@@ -291,11 +286,11 @@ fn keys_conflict(
     // identifier refers to.
     let are_own_keys = |a: ColumnRef<'_>, s: ColumnRef<'_>| {
         let name_match = match_table(graph, identifier, a.table);
-        let (table, original) = (graph.table_name(s.table), graph.table_name(a.table));
+        let table = graph.table_name(s.table);
         (name_match != NameMatch::Unrelated && have_separate_sequences(graph, s, a))
             || (name_match == NameMatch::Exact
                 && is_named_after(s.name, table)
-                && !is_variant_of(table, original))
+                && !graph.is_copy_of(s.table, a.table))
     };
     let differ = |a: ColumnRef<'_>, s: ColumnRef<'_>| {
         let reaches = |from, to| from != to && reachable(from, parents).contains(&to);

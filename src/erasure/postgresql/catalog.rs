@@ -33,6 +33,8 @@ pub struct CatalogTable {
     /// Whether the worker's role has `DELETE` on the table.
     pub may_delete: bool,
     pub grantor: Grantor,
+    /// The columns of the primary key, if the worker can read them and rules can compare them.
+    pub primary_key: Vec<String>,
     /// The columns that the rules name, by name.
     pub columns: HashMap<String, CatalogColumn>,
 }
@@ -95,10 +97,16 @@ pub fn quote_table_name(name: &str) -> String {
     }
 }
 
-/// Selects the listed tables. Parameters: schemas and table names.
+/// Selects the listed tables. Parameters: schemas and table names. The type OIDs are those of the
+/// integers, the character types, `numeric` and `uuid`.
 pub const TABLES_SQL: &str = "SELECT w.n::pg_catalog.int4, c.oid, c.relkind::pg_catalog.text, \
      pg_catalog.row_security_active(c.oid), pg_catalog.has_schema_privilege(c.relnamespace, 'USAGE'), \
-     pg_catalog.has_table_privilege(c.oid, 'DELETE') \
+     pg_catalog.has_table_privilege(c.oid, 'DELETE'), \
+     (SELECT pg_catalog.array_agg(a.attname::pg_catalog.text) FROM pg_catalog.pg_index AS i JOIN pg_catalog.pg_attribute AS a \
+         ON a.attrelid OPERATOR(pg_catalog.=) c.oid AND a.attnum OPERATOR(pg_catalog.=) ANY (i.indkey) \
+       WHERE i.indrelid OPERATOR(pg_catalog.=) c.oid AND i.indisprimary \
+       HAVING pg_catalog.bool_and(pg_catalog.has_column_privilege(c.oid, a.attnum, 'SELECT') \
+         AND a.atttypid OPERATOR(pg_catalog.=) ANY ('{20,21,23,25,1042,1043,1700,2950}'::pg_catalog.oid[]))) \
      FROM ROWS FROM (unnest($1::pg_catalog.text[], $2::pg_catalog.text[])) WITH ORDINALITY AS w(s, t, n) \
      JOIN pg_catalog.pg_namespace AS s ON s.nspname OPERATOR(pg_catalog.=) w.s::pg_catalog.name \
      JOIN pg_catalog.pg_class AS c ON c.relnamespace OPERATOR(pg_catalog.=) s.oid \
@@ -204,6 +212,7 @@ impl Catalog {
                 has_schema_usage: row.try_get(4)?,
                 may_delete: row.try_get(5)?,
                 grantor: Grantor::default(),
+                primary_key: row.try_get::<_, Option<_>>(6)?.unwrap_or_default(),
                 columns: by_oid.get(&oid).cloned().unwrap_or_default(),
             };
             // `WITH ORDINALITY` counts from 1.

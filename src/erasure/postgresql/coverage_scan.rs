@@ -416,12 +416,19 @@ impl PostgreSqlConnector {
     }
 
     /// Returns the normalized names of the identifiers and of the columns that hold them, except
-    /// for short and generic names.
+    /// for short and generic names. A column `customers.id` counts as `customer_id`, so that renaming its
+    /// identifier hides no table.
     fn distinctive_identifier_names(&self) -> Vec<String> {
         let columns = self.rules.iter().flat_map(|r| &r.columns);
         let names = columns.flat_map(|(column, identifier)| [column, identifier]);
+        let by_id = self.rules.iter().filter(|r| r.columns.contains_key("id"));
+        let references = by_id.map(|rule| {
+            let table = normalize_name(rule.table.rsplit('.').next().unwrap_or_default());
+            format!("{}id", table.strip_suffix('s').unwrap_or(&table))
+        });
         let names: BTreeSet<String> = names
             .map(|name| normalize_name(name))
+            .chain(references)
             .filter(|name| name.len() > 2 && !GENERIC_COLUMN_NAMES.contains(&name.as_str()))
             .collect();
         names.into_iter().collect()

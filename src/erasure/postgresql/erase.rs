@@ -11,7 +11,7 @@ use std::sync::atomic::Ordering;
 use futures::join;
 use jiff::Timestamp;
 use serde_json::json;
-use tokio_postgres::error::{DbError, Severity};
+use tokio_postgres::error::{DbError, Severity, SqlState};
 use tokio_postgres::types::Type;
 
 use super::clear_columns::ClearedColumn;
@@ -27,7 +27,9 @@ use super::{
 };
 use crate::bisection::BatchBisection;
 use crate::connector::{Subject, SubjectResults};
+use crate::guards::ErasureGuards;
 use crate::joins::SHARED_ROWS_KEPT_KEY;
+use crate::row_keys::put_keys;
 use domicile_ledger::model::{Evidence, Identifiers};
 use domicile_shared::target_error::{FailureReason, TargetError};
 
@@ -59,6 +61,7 @@ impl PostgreSqlConnector {
         &self,
         connection: &TargetConnection,
         batch: &[BatchItem<'_>],
+        guards: ErasureGuards<'_>,
         lock_timeout_ms: u128,
     ) -> Result<Vec<Evidence>, ConnectorError> {
         let mut begin_sql = statements::begin_erasure_sql(
@@ -71,8 +74,22 @@ impl PostgreSqlConnector {
         let wal = self.wal_statements(connection).await?;
         let transaction = self.begin(connection, &begin_sql, wal.force_write).await?;
         let (xid, journal_recipient) = check_erasure_start(&transaction)?;
-        let rules = self.with_declared_names(transaction.rules, transaction.expansion.as_ref());
-        let journal_entry = self.journal_entry(batch, journal_recipient.as_deref())?;
+        let journal_recipient = journal_recipient.filter(|key| !key.is_empty());
+        let (keyed_rules, keys) = match guards.returns_keys || journal_recipient.is_some() {
+            true => Box::pin(self.read_row_keys(connection, &transaction, batch, guards)).await?,
+            false => Default::default(),
+        };
+        let protected =
+            Box::pin(self.read_protected_rows(connection, &transaction, batch, guards)).await?;
+        let journal_entry = journal_recipient.map(|key| {
+            EncryptedJournalEntry::new(
+                &self.journal_entry(batch, &keyed_rules, &keys, guards),
+                &key,
+            )
+        });
+        let journal_entry = journal_entry.transpose()?;
+        let rules =
+            self.with_declared_names(transaction.rules.clone(), transaction.expansion.as_ref());
         let layout = ParameterLayout::new(&rules);
         let batch_params = BatchParameters::new(&layout, batch);
         let (mut counts, mut pending_entry) = (HashMap::new(), journal_entry.as_ref());
@@ -87,7 +104,14 @@ impl PostgreSqlConnector {
             );
             counts.extend(erased.await?);
         }
-        let committed = self.commit(connection, &xid, wal.commit_status).await?;
+        Box::pin(self.check_guards(connection, &transaction, &protected, guards)).await?;
+        let commit_sql = match journal_entry {
+            Some(_) => statements::COMMIT_ERASURE_SQL,
+            None => statements::COMMIT_WITHOUT_JOURNAL_SQL,
+        };
+        let committed = self
+            .commit(connection, commit_sql, &xid, wal.commit_status)
+            .await?;
         let mut rows = vec![serde_json::Map::new(); batch.len()];
         for (rule_index, rule) in rules.iter().enumerate() {
             for (position, rows) in rows.iter_mut().enumerate() {
@@ -143,7 +167,11 @@ impl PostgreSqlConnector {
                 // The identifier is not a valid value of the column type in these tables.
                 evidence.insert("cannotHold".into(), json!(unmatchable));
             }
-            Evidence(evidence)
+            let mut evidence = Evidence(evidence);
+            if let Some(keys) = keys.get(position).filter(|_| guards.returns_keys) {
+                put_keys(&mut evidence, keys);
+            }
+            evidence
         });
         Ok(evidence.collect())
     }
@@ -220,6 +248,7 @@ impl PostgreSqlConnector {
     async fn commit(
         &self,
         connection: &TargetConnection,
+        commit_sql: &str,
         xid: &str,
         status_sql: &'static str,
     ) -> Result<CommitInfo, ConnectorError> {
@@ -229,13 +258,17 @@ impl PostgreSqlConnector {
         let action = "commit the erasure";
         let pipeline = async {
             join!(
-                client.batch_execute(statements::COMMIT_ERASURE_SQL),
+                client.batch_execute(commit_sql),
                 connection.query_one(status_sql, &status),
             )
         };
         let pipeline = with_timeout(self.limits.response, pipeline, action).await;
         let (commit_result, status) = pipeline.map_err(ConnectorError::mark_maybe_applied)?;
         commit_result.map_err(|e| {
+            if commit_sql == statements::COMMIT_WITHOUT_JOURNAL_SQL && e.code() == Some(&SqlState::DIVISION_BY_ZERO) {
+                let message = "the erasure was rolled back, because backups were enabled meanwhile and it needs a journal entry";
+                return ConnectorError::for_batch(TargetError::new(FailureReason::StillThere, message));
+            }
             let severity = e.as_db_error().and_then(DbError::parsed_severity);
             let error = ConnectorError::from_postgres(&e, action);
             match severity {
@@ -271,11 +304,14 @@ impl PostgreSqlConnector {
     pub(super) async fn erase_all(
         &self,
         subjects: &[Subject<'_>],
+        guards: ErasureGuards<'_>,
     ) -> Result<SubjectResults<Evidence>, TargetError> {
         let (items, results) = self.validate_batch(subjects);
         let mut bisection = BatchBisection::new(&items, results, MAX_BATCH_SIZE, &self.limits);
         while let Some((batch, lock_timeout)) = bisection.next_batch() {
-            let result = self.erase_with_retry(batch, lock_timeout.as_millis()).await;
+            let result = self
+                .erase_with_retry(batch, guards, lock_timeout.as_millis())
+                .await;
             bisection.record_result(batch, result)?;
         }
         Ok(bisection.into_results())
@@ -287,6 +323,7 @@ impl PostgreSqlConnector {
     async fn erase_with_retry(
         &self,
         batch: &[BatchItem<'_>],
+        guards: ErasureGuards<'_>,
         lock_timeout_ms: u128,
     ) -> Result<Vec<Evidence>, ConnectorError> {
         let (mut retried_reversed, mut retried_missed) = (false, false);
@@ -297,7 +334,9 @@ impl PostgreSqlConnector {
                     &self.erase_connection,
                     "domicile-rights-eraser",
                     |connection| async move {
-                        let result = self.erase_batch(&connection, batch, lock_timeout_ms).await;
+                        let result = self
+                            .erase_batch(&connection, batch, guards, lock_timeout_ms)
+                            .await;
                         (result, connection)
                     },
                 )
@@ -307,7 +346,7 @@ impl PostgreSqlConnector {
                 retried_reversed = true;
                 continue;
             }
-            // A concurrent transaction may have just updated one of the rows.
+            // A concurrent transaction may have just updated one of the rows, or backups were enabled.
             let is_missed_rows =
                 |error: &ConnectorError| error.failure.reason == FailureReason::StillThere;
             if !retried_missed && result.as_ref().is_err_and(is_missed_rows) {

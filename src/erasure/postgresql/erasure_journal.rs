@@ -3,7 +3,7 @@
 //! data does not come back.
 //!
 //! An entry is a row of `domicile.erased`, inserted by the transaction that erases. It contains
-//! only the identifiers that the erasure rules use. The probe (the read-back that verifies an
+//! only the identifiers that the erasure rules use, and the rows' keys. The probe (the read-back that verifies an
 //! erasure) does not confirm the erasure until its entry is archived to the backup bucket, because
 //! the entry could otherwise be lost with the store.
 
@@ -19,7 +19,9 @@ use super::connection::{Parameter, TargetConnection};
 use super::error::ConnectorError;
 use super::{BatchItem, PostgreSqlConnector, statements};
 use crate::connector::Presence;
-use domicile_ledger::erasure_journal::{ErasureJournalEntry, INSERT_ENTRY_SQL};
+use crate::guards::ErasureGuards;
+use crate::row_keys::{KeyedRule, rule_by_key};
+use domicile_ledger::erasure_journal::{ErasureJournalEntry, INSERT_ENTRY_SQL, REQUEST_ID_NAME};
 use domicile_ledger::model::{Evidence, Identifiers};
 use domicile_shared::backoff::Backoff;
 use domicile_shared::target_error::{FailureReason, TargetError};
@@ -40,6 +42,19 @@ const RETRY_DELAY_RANGE: (Duration, Duration) = (Duration::from_secs(1), Duratio
 pub struct EncryptedJournalEntry {
     pub id: Uuid,
     ciphertext: Vec<u8>,
+}
+
+impl EncryptedJournalEntry {
+    pub fn new(entry: &ErasureJournalEntry, recipient: &str) -> Result<Self, ConnectorError> {
+        let ciphertext = entry.encrypt(recipient).map_err(|error| {
+            let message = format!("failed to encrypt the erasure journal entry with the key in domicile.sealed_for: {error}");
+            ConnectorError::for_batch(TargetError::new(FailureReason::Refused, message))
+        })?;
+        Ok(Self {
+            id: Uuid::now_v7(),
+            ciphertext,
+        })
+    }
 }
 
 /// Inserts the journal entry, if one is given.
@@ -92,37 +107,36 @@ fn erasure_age(erased: &Evidence, now: Timestamp) -> Option<Duration> {
 }
 
 impl PostgreSqlConnector {
-    /// Builds the journal entry for a batch. Returns `None` without a recipient key, because the
-    /// store then has no backups from which the data could return.
+    /// Builds the journal entry for a batch. `keys` has each subject's keys for `keyed_rules`.
     pub(super) fn journal_entry(
         &self,
-        subjects: &[BatchItem<'_>],
-        recipient: Option<&str>,
-    ) -> Result<Option<EncryptedJournalEntry>, ConnectorError> {
-        let Some(key) = recipient.filter(|key| !key.is_empty()) else {
-            return Ok(None);
-        };
-        let subjects = subjects.iter().map(|item| {
-            let mut needed = Identifiers::default();
-            for name in self.rule_identifiers.iter().flatten() {
-                for value in item.subject.identifiers.values(name) {
-                    needed.add(name, value);
-                }
-            }
+        batch: &[BatchItem<'_>],
+        keyed_rules: &[KeyedRule],
+        keys: &[Identifiers],
+        guards: ErasureGuards<'_>,
+    ) -> ErasureJournalEntry {
+        let mut names = BTreeSet::from_iter(self.rule_identifiers.iter().flatten());
+        names.extend(self.rules.iter().flat_map(|rule| rule.columns.values()));
+        let is_needed = |name: &str| name == REQUEST_ID_NAME || names.iter().any(|n| *n == name);
+        let subjects = batch.iter().zip(keys).map(|(item, keys)| {
+            let mut needed = item.subject.identifiers.only(is_needed);
+            needed.merge(keys);
             needed
         });
-        let entry = ErasureJournalEntry {
+        let key_rules = keyed_rules.iter().filter_map(|keyed| {
+            Some((
+                keyed.index,
+                rule_by_key(self.rules.get(keyed.index)?, &keyed.name)?,
+            ))
+        });
+        ErasureJournalEntry {
             subjects: subjects.collect(),
             rules: self.rules.clone(),
+            key_rules: key_rules.collect(),
+            resolution: guards.resolution.cloned(),
             opt_out: self.writes_opt_outs,
-        };
-        let ciphertext = entry.encrypt(key).map_err(|error| {
-            let message =
-                format!("failed to encrypt the erasure journal entry with the key in domicile.sealed_for: {error}");
-            ConnectorError::for_batch(TargetError::new(FailureReason::Refused, message))
-        })?;
-        let id = Uuid::now_v7();
-        Ok(Some(EncryptedJournalEntry { id, ciphertext }))
+            purposes: self.opt_out_purposes.clone(),
+        }
     }
 
     /// Returns the IDs of these erasures' journal entries that are not yet archived. Waits briefly

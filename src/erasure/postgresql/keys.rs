@@ -25,8 +25,8 @@ use domicile_api::table_name;
 /// A foreign key of an unlisted partition counts as its root table's. The copies that PostgreSQL
 /// keeps of a constraint for each partition are returned only for listed partitions.
 ///
-/// The last column lists the columns of a primary key that own a sequence. Its subqueries keep the
-/// planner on the catalog's indexes while statistics are stale.
+/// The last two columns are for a primary key: its columns that own a sequence, and all columns of its
+/// table. The subqueries keep the planner on the catalog's indexes while statistics are stale.
 const KEYS_SQL: &str = "WITH RECURSIVE listed AS ( \
        SELECT c.oid FROM unnest($1::pg_catalog.text[], $2::pg_catalog.text[]) AS w(s, t) \
        JOIN pg_catalog.pg_namespace AS s ON s.nspname OPERATOR(pg_catalog.=) w.s::pg_catalog.name \
@@ -50,7 +50,9 @@ const KEYS_SQL: &str = "WITH RECURSIVE listed AS ( \
          FROM (SELECT classid, objid, refobjsubid FROM pg_catalog.pg_depend WHERE p.oid IS NULL \
            AND refclassid OPERATOR(pg_catalog.=) c.tableoid AND refobjid OPERATOR(pg_catalog.=) k.conrelid OFFSET 0) AS d \
          WHERE d.classid OPERATOR(pg_catalog.=) c.tableoid AND d.refobjsubid OPERATOR(pg_catalog.=) ANY (k.conkey) \
-           AND (SELECT relkind OPERATOR(pg_catalog.=) 'S' FROM pg_catalog.pg_class WHERE oid OPERATOR(pg_catalog.=) d.objid)) \
+           AND (SELECT relkind OPERATOR(pg_catalog.=) 'S' FROM pg_catalog.pg_class WHERE oid OPERATOR(pg_catalog.=) d.objid)), \
+       ARRAY(SELECT a.attname::pg_catalog.text FROM pg_catalog.pg_attribute AS a WHERE p.oid IS NULL \
+         AND a.attrelid OPERATOR(pg_catalog.=) c.oid AND a.attnum OPERATOR(pg_catalog.>) 0 AND NOT a.attisdropped) \
      FROM found AS k \
      JOIN pg_catalog.pg_class AS c ON c.oid OPERATOR(pg_catalog.=) CASE WHEN k.of_listed THEN k.conrelid \
        ELSE COALESCE(pg_catalog.pg_partition_root(k.conrelid)::pg_catalog.oid, k.conrelid) END \
@@ -166,6 +168,7 @@ fn key_from_row(row: &Row) -> Result<KeyConstraint, tokio_postgres::Error> {
         table_name: name(1)?,
         columns: row.try_get(3)?,
         auto_increment: row.try_get(13)?,
+        table_columns: row.try_get(14)?,
         refers_to: (parent != 0).then_some((parent, referenced)),
         parent_name: name(5)?,
         on_delete: match row.try_get(8)? {

@@ -10,8 +10,9 @@ use super::keys::KeyCache;
 use super::rules::refused_error;
 use super::{PostgreSqlConnector, statements, with_timeout};
 use crate::connector::{Presence, Subject, SubjectResults};
+use crate::guards::ErasureGuards;
 use crate::opt_out::{OptOutWriter, SqlOptOuts, list_rule_identifiers};
-use domicile_api::rights_targets::{IdentifierRequirements, TableErasure};
+use domicile_api::rights_targets::{IdentifierRequirements, OptOutPurpose, TableErasure};
 use domicile_ledger::model::Evidence;
 use domicile_shared::target_error::TargetError;
 
@@ -37,11 +38,15 @@ impl OptOutWriter for PostgreSqlConnector {
         self.writes_opt_outs = true;
     }
 
+    fn set_purposes(&mut self, purposes: Vec<Vec<OptOutPurpose>>) {
+        self.opt_out_purposes = purposes;
+    }
+
     fn write<'a>(
         &'a self,
         subjects: &'a [Subject<'a>],
     ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>> {
-        self.erase_all(subjects).boxed()
+        self.erase_all(subjects, ErasureGuards::default()).boxed()
     }
 
     fn read_back<'a>(

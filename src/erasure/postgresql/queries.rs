@@ -8,6 +8,7 @@
 //! as parameters.
 
 pub mod export;
+pub mod guards;
 
 use std::fmt::Write as _;
 
@@ -269,6 +270,10 @@ impl<'r> StatementBuilder<'r> {
             let Some(rule) = self.rules.get(*index) else {
                 continue;
             };
+            if let Some(select) = self.identifier_keys_sql(*index, rule, join) {
+                selects.push(select);
+                continue;
+            }
             // The recursion ends because rules with cyclic joins are rejected.
             let selection = self.select_rows(*index, rule);
             let mut keys = String::new();
@@ -289,6 +294,36 @@ impl<'r> StatementBuilder<'r> {
             .push(format!("{name} AS ({})", selects.join(" UNION ALL ")));
         self.parent_ctes.push((cte_key, name.clone()));
         name
+    }
+
+    /// Returns a query for a join's keys that does not read the parent table, if the parent's rule
+    /// compares exactly those keys with identifiers. Child rows are then found even if their parent was
+    /// erased before their rule was added.
+    fn identifier_keys_sql(
+        &self,
+        index: usize,
+        parent: &ResolvedRule,
+        join: &TableJoin,
+    ) -> Option<String> {
+        let is_plain =
+            parent.filters.is_empty() && parent.joins.is_empty() && parent.null_keys.is_empty();
+        if !is_plain || parent.columns.len() != join.column_pairs.len() {
+            return None;
+        }
+        let mut keys = String::new();
+        for (k, pair) in join.column_pairs.iter().enumerate() {
+            let is_key = |c: &MatchColumn| c.name == pair.referenced && c.comparison.is_direct();
+            let _ = write!(
+                keys,
+                ", s.c{} AS k{k}",
+                parent.columns.iter().position(is_key)?
+            );
+        }
+        let (first_param, columns) = self.layout.sources.get(self.layout.source_index(index)?)?;
+        Some(format!(
+            "SELECT s.n{keys} FROM {}",
+            unnest_subjects_sql(*first_param, columns)
+        ))
     }
 
     fn finish(self, select: &str) -> String {

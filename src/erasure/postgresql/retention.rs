@@ -15,6 +15,13 @@ use crate::retention::{ForeignKeys, RowCount, SqlReader};
 use domicile_shared::target_error::TargetError;
 
 impl SqlReader for PostgreSqlConnector {
+    fn protecting(self, retained: Self) -> Self {
+        Self {
+            retained: Some(Box::new(retained)),
+            ..self
+        }
+    }
+
     fn read_retention<'a>(
         &'a self,
         all_rows: &'a Self,

@@ -33,6 +33,8 @@ pub struct ResolvedRule {
     pub table: String,
     /// The table's OID.
     pub oid: u32,
+    /// See [`CatalogTable::primary_key`].
+    pub primary_key: Vec<String>,
     /// Whether the table is a materialized view. A view is probed like a table, but its rows
     /// disappear only when it is refreshed.
     pub is_materialized_view: bool,
@@ -365,6 +367,7 @@ fn resolve_rule(rule: &TableErasure, table: &CatalogTable) -> Result<ResolvedRul
         schema,
         table: table_name,
         oid: table.oid,
+        primary_key: table.primary_key.clone(),
         is_materialized_view: table.relkind == "m",
         columns,
         filters: filters.collect::<Result<_, TargetError>>()?,

@@ -87,6 +87,11 @@ pub fn begin_export_sql(lock_timeout_ms: u128, statement_timeout_ms: u128) -> St
 /// enforces the timeout instead.
 pub const COMMIT_ERASURE_SQL: &str = "SET LOCAL statement_timeout = 0; COMMIT";
 
+/// Like [`COMMIT_ERASURE_SQL`], but fails with a division by zero if backups have been enabled since
+/// the transaction began. The first base backup could otherwise have the rows, and the journal no entry.
+pub const COMMIT_WITHOUT_JOURNAL_SQL: &str = "SET LOCAL statement_timeout = 0; SET LOCAL domicile.sealed_for TO DEFAULT; \
+     SELECT 1 OPERATOR(pg_catalog./) (pg_catalog.current_setting('domicile.sealed_for') OPERATOR(pg_catalog.=) '')::pg_catalog.int4; COMMIT";
+
 /// The initial query of an erasure. Returns the transaction ID, the public key for journal entries
 /// if the store has backups, and `session_replication_role`.
 ///

@@ -104,6 +104,8 @@ impl PostgreSqlConnector {
             is_read_only: self.is_read_only,
             opt_outs: None,
             writes_opt_outs: self.writes_opt_outs,
+            opt_out_purposes: Vec::new(),
+            retained: None,
         }))
     }
 

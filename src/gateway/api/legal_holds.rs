@@ -12,7 +12,7 @@ use uuid::Uuid;
 
 use super::staff::admit_casework;
 use super::{SharedGateway, single_header};
-use crate::api_types::legal_holds::{HoldPage, HoldReview, LegalHold, NewHold};
+use crate::api_types::legal_holds::{HeldSubject, HoldPage, HoldReview, LegalHold, NewHold};
 use crate::auth::Verb;
 use crate::limits::{MAX_BODY_BYTES, RequestLimiter};
 use crate::problem::{Fault, Problem, ProblemKind};
@@ -165,6 +165,32 @@ pub(super) async fn get_hold(
     let id = Uuid::try_parse(&id).map_err(|_| hold_problem(CaseworkError::NotFound))?;
     RequestLimiter::reject_large_body(&request)?;
     read_hold(&casework, id).await
+}
+
+/// Reveal whose data a legal hold covers.
+///
+/// The access is recorded in the audit log, and counts toward the limit of 500 data subjects per user and hour.
+#[utoipa::path(
+    post, path = "/v1/holds/{id}/reveal", tag = "holds", operation_id = "revealHold",
+    params(("id" = Uuid, Path, description = "The hold ID")),
+    responses(
+        (status = 200, description = "The data subject", body = HeldSubject),
+        (status = 403, description = "The caller is not authorized (requires the RBAC verbs `hold` and `identify`)"),
+        (status = 404, description = "The hold does not exist"),
+        (status = 409, description = "The hold was released, or its key was lost"),
+    ),
+)]
+pub(super) async fn reveal(
+    State(gateway): State<SharedGateway>,
+    Path(id): Path<String>,
+    request: HttpRequest,
+) -> Result<Json<HeldSubject>, Problem> {
+    let casework = admit_casework(&gateway, &request, Verb::Hold).await?;
+    gateway.authorize(&request, Verb::Identify).await?;
+    let id = Uuid::try_parse(&id).map_err(|_| hold_problem(CaseworkError::NotFound))?;
+    RequestLimiter::reject_large_body(&request)?;
+    let identifiers = casework.reveal_hold(id).await.map_err(hold_problem)?;
+    Ok(Json(HeldSubject { identifiers }))
 }
 
 /// Keep a legal hold, and set the date of its next review.

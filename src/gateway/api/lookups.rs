@@ -116,7 +116,9 @@ pub async fn look_up(
     });
     Ok(Json(LookupResponse {
         as_of: snapshot.as_of,
-        complete_since: snapshot.complete_since,
+        complete_since: snapshot
+            .complete_since
+            .max(workflow.ledger_replacement.map(|r| r.at)),
         results: results.collect(),
     }))
 }

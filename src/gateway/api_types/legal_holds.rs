@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use domicile_ledger::legal_holds::HoldView;
+use domicile_ledger::model::Identifiers;
 use jiff::Timestamp;
 use jiff::civil::Date;
 use serde::{Deserialize, Serialize};
@@ -65,9 +66,21 @@ pub struct LegalHold {
     pub released_at: Option<Timestamp>,
     /// Whether the hold's hash key was lost. The hold then suspends every erasure at its targets.
     pub unmatchable: bool,
+    /// Whether the hold also keeps other requests from erasing the data subject's rows. False after a release, or if the hold's daily key
+    /// was lost: place it again.
+    #[serde(default)]
+    pub protects_rows: bool,
     /// The covered erasures of the data subject's latest 100 requests. Omitted in lists.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub erasures: Option<Vec<CoveredErasure>>,
+}
+
+/// The data subject of a hold.
+#[derive(Serialize, Deserialize, ToSchema)]
+pub struct HeldSubject {
+    /// The identifiers, with any other forms of a telephone number that the hold matches.
+    #[schema(value_type = BTreeMap<String, Values>)]
+    pub identifiers: Identifiers,
 }
 
 /// The erasure of one request at one target that a hold covers.
@@ -103,6 +116,7 @@ impl From<HoldView> for LegalHold {
             placed_by: hold.placed_by,
             released_at: hold.released_at,
             unmatchable: hold.unmatchable,
+            protects_rows: hold.protects_rows,
             erasures: hold.erasures.map(|erasures| {
                 erasures
                     .into_iter()

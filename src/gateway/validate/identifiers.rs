@@ -15,6 +15,7 @@ use utoipa::ToSchema;
 use super::SubmissionMode;
 use crate::problem::{Fault, ProblemKind};
 use crate::strict_json::{FieldReader, json_type_name};
+use domicile_api::rights_targets::OptOutPurpose;
 use domicile_ledger::combinations::check_combination_limit;
 use domicile_ledger::identifier_variants::trim;
 use domicile_ledger::model::{Identifiers, PrivacyRequestKind};
@@ -54,6 +55,7 @@ pub fn parse_identifiers(
     fields: &mut FieldReader,
     workflow: &Workflow,
     kind: Option<PrivacyRequestKind>,
+    purposes: &[OptOutPurpose],
     mode: SubmissionMode,
     faults: &mut Vec<Fault>,
 ) -> Option<Identifiers> {
@@ -70,7 +72,7 @@ pub fn parse_identifiers(
     let fault_count = faults.len();
     let kind = kind.unwrap_or(PrivacyRequestKind::Deletion);
     if mode != SubmissionMode::Incomplete {
-        check_required_identifiers(workflow, kind, &identifiers, &pointer, faults);
+        check_required_identifiers(workflow, kind, purposes, &identifiers, &pointer, faults);
     }
     if !kind.is_manual() && faults.len() == fault_count {
         check_target_combinations(workflow, &identifiers, &pointer, faults);
@@ -213,6 +215,7 @@ fn value_error(value: &str) -> Option<String> {
 fn check_required_identifiers(
     workflow: &Workflow,
     kind: PrivacyRequestKind,
+    purposes: &[OptOutPurpose],
     supplied: &Identifiers,
     pointer: &str,
     faults: &mut Vec<Fault>,
@@ -230,7 +233,7 @@ fn check_required_identifiers(
         }
         let requirements = target
             .system
-            .requirements_for(spec_kind(kind))
+            .requirements_for(spec_kind(kind), purposes)
             .with_resolution(resolution);
         if let Some(missing) = requirements.missing(|name| supplied.has(name)) {
             let detail = format!(

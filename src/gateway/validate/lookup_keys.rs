@@ -2,13 +2,13 @@
 //! the rules use only together with another, such as a tenant ID, would match other data subjects
 //! by itself.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use domicile_api::rights_targets::RetainRule;
 use domicile_ledger::combinations::check_combination_limit;
+use domicile_ledger::identifier_scheme::IdentifierScheme;
 use domicile_ledger::model::Identifiers;
 use domicile_ledger::suppression::LookupKey;
-use domicile_ledger::workflow_file::{System, Workflow};
+use domicile_ledger::workflow_file::Workflow;
 use domicile_shared::target_error::{FailureReason, TargetError};
 use serde_json::Value;
 
@@ -24,39 +24,7 @@ pub struct LookupKeyParser<'a> {
 impl<'a> LookupKeyParser<'a> {
     #[must_use]
     pub fn new(workflow: &'a Workflow) -> Self {
-        let names = |columns: &BTreeMap<String, String>| {
-            Vec::from_iter(BTreeSet::from_iter(columns.values().cloned()))
-        };
-        let mut unique_sets =
-            BTreeSet::from_iter(workflow.resolve.iter().map(|r| names(&r.columns)));
-        for target in &workflow.targets {
-            match &target.system {
-                // These do not declare how they combine their identifiers.
-                System::Webhook(_) | System::Manual(_) => {}
-                System::PostgreSql {
-                    erase,
-                    opt_out,
-                    retain,
-                    ..
-                }
-                | System::MySql {
-                    erase,
-                    opt_out,
-                    retain,
-                } => {
-                    let retain = Vec::from_iter(retain.iter().map(RetainRule::to_table_rule));
-                    // In a rule with a join, `where` may name only the tenant.
-                    let rules = erase
-                        .iter()
-                        .chain(&retain)
-                        .filter(|r| r.joined_tables().next().is_none());
-                    unique_sets.extend(rules.map(|r| names(&r.columns)));
-                    unique_sets.extend(opt_out.iter().map(|r| names(&r.columns)));
-                }
-                other => unique_sets.extend(other.needs()),
-            }
-        }
-        unique_sets.retain(|set| !set.is_empty());
+        let mut unique_sets = IdentifierScheme::new(workflow).unique_sets;
         for name in &workflow.identifiers {
             if !unique_sets.iter().any(|set| set.contains(name)) {
                 unique_sets.insert(vec![name.clone()]);

@@ -67,7 +67,7 @@ mod tests {
         let entry = ErasureJournalEntry {
             subjects: Vec::new(),
             rules: Vec::new(),
-            opt_out: false,
+            ..ErasureJournalEntry::default()
         };
         let decrypt = |junk: u128, skipped: &[&str]| {
             let mut pending = BTreeMap::from([(Uuid::nil(), entry.encrypt(&key.public).unwrap())]);

@@ -7,13 +7,28 @@ use serde::de::DeserializeOwned;
 use uuid::Uuid;
 
 use super::{CryptoError, Keyring, RELOAD_INTERVAL, associated_data, decrypt, encrypt, pad};
-use crate::types::KeyedHash;
+use crate::model::{Evidence, Identifiers};
+use crate::resolution::CANDIDATES_PURPOSE;
+use crate::types::{ClaimedStep, KeyedHash};
+
+/// The field of the evidence that carries row keys, and the purpose of their ciphertext.
+const ROW_KEYS: &str = "keys";
 
 /// A request's key as the ledger stores it: wrapped by the key of the day `epoch`.
 pub(crate) struct WrappedKey {
     pub(crate) request: Uuid,
     pub(crate) epoch: Date,
     pub(crate) bytes: Vec<u8>,
+}
+
+impl ClaimedStep {
+    pub(crate) fn request_key(&self) -> WrappedKey {
+        WrappedKey {
+            request: self.step.request,
+            epoch: self.key_epoch,
+            bytes: self.wrapped_key.clone(),
+        }
+    }
 }
 
 impl Keyring {
@@ -41,6 +56,51 @@ impl Keyring {
         let plaintext = decrypt(&request_key, ciphertext, &aad)?;
         // Discard the parser's error, which could quote the plaintext.
         serde_json::from_slice(&plaintext).map_err(|_| CryptoError::Decrypt)
+    }
+
+    /// Decrypts the accounts that a lookup found, with the identifiers' current names.
+    pub(crate) fn decrypt_candidates(
+        &self,
+        key: &WrappedKey,
+        ciphertext: &[u8],
+    ) -> Result<Vec<Identifiers>, CryptoError> {
+        let mut accounts: Vec<Identifiers> =
+            self.decrypt_json(key, CANDIDATES_PURPOSE, ciphertext)?;
+        for account in &mut accounts {
+            account.rename(&self.scheme().renames);
+        }
+        Ok(accounts)
+    }
+
+    /// Adds the keys of a step's erased rows to its evidence, encrypted. The ledger takes them out.
+    pub fn attach_row_keys(
+        &self,
+        step: &ClaimedStep,
+        keys: &Identifiers,
+        evidence: &mut Evidence,
+    ) -> Result<(), CryptoError> {
+        let ciphertext = self.encrypt_json(&step.request_key(), ROW_KEYS, keys)?;
+        evidence
+            .0
+            .insert(ROW_KEYS.to_owned(), hex::encode(ciphertext).into());
+        Ok(())
+    }
+
+    /// Takes the keys that an earlier attempt attached out of a claimed step's evidence.
+    pub fn detach_row_keys(
+        &self,
+        step: &ClaimedStep,
+        evidence: &mut Evidence,
+    ) -> Result<Identifiers, CryptoError> {
+        let Some(attached) = evidence.0.remove(ROW_KEYS) else {
+            return Ok(Identifiers::default());
+        };
+        let ciphertext = attached.as_str().and_then(|text| hex::decode(text).ok());
+        self.decrypt_json(
+            &step.request_key(),
+            ROW_KEYS,
+            &ciphertext.ok_or(CryptoError::Decrypt)?,
+        )
     }
 
     /// Hashes a user's input, so that the ledger can recognize a repeated call. Equal input for

@@ -20,11 +20,14 @@ impl Keyring {
 
     /// Returns the search hashes of the values as written, and the fingerprint of their key.
     pub(crate) fn hash_spellings(&self, spellings: &Identifiers) -> (Vec<Vec<u8>>, KeyFingerprint) {
-        let keys = self.keys(RELOAD_INTERVAL);
-        let hashes = spellings
-            .iter()
-            .map(|(name, value)| truncate_hash(keys.hash(name, value)).to_vec());
-        (hashes.collect(), keys.hash_fingerprint)
+        let (keys, scheme) = (self.keys(RELOAD_INTERVAL), self.scheme());
+        let mut hashes = Vec::new();
+        for (name, value) in spellings.iter() {
+            // Open requests may predate a rename.
+            let names = scheme.names(name);
+            hashes.extend(names.map(|name| truncate_hash(keys.hash(name, value)).to_vec()));
+        }
+        (hashes, keys.hash_fingerprint)
     }
 
     /// Wraps a key with today's key, whose fingerprint it also returns. All ciphertexts stay valid.

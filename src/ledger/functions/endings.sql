@@ -1,7 +1,7 @@
 -- Closes requests once they are done at every target that the workflow has at that time.
 
 -- Returns whether a step covers its target's current configuration: the step is still pending, or
--- was done under the current rules.
+-- was done under the current rules, at the current system.
 --
 -- A step that was retired because its target was removed does not, since the target is back. One
 -- that was retired by a resubmission does, because the new request covers the target. Workers of
@@ -13,6 +13,7 @@ BEGIN
     RETURN CASE WHEN s.state <> 'done' OR s.outcome IN ('excepted', 'attested') THEN true
                 WHEN s.outcome = 'retired' THEN s.evidence ->> 'reason' = 'filed-anew'
                     OR s.evidence ->> 'reason' = 'unresolved' AND coalesce(s.rules = t.rules, true)
+                WHEN s.finished_at <= t.system_changed_at THEN false
                 WHEN s.rules IS NULL THEN s.finished_at >= t.ruled_at + interval '2 minutes'
                 ELSE s.rules = t.rules END;
 END
@@ -46,7 +47,7 @@ LANGUAGE sql SET search_path = pg_catalog, pg_temp SET jit = off AS $$
                    CASE WHEN late AND s.rules IS NULL THEN t.ruled_at + interval '2 minutes'
                         WHEN late THEN now() + interval '10 seconds' END
             FROM ledger.lane l JOIN ledger.target t ON t.name = l.target
-            CROSS JOIN LATERAL (SELECT excluded.state = 'ready' AND NOT l.manual AND s.finished_at >= t.ruled_at
+            CROSS JOIN LATERAL (SELECT excluded.state = 'ready' AND NOT l.manual AND s.finished_at >= greatest(t.ruled_at, t.system_changed_at)
                                        AND (s.outcome <> 'retired' OR s.rules IS NOT NULL)) x (late)
             WHERE l.id = s.lane),
         deadline = excluded.deadline, outcome = NULL, until = NULL, section = NULL, evidence = NULL, finished_at = NULL,

@@ -228,3 +228,35 @@ CREATE OR REPLACE FUNCTION desk.record(after bigint, most integer) RETURNS jsonb
 LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT gateway.record(after, most)
 $$;
+
+-- For gateways of schema version 38 and earlier.
+CREATE OR REPLACE FUNCTION gateway.look_up(hashes bytea[], fingerprint bytea) RETURNS jsonb
+LANGUAGE sql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+    SELECT gateway.look_up_keys(hashes, NULL, fingerprint, NULL)
+$$;
+CREATE OR REPLACE FUNCTION gateway.opt_in(lookup_keys bytea[], lifted text[], consented_at timestamptz, actor text) RETURNS text
+LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+    SELECT gateway.record_consent(lookup_keys, NULL, NULL, lifted, consented_at, actor)
+$$;
+
+-- For workers of schema version 38 and earlier. They would misread the candidates that later workers
+-- store, so they get no request that has any, and its step waits for another worker.
+CREATE OR REPLACE FUNCTION worker.resolution_history(request_ids uuid[])
+RETURNS TABLE (id uuid, submitted bytea, candidates bytea, selected_accounts integer[], shared_hashes bytea[], age_seconds bigint,
+               restricts_processing boolean)
+LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+    SELECT s.id, s.submitted, s.candidates, s.selected_accounts, s.shared_hashes, s.age_seconds, s.restricts_processing
+    FROM worker.resolution_state(request_ids) s JOIN ledger.request r ON r.id = s.id
+    WHERE r.id = ANY (request_ids) AND r.contradicted IS NULL AND NOT r.resolver_changed
+$$;
+
+-- For workers of schema version 38 and earlier.
+CREATE OR REPLACE FUNCTION worker.claim(wanted text, region text, who text, most integer, seconds double precision)
+RETURNS TABLE (request uuid, lane integer, lease uuid, until timestamptz, kind text, received_at timestamptz,
+               filed_at timestamptz, deadline timestamptz, attempts integer, failures integer, settling boolean,
+               erasure jsonb, epoch date, wrapped_key bytea, sealed bytea)
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN QUERY SELECT * FROM ledger.claim(wanted, region, 'erase', who, most, seconds);
+END
+$$;

@@ -4,6 +4,8 @@
 -- ledger.claim enforces holds, however a step became ready. It shares an advisory lock that placing
 -- and releasing take exclusively, so a claim either precedes a hold, which then reports it, or sees
 -- the hold. Parking a step earlier only keeps it out of the queue and shows why it waits.
+--
+-- Workers also keep other requests from erasing a held data subject's rows.
 
 CREATE OR REPLACE FUNCTION ledger.has_legal_holds() RETURNS boolean
 LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET jit = off AS $$
@@ -161,7 +163,7 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET j
         'id', h.id, 'basis', h.basis, 'excluded_targets', h.excluded_targets, 'review_by', h.review_by, 'placed_at', h.placed_at,
         'placed_by', h.placed_by, 'released_at', h.released_at,
         'unmatchable', h.released_at IS NULL AND EXISTS (SELECT FROM ledger.suppression_state s WHERE s.key_fingerprint <> h.key_fingerprint),
-        'erasures', CASE h.id WHEN hold_id THEN ledger.covered_erasures(h) END)
+        'protects_rows', h.spellings IS NOT NULL, 'erasures', CASE h.id WHEN hold_id THEN ledger.covered_erasures(h) END)
     FROM ledger.legal_hold h
     WHERE h.id = ANY (hold_id || ARRAY(
         SELECT a.id FROM ledger.legal_hold a
@@ -243,9 +245,63 @@ BEGIN
     request_ids := ARRAY(SELECT r.id FROM ledger.request r WHERE r.id = ANY (request_ids) AND ledger.waiting_for(r) = 'hold');
     PERFORM ledger.recheck_resolutions(request_ids);
     PERFORM ledger.advance_requests(request_ids);
+    UPDATE ledger.step s SET due_at = now() WHERE s.ctid = ANY (ARRAY(
+        SELECT w.ctid FROM ledger.lane l JOIN ledger.step w ON w.lane = l.id
+        WHERE l.id > 0 AND w.state = 'waiting' AND ledger.awaits_held_rows(w) FOR UPDATE OF w SKIP LOCKED));
     PERFORM ledger.write_down(NULL, actor, jsonb_build_object('act', 'release-hold', 'details', jsonb_build_object('hold', hold_id)));
     RETURN 'changed';
 END
+$$;
+
+-- Returns whether a step waits because its erasure would change rows that a hold protects.
+CREATE OR REPLACE FUNCTION ledger.awaits_held_rows(s ledger.step) RETURNS boolean
+LANGUAGE plpgsql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN s.state = 'waiting' AND NOT s.settling AND s.last_failure IS NOT DISTINCT FROM 'legal-hold';
+END
+$$;
+
+-- Returns the encrypted identifiers of the holds that cover a target.
+CREATE OR REPLACE FUNCTION worker.held_subjects(target_name text) RETURNS TABLE (id uuid, epoch date, wrapped_key bytea, spellings bytea)
+LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off AS $$
+    SELECT h.id, h.epoch, h.wrapped_key, h.spellings FROM ledger.legal_hold h
+    WHERE h.released_at IS NULL AND h.spellings IS NOT NULL AND target_name <> ALL (h.excluded_targets)
+$$;
+
+-- Returns a digest of the IDs of those holds, or null. It is volatile so that it sees each hold that
+-- precedes a claim in the same statement.
+CREATE OR REPLACE FUNCTION worker.held_subjects_digest(target_name text) RETURNS text
+LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off AS $$
+BEGIN
+    IF NOT ledger.has_legal_holds() THEN
+        RETURN NULL;
+    END IF;
+    RETURN (SELECT encode(sha256(string_agg(uuid_send(h.id), '' ORDER BY h.id)), 'hex') FROM worker.held_subjects(target_name) h);
+END
+$$;
+
+-- Logs a user's access to a hold's identifiers. Returns a ticket for staff.hold_identifiers, -1 if the
+-- user is rate-limited, or null if they no longer exist. See desk.look.
+CREATE OR REPLACE FUNCTION staff.log_hold_access(hold_id uuid, actor text) RETURNS bigint
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    PERFORM ledger.durably();
+    IF NOT EXISTS (SELECT FROM ledger.legal_hold h WHERE h.id = hold_id AND h.spellings IS NOT NULL) THEN
+        RETURN NULL;
+    ELSIF ledger.has_seen_many(actor) THEN
+        RETURN -1;
+    END IF;
+    RETURN ledger.write_down(NULL, actor, jsonb_build_object('act', 'look', 'details', jsonb_build_object('hold', hold_id)));
+END
+$$;
+
+-- Exchanges a ticket under the conditions of ledger.admitted.
+CREATE OR REPLACE FUNCTION staff.hold_identifiers(ticket bigint) RETURNS TABLE (id uuid, epoch date, wrapped_key bytea, spellings bytea)
+LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+    SELECT h.id, h.epoch, h.wrapped_key, h.spellings
+    FROM ledger.record e JOIN ledger.legal_hold h ON h.id = (e.entry::jsonb #>> '{details,hold}')::uuid
+    WHERE e.id = ticket AND e.entry::jsonb ->> 'act' = 'look' AND e.at > clock_timestamp() - interval '1 minute'
+        AND e.transaction IS DISTINCT FROM pg_current_xact_id_if_assigned() AND h.spellings IS NOT NULL
 $$;
 
 -- Returns the keys of active holds, and of their open deletion requests, that an earlier day's key

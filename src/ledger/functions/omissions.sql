@@ -44,8 +44,8 @@ $$;
 -- Returns whether erasures at a target must wait, because they would remove the only link to rows
 -- that the rules omit. If so, reports that as the reason why the target's steps are held up. The
 -- wait extends to two minutes after a change of the rules, since a worker may use the former rules
--- for that long.
-CREATE OR REPLACE FUNCTION ledger.block_erasures(wanted text) RETURNS boolean
+-- for that long, unless the caller's `digest` is that of the new ones.
+CREATE OR REPLACE FUNCTION ledger.block_erasures(wanted text, digest text) RETURNS boolean
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE why text;
 BEGIN
@@ -59,7 +59,7 @@ BEGIN
     IF why IS NULL THEN
         SELECT 'erasures resume within two minutes, once all workers use the changed rules'
         INTO why FROM ledger.target t JOIN ledger.lane l ON l.target = t.name
-        WHERE t.name = wanted AND t.ruled_at > now() - interval '2 minutes'
+        WHERE t.name = wanted AND (t.rules = digest) IS NOT TRUE AND t.ruled_at > now() - interval '2 minutes'
           AND l.trouble = 'rules-leave-out' AND l.troubled_until > t.ruled_at
         LIMIT 1;
     END IF;

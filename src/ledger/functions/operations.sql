@@ -130,9 +130,10 @@ LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET enable_seqscan
 BEGIN
     RETURN CASE WHEN ledger.has_pending_step(r.id, 'resolve') THEN 'resolution'
                 WHEN r.state = 'awaiting-approval' THEN 'approval'
-                WHEN r.state = 'open' THEN (
+                WHEN r.state = 'open' THEN coalesce((
                     SELECT CASE bool_and(coalesce(l.target <> ALL (r.confirmed_targets), false)) WHEN true THEN 'exception' WHEN false THEN 'hold' END
-                    FROM ledger.step s JOIN ledger.lane l ON l.id = ANY (ARRAY[s.lane]) WHERE s.request = r.id AND s.state = 'parked') END;
+                    FROM ledger.step s JOIN ledger.lane l ON l.id = ANY (ARRAY[s.lane]) WHERE s.request = r.id AND s.state = 'parked'),
+                    (SELECT 'hold' FROM ledger.step s WHERE ledger.has_legal_holds() AND s.request = r.id AND ledger.awaits_held_rows(s) LIMIT 1)) END;
 END
 $$;
 
@@ -176,6 +177,11 @@ LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     PERFORM ledger.record_appeal(g.id, (g.option ->> 'appealOf')::uuid)
     FROM unnest(request_ids, options) AS g (id, option) WHERE g.option ? 'appealOf';
+    -- The canonical forms of identifiers, by which lookups match the spellings that the rules match.
+    INSERT INTO ledger.mention (request, person)
+    SELECT DISTINCT g.id, decode(hash, 'hex')
+    FROM unnest(request_ids, options) AS g (id, option), jsonb_array_elements_text(g.option -> 'spellings') AS hash
+    WHERE decode(hash, 'hex') <> ALL (ARRAY(SELECT m.person FROM ledger.mention m WHERE m.request = g.id));
     PERFORM ledger.suppress(request_ids);
     PERFORM ledger.queue_acknowledgments(request_ids, options);
 END

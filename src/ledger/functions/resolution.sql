@@ -52,17 +52,45 @@ BEGIN
 END
 $$;
 
+-- Returns those of a claim's erasure steps whose lookup is recent. The others wait for a new lookup,
+-- because the address may have changed owners while the erasure was blocked.
+CREATE OR REPLACE FUNCTION ledger.repeat_stale_lookups(steps tid[], target_name text) RETURNS tid[]
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
+DECLARE
+    oldest timestamptz := greatest(now() - interval '1 hour', (SELECT t.ruled_at FROM ledger.target t WHERE t.name = target_name));
+    stale record;
+BEGIN
+    FOR stale IN
+        SELECT s.ctid, s.request FROM ledger.step s
+        WHERE s.ctid = ANY (steps) AND NOT s.settling AND EXISTS (
+            SELECT FROM ledger.step p WHERE p.request = s.request AND p.outcome = 'applied' AND p.finished_at < greatest(oldest,
+                CASE s.last_failure WHEN 'legal-hold' THEN (SELECT max(h.released_at) FROM ledger.legal_hold h) END) OFFSET 0)
+    LOOP
+        steps := array_remove(steps, stale.ctid);
+        -- Others lock the request first, so waiting for it could deadlock. The next claim tries again.
+        PERFORM FROM ledger.request r WHERE r.id = stale.request FOR UPDATE SKIP LOCKED;
+        IF FOUND AND ledger.repeat_lookup(stale.request) THEN
+            -- The other targets' claims no longer see a lookup that they could find stale.
+            UPDATE ledger.step s SET state = 'parked', due_at = NULL, erasure = ledger.known(s, ledger.timeline(), true)
+            WHERE s.request = stale.request AND (s.ctid = stale.ctid OR s.lane > 0 AND s.state IN ('ready', 'waiting') AND NOT s.settling);
+        END IF;
+    END LOOP;
+    RETURN steps;
+END
+$$;
+
 -- Returns what earlier lookups recorded for these requests. `shared_hashes` are the search hashes of
 -- a request's identifiers that any request has found to be shared.
-CREATE OR REPLACE FUNCTION worker.resolution_history(request_ids uuid[])
+CREATE OR REPLACE FUNCTION worker.resolution_state(request_ids uuid[])
 RETURNS TABLE (id uuid, submitted bytea, candidates bytea, selected_accounts integer[], shared_hashes bytea[], age_seconds bigint,
-               restricts_processing boolean)
+               restricts_processing boolean, contradicted boolean, resolver_changed boolean)
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp
 SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off SET enable_mergejoin = off AS $$
     SELECT r.id, coalesce(r.submitted_identifiers, r.sealed), r.candidates, r.selected_accounts,
            ARRAY(SELECT m.person FROM ledger.mention m
                  WHERE m.request = r.id AND EXISTS (SELECT FROM ledger.mention o WHERE o.person = m.person AND o.shared)),
-           extract(epoch FROM now() - r.filed_at)::bigint, coalesce('processing' = ANY (r.purposes), false)
+           extract(epoch FROM now() - r.filed_at)::bigint, coalesce('processing' = ANY (r.purposes), false),
+           coalesce(r.contradicted, false), r.resolver_changed
     FROM ledger.request r WHERE r.id = ANY (request_ids)
 $$;
 
@@ -117,7 +145,8 @@ BEGIN
     FOR result IN
         SELECT * FROM jsonb_to_recordset(results) AS g (
             request uuid, lane integer, lease uuid, evidence jsonb, identifiers bytea, names text[], hashes bytea,
-            search_hashes bytea[], folded_hashes bytea[], shared_hashes bytea[], candidates bytea, selected_accounts integer[])
+            search_hashes bytea[], folded_hashes bytea[], shared_hashes bytea[], candidates bytea, selected_accounts integer[],
+            contradicted boolean)
     LOOP
         UPDATE ledger.step s
         SET state = 'done', outcome = 'applied', lease = NULL, worker = NULL, due_at = NULL, finished_at = now(),
@@ -132,6 +161,7 @@ BEGIN
         SET submitted_identifiers = coalesce(r.submitted_identifiers, r.sealed), sealed = result.identifiers, names = result.names,
             folded_hashes = nullif(ARRAY(SELECT DISTINCT unnest(r.folded_hashes || result.folded_hashes)), '{}'),
             hashes = result.hashes, candidates = result.candidates, selected_accounts = result.selected_accounts,
+            contradicted = result.contradicted, resolver_changed = false,
             state = CASE WHEN result.evidence ? 'awaitsSelection' THEN 'awaiting-approval' ELSE r.state END
         WHERE r.id = result.request;
         INSERT INTO ledger.mention (request, person)

@@ -36,7 +36,8 @@ $$;
 --
 -- If a worker died on a step, or a claim may have been lost, the next claim reports that data may
 -- already have been erased.
-CREATE OR REPLACE FUNCTION ledger.claim(wanted text, region text, claimed_operation text, who text, most integer, seconds double precision)
+CREATE OR REPLACE FUNCTION ledger.claim(wanted text, region text, claimed_operation text, who text, most integer, seconds double precision,
+                                        digest text DEFAULT NULL)
 RETURNS TABLE (request uuid, lane integer, lease uuid, until timestamptz, kind text, received_at timestamptz,
                filed_at timestamptz, deadline timestamptz, attempts integer, failures integer, settling boolean,
                erasure jsonb, epoch date, wrapped_key bytea, sealed bytea)
@@ -58,7 +59,7 @@ BEGIN
     ELSIF claimed_operation = 'erase' THEN
         -- See legal_holds.sql.
         PERFORM pg_advisory_xact_lock_shared(hashtext('ledger.legal_hold'));
-        IF ledger.block_erasures(wanted) THEN
+        IF ledger.block_erasures(wanted, digest) THEN
             RETURN;
         END IF;
     END IF;
@@ -96,6 +97,9 @@ BEGIN
     ELSIF claimed_operation = 'erase' AND ledger.has_legal_holds() THEN
         picked := ledger.enforce_holds(picked, wanted);
     END IF;
+    IF claimed_operation = 'erase' AND EXISTS (SELECT FROM ledger.target t WHERE 'resolve' = ANY (t.operations)) THEN
+        picked := ledger.repeat_stale_lookups(picked, wanted);
+    END IF;
     RETURN QUERY
     WITH claimed AS (
         UPDATE ledger.step s
@@ -105,7 +109,8 @@ BEGIN
         WHERE s.ctid = ANY (picked)
         RETURNING s.*)
     SELECT c.request, c.lane, c.lease, c.due_at, r.kind, c.received_at, r.filed_at, c.deadline, c.attempts, c.failures,
-           c.settling, c.erasure, r.epoch, r.wrapped_key, r.sealed
+           c.settling, CASE WHEN c.row_keys IS NULL THEN c.erasure ELSE coalesce(c.erasure, '{}') || jsonb_build_object('keys', c.row_keys) END,
+           r.epoch, r.wrapped_key, r.sealed
     -- As a safeguard, never return a step whose queue does not match its request's kind.
     -- `= ANY` leaves the planner only a lookup for each row. With `=`, a plan that was cached while
     -- the table was almost empty scans its whole primary key, also once there is a backlog.

@@ -1,14 +1,14 @@
 -- The worker's functions: claiming and finishing steps, publishing the workflow's configuration,
 -- and maintenance. ledger.claim explains the joins with `= ANY (ARRAY[…])`.
 
--- Claims erasure steps only. See ledger.claim.
-CREATE OR REPLACE FUNCTION worker.claim(wanted text, region text, who text, most integer, seconds double precision)
+-- Claims erasure steps only. `digest` identifies the caller's rules. See ledger.claim.
+CREATE OR REPLACE FUNCTION worker.claim_erasures(wanted text, region text, who text, most integer, seconds double precision, digest text)
 RETURNS TABLE (request uuid, lane integer, lease uuid, until timestamptz, kind text, received_at timestamptz,
                filed_at timestamptz, deadline timestamptz, attempts integer, failures integer, settling boolean,
                erasure jsonb, epoch date, wrapped_key bytea, sealed bytea)
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    RETURN QUERY SELECT * FROM ledger.claim(wanted, region, 'erase', who, most, seconds);
+    RETURN QUERY SELECT * FROM ledger.claim(wanted, region, 'erase', who, most, seconds, digest);
 END
 $$;
 
@@ -47,6 +47,9 @@ $$;
 --   retry    failed, with a reason and detail; restart after `seconds`
 --   release  returned unprocessed
 --
+-- The reason `legal-hold` is no failure: the erasure would change held rows, and is tried again until
+-- it does not. The evidence's field `keys` is stored apart from it, and returned with the next claim.
+--
 -- Returns for each result whether it was accepted. False means that the lease was lost and nothing
 -- changed. The evidence of an unfinished step is always kept for the next claim. A request whose
 -- last step is done closes in the same transaction.
@@ -71,17 +74,19 @@ BEGIN
             state = CASE g.how WHEN 'done' THEN 'done' WHEN 'release' THEN 'ready' ELSE 'waiting' END,
             lease = NULL,
             worker = NULL,
-            due_at = CASE WHEN g.how IN ('retry', 'settle') THEN now() + make_interval(secs => g.seconds) END,
+            due_at = CASE WHEN g.reason = 'legal-hold' THEN now() + make_interval(secs => least(2 ^ least(s.attempts, 10), 600))
+                          WHEN g.how IN ('retry', 'settle') THEN now() + make_interval(secs => g.seconds) END,
             settling = CASE g.how WHEN 'settle' THEN true WHEN 'release' THEN s.settling ELSE false END,
             attempts = s.attempts - CASE g.how WHEN 'release' THEN 1 ELSE 0 END,
-            failures = s.failures + CASE g.how WHEN 'retry' THEN 1 ELSE 0 END,
+            failures = s.failures + CASE WHEN g.how = 'retry' AND g.reason IS DISTINCT FROM 'legal-hold' THEN 1 ELSE 0 END,
             last_failure = CASE g.how WHEN 'retry' THEN g.reason ELSE s.last_failure END,
             detail = CASE g.how WHEN 'retry' THEN left(g.detail, 500) ELSE s.detail END,
             outcome = CASE g.how WHEN 'done' THEN g.outcome END,
             until = CASE g.how WHEN 'done' THEN g.until END,
             section = CASE g.how WHEN 'done' THEN g.section END,
-            evidence = CASE g.how WHEN 'done' THEN g.evidence END,
-            erasure = CASE g.how WHEN 'done' THEN NULL ELSE coalesce(g.evidence, s.erasure) END,
+            evidence = CASE g.how WHEN 'done' THEN g.evidence - 'keys' END,
+            erasure = CASE g.how WHEN 'done' THEN NULL ELSE coalesce(g.evidence - 'keys', s.erasure) END,
+            row_keys = coalesce(g.evidence ->> 'keys', s.row_keys),
             rules = CASE g.how WHEN 'done' THEN g.rules END,
             finished_at = CASE g.how WHEN 'done' THEN now() END
         FROM unnest(requests, lanes, leases, hows, seconds, reasons, details, outcomes, untils, sections, evidences, digests)
@@ -175,6 +180,7 @@ BEGIN
     IF NOT FOUND THEN
         RETURN;
     END IF;
+    PERFORM ledger.reconsider_target(t.name) FROM ledger.target t WHERE (t.name, t.rules) NOT IN (SELECT * FROM unnest(names, digests));
     DELETE FROM ledger.target WHERE name <> ALL (names);
     -- No step is updated here, because there may be many. Each request is checked when it is about
     -- to close.

@@ -3,8 +3,6 @@
 
 use std::collections::BTreeSet;
 
-use domicile_api::rights_targets::System;
-
 use super::HoldPlacement;
 use crate::casework::CaseworkError;
 use crate::identifier_variants::{fold, normalize, phone_variants};
@@ -75,10 +73,7 @@ pub(super) fn list_spellings(identifiers: &Identifiers, targets: &[Target]) -> I
 
 /// Returns the country codes with which erasure rules compare an identifier as a phone number.
 fn country_codes<'a>(name: &str, targets: &'a [Target]) -> BTreeSet<&'a str> {
-    let rules = targets.iter().flat_map(|target| match &target.system {
-        System::PostgreSql { erase, .. } | System::MySql { erase, .. } => erase.as_slice(),
-        _ => &[],
-    });
+    let rules = targets.iter().flat_map(Target::table_rules);
     rules
         .flat_map(|rule| {
             rule.compare

@@ -2,16 +2,18 @@
 //! identifiers the targets may then search by. This module is pure.
 //!
 //! The first lookup that finds accounts fixes the candidates. A later lookup never adds an account,
-//! and can only reveal that the address is now shared.
+//! and can only reveal that the address is now shared, or that the account has a new one.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use uuid::Uuid;
 
-use super::{MAX_ACCOUNTS, ResolutionSummary};
+use super::{FoundAccounts, MAX_ACCOUNTS, ResolutionSummary, account_key, share_value};
+use crate::identifier_variants::{fold, normalize};
 use crate::model::{Identifiers, PrivacyRequestKind};
 use crate::workflow_file::{Resolution, System, Target, spec_kind};
+use domicile_api::rights_targets::NoAccountAction;
 
 /// After this time since submission, the address may have a new owner, so staff must confirm even a
 /// single match.
@@ -25,7 +27,7 @@ pub(super) struct Lookup<'a> {
     /// Whether the request is an opt-out with the purpose `processing`.
     pub(super) restricts_processing: bool,
     pub(super) submitted: Identifiers,
-    pub(super) matches: &'a [Identifiers],
+    pub(super) found: &'a FoundAccounts,
     /// `None` in the first lookup.
     pub(super) earlier_candidates: Option<Vec<Identifiers>>,
     /// See [`ResolutionSummary::earlier_deletion`].
@@ -35,6 +37,10 @@ pub(super) struct Lookup<'a> {
     /// Whether any request has found the address to be shared. After that request's erasure, the
     /// only remaining match is the other person's account.
     pub(super) was_shared: bool,
+    /// Whether the submitted identifiers led to different accounts in an earlier lookup.
+    pub(super) was_contradictory: bool,
+    /// Whether `earlier_candidates` come from another server, which may have issued their IDs again.
+    pub(super) resolver_changed: bool,
     pub(super) age: Duration,
 }
 
@@ -52,14 +58,7 @@ pub(super) struct Decision {
 
 impl Lookup<'_> {
     pub(super) fn decide(&self) -> Decision {
-        let candidates = self.earlier_candidates.clone().filter(|c| !c.is_empty());
-        let candidates: Vec<Identifiers> = candidates.unwrap_or_else(|| {
-            self.matches
-                .iter()
-                .filter(|m| self.agrees_with_submission(m))
-                .cloned()
-                .collect()
-        });
+        let (candidates, contradictory, selection) = self.find_candidates();
         let can_combine = self.can_combine(&candidates);
         let earlier_deletion = self
             .earlier_deletion
@@ -67,13 +66,17 @@ impl Lookup<'_> {
         let selects_all = match candidates.len() {
             0 => false,
             _ if self.applies_to_all() => can_combine,
+            _ if contradictory => false,
             1 => self.names_account() || self.is_address_reliable() && earlier_deletion.is_none(),
             _ => false,
         };
         let all = || selects_all.then(|| (1..).take(candidates.len()).collect());
-        let selection: Option<Vec<i32>> = self.selection.clone().or_else(all);
-        let awaits_selection =
-            selection.is_none() && (!candidates.is_empty() || earlier_deletion.is_some());
+        let selection: Option<Vec<i32>> = selection.or_else(all);
+        let needs_review = self.resolution.if_no_account == Some(NoAccountAction::Review)
+            && !self.applies_to_all()
+            && !self.names_account();
+        let awaits_selection = selection.is_none()
+            && (!candidates.is_empty() || earlier_deletion.is_some() || needs_review);
         let mut decision = Decision {
             identifiers: self.submitted.clone(),
             summary: ResolutionSummary {
@@ -82,6 +85,7 @@ impl Lookup<'_> {
                 selected_accounts: selection.as_ref().map_or(0, Vec::len),
                 awaits_selection,
                 earlier_deletion,
+                contradictory,
                 select_only_one: awaits_selection && !can_combine,
                 ..ResolutionSummary::default()
             },
@@ -92,13 +96,85 @@ impl Lookup<'_> {
         };
         if !awaits_selection {
             self.apply_selection(&mut decision);
-        } else if decision.candidates.len() > 1 && !self.applies_to_all() {
+        } else if (contradictory || decision.candidates.len() > 1) && !self.applies_to_all() {
             // In case `spec.resolve` is removed, and no worker applies the selection.
-            for name in self.resolution.columns.values() {
+            let ids = self.resolution.yields.keys().filter(|_| contradictory);
+            for name in self.resolution.columns.values().chain(ids) {
                 decision.identifiers.mark_shared(name);
             }
         }
         decision
+    }
+
+    /// Returns the candidates, whether they contradict each other, and any selection among them.
+    fn find_candidates(&self) -> (Vec<Identifiers>, bool, Option<Vec<i32>>) {
+        let FoundAccounts { matches, named, .. } = self.found;
+        if let Some(earlier) = self.earlier_candidates.as_ref().filter(|c| !c.is_empty()) {
+            if !self.resolver_changed || !self.differs_from(earlier) {
+                return (
+                    earlier.clone(),
+                    self.was_contradictory,
+                    self.selection.clone(),
+                );
+            }
+            return (
+                self.distinct(named.iter().chain(matches).chain(earlier)),
+                true,
+                None,
+            );
+        }
+        let agreeing = Vec::from_iter(
+            matches
+                .iter()
+                .filter(|m| self.agrees_with_submission(m))
+                .cloned(),
+        );
+        let has_address = |account: &&Identifiers| self.key(account) != **account;
+        let mut others = Vec::from_iter(named.iter().filter(has_address).cloned());
+        if others.is_empty() && agreeing.is_empty() && !matches.is_empty() {
+            // No account has the submitted ID, but data may remain under it.
+            others.push(self.key(&self.submitted));
+        }
+        let all = self.distinct(others.iter().chain(matches));
+        // A contradiction delays an opt-out only if the ID and the address agree on no account.
+        let is_harmless = self.applies_to_all() && self.can_combine(&all);
+        if others.is_empty() || self.applies_to_all() && !is_harmless && !agreeing.is_empty() {
+            return (agreeing, false, self.selection.clone());
+        }
+        (all, !is_harmless, None)
+    }
+
+    /// Returns whether an earlier candidate's ID has another address now, or the address another ID.
+    fn differs_from(&self, earlier: &[Identifiers]) -> bool {
+        let is_unchanged = |account: &Identifiers| {
+            let mut same_id = earlier.iter().filter(|c| self.key(c) == self.key(account));
+            same_id.any(|c| {
+                self.resolution
+                    .columns
+                    .values()
+                    .all(|name| share_value(c, account, name))
+            })
+        };
+        !self.found.named.iter().all(is_unchanged)
+            || !self.found.matches.iter().all(|m| self.contains(earlier, m))
+    }
+
+    fn key(&self, account: &Identifiers) -> Identifiers {
+        account_key(self.resolution, account)
+    }
+
+    fn contains(&self, accounts: &[Identifiers], account: &Identifiers) -> bool {
+        accounts.iter().any(|a| self.key(a) == self.key(account))
+    }
+
+    fn distinct<'i>(&self, accounts: impl Iterator<Item = &'i Identifiers>) -> Vec<Identifiers> {
+        let mut distinct = Vec::new();
+        for account in accounts {
+            if !self.contains(&distinct, account) {
+                distinct.push(account.clone());
+            }
+        }
+        distinct
     }
 
     /// Returns whether the request is harmless to another person's account. The purpose `processing`
@@ -125,12 +201,11 @@ impl Lookup<'_> {
             .yields
             .keys()
             .filter(|name| self.submitted.has(name));
-        supplied.all(|name| {
-            account
-                .values(name)
-                .iter()
-                .any(|v| self.submitted.values(name).contains(v))
-        })
+        let forms = |identifiers: &Identifiers, name: &str| {
+            let values = identifiers.values(name).iter();
+            BTreeSet::from_iter(values.map(|value| fold(value).unwrap_or_else(|| normalize(value))))
+        };
+        supplied.all(|name| !forms(account, name).is_disjoint(&forms(&self.submitted, name)))
     }
 
     /// Returns the identifier names of each of the target's rules for this kind of request.
@@ -159,7 +234,8 @@ impl Lookup<'_> {
     fn can_combine(&self, accounts: &[Identifiers]) -> bool {
         let varies = |name: &&String| {
             let values: BTreeSet<&[String]> = accounts.iter().map(|a| a.values(name)).collect();
-            values.len() > 1 || self.submitted.values(name).len() > 1
+            values.len() > 1 && self.resolution.yields.contains_key(*name)
+                || self.submitted.values(name).len() > 1
         };
         let mut rules = self.targets.iter().flat_map(|target| match target.system {
             // A service or a vendor may combine any of the identifiers that it receives.
@@ -177,27 +253,48 @@ impl Lookup<'_> {
         let selected = Vec::from_iter(
             numbered
                 .filter(|(n, _)| positions.contains(n))
-                .map(|(_, a)| a),
+                .map(|(_, a)| a.clone()),
         );
+        let contradictory = decision.summary.contradictory;
         let identifiers = &mut decision.identifiers;
-        for name in self
-            .resolution
-            .yields
-            .keys()
-            .filter(|name| !self.submitted.has(name))
-        {
+        for name in self.resolution.yields.keys() {
             // If the caller named an account that was not found, its other identifiers may exist.
-            if !selected.is_empty() || !self.names_account() {
+            if contradictory
+                || !self.submitted.has(name) && (!selected.is_empty() || !self.names_account())
+            {
                 identifiers.waive(name);
             }
-            for value in selected.iter().flat_map(|account| account.values(name)) {
-                identifiers.add(name, value);
-            }
         }
-        let mut accounts = decision.candidates.iter().chain(self.matches);
-        decision.is_shared = !self.applies_to_all() && accounts.any(|a| !selected.contains(&a));
+        for account in &selected {
+            identifiers.merge(&self.key(account));
+        }
+        let had_address = |account: &&Identifiers| {
+            !contradictory
+                || self
+                    .resolution
+                    .columns
+                    .values()
+                    .all(|name| share_value(account, &self.submitted, name))
+        };
+        let mut holders = decision
+            .candidates
+            .iter()
+            .filter(had_address)
+            .chain(&self.found.matches);
+        decision.is_shared =
+            !self.applies_to_all() && holders.any(|a| !self.contains(&selected, a));
         if decision.is_shared {
             decision.summary.shared_identifiers = self.hide_shared(identifiers);
+        } else {
+            identifiers.merge(&self.stored_spellings(&selected));
+        }
+        if let [account] = &selected[..] {
+            let addresses = self.own_addresses(account);
+            identifiers.merge(&addresses);
+            // A later lookup no longer finds the erased account.
+            for candidate in decision.candidates.iter_mut().filter(|c| *c == account) {
+                candidate.merge(&addresses);
+            }
         }
         let unresolved = self.targets.iter().filter(|target| {
             let rules = self.rules_of(target);
@@ -207,6 +304,60 @@ impl Lookup<'_> {
                     .all(|names| names.iter().any(|n| identifiers.is_waived(n)))
         });
         decision.unresolved_targets = unresolved.map(|target| target.name.clone()).collect();
+    }
+
+    /// Returns the submitted address as the selected accounts store it.
+    fn stored_spellings(&self, selected: &[Identifiers]) -> Identifiers {
+        let current = self
+            .found
+            .matches
+            .iter()
+            .filter(|m| self.contains(selected, m));
+        let recorded = selected
+            .iter()
+            .flat_map(Identifiers::iter)
+            .filter(|(name, value)| {
+                share_value(
+                    &Identifiers::from_iter([(*name, *value)]),
+                    &self.submitted,
+                    name,
+                )
+            });
+        current
+            .flat_map(Identifiers::iter)
+            .chain(recorded)
+            .collect()
+    }
+
+    /// Returns the account's other addresses that no one else has. Nobody has verified that the
+    /// requester controls them, so they never select data for an export.
+    fn own_addresses(&self, account: &Identifiers) -> Identifiers {
+        let mut own = Identifiers::default();
+        if matches!(
+            self.kind,
+            PrivacyRequestKind::Access | PrivacyRequestKind::Correction
+        ) {
+            return own;
+        }
+        let is_own = |other: &Identifiers| self.key(other) == self.key(account);
+        let versions = Vec::from_iter(
+            self.found
+                .named
+                .iter()
+                .filter(|a| is_own(a))
+                .chain([account]),
+        );
+        for (address, holders) in &self.found.holders {
+            let has_address = |version: &&Identifiers| {
+                address
+                    .iter()
+                    .all(|(name, _)| share_value(version, address, name))
+            };
+            if versions.iter().any(has_address) && holders.iter().all(is_own) {
+                own.merge(address);
+            }
+        }
+        own
     }
 
     /// Hides the lookup's identifiers from the rules that could match another account by them.
@@ -267,10 +418,15 @@ mod tests {
             restricts_processing: false,
             earlier_deletion: None,
             submitted: from_value(submitted).unwrap(),
-            matches: &matches,
+            found: &FoundAccounts {
+                matches: matches.clone(),
+                ..FoundAccounts::default()
+            },
             earlier_candidates: selection.is_some().then(|| matches.clone()),
             selection,
             was_shared: false,
+            was_contradictory: false,
+            resolver_changed: false,
             age: Duration::ZERO,
         }
         .decide()
@@ -281,7 +437,7 @@ mod tests {
     }
 
     #[test]
-    fn supplied_identifier_selects_account_and_is_never_replaced() {
+    fn supplied_identifier_selects_account_unless_no_match_has_it() {
         let matches = json!([{"id": "7", "shop": "1"}, {"id": "9", "shop": "2"}]);
         let resolve = |id: &str| {
             let submitted = json!({"email": "a", "id": id});
@@ -296,8 +452,27 @@ mod tests {
         };
         assert_eq!(resolve("9").values("shop"), ["2"]);
         let unknown = resolve("8");
-        assert_eq!(unknown.values("id"), ["8"]);
-        assert!(!unknown.has("shop") && !unknown.is_waived("shop") && !unknown.has("email"));
+        assert!(!unknown.has("id") && !unknown.has("shop") && !unknown.has("email"));
+    }
+
+    #[test]
+    fn request_without_an_account_waits_only_if_the_workflow_asks_for_a_review() {
+        for (action, waits) in [
+            (json!(null), false),
+            (json!("Proceed"), false),
+            (json!("Review"), true),
+        ] {
+            let mut resolution = yielding_two();
+            resolution["ifNoAccount"] = action;
+            let decision = decide(
+                resolution,
+                &[json!({"e": "email"})],
+                json!({"email": "a"}),
+                json!([]),
+                None,
+            );
+            assert_eq!(decision.summary.awaits_selection, waits);
+        }
     }
 
     #[test]

@@ -9,20 +9,20 @@ use tokio_postgres::Row;
 use tokio_postgres::types::Type;
 use uuid::Uuid;
 
-use super::CANDIDATES_PURPOSE;
 use super::decision::Lookup;
-use crate::encryption::{CryptoError, Keyring, WrappedKey};
-use crate::identifier_variants::{fold, normalize};
+use super::{AccountSearch, CANDIDATES_PURPOSE, FoundAccounts, account_key};
+use crate::encryption::{CryptoError, Keyring, WrappedKey, hold_forms};
 use crate::json::encode_bytea;
 use crate::model::{Evidence, Identifiers};
 use crate::pool::Query;
+use crate::types::KeyedHash;
 use crate::workflow_file::{Resolution, Target};
 use crate::{ClaimedStep, Ledger, LedgerError};
 
 const IDENTIFIERS_PURPOSE: &str = "identifiers";
 
 const HISTORY_QUERY: Query = Query {
-    sql: "SELECT * FROM worker.resolution_history($1)",
+    sql: "SELECT * FROM worker.resolution_state($1)",
     types: &[Type::UUID_ARRAY],
     timeout: Duration::from_secs(5),
 };
@@ -38,7 +38,7 @@ const FINISH_QUERY: Query = Query {
     timeout: Duration::from_secs(10),
 };
 
-/// A row of `worker.resolution_history`.
+/// A row of `worker.resolution_state`.
 struct History {
     submitted: Vec<u8>,
     candidates: Option<Vec<u8>>,
@@ -46,6 +46,8 @@ struct History {
     shared_hashes: Vec<Vec<u8>>,
     age_seconds: i64,
     restricts_processing: bool,
+    contradicted: bool,
+    resolver_changed: bool,
 }
 
 impl History {
@@ -57,12 +59,62 @@ impl History {
             shared_hashes: row.try_get("shared_hashes")?,
             age_seconds: row.try_get("age_seconds")?,
             restricts_processing: row.try_get("restricts_processing")?,
+            contradicted: row.try_get("contradicted")?,
+            resolver_changed: row.try_get("resolver_changed")?,
         };
         Ok((row.try_get("id")?, history))
+    }
+
+    /// Returns the submitted identifiers, and the candidates if a lookup has finished.
+    fn decrypt(
+        &self,
+        keyring: &Keyring,
+        key: &WrappedKey,
+    ) -> Result<(Identifiers, Option<Vec<Identifiers>>), CryptoError> {
+        let submitted =
+            keyring.decrypt_identifiers(key.request, key.epoch, &key.bytes, &self.submitted)?;
+        let candidates = self
+            .candidates
+            .as_ref()
+            .map(|c| keyring.decrypt_candidates(key, c));
+        Ok((submitted, candidates.transpose()?))
     }
 }
 
 impl Ledger {
+    async fn read_histories(&self, ids: Vec<Uuid>) -> Result<HashMap<Uuid, History>, LedgerError> {
+        let rows = self.pool.query(&HISTORY_QUERY, &[&ids]).await?;
+        Ok(rows
+            .iter()
+            .map(History::from_row)
+            .collect::<Result<_, _>>()?)
+    }
+
+    /// Returns what to look up for each resolve step. The search is empty if the request has closed
+    /// or is unreadable.
+    pub async fn account_searches(
+        &self,
+        keyring: &Keyring,
+        steps: &[&ClaimedStep],
+    ) -> Result<Vec<AccountSearch>, LedgerError> {
+        let histories = self
+            .read_histories(steps.iter().map(|step| step.step.request).collect())
+            .await?;
+        let search = |step: &ClaimedStep| {
+            let (submitted, known) = histories
+                .get(&step.step.request)?
+                .decrypt(keyring, &step.request_key())
+                .ok()?;
+            Some(AccountSearch {
+                submitted,
+                known: known.unwrap_or_default(),
+            })
+        };
+        Ok(Vec::from_iter(
+            steps.iter().map(|step| search(step).unwrap_or_default()),
+        ))
+    }
+
     /// Completes resolve steps, each with the accounts that its lookup found, and returns their
     /// evidence. Has no effect on a step whose lease was lost, so it is safe to repeat.
     pub async fn finish_resolutions(
@@ -70,21 +122,17 @@ impl Ledger {
         keyring: &Keyring,
         resolution: &Resolution,
         targets: &[Target],
-        lookups: &[(&ClaimedStep, &[Identifiers])],
+        lookups: &[(&ClaimedStep, &FoundAccounts)],
     ) -> Result<Vec<Result<Evidence, CryptoError>>, LedgerError> {
         // Read after the lookup: if that missed an account because another request had erased it,
         // the history already shows the address as shared.
         let ids: Vec<Uuid> = lookups.iter().map(|(step, _)| step.step.request).collect();
-        let rows = self.pool.query(&HISTORY_QUERY, &[&ids]).await?;
-        let histories: HashMap<Uuid, History> = rows
-            .iter()
-            .map(History::from_row)
-            .collect::<Result<_, _>>()?;
+        let histories = self.read_histories(ids).await?;
         // `None` stands for a request that has closed meanwhile.
-        let pending = Vec::from_iter(lookups.iter().map(|(step, matches)| {
+        let pending = Vec::from_iter(lookups.iter().map(|(step, found)| {
             let history = histories.get(&step.step.request)?;
             Some(PendingResolution::decrypt(
-                keyring, resolution, targets, step, matches, history,
+                keyring, resolution, targets, step, found, history,
             ))
         }));
         let searches = Value::from_iter(
@@ -94,7 +142,9 @@ impl Ledger {
                 .flatten()
                 .map(|p| p.partial_erasure_search(keyring)),
         );
-        let yielded_names = Vec::from_iter(resolution.yields.keys());
+        let scheme = keyring.scheme();
+        let yielded_names =
+            Vec::from_iter(resolution.yields.keys().flat_map(|name| scheme.names(name)));
         let mut partial_erasures: HashMap<Uuid, Option<Uuid>> = HashMap::new();
         for row in self
             .pool
@@ -138,22 +188,16 @@ impl<'a> PendingResolution<'a> {
         resolution: &'a Resolution,
         targets: &'a [Target],
         step: &'a ClaimedStep,
-        matches: &'a [Identifiers],
+        found: &'a FoundAccounts,
         history: &History,
     ) -> Result<Self, CryptoError> {
-        let key = WrappedKey {
-            request: step.step.request,
-            epoch: step.key_epoch,
-            bytes: step.wrapped_key.clone(),
-        };
-        let submitted: Identifiers =
-            keyring.decrypt_json(&key, IDENTIFIERS_PURPOSE, &history.submitted)?;
-        let candidates = history.candidates.as_ref();
-        let candidates = candidates.map(|c| keyring.decrypt_json(&key, CANDIDATES_PURPOSE, c));
-        let address = Vec::from_iter(resolution.columns.values().map(|name| {
-            let values = submitted.values(name).iter();
-            Vec::from_iter(values.map(|value| search_hash(keyring, name, value)))
-        }));
+        let key = step.request_key();
+        let (submitted, earlier_candidates) = history.decrypt(keyring, &key)?;
+        let address = resolution
+            .columns
+            .values()
+            .map(|name| all_search_hashes(keyring, &submitted.only(|n| n == name)));
+        let address = Vec::from_iter(address);
         let shared = Vec::from_iter(history.shared_hashes.iter().map(encode_bytea));
         let lookup = Lookup {
             resolution,
@@ -161,8 +205,10 @@ impl<'a> PendingResolution<'a> {
             kind: step.kind,
             restricts_processing: history.restricts_processing,
             submitted,
-            matches,
-            earlier_candidates: candidates.transpose()?,
+            found,
+            earlier_candidates,
+            was_contradictory: history.contradicted,
+            resolver_changed: history.resolver_changed,
             earlier_deletion: None,
             selection: history.selection.clone(),
             was_shared: address
@@ -182,30 +228,56 @@ impl<'a> PendingResolution<'a> {
     fn partial_erasure_search(&self, keyring: &Keyring) -> Value {
         let earlier = self.lookup.earlier_candidates.iter().flatten();
         let known = earlier
-            .chain(self.lookup.matches)
+            .chain(&self.lookup.found.matches)
             .flat_map(Identifiers::iter);
         json!({
             "request": self.key.request,
             "address": Vec::from_iter(self.address.iter().map(|hashes| json!({"hashes": hashes}))),
-            "accounts": Vec::from_iter(known.map(|(name, value)| encode_bytea(keyring.hash(name, value)))),
+            "accounts": Vec::from_iter(known.flat_map(|(name, value)| keyring.hash_under_all_names(name, value)).map(encode_bytea)),
         })
     }
 
     /// Returns one element of the argument of `worker.finish_resolutions`.
     fn build_record(&self, keyring: &Keyring) -> Result<Value, CryptoError> {
         let decision = self.lookup.decide();
-        let identifiers = || decision.identifiers.iter();
+        let (identifiers, scheme) = (|| decision.identifiers.iter(), keyring.scheme());
+        let mut shared_hashes = if decision.is_shared {
+            self.address.concat()
+        } else {
+            Vec::new()
+        };
+        if decision.summary.contradictory && !decision.summary.awaits_selection {
+            // A lookup must not report the owner of a mistyped ID as erased.
+            let own = all_search_hashes(keyring, &decision.identifiers);
+            let ids = all_search_hashes(
+                keyring,
+                &account_key(self.lookup.resolution, &self.lookup.submitted),
+            );
+            shared_hashes.extend(ids.into_iter().filter(|hash| !own.contains(hash)));
+        }
+        let search_forms = identifiers().flat_map(|(name, value)| {
+            scheme
+                .search_forms(name, value)
+                .map(move |form| (name, form))
+        });
+        let hold_forms = identifiers().flat_map(|(name, value)| hold_forms(&scheme, name, value));
+        let search_hash = |(name, form): (&str, String)| truncate(&keyring.hash(name, &form));
+        let (search_hashes, folded_hashes) = (
+            Vec::from_iter(search_forms.map(search_hash)),
+            Vec::from_iter(hold_forms.map(search_hash)),
+        );
         Ok(json!({
             "request": self.key.request,
             "lane": self.step.step.queue,
             "lease": self.step.lease.0,
             "evidence": decision.summary,
+            "contradicted": decision.summary.contradictory,
             "identifiers": encode_bytea(keyring.encrypt_json(&self.key, IDENTIFIERS_PURPOSE, &decision.identifiers)?),
             "names": Vec::from_iter(identifiers().map(|(name, _)| name)),
             "hashes": encode_bytea(Vec::from_iter(identifiers().flat_map(|(name, value)| keyring.hash(name, value)))),
-            "search_hashes": Vec::from_iter(identifiers().map(|(name, value)| search_hash(keyring, name, value))),
-            "folded_hashes": Vec::from_iter(identifiers().filter_map(|(name, value)| Some(search_hash(keyring, name, &fold(value)?)))),
-            "shared_hashes": decision.is_shared.then(|| self.address.concat()),
+            "search_hashes": search_hashes,
+            "folded_hashes": folded_hashes,
+            "shared_hashes": shared_hashes,
             "candidates": encode_bytea(keyring.encrypt_json(&self.key, CANDIDATES_PURPOSE, &decision.candidates)?),
             "selected_accounts": decision.selection,
             "unresolved_targets": decision.unresolved_targets,
@@ -213,6 +285,22 @@ impl<'a> PendingResolution<'a> {
     }
 }
 
-fn search_hash(keyring: &Keyring, name: &str, value: &str) -> String {
-    encode_bytea(keyring.hash(name, &normalize(value)).split_at(16).0)
+/// Returns every search hash that a request with these identifiers can have.
+fn all_search_hashes(keyring: &Keyring, identifiers: &Identifiers) -> Vec<String> {
+    let (scheme, mut hashes) = (keyring.scheme(), Vec::new());
+    for (name, value) in identifiers.iter() {
+        for form in scheme.search_forms(name, value) {
+            hashes.extend(
+                keyring
+                    .hash_under_all_names(name, &form)
+                    .iter()
+                    .map(truncate),
+            );
+        }
+    }
+    hashes
+}
+
+fn truncate(hash: &KeyedHash) -> String {
+    encode_bytea(hash.split_at(16).0)
 }

@@ -101,6 +101,7 @@ fn check_resolution(spec: &RightsWorkflowSpec, resolution: &Resolution) -> anyho
         columns,
         compare,
         yields,
+        if_no_account: _,
     } = resolution;
     let target = spec.targets.iter().find(|t| t.name == *name);
     let target = target

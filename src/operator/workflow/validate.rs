@@ -255,6 +255,7 @@ fn resolve_config(
                 namespace: workflow.namespace().unwrap_or_default(),
                 regimes: spec.regimes.clone(),
                 identifiers: spec.identifiers.clone(),
+                former_identifiers: spec.former_identifiers.clone(),
                 promptness_seconds: spec.promptness_seconds,
                 closed_requests_months: spec.retention.closed_requests_months,
                 revision: revision(workflow),
@@ -266,6 +267,7 @@ fn resolve_config(
                     .iter()
                     .flat_map(|k| k.lost_days.clone())
                     .collect(),
+                ledger_replacement: None,
                 second_person: spec
                     .desk
                     .iter()

@@ -541,6 +541,28 @@ fn rejects_unicode_replacement_characters() {
 }
 
 #[test]
+fn rejects_an_undeclared_rename_of_an_identifier() {
+    let with_name = |name: &str| {
+        let mut workflow = parse_yaml(RIGHTS_WORKFLOW);
+        workflow["spec"]["identifiers"]
+            .as_array_mut()
+            .unwrap()
+            .push(json!(name));
+        workflow
+    };
+    let (old, mut new) = (with_name("card"), with_name("loyaltyCard"));
+    let errors = validation_errors(&new, Some(&old));
+    assert!(
+        errors.len() == 1 && errors[0].contains("spec.formerIdentifiers"),
+        "{errors:#?}"
+    );
+    for (renamed_to, error_count) in [("loyaltyCard", 0), ("loyalty", 1)] {
+        new["spec"]["formerIdentifiers"] = json!([{"name": "card", "renamedTo": renamed_to}]);
+        assert_eq!(validation_errors(&new, Some(&old)).len(), error_count);
+    }
+}
+
+#[test]
 fn rejects_changes_to_immutable_fields() {
     for (sample, pointer, value, expected) in [
         (

@@ -257,10 +257,12 @@ impl Scenario {
             .post(&path(Case::Shared, "/reveal"), &json!({}))
             .await
             .body;
+        let candidates = revealed["candidates"].as_array().unwrap();
         assert_eq!(
-            revealed["candidates"],
-            json!([{"customerId": "31"}, {"customerId": "32"}])
+            Vec::from_iter(candidates.iter().map(|c| &c["customerId"])),
+            ["31", "32"]
         );
+        assert!(candidates.iter().all(|c| c["email"].is_string()));
         let selection = path(Case::Shared, "/accounts");
         assert_eq!(
             forms

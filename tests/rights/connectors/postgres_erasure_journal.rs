@@ -7,6 +7,7 @@ use domicile::shared::encryption::{KeyPair, Keyring};
 
 use super::postgres::{postgres_with_schema, rule, target};
 use super::suite::{LAGGING_REPLICA_LIMITS, assert_absent, erase, erase_ok, identifiers, probe};
+use crate::servers::wait_until;
 
 /// Creates the journal table as the instance manager does.
 const CREATE_JOURNAL_SQL: &str = "CREATE TABLE domicile.erased (id uuid PRIMARY KEY, sealed bytea NOT NULL, \
@@ -94,6 +95,49 @@ async fn erasure_fails_while_journal_is_unavailable() {
     assert_eq!(
         fixture
             .server
+            .query_value("SELECT count(*) FROM domicile.erased")
+            .await,
+        "1"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn erasure_that_began_before_backups_were_enabled_is_journaled() {
+    let fixture = postgres_with_schema(CUSTOMER_SCHEMA).await;
+    let server = &fixture.server;
+    server.execute(CREATE_JOURNAL_SQL).await;
+    let application = server.connect_as_superuser().await;
+    application
+        .batch_execute("BEGIN; SELECT FROM customer FOR UPDATE")
+        .await
+        .unwrap();
+    let enable_backups = async {
+        let waiting = "SELECT count(*) FROM pg_locks WHERE NOT granted";
+        wait_until("the erasure waits", async || {
+            server.query_value(waiting).await == "1"
+        })
+        .await;
+        let (admin, key) = (server.connect_as_superuser().await, KeyPair::new().public);
+        // PostgreSQL 16 accepts only the custom parameters that the session knows.
+        for sql in [
+            "SET domicile.sealed_for = ''",
+            &format!("ALTER SYSTEM SET domicile.sealed_for = '{key}'"),
+            "SELECT pg_reload_conf()",
+        ] {
+            admin.batch_execute(sql).await.unwrap();
+        }
+        let setting = "SELECT coalesce(current_setting('domicile.sealed_for', true), '')";
+        wait_until("backups are enabled", async || {
+            server.query_value(setting).await == key
+        })
+        .await;
+        application.batch_execute("COMMIT").await.unwrap();
+    };
+    let connector = fixture.connector_for_rules(vec![rule("customer", "id", "id", &[])]);
+    let eva = [identifiers(&[("id", "eva")])];
+    tokio::join!(erase_ok(&*connector, &eva), enable_backups);
+    assert_eq!(
+        server
             .query_value("SELECT count(*) FROM domicile.erased")
             .await,
         "1"

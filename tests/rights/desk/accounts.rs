@@ -8,6 +8,7 @@ use domicile::ledger::model::{
     FinalOutcome, Identifiers, PrivacyRequestKind, RequestState, Submission,
 };
 use domicile::ledger::operations::Operation;
+use domicile::ledger::resolution::FoundAccounts;
 use domicile::ledger::workflow_file::Target;
 use domicile::ledger::{ActionOutcome, AttemptResult, RequestAction};
 use serde_json::{from_value, json};
@@ -39,7 +40,10 @@ fn resolution() -> Resolution {
 /// Completes the pending resolve step with the accounts of these numbers.
 async fn find_accounts(ledger: &LedgerFixture, numbers: &[u8]) {
     let account = |n| Identifiers::from_iter([("customerId", format!("{CANARY}-{n}"))]);
-    let accounts = Vec::from_iter(numbers.iter().map(account));
+    let found = FoundAccounts {
+        matches: numbers.iter().map(account).collect(),
+        ..FoundAccounts::default()
+    };
     let claimed = ledger.worker.claim_operation(
         Operation::Resolve,
         "shop",
@@ -49,7 +53,7 @@ async fn find_accounts(ledger: &LedgerFixture, numbers: &[u8]) {
         Duration::from_secs(60),
     );
     let claimed = claimed.await.unwrap();
-    let lookups = [(&claimed[0].claim, &accounts[..])];
+    let lookups = [(&claimed[0].claim, &found)];
     // The second call repeats one whose response was lost.
     for _ in 0..2 {
         let results = ledger

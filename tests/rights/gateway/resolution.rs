@@ -60,7 +60,7 @@ pub(super) async fn finish_steps(
 }
 
 /// Returns a successful result whose evidence records whether the target had data of the subject.
-fn done_result(found: bool) -> AttemptResult {
+pub(super) fn done_result(found: bool) -> AttemptResult {
     let evidence = json!({Evidence::FOUND: found, "rows": {"customer": u8::from(found)}});
     let evidence = evidence.as_object().unwrap().clone();
     AttemptResult::Done(FinalOutcome::Absent, Evidence(evidence))

@@ -41,7 +41,7 @@ async fn role_can_call_only_its_own_functions() {
              WHERE relkind IN ('r', 'v', 'm', 'p') AND nspname NOT IN ('pg_catalog', 'information_schema', 'pg_toast')",
         )
         .await;
-        assert_eq!(tables.len(), 27, "{tables:?}");
+        assert_eq!(tables.len(), 29, "{tables:?}");
         let functions = query_strings(
             "SELECT p.oid::regprocedure::text FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace \
              WHERE nspname NOT IN ('pg_catalog', 'information_schema')",

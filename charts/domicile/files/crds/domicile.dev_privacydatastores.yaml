@@ -847,6 +847,22 @@ spec:
                     maxItems: 64
                     type: array
                     x-kubernetes-list-type: set
+                  acceptMissingErasures:
+                    description: >-
+                      Stores, as `NAMESPACE/NAME`, whose erasures the restore may miss. A restore
+                      stops if it cannot know that it has all erasures of the source store, and of the
+                      stores that were restored from it. Its error names the stores and the causes. Data
+                      subjects whose erasure is missing come back, so submit their requests again.
+                    items:
+                      maxLength: 104
+                      minLength: 1
+                      type: string
+                      x-kubernetes-validations:
+                      - message: "the value contains an invalid character (U+FFFD), which means that the manifest is not encoded in UTF-8: save it as UTF-8 (not \"ANSI\") and apply it again"
+                        rule: "!self.contains('\\uFFFD')"
+                    maxItems: 32
+                    type: array
+                    x-kubernetes-list-type: set
                   keysSecretRef:
                     description: >-
                       Reference to the Secret with the backup encryption keys. Defaults to
@@ -2672,6 +2688,32 @@ spec:
                 items:
                   description: Access that one RightsWorkflow needs in the store.
                   properties:
+                    databases:
+                      description: >-
+                        The store's additional databases from which the workflow erases through
+                        `urlFrom`. Each gets its own erasure journal.
+                      items:
+                        description: An additional database from which a workflow erases.
+                        properties:
+                          name:
+                            description: Name of the database, from `spec.databases`.
+                            maxLength: 63
+                            minLength: 1
+                            type: string
+                          role:
+                            description: >-
+                              The role in the target's URL, which can add entries to the database's erasure
+                              journal.
+                            maxLength: 63
+                            minLength: 1
+                            type: string
+                        required:
+                        - name
+                        - role
+                        type: object
+                      maxItems: 64
+                      type: array
+                      x-kubernetes-list-type: atomic
                     drill:
                       description: >-
                         Whether this entry is for a shadow workflow, which erases synthetic data

@@ -29,7 +29,7 @@ pub(super) async fn find_open_duplicate(
     let keyring = super::load_keyring(desk, "/file").ok()?;
     let identifiers = submission.identifiers.iter();
     let hashes: Vec<_> = identifiers
-        .map(|(name, value)| keyring.hash(name, &normalize(value)))
+        .flat_map(|(name, value)| keyring.hash_under_all_names(name, &normalize(value)))
         .collect();
     let actor = audit_events::actor_id(&user.name);
     let search = async {

@@ -14,6 +14,7 @@ use serde_json::json;
 use super::ACTION;
 use super::snapshot::SimilarTables;
 use crate::connector::{Presence, SubjectResults};
+use crate::guards::TargetVersion;
 use crate::postgresql::error::{self, ConnectorError};
 use crate::postgresql::{ConnectionSource, PostgreSqlConnector};
 use domicile_ledger::model::Finding;
@@ -34,6 +35,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(60);
 #[derive(Debug, Default)]
 pub struct ScanCache {
     last: Mutex<Option<Arc<CachedScan>>>,
+    version: Mutex<Option<TargetVersion>>,
     /// Held during a scan, so that concurrent callers wait for its result. Contains the start time
     /// of the last scan if it failed.
     scan_lock: tokio::sync::Mutex<Option<Instant>>,
@@ -50,6 +52,15 @@ impl ScanCache {
     pub fn reusable_search(&self) -> Option<SimilarTableSearch> {
         let search = self.last.lock().ok()?.as_ref()?.search.clone();
         (search.started_at.elapsed() < search.duration * 100).then_some(search)
+    }
+
+    /// Discards the cached scan if the database has changed, so that the next one reuses nothing.
+    pub fn observe(&self, current: &TargetVersion) {
+        if let (Ok(mut version), Ok(mut last)) = (self.version.lock(), self.last.lock())
+            && version.replace(current.clone()).as_ref() != Some(current)
+        {
+            *last = None;
+        }
     }
 
     /// Replaces the cached scan.

@@ -108,12 +108,10 @@ fn finds_child_rows_through_parent_rows() {
     }];
     let rules = [parent, child];
     let sql = erase_sql(&rules, &ParameterLayout::new(&rules), false);
-    // The parent row is selected even if it has already been cleared.
+    // The child rows are found even if the parent row is cleared or gone.
     assert!(
         sql.contains(
-            "f0 AS (SELECT s.n AS n, t.\"id\" AS k0 FROM \"shop\".\"t1\" AS t, \
-             unnest($1::pg_catalog.int4[], $2::pg_catalog.int8[]) AS s(n, c0) \
-             WHERE t.\"id\" OPERATOR(pg_catalog.=) s.c0)"
+            "f0 AS (SELECT s.n, s.c0 AS k0 FROM unnest($1::pg_catalog.int4[], $2::pg_catalog.int8[]) AS s(n, c0))"
         ),
         "{sql}"
     );

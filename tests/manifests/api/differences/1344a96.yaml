@@ -108,3 +108,6 @@ The check replaces one with a higher estimated cost, and the CRD accepts the sam
 - "rightsworkflows: v1alpha1.spec.targets[].nats.subjects: rule is new or changed: self.all(k, k.matches(r'^[^{}\\s]*(\\{\\w+}[^{}\\s]*){1,4}$'))"
 - "rightsworkflows: v1alpha1.spec.targets[].s3.objects: rule is new or changed: self.all(k, k.matches(r'^[^{}]*(\\{\\w+}[^{}]*){1,4}$'))"
 - "rightsworkflows: v1alpha1.spec.targets[].s3.prefixes: rule is new or changed: self.all(k, k.matches(r'^[^{}]*(\\{\\w+}[^{}]*){1,4}$'))"
+The rules concern a new field, and an update that renames an identifier without it, which lifted every legal hold and opt-out:
+- "rightsworkflows: v1alpha1.spec: rule is new or changed: !has(self.formerIdentifiers) || self.formerIdentifiers.all(f, !(f.name in self.identifiers) && (!has(f.renamedTo) || f.renamedTo in self.identifiers))"
+- "rightsworkflows: v1alpha1.spec: rule is new or changed: self.identifiers.all(i, i in oldSelf.identifiers) || oldSelf.identifiers.all(i, i in self.identifiers || has(self.formerIdentifiers) && self.formerIdentifiers.exists(f, f.name == i))"

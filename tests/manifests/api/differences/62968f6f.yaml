@@ -33,3 +33,6 @@ The check replaces one with a higher estimated cost, and the CRD accepts the sam
 - "privacydatastores: v1alpha1.spec.resources.limits.memory: rule is new or changed: isQuantity(string(self)) && ([quantity(string(self))].all(q, q.compareTo(quantity('0')) == 0 || q.compareTo(quantity('1Mi')) >= 0))"
 - "privacydatastores: v1alpha1.spec.resources.requests.cpu: rule is new or changed: isQuantity(string(self)) && ([quantity(string(self))].all(q, q.compareTo(quantity('0')) >= 0 && q.compareTo(quantity('10k')) <= 0))"
 - "privacydatastores: v1alpha1.spec.resources.requests.memory: rule is new or changed: isQuantity(string(self)) && ([quantity(string(self))].all(q, q.compareTo(quantity('0')) == 0 || q.compareTo(quantity('1Mi')) >= 0))"
+The rules concern a new field, and an update that renames an identifier without it, which lifted every legal hold and opt-out:
+- "rightsworkflows: v1alpha1.spec: rule is new or changed: !has(self.formerIdentifiers) || self.formerIdentifiers.all(f, !(f.name in self.identifiers) && (!has(f.renamedTo) || f.renamedTo in self.identifiers))"
+- "rightsworkflows: v1alpha1.spec: rule is new or changed: self.identifiers.all(i, i in oldSelf.identifiers) || oldSelf.identifiers.all(i, i in self.identifiers || has(self.formerIdentifiers) && self.formerIdentifiers.exists(f, f.name == i))"

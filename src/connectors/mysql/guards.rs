@@ -1,0 +1,229 @@
+//! Reads what [`domicile_erasure::guards`] and [`domicile_erasure::row_keys`] need within the
+//! transaction of an erasure.
+
+use mysql_async::{Row, Value};
+
+use super::columns::ColumnType;
+use super::connection::MySqlConnection;
+use super::resolution::format_value;
+use super::row_query::{
+    KeyedRows, SearchCriteria, primary_key_condition, row_key_string, rule_queries,
+};
+use super::rules::{ResolvedRule, qualified_name};
+use super::shared_rows::Locking;
+use super::{MAX_BATCH_SIZE, MySqlConnector, quote_identifier};
+use domicile_erasure::bisection::{BatchItem, ConnectorError};
+use domicile_erasure::guards::{
+    ErasureGuards, HeldRows, TargetVersion, check_held_rows, retained_rows_error,
+};
+use domicile_erasure::row_keys::{keyed_rules, usable_keys};
+use domicile_ledger::model::Identifiers;
+
+const ACTION: &str = "check the rows that the erasure must not change";
+const MAX_KEYS_PER_QUERY: usize = 512;
+
+/// Selects a fingerprint of the tables and foreign keys in the database that is given twice.
+const SCHEMA_VERSION_SQL: &str = "SELECT \
+    (SELECT SUM(CRC32(table_name)) FROM information_schema.tables WHERE table_schema = ?), \
+    (SELECT SUM(CRC32(constraint_name)) FROM information_schema.referential_constraints WHERE constraint_schema = ?)";
+/// Selects the triggers that mention a name. A user sees only those that it may drop.
+const SUSPECT_TRIGGERS_SQL: &str = "SELECT trigger_name FROM information_schema.triggers WHERE INSTR(action_statement, ?) ORDER BY 1 LIMIT 3";
+
+/// The protected rows before the erasure.
+pub(super) struct ProtectedRows {
+    held: HeldRows<String>,
+    retained: Vec<(ResolvedRule, KeyedRows)>,
+}
+
+impl MySqlConnector {
+    pub(super) async fn query_version(
+        &self,
+        connection: &mut MySqlConnection,
+    ) -> Result<TargetVersion, ConnectorError> {
+        let mut databases = Vec::from_iter(
+            self.rules
+                .iter()
+                .map(|r| qualified_name(&r.table, &connection.database).0),
+        );
+        databases.sort_unstable();
+        databases.dedup();
+        let mut fingerprints = Vec::new();
+        for database in databases {
+            let parameters = vec![Value::from(&database), Value::from(&database)];
+            fingerprints.extend(
+                connection
+                    .catalog_rows(SCHEMA_VERSION_SQL, parameters)
+                    .await?
+                    .concat(),
+            );
+        }
+        Ok(TargetVersion {
+            // No variable of the server survives a failover.
+            system: format!("{}/{}", connection.endpoint(), connection.database),
+            schema: row_key_string(&fingerprints),
+        })
+    }
+
+    /// Returns the keys of each subject in the batch of `criteria`.
+    pub(super) async fn read_row_keys(
+        &self,
+        connection: &mut MySqlConnection,
+        rules: &[ResolvedRule],
+        (batch, criteria): (&[BatchItem<'_>], &SearchCriteria),
+        guards: ErasureGuards<'_>,
+    ) -> Result<Vec<Identifiers>, ConnectorError> {
+        let is_comparable = |kind: &ColumnType| {
+            !matches!(
+                kind,
+                ColumnType::Bytes | ColumnType::Temporal | ColumnType::Other
+            )
+        };
+        let own_key = |rule: &ResolvedRule| {
+            let is_usable = !rule.clears_reference
+                && rule.primary_key.iter().all(|(_, kind)| is_comparable(kind));
+            Vec::from_iter(
+                rule.primary_key
+                    .iter()
+                    .filter(|_| is_usable)
+                    .map(|(name, _)| name.clone()),
+            )
+        };
+        let mut keys = vec![Identifiers::default(); batch.len()];
+        let primary_keys =
+            Vec::from_iter(rules.iter().filter(|_| guards.returns_keys).map(own_key));
+        for keyed in keyed_rules(&self.rules, &primary_keys, guards.resolution) {
+            let Some((_, kind)) = rules
+                .get(keyed.index)
+                .and_then(|rule| rule.primary_key.first())
+            else {
+                continue;
+            };
+            let indexes = [keyed.index];
+            let rows = self.find_keyed_rows(connection, rules, criteria, &indexes, Locking::None);
+            for (key, owners) in rows.await?.into_values() {
+                let Some(value) = key.first().and_then(|value| format_value(kind, value)) else {
+                    continue;
+                };
+                for owner in owners {
+                    if let Some(keys) = keys.get_mut(owner) {
+                        keys.add(&keyed.name, &value);
+                    }
+                }
+            }
+        }
+        Ok(keys.iter().map(usable_keys).collect())
+    }
+
+    pub(super) async fn read_protected_rows(
+        &self,
+        connection: &mut MySqlConnection,
+        rules: &[ResolvedRule],
+        batch: &[BatchItem<'_>],
+        guards: ErasureGuards<'_>,
+    ) -> Result<ProtectedRows, ConnectorError> {
+        let mut retained = Vec::new();
+        if let Some(reader) = &self.retained {
+            let (rules, _) = reader.load_rules(connection).await?;
+            let criteria = SearchCriteria::new(&rules, batch);
+            for (index, rule) in rules.iter().enumerate() {
+                let rows = self
+                    .find_keyed_rows(connection, &rules, &criteria, &[index], Locking::None)
+                    .await?;
+                retained.push((rule.clone(), rows));
+            }
+        }
+        let held = self.read_held_rows(connection, rules, guards).await?;
+        Ok(ProtectedRows { held, retained })
+    }
+
+    /// Fails if the erasure must be rolled back.
+    pub(super) async fn check_guards(
+        &self,
+        connection: &mut MySqlConnection,
+        rules: &[ResolvedRule],
+        before: &ProtectedRows,
+        guards: ErasureGuards<'_>,
+    ) -> Result<(), ConnectorError> {
+        if guards.scanned.is_some() {
+            guards.check_version(&self.query_version(connection).await?)?;
+        }
+        if !before.held.is_empty() {
+            check_held_rows(
+                &before.held,
+                &self.read_held_rows(connection, rules, guards).await?,
+            )?;
+        }
+        for (rule, rows) in &before.retained {
+            let keys = Vec::from_iter(rows.values().map(|(key, _)| key.as_slice()));
+            for keys in keys.chunks(MAX_KEYS_PER_QUERY) {
+                let (condition, parameters) = primary_key_condition(&rule.primary_key, keys, "");
+                let (sql, mut remaining) = (
+                    format!("SELECT 1 FROM {} WHERE {condition}", rule.quoted_table),
+                    0,
+                );
+                let on_row = |_: Row| {
+                    remaining += 1;
+                    true
+                };
+                connection
+                    .for_each_row(&sql, parameters, self.query_timeout(), ACTION, on_row)
+                    .await?;
+                if remaining < keys.len() {
+                    let table = vec![Value::from(qualified_name(&rule.name, "").1)];
+                    let names = connection
+                        .catalog_rows(SUSPECT_TRIGGERS_SQL, table)
+                        .await?
+                        .concat();
+                    let names = Vec::from_iter(
+                        names
+                            .iter()
+                            .filter_map(|name| ColumnType::Other.canonical_value(name)),
+                    );
+                    return Err(retained_rows_error(&rule.name, &names));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn read_held_rows(
+        &self,
+        connection: &mut MySqlConnection,
+        rules: &[ResolvedRule],
+        guards: ErasureGuards<'_>,
+    ) -> Result<HeldRows<String>, ConnectorError> {
+        let mut held = HeldRows::new();
+        for subjects in guards.held_subjects().chunks(MAX_BATCH_SIZE) {
+            let criteria = SearchCriteria::new(rules, subjects);
+            for (index, rule) in rules.iter().enumerate() {
+                let table_rules = rules.iter().filter(|other| other.table_id == rule.table_id);
+                let cleared = table_rules.flat_map(|r| &r.cleared_columns);
+                let mut columns = rule.key_expressions("t0");
+                columns
+                    .extend(cleared.map(|c| format!("CRC32(t0.{})", quote_identifier(&c.column))));
+                for query in rule_queries(rules, &criteria, index) {
+                    let (sql, parameters) = query.to_sql(&columns, &[]);
+                    let on_row = |row: Row| {
+                        let mut values = row.unwrap();
+                        if !query.owners(&values.split_off(columns.len())).is_empty() {
+                            *held
+                                .entry((rule.name.clone(), row_key_string(&values)))
+                                .or_default() += 1;
+                        }
+                        true
+                    };
+                    connection
+                        .for_each_row(
+                            &format!("SELECT {sql}"),
+                            parameters,
+                            self.query_timeout(),
+                            ACTION,
+                            on_row,
+                        )
+                        .await?;
+                }
+            }
+        }
+        Ok(held)
+    }
+}

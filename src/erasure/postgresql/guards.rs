@@ -1,0 +1,265 @@
+//! Reads what [`crate::guards`] and [`crate::row_keys`] need within the transaction of an erasure.
+
+use tokio_postgres::Row;
+use tokio_postgres::types::Type;
+
+use super::connection::{Parameter, TargetConnection};
+use super::error::ConnectorError;
+use super::parameters::BatchParameters;
+use super::queries::guards::{fingerprints_sql, remaining_tuples_sql, tuples_sql};
+use super::queries::{ParameterLayout, account_lookup_sql};
+use super::rules::ResolvedRule;
+use super::{BatchItem, PostgreSqlConnector, TransactionContext, statements, with_timeout};
+use crate::guards::{ErasureGuards, HeldRows, TargetVersion, check_held_rows, retained_rows_error};
+use crate::row_keys::{KeyedRule, keyed_rules, usable_keys};
+use domicile_ledger::model::Identifiers;
+
+const ACTION: &str = "check the rows that the erasure must not change";
+
+/// Selects the database's identity, and a fingerprint of its tables, columns and foreign keys.
+/// Temporary tables and partitions come and go without a migration.
+const VERSION_SQL: &str = "SELECT pg_catalog.concat(s.system_identifier, '/', pg_catalog.current_database()), pg_catalog.concat( \
+       (SELECT pg_catalog.concat(pg_catalog.sum(c.oid::pg_catalog.int8), ' ', pg_catalog.sum(c.relnatts), ' ', \
+           pg_catalog.count(*) FILTER (WHERE c.relhastriggers)) FROM pg_catalog.pg_class AS c \
+         WHERE c.oid OPERATOR(pg_catalog.>=) 16384::pg_catalog.oid AND c.relkind OPERATOR(pg_catalog.=) ANY ('{r,p,m}') \
+           AND c.relpersistence OPERATOR(pg_catalog.<>) 't' AND NOT c.relispartition), ' ', \
+       (SELECT pg_catalog.sum(k.oid::pg_catalog.int8) FROM pg_catalog.pg_constraint AS k \
+         WHERE k.contype OPERATOR(pg_catalog.=) 'f' AND k.conparentid OPERATOR(pg_catalog.=) 0::pg_catalog.oid)) \
+     FROM pg_catalog.pg_control_system() AS s";
+
+/// Selects the triggers whose function mentions the name `$1`.
+const SUSPECT_TRIGGERS_SQL: &str = "SELECT DISTINCT t.tgname::pg_catalog.text FROM pg_catalog.pg_trigger AS t \
+     JOIN pg_catalog.pg_proc AS p ON p.oid OPERATOR(pg_catalog.=) t.tgfoid \
+     WHERE NOT t.tgisinternal AND pg_catalog.strpos(p.prosrc, $1) OPERATOR(pg_catalog.>) 0 ORDER BY 1 LIMIT 3";
+
+/// The protected rows before the erasure.
+pub(super) struct ProtectedRows {
+    held: HeldRows<i64>,
+    /// Each result row of [`tuples_sql`], with its rule.
+    retained: Vec<(ResolvedRule, Row)>,
+}
+
+impl PostgreSqlConnector {
+    pub(super) async fn query_version(
+        &self,
+        connection: &TargetConnection,
+    ) -> Result<TargetVersion, ConnectorError> {
+        let query = async {
+            let row = connection.query_one(VERSION_SQL, &[]).await?;
+            Ok(TargetVersion {
+                system: row.try_get(0)?,
+                schema: row.try_get(1)?,
+            })
+        };
+        self.await_query(query, "read the version of the schema")
+            .await
+    }
+
+    /// Returns the keyed rules, and each subject's keys.
+    pub(super) async fn read_row_keys(
+        &self,
+        connection: &TargetConnection,
+        transaction: &TransactionContext,
+        batch: &[BatchItem<'_>],
+        guards: ErasureGuards<'_>,
+    ) -> Result<(Vec<KeyedRule>, Vec<Identifiers>), ConnectorError> {
+        // With schema patterns, this would take a query for each tenant.
+        let rules = transaction
+            .rules
+            .iter()
+            .filter(|_| transaction.expansion.is_none());
+        let own_key = |rule: &ResolvedRule| {
+            Vec::from_iter(
+                rule.primary_key
+                    .iter()
+                    .filter(|_| !rule.clears_reference)
+                    .cloned(),
+            )
+        };
+        let keyed = keyed_rules(
+            &self.rules,
+            &Vec::from_iter(rules.map(own_key)),
+            guards.resolution,
+        );
+        let mut keys = vec![Identifiers::default(); batch.len()];
+        for KeyedRule {
+            index,
+            column,
+            name,
+        } in &keyed
+        {
+            let Some(rule) = transaction.rules.get(*index) else {
+                continue;
+            };
+            let layout = ParameterLayout::new(std::slice::from_ref(rule));
+            let sql = account_lookup_sql(rule, &layout, std::iter::once(column));
+            let parameters = BatchParameters::new(&layout, batch);
+            let query = async {
+                for row in connection
+                    .session
+                    .client
+                    .query_typed(&sql, &parameters.parameters())
+                    .await?
+                {
+                    let position = usize::try_from(row.try_get::<_, i32>(0)?).ok();
+                    let values: Vec<String> = row.try_get(1)?;
+                    if let Some(keys) = position.and_then(|position| keys.get_mut(position)) {
+                        keys.add(name, values.concat());
+                    }
+                }
+                Ok(())
+            };
+            self.await_query(query, &format!("read the keys of {}", rule.name))
+                .await?;
+        }
+        Ok((keyed, keys.iter().map(usable_keys).collect()))
+    }
+
+    pub(super) async fn read_protected_rows(
+        &self,
+        connection: &TargetConnection,
+        transaction: &TransactionContext,
+        batch: &[BatchItem<'_>],
+        guards: ErasureGuards<'_>,
+    ) -> Result<ProtectedRows, ConnectorError> {
+        let held = self.read_held_rows(connection, transaction, guards).await?;
+        let Some(reader) = &self.retained else {
+            return Ok(ProtectedRows {
+                held,
+                retained: Vec::new(),
+            });
+        };
+        let reading = Box::pin(reader.begin(connection, "", statements::NO_OP_SQL)).await?;
+        let retained = self
+            .query_groups(connection, &reading, batch, tuples_sql)
+            .await?;
+        let retained = retained
+            .into_iter()
+            .map(|(rule, row)| (rule.clone(), row))
+            .collect();
+        Ok(ProtectedRows { held, retained })
+    }
+
+    /// Fails if the erasure must be rolled back. The erasure's table locks keep a migration from
+    /// adding a foreign key between this check and the commit.
+    pub(super) async fn check_guards(
+        &self,
+        connection: &TargetConnection,
+        transaction: &TransactionContext,
+        before: &ProtectedRows,
+        guards: ErasureGuards<'_>,
+    ) -> Result<(), ConnectorError> {
+        if guards.scanned.is_some() {
+            guards.check_version(&self.query_version(connection).await?)?;
+        }
+        if before.held.is_empty() && before.retained.is_empty() {
+            return Ok(());
+        }
+        let run_deferred_triggers = connection
+            .session
+            .client
+            .batch_execute("SET CONSTRAINTS ALL IMMEDIATE");
+        self.await_query(run_deferred_triggers, "commit the erasure")
+            .await?;
+        check_held_rows(
+            &before.held,
+            &self.read_held_rows(connection, transaction, guards).await?,
+        )?;
+        for (rule, row) in &before.retained {
+            if let Some(triggers) = self
+                .await_query(find_deleted(connection, rule, row), ACTION)
+                .await?
+            {
+                return Err(retained_rows_error(&rule.name, &triggers));
+            }
+        }
+        Ok(())
+    }
+
+    async fn read_held_rows(
+        &self,
+        connection: &TargetConnection,
+        transaction: &TransactionContext,
+        guards: ErasureGuards<'_>,
+    ) -> Result<HeldRows<i64>, ConnectorError> {
+        let (mut held, subjects) = (HeldRows::new(), guards.held_subjects());
+        for (rule, row) in self
+            .query_groups(connection, transaction, &subjects, fingerprints_sql)
+            .await?
+        {
+            let fingerprints: Option<Vec<i64>> = row
+                .try_get(1)
+                .map_err(|e| ConnectorError::from_postgres(&e, ACTION))?;
+            for fingerprint in fingerprints.into_iter().flatten() {
+                *held.entry((rule.name.clone(), fingerprint)).or_default() += 1;
+            }
+        }
+        Ok(held)
+    }
+
+    /// Runs a query for each group of rules, whose rows start with a rule's index.
+    async fn query_groups<'t>(
+        &self,
+        connection: &TargetConnection,
+        transaction: &'t TransactionContext,
+        subjects: &[BatchItem<'_>],
+        build_sql: fn(&[ResolvedRule], &ParameterLayout<'_>) -> String,
+    ) -> Result<Vec<(&'t ResolvedRule, Row)>, ConnectorError> {
+        let mut results = Vec::new();
+        if subjects.is_empty() {
+            return Ok(results);
+        }
+        let layout = ParameterLayout::new(&transaction.rules);
+        let parameters = BatchParameters::new(&layout, subjects);
+        let query = async {
+            for group in &transaction.groups {
+                let sql = build_sql(&transaction.rules, &layout.for_group(group));
+                for row in connection
+                    .session
+                    .client
+                    .query_typed(&sql, &parameters.parameters())
+                    .await?
+                {
+                    let index = usize::try_from(row.try_get::<_, i32>(0)?).ok();
+                    results.extend(index.and_then(|i| transaction.rules.get(i)).zip(Some(row)));
+                }
+            }
+            Ok(())
+        };
+        let result = with_timeout(self.statement_timeout(), query, ACTION).await?;
+        result.map_err(|e| ConnectorError::from_postgres(&e, ACTION))?;
+        Ok(results)
+    }
+}
+
+/// Returns the suspect triggers if the transaction has deleted some of the tuples in `before`. An
+/// update replaces a tuple too, as when a foreign key is set to NULL, so the session's counts decide.
+async fn find_deleted(
+    connection: &TargetConnection,
+    rule: &ResolvedRule,
+    before: &Row,
+) -> Result<Option<Vec<String>>, tokio_postgres::Error> {
+    let client = &connection.session.client;
+    let (oid, tuples): (u32, Vec<String>) = (before.try_get(1)?, before.try_get(2)?);
+    let parameters: [Parameter<'_>; 2] = [(&oid, Type::OID), (&tuples, Type::TEXT_ARRAY)];
+    let after = client
+        .query_typed_one(&remaining_tuples_sql(rule), &parameters)
+        .await?;
+    let count = |row: &Row, index: usize| row.try_get::<_, i64>(index);
+    let missing = i64::try_from(tuples.len()).unwrap_or(i64::MAX) - count(&after, 0)?;
+    let (deleted, updated) = (
+        count(&after, 1)? - count(before, 3)?,
+        count(&after, 2)? - count(before, 4)?,
+    );
+    if deleted == 0 || missing <= updated {
+        return Ok(None);
+    }
+    let triggers = client
+        .query_typed(SUSPECT_TRIGGERS_SQL, &[(&rule.table, Type::TEXT)])
+        .await?;
+    triggers
+        .iter()
+        .map(|row| row.try_get(0))
+        .collect::<Result<_, _>>()
+        .map(Some)
+}

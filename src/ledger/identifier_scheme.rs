@@ -1,0 +1,176 @@
+//! Describes how a workflow uses its identifiers: what they were called before, which spellings its
+//! rules treat as equal, and which of them select one data subject. The ledger has only hashes of
+//! names and values, so each of these decides what a hash can match. This module is pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use domicile_api::rights_targets::{Comparison, ComparisonMode, OptOutRule, RetainRule};
+use uuid::Uuid;
+
+use crate::identifier_variants::{
+    code_variants, international_phone_number, normalize, phone_variants,
+};
+use crate::workflow_file::{System, Workflow};
+
+#[derive(Clone, Debug, Default)]
+pub struct IdentifierScheme {
+    /// The current name of each renamed identifier, by its former name.
+    pub(crate) renames: BTreeMap<String, String>,
+    /// The current and the former names.
+    pub(crate) known_names: Vec<String>,
+    /// The comparisons that ignore punctuation, by identifier.
+    comparisons: BTreeMap<String, Comparison>,
+    /// The sorted names of each set of identifiers by which a rule selects one data subject.
+    pub unique_sets: BTreeSet<Vec<String>>,
+}
+
+impl IdentifierScheme {
+    #[must_use]
+    pub fn new(workflow: &Workflow) -> Self {
+        let mut scheme = Self {
+            known_names: workflow.identifiers.clone(),
+            ..Self::default()
+        };
+        for former in &workflow.former_identifiers {
+            scheme.known_names.push(former.name.clone());
+            let rename = former
+                .renamed_to
+                .clone()
+                .map(|to| (former.name.clone(), to));
+            scheme.renames.extend(rename);
+        }
+        if let Some(resolution) = &workflow.resolve {
+            scheme.add_rule(&resolution.columns, &resolution.compare, true);
+        }
+        for target in &workflow.targets {
+            match &target.system {
+                // These do not declare how they combine their identifiers.
+                System::Webhook(_) | System::Manual(_) => {}
+                System::PostgreSql {
+                    erase,
+                    opt_out,
+                    retain,
+                    ..
+                }
+                | System::MySql {
+                    erase,
+                    opt_out,
+                    retain,
+                } => {
+                    let others = opt_out.iter().map(OptOutRule::to_table_rule);
+                    let others = others.chain(retain.iter().map(RetainRule::to_table_rule));
+                    for rule in erase.iter().chain(&Vec::from_iter(others)) {
+                        // In a rule with a join, `where` may name only the tenant.
+                        let is_unique = rule.joined_tables().next().is_none();
+                        scheme.add_rule(&rule.columns, &rule.compare, is_unique);
+                    }
+                }
+                other => scheme.unique_sets.extend(other.needs()),
+            }
+        }
+        scheme.unique_sets.retain(|set| !set.is_empty());
+        scheme
+    }
+
+    fn add_rule(
+        &mut self,
+        columns: &BTreeMap<String, String>,
+        compare: &[Comparison],
+        is_unique: bool,
+    ) {
+        if is_unique {
+            let names = BTreeSet::from_iter(columns.values().cloned());
+            self.unique_sets.insert(Vec::from_iter(names));
+        }
+        for comparison in compare {
+            if let Some(name) = columns.get(&comparison.column)
+                && matches!(
+                    comparison.like,
+                    ComparisonMode::Code | ComparisonMode::Telephone
+                )
+                && self
+                    .comparisons
+                    .get(name)
+                    .is_none_or(|c| c.country_code.is_none())
+            {
+                self.comparisons.insert(name.clone(), comparison.clone());
+            }
+        }
+    }
+
+    /// Returns an identifier's current name, followed by its former ones.
+    pub fn names<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
+        let former = self.renames.iter().filter(move |(_, to)| *to == name);
+        std::iter::once(name).chain(former.map(|(from, _)| from.as_str()))
+    }
+
+    /// Returns whether rules select data subjects by other identifiers, but never by this one. It may
+    /// then belong to many of them, as a tenant ID does.
+    #[must_use]
+    pub fn is_auxiliary(&self, name: &str) -> bool {
+        !self.unique_sets.is_empty() && !self.unique_sets.iter().flatten().any(|n| n == name)
+    }
+
+    /// Returns the one form of all spellings that the rules match, if it differs from the
+    /// [normalized](normalize) value.
+    #[must_use]
+    pub fn canonical(&self, name: &str, value: &str) -> Option<String> {
+        let normalized = normalize(value);
+        let canonical = match self.comparisons.get(name) {
+            Some(comparison) if comparison.like == ComparisonMode::Telephone => {
+                let country = comparison.country_code.as_deref();
+                match international_phone_number(value, country) {
+                    Some(number) => format!("+{number}"),
+                    None => phone_variants(value, country).into_iter().next()?,
+                }
+            }
+            Some(_) => normalize(code_variants(value).first()?),
+            // Numbers and UUIDs are compared by value.
+            None => match normalized.parse::<i64>() {
+                Ok(number) if !normalized.starts_with('+') => number.to_string(),
+                _ => Uuid::try_parse(&normalized).ok()?.to_string(),
+            },
+        };
+        (canonical != normalized).then_some(canonical)
+    }
+
+    /// Returns the normalized form of a value, followed by any canonical one.
+    pub(crate) fn search_forms(
+        &self,
+        name: &str,
+        value: &str,
+    ) -> impl Iterator<Item = String> + use<> {
+        std::iter::once(normalize(value)).chain(self.canonical(name, value))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn spellings_that_a_rule_matches_have_one_canonical_form() {
+        let mut scheme = IdentifierScheme::default();
+        let columns = from_value(json!({"p": "phone", "c": "card"})).unwrap();
+        let compare = json!([{"column": "p", "like": "Telephone", "countryCode": "49"}, {"column": "c", "like": "Code"}]);
+        scheme.add_rule(&columns, &from_value::<Vec<_>>(compare).unwrap(), true);
+        let uuid = "0a1b2c3d-0000-4000-8000-00000000000f";
+        for (name, spelling, canonical) in [
+            ("phone", "0151 234-5678", Some("+491512345678")),
+            ("phone", "+49 (0)151 2345678", Some("+491512345678")),
+            ("phone", "+49 151 2345678", None),
+            ("card", "AB-12 34", Some("ab1234")),
+            ("id", "007", Some("7")),
+            ("id", "0A1B2C3D00004000800000000000000F", Some(uuid)),
+            ("id", "c-14", None),
+        ] {
+            assert_eq!(
+                scheme.canonical(name, spelling).as_deref(),
+                canonical,
+                "{spelling}"
+            );
+        }
+    }
+}

@@ -1,0 +1,214 @@
+//! Tests what a SQL erasure checks before it commits, and the keys that it records, on PostgreSQL and
+//! MariaDB.
+
+use domicile::connectors::{Connector, FailureReason, TargetError};
+use domicile::erasure::guards::{ErasureGuards, is_target_change};
+use domicile::erasure::row_keys::take_keys;
+use domicile::ledger::model::{Evidence, Identifiers};
+use domicile::ledger::workflow_file::{System, Target};
+use serde_json::{Value, from_value, json};
+
+use super::mysql::{self, MariaDbFixture};
+use super::postgres::{self, postgres_with_schema};
+use super::suite::{TEST_LIMITS, as_subjects, identifiers};
+
+const SCHEMA: &str = "CREATE TABLE message (id int PRIMARY KEY, sender int, recipient int); \
+    CREATE TABLE note (id int PRIMARY KEY, author int, reader int, body varchar(9)); \
+    CREATE TABLE member (id int PRIMARY KEY, email varchar(40)); CREATE TABLE visit (id int PRIMARY KEY, member_id int); \
+    CREATE TABLE buyer (id int PRIMARY KEY); CREATE TABLE invoice (id int PRIMARY KEY, buyer_id int); \
+    INSERT INTO message VALUES (1, 1, 2), (2, 3, 4); INSERT INTO note VALUES (1, 5, 2, 'text'); \
+    INSERT INTO member VALUES (1, 'one'), (2, 'two'), (3, 'three'); INSERT INTO visit VALUES (1, 1), (2, 2), (3, 3); \
+    INSERT INTO buyer VALUES (1), (2); INSERT INTO invoice VALUES (1, 1)";
+const REMAINING_SQL: &str = "SELECT CONCAT((SELECT count(*) FROM message), (SELECT body FROM note), (SELECT sum(id) FROM visit), \
+    (SELECT sum(id) FROM buyer), (SELECT count(*) FROM invoice))";
+const ADD_ADDRESSES_SQL: &str = "CREATE TABLE customer (id serial PRIMARY KEY, name text, email text); \
+    CREATE TABLE customer_address (id serial PRIMARY KEY, customer_id int, street text)";
+
+type Build<'a> = &'a dyn Fn(Value, Value) -> Box<dyn Connector>;
+
+fn with_rules(mut target: Target, erase_rules: Value, retain_rules: Value) -> Target {
+    if let System::PostgreSql { erase, retain, .. } | System::MySql { erase, retain, .. } =
+        &mut target.system
+    {
+        (*erase, *retain) = (
+            from_value(erase_rules).unwrap(),
+            from_value(retain_rules).unwrap(),
+        );
+    }
+    target
+}
+
+fn customers<const N: usize>(ids: [&str; N]) -> [Identifiers; N] {
+    ids.map(|id| identifiers(&[("customerId", id)]))
+}
+
+fn by_id(table: &str, column: &str) -> Value {
+    json!({"table": table, "where": {column: "customerId"}})
+}
+
+async fn erase(
+    connector: &dyn Connector,
+    subjects: &[Identifiers],
+    guards: ErasureGuards<'_>,
+) -> Vec<Result<Evidence, TargetError>> {
+    let subjects = as_subjects(subjects);
+    let results = connector.erase_guarded(&subjects, guards).await;
+    results.unwrap_or_else(|error| vec![Err(error)])
+}
+
+async fn assert_held_rows_remain(build: Build<'_>) {
+    let clear = |column: &str| json!({"table": "note", "where": {column: "customerId"}, "clearColumns": ["body"]});
+    let rules = json!([
+        by_id("message", "sender"),
+        by_id("message", "recipient"),
+        clear("author"),
+        clear("reader")
+    ]);
+    let guards = ErasureGuards {
+        held: &customers(["2"]),
+        ..ErasureGuards::default()
+    };
+    let results = erase(
+        &*build(rules, json!([])),
+        &customers(["1", "3", "5"]),
+        guards,
+    )
+    .await;
+    let reasons = Vec::from_iter(
+        results
+            .iter()
+            .map(|result| result.as_ref().err().map(|error| error.reason)),
+    );
+    assert_eq!(
+        reasons,
+        [
+            Some(FailureReason::LegalHold),
+            None,
+            Some(FailureReason::LegalHold)
+        ],
+        "{results:?}"
+    );
+}
+
+async fn assert_later_rule_follows_recorded_key(build: Build<'_>) {
+    let member = json!({"table": "member", "where": {"email": "email"}});
+    let mut subject = [identifiers(&[("email", "one")])];
+    let guards = ErasureGuards {
+        returns_keys: true,
+        ..ErasureGuards::default()
+    };
+    let mut evidence = erase(&*build(json!([member]), json!([])), &subject, guards)
+        .await
+        .remove(0)
+        .unwrap();
+    subject[0].merge(&take_keys(&mut evidence));
+    let rules = json!([member, {"table": "visit", "follow": {"member_id": "member"}}]);
+    let evidence = erase(&*build(rules, json!([])), &subject, guards)
+        .await
+        .remove(0)
+        .unwrap();
+    assert_eq!(evidence.0["rows"], json!({"member": 0, "visit": 1}));
+}
+
+async fn assert_trigger_deletes_no_retained_rows(build: Build<'_>) {
+    let retain = json!([{"table": "invoice", "where": {"buyer_id": "customerId"}, "basis": "tax"}]);
+    let connector = build(json!([by_id("buyer", "id")]), retain);
+    let results = erase(
+        &*connector,
+        &customers(["1", "2"]),
+        ErasureGuards::default(),
+    )
+    .await;
+    let error = results[0].as_ref().unwrap_err();
+    assert!(
+        error.detail.contains("deleted retained rows of invoice"),
+        "{error}"
+    );
+    assert!(results[1].is_ok(), "{results:?}");
+}
+
+async fn assert_guards(build: Build<'_>, add_addresses: impl Future) {
+    assert_held_rows_remain(build).await;
+    assert_later_rule_follows_recorded_key(build).await;
+    assert_trigger_deletes_no_retained_rows(build).await;
+
+    let connector = build(json!([by_id("message", "sender")]), json!([]));
+    let scanned = connector.read_version().await.unwrap();
+    let guards = ErasureGuards {
+        scanned: scanned.as_ref(),
+        ..ErasureGuards::default()
+    };
+    erase(&*connector, &customers(["9"]), guards)
+        .await
+        .remove(0)
+        .unwrap();
+    add_addresses.await;
+    let error = erase(&*connector, &customers(["1"]), guards)
+        .await
+        .remove(0)
+        .unwrap_err();
+    assert!(is_target_change(&error), "{error}");
+
+    // The table is named after `customer`, but is no copy of it.
+    let mistaken = build(
+        json!([by_id("customer", "id"), by_id("customer_address", "id")]),
+        json!([]),
+    );
+    let error = erase(&*mistaken, &customers(["1"]), ErasureGuards::default())
+        .await
+        .remove(0)
+        .unwrap_err();
+    assert!(
+        error.reason == FailureReason::Refused && error.detail.contains("customer_address.id"),
+        "{error}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn postgresql_erasure_changes_only_what_it_may() {
+    let fixture = postgres_with_schema(&format!(
+        "{SCHEMA}; CREATE FUNCTION tidy() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN DELETE FROM public.invoice WHERE buyer_id = OLD.id; RETURN NULL; END'; \
+         CREATE CONSTRAINT TRIGGER tidy AFTER DELETE ON buyer INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION tidy()"
+    ))
+    .await;
+    let target = postgres::target(
+        "app",
+        Some(fixture.database(&[&fixture.server.address])),
+        Vec::new(),
+    );
+    let add_addresses =
+        format!("{ADD_ADDRESSES_SQL}; GRANT ALL ON customer, customer_address TO PUBLIC");
+    let build = |erase, retain| {
+        fixture.connector_for_target(&with_rules(target.clone(), erase, retain), TEST_LIMITS)
+    };
+    Box::pin(assert_guards(
+        &build,
+        fixture.server.execute(&add_addresses),
+    ))
+    .await;
+    assert_eq!(fixture.server.query_value(REMAINING_SQL).await, "1text511");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn mariadb_erasure_changes_only_what_it_may() {
+    let schema = format!(
+        "{SCHEMA}; CREATE TRIGGER tidy AFTER DELETE ON buyer FOR EACH ROW DELETE FROM invoice WHERE buyer_id = OLD.id"
+    );
+    let fixture = MariaDbFixture::with_schema(&[], &schema).await;
+    let build = |erase, retain| {
+        fixture.connector_for_target(&with_rules(
+            mysql::target("shop", Vec::new()),
+            erase,
+            retain,
+        ))
+    };
+    Box::pin(assert_guards(
+        &build,
+        fixture.server.execute(ADD_ADDRESSES_SQL),
+    ))
+    .await;
+    assert_eq!(
+        fixture.server.query_column(REMAINING_SQL).await,
+        ["1text511"]
+    );
+}
