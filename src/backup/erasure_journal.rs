@@ -10,7 +10,7 @@
 //! Earlier erasures are not replayed, because the data subject may have become a customer again.
 //! The decision uses no timestamps, LSNs or timelines.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
@@ -54,8 +54,11 @@ pub struct JournalWatermark {
 /// The content of one journal object.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JournalBatch {
-    /// The rows, in no particular order.
+    /// The rows of the application database, in no particular order.
     pub rows: Vec<JournalRow>,
+    /// The rows of additional databases, by name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub databases: BTreeMap<String, Vec<JournalRow>>,
 }
 
 /// The erasures of one transaction.

@@ -17,6 +17,8 @@
 //!     base/20261122T020000Z/000000.age    chunks of one encrypted tar archive
 //!     base/20261122T020000Z/done.json     written last; marks the backup as complete
 //!     erased/00000004/0000000042.json     erasure journal object
+//!     interrupted.json                    when the journal's upload stopped, if it has
+//!     sequences.age                       the last values of the sequences
 //!     written.json                        number of the last erasure journal object
 //! ```
 //!
@@ -41,6 +43,10 @@ pub const MANUAL_RESTORE_SCRIPT: &str = "restore-by-hand.sh";
 pub const LINEAGE_FILE: &str = "line.json";
 /// Marks a store that has held workflow ledgers, which a restore must not omit.
 pub const WORKFLOWS_MARKER_FILE: &str = "workflows.json";
+/// Holds an [`Interruption`](crate::source_history::Interruption).
+pub const INTERRUPTION_FILE: &str = "interrupted.json";
+/// Holds the encrypted [`IssuedValues`](crate::source_history::IssuedValues).
+pub const SEQUENCES_FILE: &str = "sequences.age";
 /// Holds a base backup's metadata, and marks the backup as complete.
 pub const BACKUP_METADATA_FILE: &str = "done.json";
 /// Suffix of a compressed and encrypted object.
@@ -153,6 +159,9 @@ pub struct LineageMetadata {
     /// The restore that created the store, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restored: Option<RestoreOrigin>,
+    /// Whether that restore advanced the sequences, so that the store and its source issue different IDs.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub advanced_sequences: bool,
 }
 
 /// The parsed object name of a WAL segment or timeline history file.

@@ -24,5 +24,6 @@ pub mod layout;
 pub mod mounted_secret;
 pub mod restore_request;
 pub mod retention;
+pub mod source_history;
 pub mod wal_index;
 pub mod wal_summary;

@@ -57,6 +57,9 @@ pub struct RestoreRequest {
     /// The journal entries that are not replayed, as in `spec.restore.skipJournalEntries`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub skip_journal_entries: Vec<String>,
+    /// The stores in `spec.restore.acceptMissingErasures`, as `NAMESPACE/NAME`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub accept_missing_erasures: Vec<String>,
     /// For a restore test: queries on the application database that return true if the data is
     /// correct.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -92,12 +95,12 @@ impl RestoreRequest {
         name: &str,
         database: &Database,
     ) -> Result<Self, RecoveryTargetError> {
-        let store = match restore.store.contains('/') {
-            true => restore.store.clone(),
-            false => format!("{namespace}/{}", restore.store),
+        let qualify = |store: &String| match store.contains('/') {
+            true => store.clone(),
+            false => format!("{namespace}/{store}"),
         };
         Ok(Self {
-            store,
+            store: qualify(&restore.store),
             recovery_target: parse_recovery_target(&restore.to)?,
             into: Some(format!("{namespace}/{name}")),
             database: database.name.clone(),
@@ -106,6 +109,11 @@ impl RestoreRequest {
             renamed: restore.renamed.clone(),
             unrelated: restore.unrelated.clone(),
             skip_journal_entries: restore.skip_journal_entries.clone(),
+            accept_missing_erasures: restore
+                .accept_missing_erasures
+                .iter()
+                .map(qualify)
+                .collect(),
             checks: Vec::new(),
         })
     }

@@ -86,6 +86,9 @@ pub fn merge_into(store: &mut PrivacyDataStore, view: &ClusterView) -> Result<()
                 Some(entry) => {
                     entry.ledger |= access.ledger;
                     entry.owner_login |= access.owner_login;
+                    entry.databases.extend(access.databases);
+                    entry.databases.sort();
+                    entry.databases.dedup();
                     // The workers of an earlier release in any cluster need the old login.
                     entry.ledger_login &= access.ledger_login;
                     entry.tables = merge_table_access(entry.tables.drain(..).chain(access.tables));

@@ -24,6 +24,7 @@ mod durable_lsn;
 mod erasure_journal;
 mod lineage;
 mod memory;
+pub(crate) mod restore_hints;
 mod slot;
 mod standby;
 mod wal_uploader;
@@ -200,16 +201,13 @@ impl Archiver {
             RoleWorker::Primary(uploaders) => {
                 let (uploader, journal) = &mut **uploaders;
                 uploader.upload_pending(session, &mut self.state).await?;
-                let oldest_day = secret.destination.oldest_day.as_deref();
-                journal
-                    .upload_pending(
-                        uploader.bucket(),
-                        &self.args.run_dir,
-                        self.args.port,
-                        &directive.database,
-                        oldest_day,
-                    )
-                    .await?;
+                let upload = journal.upload_pending(
+                    (uploader.bucket(), secret),
+                    session,
+                    &self.args,
+                    directive,
+                );
+                Box::pin(upload).await?;
             }
             RoleWorker::Standby(tracker) => {
                 self.state.behind = 0;

@@ -7,9 +7,11 @@
 //! that a dump of another store can still be restored into a new one.
 //!
 //! - `access`: who may read and write the journal
+//! - `additional`: the same schema in the additional databases from which workflows erase
 //! - `adoption`: takes over a journal that an earlier release left to another owner
 
 pub mod access;
+pub mod additional;
 pub mod adoption;
 
 use postgres_protocol::escape::escape_literal;

@@ -10,16 +10,18 @@
 //!
 //! 1. `provenance`: refuse a restore that would discard newer data.
 //! 2. `selection`: choose the lineage and base backup for the recovery target.
-//! 3. `base_backup`: download and extract the base backup.
-//! 4. `recovery`: let PostgreSQL replay the WAL, which `wal_server` provides.
-//! 5. `subscriptions`: disable logical replication subscriptions.
-//! 6. `erasure_replay`: re-apply later erasures, which `schema` adapts to the backup's tables.
-//!    `opt_out_replay` does the same for opt-outs. `journal_entries` decrypts the entries, and
-//!    `replay_role` grants the privileges.
+//! 3. `family`: find the stores that descend from the source, and stop if erasures may be missing.
+//! 4. `base_backup`: download and extract the base backup.
+//! 5. `recovery`: let PostgreSQL replay the WAL, which `wal_server` provides.
+//! 6. `subscriptions`: disable logical replication subscriptions.
 //! 7. `ledgers`: bring the ledgers (the databases of privacy requests) to their latest state.
+//! 8. `erasure_replay`: re-apply later erasures, which `journals` reads and `journal_entries` decrypts.
+//!    `schema` adapts them to the backup's tables, and `recorded_keys` to its addresses.
+//!    `opt_out_replay` does the same for opt-outs, and `replay_role` grants the privileges.
+//! 9. `sequences`: skip the IDs that were issued later.
 //!
 //! `download` fetches objects from the bucket with retries. `tenants` expands wildcards that match
-//! one schema per tenant, for step 6.
+//! one schema per tenant, for step 8.
 //!
 //! Throughout, PostgreSQL listens only on a Unix socket. A final rename makes the directory the
 //! store's PGDATA, so a restore that crashes starts over. Existing data is never modified, and the
@@ -28,14 +30,18 @@
 mod base_backup;
 mod download;
 mod erasure_replay;
+mod family;
 mod journal_entries;
+mod journals;
 mod ledgers;
 mod opt_out_replay;
 pub(crate) mod provenance;
+mod recorded_keys;
 mod recovery;
 mod replay_role;
 mod schema;
 mod selection;
+mod sequences;
 mod subscriptions;
 mod tenants;
 mod wal_server;
@@ -51,6 +57,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::info;
 
 use self::erasure_replay::ErasureReplay;
+use self::family::FamilyHistory;
 use self::recovery::RecoveredPostgres;
 use self::selection::SelectedBackup;
 use crate::postgres::jobs::{self, JobContext};
@@ -66,6 +73,7 @@ use domicile_backup::mounted_secret::BackupSecret;
 use domicile_backup::restore_request::{
     CHECKED_KEYS_FILE, RESTORE_REQUEST_FILE, RestoreRequest, key_digest,
 };
+use domicile_backup::source_history::{DESCENDANT_KEYS_FILE, SOURCE_HISTORY_FILE, SourceHistory};
 use domicile_coordination::schema::DROP_DATABASE_SQL;
 use domicile_failover::Lsn;
 use domicile_shared::encryption::Keyring;
@@ -146,12 +154,23 @@ async fn restore(
     // The keys come first, because the operator adds the entries when it accepts a key.
     let keys = Arc::new(read_keys(&args.keys, &args.restore)?);
     // Read these now: erasures from this point on are also applied to this store.
-    let unarchived = erasure_replay::read_unarchived_entries(&args.restore)?;
+    let unarchived = journals::read_unarchived_entries(&args.restore)?;
+    let history = read_history(&args.restore)?;
     jobs::remove_leftovers(&args.volume).await?;
     let started = Instant::now();
     provenance::ensure_no_newer_backups(&mounted, &request).await?;
     let selected = select_restorable_backup(&mounted, &keys, request.recovery_target).await?;
     check_database_matches(&selected.lineage, &request)?;
+    // The data of a restore test is discarded.
+    let mut family = match args.drill {
+        true => FamilyHistory::default(),
+        false => {
+            Box::pin(family::read_family(
+                &mounted, &selected, &keys, &request, &history,
+            ))
+            .await?
+        }
+    };
     let major = selected.lineage.postgres;
     let binaries = binaries::find(args.bin.as_deref(), Some(major), children).await?;
     if binaries.major != major {
@@ -196,18 +215,60 @@ async fn restore(
         request: &request,
         is_restore_test: args.drill,
     };
-    let mut journals = erasure_replay::read_journals(&mounted, &selected).await?;
-    journals.extend(unarchived);
-    let summary = replay.run(journals).await?;
+    let is_outdated = request.recovery_target != RecoveryTarget::Latest
+        && !args.drill
+        && ledgers::source_had_ledgers(&mounted, &selected).await?;
+    let mut latest_values = Vec::new();
+    if let Some(mounted) = family
+        .ledger_folder
+        .as_ref()
+        .or(is_outdated.then_some(&mounted))
+    {
+        let context = RestoreContext { mounted, ..context };
+        latest_values = Box::pin(ledgers::replace_with_latest(
+            &context,
+            &selected,
+            &server,
+            &request.database,
+        ))
+        .await?;
+    }
+    ledgers::mark_all_incomplete(&server).await?;
+    let mut journals = journals::read_journals(&mounted, &selected).await?;
+    journals.extend(unarchived.into_iter().chain(family.journals));
+    let replayed = async {
+        let pending = journals::find_pending(&server, &request.database, journals).await?;
+        anyhow::Ok((
+            Vec::from_iter(pending.keys().cloned()),
+            replay.run(pending).await?,
+        ))
+    };
+    let replayed = Box::pin(replayed).await;
+    let (mut targets, summary) = replayed
+        .context("erasure replay failed, so the restored store does not accept connections")?;
     info!(
         listed = summary.listed,
         erased = summary.erased,
         skipped_rules = summary.skipped_rules.len(),
         "replayed the erasures made since the backup"
     );
-    let is_latest = request.recovery_target == RecoveryTarget::Latest;
-    if !is_latest && !args.drill && ledgers::source_had_ledgers(&mounted, &selected).await? {
-        ledgers::replace_with_latest(&context, &selected, &server).await?;
+    if family.issued.contains_key(&request.database) && !targets.contains(&request.database) {
+        targets.push(request.database.clone());
+    }
+    family
+        .issued
+        .entry(request.database.clone())
+        .or_default()
+        .extend(latest_values);
+    // Only a database from which workflows erase has IDs that a ledger refers to.
+    for database in targets.iter().filter(|_| !args.drill) {
+        sequences::advance(
+            &server,
+            database,
+            family.issued.get(database).map_or(&[], Vec::as_slice),
+            family.size,
+        )
+        .await?;
     }
     Box::pin(replay_role::run_checks(
         &server,
@@ -239,7 +300,12 @@ async fn restore(
         finished_at: MicroTime(Timestamp::now()),
     };
     if !args.drill {
-        provenance::write_provenance(&volume.staging_dir(), &request, &record)?;
+        provenance::write_provenance(
+            &volume.staging_dir(),
+            &request,
+            &record,
+            targets.contains(&request.database),
+        )?;
         volume.write_state(RECORD_FILE, &record)?;
         let root = args.volume.clone();
         tokio::task::spawn_blocking(move || sync_and_publish(&root))
@@ -481,6 +547,15 @@ fn read_request(dir: &Path) -> anyhow::Result<(BackupSecret, RestoreRequest)> {
     Ok((mounted, request))
 }
 
+fn read_history(dir: &Path) -> anyhow::Result<SourceHistory> {
+    let json = read_bounded(&dir.join(SOURCE_HISTORY_FILE), 1 << 20)
+        .with_context(|| format!("failed to read {SOURCE_HISTORY_FILE}"))?;
+    let history = json.map(|json| serde_json::from_slice(&json)).transpose();
+    Ok(history
+        .with_context(|| format!("failed to parse {SOURCE_HISTORY_FILE}"))?
+        .unwrap_or_default())
+}
+
 fn read_keys(dir: &Path, restore_dir: &Path) -> anyhow::Result<Keyring> {
     const READ_FAILED: &str = "failed to read the backup keys";
     let mut keys = Vec::new();
@@ -516,6 +591,15 @@ fn read_keys(dir: &Path, restore_dir: &Path) -> anyhow::Result<Keyring> {
             "the backup keys have changed; the restore starts once the operator has checked them"
         );
     }
+    let descendants =
+        read_bounded(&restore_dir.join(DESCENDANT_KEYS_FILE), 1 << 20).context(READ_FAILED)?;
+    let descendants = String::from_utf8(descendants.unwrap_or_default()).unwrap_or_default();
+    keys.extend(
+        descendants
+            .lines()
+            .filter(|key| Keyring::new([key]).is_ok())
+            .map(str::to_owned),
+    );
     Ok(Keyring::new(keys)?)
 }
 

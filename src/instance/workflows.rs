@@ -36,11 +36,12 @@ use tokio_postgres::Client;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
 
-use super::journal_schema::adoption;
+use super::journal_schema::{additional, adoption};
 use super::postgres::session::{LocalConnection, PostgresSocket, execute, redact_error};
 use domicile_api::PrivacyDataStore;
 use domicile_api::names::rights::{GROUP_ROLE, database};
 use domicile_api::privacy_data_store::{RightsAccess, RightsTrouble};
+use domicile_ledger::suppression::mark_incomplete;
 use domicile_ledger::{MigrationOutcome, migrate, roles};
 use domicile_shared::backoff::Backoff;
 
@@ -62,6 +63,10 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_MESSAGE_CHARS: usize = 512;
 /// Server-side timeouts, so that a statement that the client has abandoned ends too.
 const SESSION_OPTIONS: &str = "-c statement_timeout=60s -c idle_in_transaction_session_timeout=60s";
+
+/// A file in the run directory that tells the new primary of a forced promotion, after which its ledgers
+/// may lack opt-outs.
+pub const DATA_LOSS_FILE: &str = "data-loss-accepted";
 
 /// The access that workflows need in this store.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -273,7 +278,10 @@ async fn reconcile(
         }
     }
     let members = disable_unused_roles(&connection.client, &desired).await?;
+    let candidates = additional::list_candidates(&connection.client).await?;
     drop(connection);
+    let loss_marker = socket.run_dir.join(DATA_LOSS_FILE);
+    let has_lost_commits = loss_marker.exists();
     for workflow in desired.workflows.iter().filter(|w| w.ledger) {
         let name = &workflow.workflow;
         let mut connection = connect(&socket, &database(name)).await?;
@@ -288,6 +296,12 @@ async fn reconcile(
                  compatible with this one"
             )),
         }
+        if has_lost_commits {
+            mark_incomplete(&connection.client).await?;
+        }
+    }
+    if has_lost_commits {
+        std::fs::remove_file(loss_marker)?;
     }
     // This also runs if no workflow needs access, to revoke earlier grants and to check the journal.
     let mut connection = connect(&socket, &desired.database).await?;
@@ -295,7 +309,45 @@ async fn reconcile(
     let granted = grants::reconcile(&mut connection.client, &desired, &members).await;
     let granted = granted.context("failed to grant privileges on the application's tables")?;
     (report.problems, report.security_findings) = (granted.problems, granted.security_findings);
+    drop(connection);
+    reconcile_additional_journals(&desired, &socket, candidates, &mut report).await;
     Ok(report)
+}
+
+/// Sets up the erasure journals of additional databases, and revokes the access to those among `names`
+/// from which no workflow erases any more.
+async fn reconcile_additional_journals(
+    desired: &DesiredAccess,
+    socket: &PostgresSocket,
+    mut names: BTreeSet<String>,
+    report: &mut ReconcileReport,
+) {
+    let all = || {
+        desired
+            .workflows
+            .iter()
+            .flat_map(|w| w.databases.iter().map(move |access| (w, access)))
+    };
+    names.extend(all().map(|(_, access)| access.name.clone()));
+    // The other databases are Domicile's own, or a failover drill's.
+    names.retain(|name| {
+        *name != desired.database && !name.contains('-')
+            || all().any(|(_, access)| access.name == *name)
+    });
+    for name in names {
+        let users = || all().filter(|(_, access)| access.name == name);
+        let writers = BTreeSet::from_iter(users().map(|(_, access)| &access.role));
+        let reconciled = async {
+            additional::reconcile(&mut connect(socket, &name).await?.client, &writers).await
+        };
+        if let Err(error) = Box::pin(reconciled).await {
+            let message =
+                format!("failed to set up the erasure journal of database {name}: {error:#}");
+            report
+                .problems
+                .extend(users().map(|(w, _)| workflow_problem(&w.workflow, false, &message)));
+        }
+    }
 }
 
 /// Disables login for the workflow roles that are no longer needed, and terminates their sessions.

@@ -53,6 +53,7 @@ pub mod desk;
 pub mod key_material;
 pub mod key_pins;
 pub mod keys;
+pub mod ledger_identity;
 pub mod ledger_summary;
 pub mod locality;
 pub mod lost_keys;

@@ -401,6 +401,7 @@ async fn restore_skips_an_unreadable_entry_only_when_told_to() {
     let sealed = b"not an entry".to_vec();
     backups.unarchived_erasures = Some(JournalBatch {
         rows: vec![JournalRow { id, sealed }],
+        ..JournalBatch::default()
     });
 
     let restored = Fixture::new(1, "Preferred");

@@ -176,7 +176,11 @@ async fn manual_restore_recovers_commits_from_two_primaries() {
         id: Uuid::from_u128(7),
         sealed: erased.encrypt(&key.public).unwrap(),
     };
-    let rows = serde_json::to_vec(&JournalBatch { rows: vec![row] }).unwrap();
+    let rows = serde_json::to_vec(&JournalBatch {
+        rows: vec![row],
+        ..JournalBatch::default()
+    })
+    .unwrap();
     lineage
         .put(&layout::journal_object_path(1, 1), rows)
         .await

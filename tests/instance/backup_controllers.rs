@@ -458,6 +458,38 @@ async fn restore_discards_the_upload_settings_of_a_former_store() {
 }
 
 #[tokio::test]
+async fn restore_learns_that_a_deleted_store_had_disabled_its_backups() {
+    Box::pin(crate::with_timeout(async {
+        let fixture = OperatorFixture::new().await;
+        let (server, controller) = (&fixture.server, fixture.backup_controller());
+        fixture
+            .reconcile_location(&LocationController::new(fixture.ctx.clone()))
+            .await;
+        server.update("/api/v1/namespaces/n/pods", |pods| {
+            *pods = json!({ "metadata": {}, "items": [] });
+        });
+        server.update(STORE_PATH, |store| {
+            store["status"]["rights"] = json!([{ "workflow": "readers", "ownerLogin": true }]);
+        });
+        fixture.reconcile_store(&controller).await;
+        server.update(STORE_PATH, |store| store["spec"]["backup"] = Value::Null);
+        fixture.reconcile_store(&controller).await;
+
+        server.remove(&format!("{SECRETS_PATH}/s-backup"));
+        server.update(STORE_PATH, |store| {
+            (store["metadata"]["uid"], store["status"]) = (json!("u-2"), json!({}));
+            store["spec"]["restore"] = json!({ "locationRef": { "name": "west" }, "store": "s" });
+        });
+        fixture.reconcile_store(&controller).await;
+        let history: Value =
+            serde_json::from_slice(&fixture.secret("s-restore")["history.json"]).unwrap();
+        assert_eq!(history["hasReadSource"], false);
+        assert_eq!(history["gaps"][0]["store"], "n/s", "{history}");
+    }))
+    .await;
+}
+
+#[tokio::test]
 async fn keeps_unarchived_erasures_when_restore_spec_changes() {
     Box::pin(crate::with_timeout(async {
         let fixture = OperatorFixture::new().await;

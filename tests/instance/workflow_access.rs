@@ -4,7 +4,7 @@
 use std::path::PathBuf;
 
 use domicile::api::names::rights::{Role, database, role};
-use domicile::api::privacy_data_store::{RightsAccess, TableAccess};
+use domicile::api::privacy_data_store::{DatabaseAccess, RightsAccess, TableAccess};
 
 use crate::fixture::{
     CONNECT_TIMEOUT_SECONDS, Fixture, Node, PASSWORD, PORT, postgres_bin_dir, psql, wait_until,
@@ -445,4 +445,25 @@ async fn worker_can_read_cascading_tables_and_keys_to_shared_rows() {
     let expected =
         "address.id attachment.post customer.home customer.id post.author post.id staff.home";
     assert_eq!(columns.as_deref(), Ok(expected));
+}
+
+#[tokio::test]
+async fn only_the_owner_gets_to_add_entries_to_the_journal_of_an_additional_database() {
+    Box::pin(crate::with_timeout(async {
+        let fixture = Fixture::new(1, "Preferred");
+        let node = fixture.start(1);
+        fixture.wait_for_ready(1).await;
+        for sql in ["CREATE ROLE eraser", "CREATE DATABASE billing OWNER app"] {
+            node.sql(sql).await.unwrap();
+        }
+        let writers = "SELECT string_agg(rolname, ',') FROM pg_roles WHERE rolname IN ('app', 'eraser') \
+            AND has_column_privilege(oid, 'domicile.erased', 'sealed', 'INSERT')";
+        for (roles, expected) in [(&["app", "eraser"][..], "app"), (&["eraser"], "")] {
+            let mut access = consumers_access(Vec::new());
+            access[0].databases = Vec::from_iter(roles.iter().map(|role| DatabaseAccess { name: "billing".into(), role: (*role).into() }));
+            request_access(&fixture, access);
+            wait_until("the privileges are updated", async || node.sql_in("billing", writers).await.as_deref() == Ok(expected)).await;
+        }
+    }))
+    .await;
 }

@@ -26,6 +26,9 @@ pub struct ArchiverDirective {
     pub eras: EraHistory,
     /// The application's database.
     pub database: String,
+    /// The other databases from which workflows erase.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub additional_databases: Vec<String>,
     /// The role that owns the application's database.
     #[serde(default)]
     pub owner: Option<String>,

@@ -7,24 +7,25 @@
 //! each. Objects are numbered without gaps, and `written.json` holds the highest number. A row is
 //! marked as archived only after `written.json` covers it. The rows cannot be decrypted here.
 //!
-//! This module also writes the marker that tells a restore that this PostgreSQL cluster contains
-//! ledgers (the databases of privacy requests, named `rights-*`).
+//! Each database from which a workflow erases has its own table, and all share the numbers.
 
-use std::path::Path;
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use anyhow::Context as _;
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
-use serde_json::json;
+use tracing::debug;
 
-use super::STATEMENT_TIMEOUT;
+use super::control::ArchiverDirective;
+use super::restore_hints::RestoreHints;
 use super::wal_uploader::WalUploader;
+use super::{ArchiveArgs, STATEMENT_TIMEOUT};
 use crate::postgres::session::Session;
 use domicile_backup::bucket::BackupBucket;
-use domicile_backup::erasure_journal::{JOURNAL_TRUSTED_SQL, JournalWatermark, WATERMARK_FILE};
+use domicile_backup::erasure_journal::{
+    JOURNAL_TRUSTED_SQL, JournalBatch, JournalRow, JournalWatermark, WATERMARK_FILE,
+};
 use domicile_backup::layout;
+use domicile_backup::mounted_secret::BackupSecret;
 
 /// Must match the `LIMIT` in `PENDING_ROWS_SQL`. Each row can cover hundreds of data subjects.
 const MAX_ROWS_PER_OBJECT: usize = 200;
@@ -33,9 +34,8 @@ const MAX_WATERMARK_BYTES: usize = 1 << 10;
 /// Interval for checking whether the table exists, and for deleting expired rows.
 const HOUSEKEEPING_INTERVAL: Duration = Duration::from_secs(5);
 
-const LEDGERS_EXIST_SQL: &str =
-    "SELECT EXISTS (SELECT FROM pg_database WHERE datname LIKE 'rights-%')";
-const PENDING_ROWS_SQL: &str = "SELECT id::text, sealed FROM domicile.erased WHERE object IS NULL ORDER BY erased_at, id LIMIT 200";
+const PENDING_ROWS_SQL: &str =
+    "SELECT id, sealed FROM domicile.erased WHERE object IS NULL ORDER BY erased_at, id LIMIT 200";
 const MARK_ARCHIVED_SQL: &str = "UPDATE domicile.erased SET object = $1::text::bigint WHERE id::text = ANY ($2::text::text[]) RETURNING 1";
 const LAST_OBJECT_NUMBER_SQL: &str = "SELECT coalesce(max(object), 0)::bigint FROM domicile.erased";
 const DELETE_EXPIRED_ROWS_SQL: &str = "DELETE FROM domicile.erased WHERE object < (SELECT max(object) FROM domicile.erased) AND erased_at < $1::text::date - 1 RETURNING 1";
@@ -52,12 +52,11 @@ pub struct JournalUploader {
     /// Whether this uploader has written `written.json`. It is rewritten after each start, because
     /// a lifecycle rule could otherwise expire it.
     watermark_uploaded: bool,
-    /// The name of the application's database, and the session on it.
-    session: Option<(String, Session)>,
+    /// A session on each database that has the table. A table that another role owns does not count,
+    /// because it could run that role's code.
+    sessions: BTreeMap<String, Session>,
     last_housekeeping: Option<Instant>,
-    /// A table that another role owns does not count, because it could run that role's code.
-    table_exists: bool,
-    ledger_marker_uploaded: bool,
+    hints: RestoreHints,
 }
 
 impl JournalUploader {
@@ -90,57 +89,43 @@ impl JournalUploader {
             last_number: watermark.map_or(0, |watermark| watermark.erased),
             watermark,
             watermark_uploaded: false,
-            session: None,
+            sessions: BTreeMap::new(),
             last_housekeeping: None,
-            table_exists: false,
-            ledger_marker_uploaded: false,
+            hints: RestoreHints::default(),
         })
     }
 
-    /// Uploads the rows that are not archived yet. Archived rows from before `oldest_day` may be
-    /// deleted.
+    /// Uploads the rows that are not archived yet, and then the [`RestoreHints`]. `server` is a session
+    /// on any database.
     pub async fn upload_pending(
         &mut self,
-        bucket: &BackupBucket,
-        run_dir: &Path,
-        port: u16,
-        database: &str,
-        oldest_day: Option<&str>,
+        (bucket, secret): (&BackupBucket, &BackupSecret),
+        server: &Session,
+        args: &ArchiveArgs,
+        directive: &ArchiverDirective,
     ) -> anyhow::Result<()> {
-        let is_usable =
-            |(name, session): &(String, Session)| name == database && !session.is_closed();
-        if !self.session.as_ref().is_some_and(is_usable) {
-            let session = Session::connect(run_dir, port, database, STATEMENT_TIMEOUT).await?;
-            self.session = Some((database.to_owned(), session));
-            self.last_housekeeping = None;
-        }
-        let (_, session) = self
-            .session
-            .as_ref()
-            .context("not connected to PostgreSQL")?;
-        if self
+        let is_due = self
             .last_housekeeping
-            .is_none_or(|at| at.elapsed() >= HOUSEKEEPING_INTERVAL)
-        {
+            .is_none_or(|at| at.elapsed() >= HOUSEKEEPING_INTERVAL);
+        if is_due || self.sessions.values().any(Session::is_closed) {
             self.last_housekeeping = Some(Instant::now());
-            let trusted: Option<bool> = session.query_one(JOURNAL_TRUSTED_SQL).await?.try_get(0)?;
-            self.table_exists = trusted == Some(true);
-            if !self.ledger_marker_uploaded
-                && session.query_one(LEDGERS_EXIST_SQL).await?.try_get(0)?
+            let mut previous = std::mem::take(&mut self.sessions);
+            let oldest_day = secret.destination.oldest_day.as_deref();
+            for name in std::iter::once(&directive.database).chain(&directive.additional_databases)
             {
-                bucket.put(layout::WORKFLOWS_MARKER_FILE, "{}").await?;
-                self.ledger_marker_uploaded = true;
-            }
-            if self.table_exists {
-                let last: i64 = session
-                    .query_one(LAST_OBJECT_NUMBER_SQL)
-                    .await?
-                    .try_get(0)?;
-                self.last_number = self.last_number.max(u64::try_from(last)?);
-                if let Some(day) = oldest_day {
-                    session
-                        .query_exists(DELETE_EXPIRED_ROWS_SQL, &[day])
-                        .await?;
+                let session = match previous.remove(name).filter(|session| !session.is_closed()) {
+                    Some(session) => Ok(session),
+                    None => {
+                        Session::connect(&args.run_dir, args.port, name, STATEMENT_TIMEOUT).await
+                    }
+                };
+                match session {
+                    Ok(session) => self.keep_house(name, session, oldest_day).await?,
+                    // Its erasures wait meanwhile, but WAL archiving must not.
+                    Err(error) if *name != directive.database => {
+                        debug!(%error, "failed to connect to an additional database");
+                    }
+                    Err(error) => return Err(error),
                 }
             }
         }
@@ -150,42 +135,95 @@ impl JournalUploader {
                 .await?;
             self.watermark_uploaded = true;
         }
-        if !self.table_exists {
+        for name in Vec::from_iter(self.sessions.keys().cloned()) {
+            while self
+                .upload_object(bucket, &name, name == directive.database)
+                .await?
+            {}
+        }
+        self.hints
+            .upload_due(bucket, secret, server, &self.sessions)
+            .await
+    }
+
+    /// Keeps the session if its database has the table, and deletes archived rows from before
+    /// `oldest_day`.
+    async fn keep_house(
+        &mut self,
+        database: &str,
+        session: Session,
+        oldest_day: Option<&str>,
+    ) -> anyhow::Result<()> {
+        if session
+            .query_one(JOURNAL_TRUSTED_SQL)
+            .await?
+            .try_get::<_, Option<bool>>(0)?
+            != Some(true)
+        {
             return Ok(());
         }
-        loop {
-            let rows = session.query_all(PENDING_ROWS_SQL).await?;
-            if rows.is_empty() {
-                return Ok(());
-            }
-            let (mut ids, mut entries) = (Vec::new(), Vec::new());
-            for row in &rows {
-                let (id, ciphertext): (String, Vec<u8>) = (row.try_get(0)?, row.try_get(1)?);
-                entries.push(json!({ "id": id, "sealed": STANDARD.encode(ciphertext) }));
-                ids.push(id);
-            }
-            let number = self.last_number + 1;
-            let object = serde_json::to_vec(&json!({ "rows": entries }))?;
-            bucket
-                .put(&layout::journal_object_path(self.term, number), object)
-                .await?;
-            self.last_number = number;
-            let watermark = JournalWatermark {
-                erased: number,
-                at: Timestamp::now(),
-            };
-            self.watermark = Some(watermark);
-            bucket
-                .put(WATERMARK_FILE, serde_json::to_vec(&watermark)?)
-                .await?;
-            self.watermark_uploaded = true;
-            let ids = format!("{{{}}}", ids.join(","));
+        let last: i64 = session
+            .query_one(LAST_OBJECT_NUMBER_SQL)
+            .await?
+            .try_get(0)?;
+        self.last_number = self.last_number.max(u64::try_from(last)?);
+        if let Some(day) = oldest_day {
             session
-                .query_exists(MARK_ARCHIVED_SQL, &[&number.to_string(), &ids])
+                .query_exists(DELETE_EXPIRED_ROWS_SQL, &[day])
                 .await?;
-            if rows.len() < MAX_ROWS_PER_OBJECT {
-                return Ok(());
-            }
         }
+        self.sessions.insert(database.to_owned(), session);
+        Ok(())
+    }
+
+    /// Uploads pending rows of one database, and returns whether there may be more.
+    async fn upload_object(
+        &mut self,
+        bucket: &BackupBucket,
+        database: &str,
+        is_application: bool,
+    ) -> anyhow::Result<bool> {
+        let Some(session) = self.sessions.get(database) else {
+            return Ok(false);
+        };
+        let mut rows = Vec::new();
+        for row in session.query_all(PENDING_ROWS_SQL).await? {
+            rows.push(JournalRow {
+                id: row.try_get(0)?,
+                sealed: row.try_get(1)?,
+            });
+        }
+        if rows.is_empty() {
+            return Ok(false);
+        }
+        let ids = Vec::from_iter(rows.iter().map(|row| row.id.to_string()));
+        let mut batch = JournalBatch::default();
+        if is_application {
+            batch.rows = rows;
+        } else {
+            batch.databases.insert(database.to_owned(), rows);
+        }
+        let number = self.last_number + 1;
+        bucket
+            .put(
+                &layout::journal_object_path(self.term, number),
+                serde_json::to_vec(&batch)?,
+            )
+            .await?;
+        self.last_number = number;
+        let watermark = JournalWatermark {
+            erased: number,
+            at: Timestamp::now(),
+        };
+        self.watermark = Some(watermark);
+        bucket
+            .put(WATERMARK_FILE, serde_json::to_vec(&watermark)?)
+            .await?;
+        self.watermark_uploaded = true;
+        let id_array = format!("{{{}}}", ids.join(","));
+        session
+            .query_exists(MARK_ARCHIVED_SQL, &[&number.to_string(), &id_array])
+            .await?;
+        Ok(ids.len() == MAX_ROWS_PER_OBJECT)
     }
 }

@@ -76,6 +76,7 @@ impl LocalWalHistory {
                 owner: directive.owner.clone(),
                 begun_at: None,
                 restored: provenance::restore_source(data),
+                advanced_sequences: provenance::has_advanced_sequences(data),
             },
             timeline,
             ancestors,

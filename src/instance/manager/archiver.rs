@@ -15,13 +15,15 @@ use tracing::{info, warn};
 use super::running_postgres::RunningPostgres;
 use super::{Manager, take_if_due};
 use crate::archiving::control::{self, ArchiverDirective, ArchiverStatus, BaseBackupStatus};
+use crate::archiving::restore_hints::record_interruption;
 use crate::archiving::{ARCHIVE_SLOT_NAME, ensure_archive_slot};
 use crate::postgres::postmaster::RunMode;
 use crate::postgres::reaper::ChildGuard;
 use crate::postgres::server_status::ServerStatus;
 use crate::postgres::settings::BackupSettings;
 use domicile_api::names;
-use domicile_api::privacy_data_store::FailedBackup;
+use domicile_api::privacy_data_store::{FailedBackup, RightsAccess};
+use domicile_backup::mounted_secret::BackupSecret;
 use domicile_cloud::environment::SERVICE_ACCOUNT_VARIABLE;
 use domicile_coordination::ClusterView;
 use domicile_coordination::backup::{self, BackupAgreement};
@@ -51,6 +53,8 @@ pub(super) struct ArchiverSupervisor {
     slot_checked_at: Option<Instant>,
     /// Kept until the archiver starts another backup or completes this one.
     failed_backup: Option<FailedBackup>,
+    /// The bucket to which the archiver uploads.
+    secret: Option<BackupSecret>,
 }
 
 impl ArchiverSupervisor {
@@ -127,7 +131,28 @@ impl Manager {
         if backups.lacks_bucket() {
             return self.retain_wal_without_bucket().await;
         }
-        if backups.usable_secret().is_none() {
+        let status = self
+            .store_cache
+            .store
+            .as_ref()
+            .and_then(|s| s.status.as_ref());
+        let rights = status.map_or(&[][..], |status| &status.rights);
+        let secret = backups.usable_secret();
+        if self.archiving.secret.as_ref() != secret
+            && let Some(former) = std::mem::replace(&mut self.archiving.secret, secret.cloned())
+            && secret.is_none_or(|s| s.destination.folder_id() != former.destination.folder_id())
+            && mode == RunMode::Primary
+            && rights.iter().any(RightsAccess::erases)
+        {
+            tokio::spawn(record_interruption(former));
+        }
+        let additional_databases = BTreeSet::from_iter(
+            rights
+                .iter()
+                .flat_map(|r| &r.databases)
+                .map(|d| d.name.clone()),
+        );
+        if secret.is_none() {
             self.archiving = ArchiverSupervisor::default();
             if !backups.retains_wal(Timestamp::now()) {
                 self.drop_archive_slot(server_status).await;
@@ -153,6 +178,7 @@ impl Manager {
             term: configuration.term,
             eras: view.history,
             database: store.spec.database.name.clone(),
+            additional_databases: Vec::from_iter(additional_databases),
             owner: Some(store.spec.database.owner.clone()),
             backup: assigned.map(|w| w.id.clone()),
             shared: backups.shared_settings().cloned(),

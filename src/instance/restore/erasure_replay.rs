@@ -1,10 +1,8 @@
 //! Re-applies the erasures of personal data made since a backup, before the restored store accepts
 //! connections. A store is a replicated PostgreSQL cluster.
 //!
-//! The erasure journal lists each erasure. It is the table `domicile.erased`, uploaded to the
-//! bucket as numbered objects. The encrypted column `sealed` holds the identifiers of the data
-//! subjects, and the rules that select their rows in each table. Each lineage (one unforked WAL
-//! history in the bucket) has its own journal.
+//! Each entry of the erasure journal holds the identifiers of the data subjects, and the rules that
+//! select their rows in each table.
 //!
 //! This module reads the erasures from the journal, and passes them to the PostgreSQL connector
 //! (the driver that executes ordinary erasure requests). It then verifies that no rows of the data
@@ -16,27 +14,23 @@
 //! are never logged or reported.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail};
-use futures::{StreamExt as _, TryStreamExt as _};
 use tokio_postgres::Client;
 use tracing::{info, warn};
-use uuid::Uuid;
 
-use super::download::{fetch, fetch_optional};
 use super::journal_entries::decrypt_entries;
-use super::opt_out_replay::replay_opt_outs;
+use super::journals::PendingEntries;
+use super::opt_out_replay::{replay_opt_outs, without_lifted};
+use super::recorded_keys::RecordedKeys;
 use super::recovery::RecoveredPostgres;
+use super::replay_role;
 use super::schema::{
     RenameCandidate, RestoredTables, apply_renames, find_rename_candidates, missing_references,
     missing_required_column, prune_rules, quote_name, read_tables, rule_columns, split_name,
 };
-use super::selection::{MAX_CLOCK_SKEW, SelectedBackup};
 use super::tenants::{expand_request, group_by_schema};
-use super::{open_lineage, replay_role};
-use crate::journal_schema::adoption::adopt_once;
 use crate::journal_schema::{self, SchemaState, StoredEntry};
 use crate::postgres::logins::{CleanupConnection, create_replay_role};
 use crate::postgres::session::{execute, redact_error};
@@ -44,27 +38,18 @@ use domicile_api::names::POSTGRES_PORT;
 use domicile_api::privacy_data_store::TableAccess;
 use domicile_api::rights_targets::TableErasure;
 use domicile_api::schema_pattern::is_system_schema;
-use domicile_backup::erasure_journal::{
-    ErasureJournalEntry, JOURNAL_TRUSTED_SQL, JournalBatch, JournalRow, JournalWatermark,
-    UNARCHIVED_ROWS_FILE, WATERMARK_FILE, first_missing_object,
-};
-use domicile_backup::layout::parse_journal_number;
-use domicile_backup::mounted_secret::BackupSecret;
+use domicile_backup::erasure_journal::ErasureJournalEntry;
 use domicile_backup::restore_request::RestoreRequest;
+use domicile_erasure::row_keys::is_key_name;
 use domicile_erasure::tenants::expand_rules;
 use domicile_erasure::{
     Connector, ConnectorLimits, PostgreSqlConnector, Presence, SocketAddress, Subject,
 };
 use domicile_ledger::model::{Evidence, Identifiers};
 use domicile_shared::encryption::Keyring;
-use domicile_shared::files::read_bounded;
 use domicile_shared::postgres::local::REPLAY_ROLE;
 use domicile_shared::target_error::TargetError;
 
-const MAX_JOURNAL_OBJECT_BYTES: usize = 256 << 20;
-/// Size limit for the object that holds the journal's highest object number.
-const MAX_WATERMARK_BYTES: usize = 1 << 10;
-const FETCH_CONCURRENCY: usize = 8;
 /// How many missing tables an error names. Each tenant (a schema that matches a rule's pattern) may
 /// lack the same one.
 const MAX_NAMED_TABLES: usize = 20;
@@ -72,7 +57,7 @@ const MAX_NAMED_TABLES: usize = 20;
 /// The inputs for replaying erasures on a restored server.
 pub struct ErasureReplay<'a> {
     pub server: &'a RecoveredPostgres,
-    /// The application's database.
+    /// The database to replay in.
     pub database: &'a str,
     /// The keys that decrypt the journal.
     pub keys: &'a Keyring,
@@ -96,133 +81,49 @@ pub struct ReplaySummary {
     pub skipped_entries: usize,
 }
 
-/// The erasure journal of one backup lineage.
-pub struct ErasureJournal {
-    /// Whether this is the lineage that was restored.
-    is_restored_lineage: bool,
-    object_numbers: BTreeSet<u64>,
-    /// The number up to which all objects must exist, if known.
-    last_number: Option<u64>,
-    rows: Vec<JournalRow>,
-}
-
-/// Reads the journal entries that the source store has not uploaded, for example because its
-/// backups were disabled. The operator obtains them from the source store.
-pub fn read_unarchived_entries(dir: &Path) -> anyhow::Result<Option<ErasureJournal>> {
-    let content = read_bounded(&dir.join(UNARCHIVED_ROWS_FILE), 1 << 20);
-    let Some(rows) = content.with_context(|| format!("failed to read {UNARCHIVED_ROWS_FILE}"))?
-    else {
-        return Ok(None);
-    };
-    let rows: JournalBatch = serde_json::from_slice(&rows)
-        .map_err(|_| anyhow!("failed to parse {UNARCHIVED_ROWS_FILE}"))?;
-    Ok(Some(ErasureJournal {
-        is_restored_lineage: false,
-        object_numbers: BTreeSet::new(),
-        last_number: None,
-        rows: rows.rows,
-    }))
-}
-
-/// Reads the journals of all lineages of the restored database cluster.
-pub async fn read_journals(
-    mounted: &BackupSecret,
-    selected: &SelectedBackup,
-) -> anyhow::Result<Vec<ErasureJournal>> {
-    let lineages = std::iter::once((true, &selected.lineage_dir))
-        .chain(selected.related_dirs.iter().map(|dir| (false, dir)));
-    // The restored database already has the entries from before the backup started, or has expired
-    // them. Allow for clock skew.
-    let since = selected.base_backup.begun_at.checked_sub(MAX_CLOCK_SKEW);
-    let since = since.unwrap_or(selected.base_backup.begun_at);
-    let mut journals = Vec::new();
-    for (is_restored_lineage, dir) in lineages {
-        let bucket = open_lineage(mounted, dir)?;
-        // Read the watermark first, because a running store uploads an object before it updates the
-        // watermark.
-        let watermark = fetch_optional(&bucket, WATERMARK_FILE, MAX_WATERMARK_BYTES).await?;
-        let watermark: Option<JournalWatermark> = watermark
-            .map(|watermark| serde_json::from_slice(&watermark))
-            .transpose()
-            .with_context(|| format!("failed to parse {dir}{WATERMARK_FILE}"))?;
-        // The objects up to an older watermark may have expired.
-        let recent_watermark = watermark.filter(|watermark| watermark.at >= since);
-        let objects = bucket
-            .list("erased/", "")
-            .await
-            .context("failed to list the erasure journal in the bucket")?;
-        let object_numbers = objects
-            .iter()
-            .filter_map(|o| parse_journal_number(&o.name))
-            .collect();
-        let names = objects
-            .into_iter()
-            .filter(|object| {
-                object.last_modified >= since && parse_journal_number(&object.name).is_some()
-            })
-            .map(|object| object.name);
-        let bucket = &bucket;
-        let rows = futures::stream::iter(names).map(|name| async move {
-            let bytes = fetch(bucket, &name, MAX_JOURNAL_OBJECT_BYTES).await?;
-            let rows: JournalBatch = serde_json::from_slice(&bytes)
-                .map_err(|_| anyhow!("failed to parse erasure journal object {name}"))?;
-            anyhow::Ok(rows.rows)
-        });
-        let rows: Vec<Vec<JournalRow>> = rows.buffered(FETCH_CONCURRENCY).try_collect().await?;
-        journals.push(ErasureJournal {
-            is_restored_lineage,
-            object_numbers,
-            last_number: recent_watermark.map(|watermark| watermark.erased),
-            rows: rows.into_iter().flatten().collect(),
-        });
-    }
-    Ok(journals)
-}
-
 /// Data subjects, grouped by the rules with which they were erased. The key is the rules' JSON.
 type SubjectsByRules = BTreeMap<String, (Vec<TableErasure>, BTreeSet<Identifiers>)>;
 
 impl ErasureReplay<'_> {
-    /// Re-applies all erasures in `journals` that the restored database has not recorded.
+    /// Re-applies the `pending` entries of each database. Leaves the replay role in the application's,
+    /// for the user's checks.
     ///
     /// After an error, the store must not accept connections.
-    pub async fn run(&self, journals: Vec<ErasureJournal>) -> anyhow::Result<ReplaySummary> {
-        Box::pin(self.replay(journals))
-            .await
-            .context("erasure replay failed, so the restored store does not accept connections")
+    pub async fn run(
+        &self,
+        mut pending: BTreeMap<String, PendingEntries>,
+    ) -> anyhow::Result<ReplaySummary> {
+        let own = pending.remove(self.database).unwrap_or_default();
+        let mut summaries = Vec::new();
+        for (database, entries) in pending
+            .into_iter()
+            .filter(|(_, entries)| !entries.is_empty())
+        {
+            let connection_limit = replay_role::admit(self.server, &database).await?;
+            let replay = ErasureReplay {
+                database: &database,
+                ..*self
+            };
+            summaries.push(
+                Box::pin(replay.replay(entries))
+                    .await
+                    .with_context(|| format!("in database {database}"))?,
+            );
+            replay_role::remove(self.server, &database, connection_limit).await?;
+        }
+        let mut total = Box::pin(self.replay(own)).await?;
+        for summary in summaries {
+            total.listed += summary.listed;
+            total.erased += summary.erased;
+            total.skipped_entries += summary.skipped_entries;
+            total.skipped_rules.extend(summary.skipped_rules);
+        }
+        Ok(total)
     }
 
-    async fn replay(&self, journals: Vec<ErasureJournal>) -> anyhow::Result<ReplaySummary> {
+    async fn replay(&self, pending: PendingEntries) -> anyhow::Result<ReplaySummary> {
         let mut connection = self.server.connect(self.database).await?;
         let client = &mut connection.client;
-        adopt_once(client, &self.server.socket(), self.database).await?;
-        let (applied, last_applied) = read_applied_erasures(client)
-            .await
-            .context("failed to read domicile.erased in the restored database")?;
-        for journal in &journals {
-            let first = journal
-                .object_numbers
-                .first()
-                .copied()
-                .or(journal.last_number);
-            let first = first.map_or(0, |first| first.saturating_sub(1));
-            let applied = if journal.is_restored_lineage {
-                last_applied
-            } else {
-                first
-            };
-            if let Some(number) =
-                first_missing_object(&journal.object_numbers, applied, journal.last_number)
-            {
-                bail!(
-                    "erasure journal object {number} is missing from the bucket, so the list of data subjects to erase is incomplete; \
-                     restore it from an object version or a copy of the bucket"
-                );
-            }
-        }
-        let rows = journals.into_iter().flat_map(|journal| journal.rows);
-        let mut pending: BTreeMap<Uuid, Vec<u8>> = rows.map(|row| (row.id, row.sealed)).collect();
-        pending.retain(|id, _| !applied.contains(id));
         create_replay_role(client, self.database).await?;
         if pending.is_empty() {
             return Ok(ReplaySummary::default());
@@ -232,7 +133,8 @@ impl ErasureReplay<'_> {
             skipped_entries: pending.len() - entries.len(),
             ..ReplaySummary::default()
         };
-        let (mut subjects, mut opt_outs) = self.group_entries(entries);
+        let entries = without_lifted(self.server, entries).await?;
+        let (mut subjects, mut opt_outs, recorded) = self.group_entries(entries);
         let tables = read_tables(client).await?;
         let schemas = group_by_schema(&tables);
         for (rules, _) in subjects.values_mut().chain(opt_outs.values_mut()) {
@@ -253,7 +155,9 @@ impl ErasureReplay<'_> {
             .values()
             .chain(opt_outs.values())
             .flat_map(|(rules, _)| rules);
-        replay_role::grant_for_rules(client, &Vec::from_iter(rules.map(TableAccess::from)))
+        let mut access = Vec::from_iter(rules.map(TableAccess::from));
+        access.extend(recorded.values().filter_map(RecordedKeys::account_table));
+        replay_role::grant_for_rules(client, &access)
             .await
             .context("failed to grant the privileges that the stored erasure rules need")?;
         if !self.is_restore_test {
@@ -262,8 +166,17 @@ impl ErasureReplay<'_> {
                 .await?;
         }
         // Opt-outs come first, so that the erasures also cover any rows that their triggers copy.
-        for (rules, subjects) in opt_outs.into_values() {
-            let rules = prune_rules(rules, &tables);
+        let reader = self.connector(&[]);
+        let adapt =
+            async |group: &String, rules: Vec<TableErasure>, subjects: BTreeSet<Identifiers>| {
+                let rules = prune_rules(rules, &tables);
+                match recorded.get(group) {
+                    Some(keys) => Box::pin(keys.adapt(&reader, &tables, rules, subjects)).await,
+                    None => Ok((rules, subjects)),
+                }
+            };
+        for (group, (rules, subjects)) in opt_outs {
+            let (rules, subjects) = adapt(&group, rules, subjects).await?;
             replay_opt_outs(
                 &mut self.connector(&[]),
                 rules,
@@ -272,9 +185,16 @@ impl ErasureReplay<'_> {
             )
             .await?;
         }
-        for (rules, subjects) in subjects.into_values() {
-            summary.listed += subjects.len();
-            let connector = self.connector(&prune_rules(rules, &tables));
+        // Find everyone before erasing anyone: an erased account no longer shows whose an address was.
+        let mut erasures = Vec::new();
+        for (group, (rules, subjects)) in subjects {
+            summary.listed +=
+                BTreeSet::from_iter(subjects.iter().map(|s| s.only(|name| !is_key_name(name))))
+                    .len();
+            erasures.push(adapt(&group, rules, subjects).await?);
+        }
+        for (rules, subjects) in erasures {
+            let connector = self.connector(&rules);
             let replayable = connector
                 .replayable_rules()
                 .await
@@ -295,14 +215,26 @@ impl ErasureReplay<'_> {
         Ok(summary)
     }
 
-    /// Returns the erasures and the opt-outs.
+    /// Returns the erasures, the opt-outs, and the recorded keys of both.
     fn group_entries(
         &self,
         entries: Vec<ErasureJournalEntry>,
-    ) -> (SubjectsByRules, SubjectsByRules) {
-        let (mut erasures, mut opt_outs) = (SubjectsByRules::new(), SubjectsByRules::new());
+    ) -> (
+        SubjectsByRules,
+        SubjectsByRules,
+        BTreeMap<String, RecordedKeys>,
+    ) {
+        let (mut erasures, mut opt_outs, mut recorded) = (
+            SubjectsByRules::new(),
+            SubjectsByRules::new(),
+            BTreeMap::new(),
+        );
         for entry in entries {
-            let rules = serde_json::to_string(&entry.rules).unwrap_or_default();
+            let rules = serde_json::to_string(&(&entry.rules, &entry.key_rules, &entry.resolution))
+                .unwrap_or_default();
+            recorded
+                .entry(rules.clone())
+                .or_insert_with(|| RecordedKeys::new(&entry, &self.request.renamed));
             let groups = if entry.opt_out {
                 &mut opt_outs
             } else {
@@ -314,7 +246,7 @@ impl ErasureReplay<'_> {
             });
             group.1.extend(entry.subjects);
         }
-        (erasures, opt_outs)
+        (erasures, opt_outs, recorded)
     }
 
     /// Verifies that every table and column in the rules exists in the backup, or that the user has
@@ -523,36 +455,12 @@ impl ErasureReplay<'_> {
     }
 }
 
-/// Returns the IDs of the erasures that the restored database has recorded, and the highest journal
-/// object number among them.
-async fn read_applied_erasures(client: &Client) -> anyhow::Result<(BTreeSet<Uuid>, u64)> {
-    let mut entries: Vec<(Uuid, Option<i64>)> = Vec::new();
-    let trusted = client.query_one(JOURNAL_TRUSTED_SQL, &[]).await;
-    if trusted
-        .map_err(|e| redact_error(&e))?
-        .try_get::<_, Option<bool>>(0)?
-        == Some(true)
-    {
-        let rows = client
-            .query("SELECT id, object FROM domicile.erased", &[])
-            .await;
-        for row in rows.map_err(|e| redact_error(&e))? {
-            entries.push((row.try_get(0)?, row.try_get(1)?));
-        }
-    }
-    let numbers = entries
-        .iter()
-        .filter_map(|(_, object)| u64::try_from((*object)?).ok());
-    let last_number = numbers.max().unwrap_or(0);
-    Ok((entries.into_iter().map(|(id, _)| id).collect(), last_number))
-}
-
 /// Records the re-applied erasures, so that the next restore does not erase a data subject who has
 /// since returned as a customer. Object number 0 means that the new lineage does not have to
 /// archive them.
 async fn record_applied_erasures(
     client: &mut Client,
-    entries: BTreeMap<Uuid, Vec<u8>>,
+    entries: PendingEntries,
 ) -> anyhow::Result<()> {
     let transaction = client.transaction().await.map_err(|e| redact_error(&e))?;
     if journal_schema::ensure(&transaction, true).await? != SchemaState::Current {

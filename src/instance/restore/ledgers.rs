@@ -15,17 +15,20 @@ use tracing::info;
 
 use super::recovery::RecoveredPostgres;
 use super::selection::{self, SelectedBackup};
-use super::{RestoreContext, open_lineage};
+use super::{RestoreContext, SQL_TIMEOUT, open_lineage};
+use crate::archiving::restore_hints::read_sequences;
 use crate::postgres::binaries;
 use crate::postgres::jobs::{JobContext, run_tool};
-use crate::postgres::session::redact_error;
+use crate::postgres::session::{Session, redact_error};
 use crate::postgres::volume::OLD_DATA_DIR;
 use domicile_api::names::{POSTGRES_PORT, rights};
 use domicile_backup::base_backup::RecoveryTarget;
 use domicile_backup::layout::WORKFLOWS_MARKER_FILE;
 use domicile_backup::mounted_secret::BackupSecret;
+use domicile_backup::source_history::IssuedValue;
 use domicile_ledger::audit_log::log_restore;
 use domicile_ledger::roles;
+use domicile_ledger::suppression::mark_incomplete;
 use domicile_shared::postgres::local::Login;
 
 const LIST_LEDGERS_SQL: &str =
@@ -47,7 +50,8 @@ pub async fn source_had_ledgers(
     Ok(false)
 }
 
-async fn list_workflows_with_ledger(server: &RecoveredPostgres) -> anyhow::Result<Vec<String>> {
+/// Returns the names of the ledgers' databases.
+pub async fn list_databases(server: &RecoveredPostgres) -> anyhow::Result<Vec<String>> {
     let connection = server.connect("postgres").await?;
     let rows = connection
         .client
@@ -55,21 +59,28 @@ async fn list_workflows_with_ledger(server: &RecoveredPostgres) -> anyhow::Resul
         .await
         .map_err(|e| redact_error(&e))
         .context("failed to list the ledger databases")?;
-    let names = rows
+    Ok(rows
         .iter()
-        .filter_map(|row| row.try_get::<_, String>(0).ok());
-    let prefix = rights::database("");
-    Ok(names
-        .filter_map(|name| name.strip_prefix(&prefix).map(str::to_owned))
-        .collect())
+        .map(|row| row.try_get(0))
+        .collect::<Result<_, _>>()?)
 }
 
-/// Replaces the ledgers on the `restored` server with their latest archived state.
+/// Records that the ledgers may lack the opt-outs that the source store had not archived.
+pub async fn mark_all_incomplete(server: &RecoveredPostgres) -> anyhow::Result<()> {
+    for database in list_databases(server).await? {
+        mark_incomplete(&server.connect(&database).await?.client).await?;
+    }
+    Ok(())
+}
+
+/// Replaces the ledgers on the `restored` server with their latest state in the folder of `context`.
+/// Returns the last values that the sequences of the application `database` had in that state.
 pub async fn replace_with_latest(
     context: &RestoreContext<'_>,
     selected: &SelectedBackup,
     restored: &RecoveredPostgres,
-) -> anyhow::Result<()> {
+    database: &str,
+) -> anyhow::Result<Vec<IssuedValue>> {
     info!(
         "restoring a temporary second copy of the database with all archived WAL, to recover the privacy requests that were submitted \
          after the recovery target"
@@ -91,8 +102,11 @@ pub async fn replace_with_latest(
             "failed to restore the temporary second copy of the database, from which the latest \
              state of privacy requests is recovered",
         )?;
-    let workflows = list_workflows_with_ledger(&temporary).await?;
-    for workflow in &workflows {
+    let (databases, prefix) = (list_databases(&temporary).await?, rights::database(""));
+    for workflow in databases
+        .iter()
+        .filter_map(|name| name.strip_prefix(&prefix))
+    {
         let file = dir.join("ledger.dump");
         dump_ledger(context.tools, &temporary, workflow, &file).await?;
         restore_ledger(context.tools, restored, workflow, &file).await?;
@@ -101,12 +115,21 @@ pub async fn replace_with_latest(
             "restored the workflow's ledger (its database of privacy requests) to the latest archived state"
         );
     }
+    let issued = async {
+        read_sequences(
+            &Session::connect(&temporary.run_dir, POSTGRES_PORT, database, SQL_TIMEOUT).await?,
+        )
+        .await
+    };
+    // The restore may be due to the loss of that database.
+    let issued = Box::pin(issued).await.unwrap_or_default();
     temporary.stop().await?;
     tokio::task::spawn_blocking(move || std::fs::remove_dir_all(dir))
         .await
         .map_err(std::io::Error::other)
         .and_then(|result| result)
-        .context("failed to remove the temporary second copy of the database")
+        .context("failed to remove the temporary second copy of the database")?;
+    Ok(issued)
 }
 
 async fn dump_ledger(

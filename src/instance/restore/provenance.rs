@@ -32,6 +32,8 @@ struct Provenance {
     /// The source store and recovery target of the restore.
     by: RestoreOrigin,
     record: RestoreRecord,
+    #[serde(default)]
+    advanced_sequences: bool,
 }
 
 /// Writes [`PROVENANCE_FILE`] and a new [`RESTORE_ID_FILE`] to `pgdata`.
@@ -39,15 +41,20 @@ pub fn write_provenance(
     pgdata: &Path,
     request: &RestoreRequest,
     record: &RestoreRecord,
+    advanced_sequences: bool,
 ) -> anyhow::Result<()> {
     let id = hex::encode(rand::random::<[u8; 8]>());
     files::replace(&pgdata.join(RESTORE_ID_FILE), id.as_bytes(), 0o600)
         .with_context(|| format!("failed to write {RESTORE_ID_FILE}"))?;
     let (source, record) = (request.origin(), record.clone());
-    serde_json::to_vec(&Provenance { by: source, record })
-        .map_err(std::io::Error::other)
-        .and_then(|json| files::replace(&pgdata.join(PROVENANCE_FILE), &json, 0o600))
-        .with_context(|| format!("failed to write {PROVENANCE_FILE}"))
+    serde_json::to_vec(&Provenance {
+        by: source,
+        record,
+        advanced_sequences,
+    })
+    .map_err(std::io::Error::other)
+    .and_then(|json| files::replace(&pgdata.join(PROVENANCE_FILE), &json, 0o600))
+    .with_context(|| format!("failed to write {PROVENANCE_FILE}"))
 }
 
 /// Returns the restore that created `pgdata`. Returns `None` if it was not restored, or was
@@ -55,6 +62,12 @@ pub fn write_provenance(
 #[must_use]
 pub fn restore_source(pgdata: &Path) -> Option<RestoreOrigin> {
     Some(read_provenance(pgdata)?.by)
+}
+
+/// See [`LineageMetadata::advanced_sequences`].
+#[must_use]
+pub fn has_advanced_sequences(pgdata: &Path) -> bool {
+    read_provenance(pgdata).is_some_and(|provenance| provenance.advanced_sequences)
 }
 
 fn read_provenance(pgdata: &Path) -> Option<Provenance> {

@@ -32,6 +32,8 @@ pub struct RestoredTable {
     pub columns: BTreeSet<String>,
     /// Columns that may identify a data subject: strings, UUIDs, and columns with a unique index.
     pub identifying_columns: BTreeSet<String>,
+    /// The columns with a unique index of their own.
+    pub unique_columns: BTreeSet<String>,
 }
 
 /// Returns the columns of its own table that a rule uses.
@@ -317,7 +319,9 @@ pub async fn read_tables(client: &Client) -> anyhow::Result<RestoredTables> {
          c.relispartition, \
          ARRAY(SELECT a.attname::text FROM pg_attribute a JOIN pg_type t ON t.oid = a.atttypid \
            WHERE a.attrelid = c.oid AND a.attnum > 0 AND NOT a.attisdropped AND (t.typcategory = 'S' OR t.typname = 'uuid' OR EXISTS (\
-             SELECT FROM pg_index i WHERE i.indrelid = c.oid AND i.indisunique AND i.indnkeyatts = 1 AND i.indkey[0] = a.attnum))) \
+             SELECT FROM pg_index i WHERE i.indrelid = c.oid AND i.indisunique AND i.indnkeyatts = 1 AND i.indkey[0] = a.attnum))), \
+         ARRAY(SELECT a.attname::text FROM pg_index i JOIN pg_attribute a ON a.attrelid = c.oid AND a.attnum = i.indkey[0] \
+           WHERE i.indrelid = c.oid AND i.indisunique AND i.indnkeyatts = 1) \
          FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE c.relkind IN ('r', 'p', 'm', 'v', 'f')";
     let rows = client
         .query(sql, &[])
@@ -333,6 +337,7 @@ pub async fn read_tables(client: &Client) -> anyhow::Result<RestoredTables> {
             is_partition: row.try_get(4)?,
             columns: columns.into_iter().collect(),
             identifying_columns: identifying_columns.into_iter().collect(),
+            unique_columns: row.try_get::<_, Vec<String>>(6)?.into_iter().collect(),
         };
         Ok((name, table))
     });
@@ -350,6 +355,7 @@ mod tests {
             kind: "r".to_owned(),
             is_partition: false,
             identifying_columns: columns.clone(),
+            unique_columns: BTreeSet::new(),
             columns,
         }
     }

@@ -27,6 +27,7 @@ pub mod backup_status;
 pub mod catalog;
 mod cluster_health;
 mod enabled;
+mod erasure_history;
 pub mod health;
 pub mod inventory;
 pub mod key_escrow;
@@ -312,6 +313,14 @@ pub async fn reconcile_backups(
     if !is_initialized && store.spec.is_multi_cluster() {
         // The coordination database does not exist yet.
         return Ok(RESYNC_INTERVAL);
+    }
+    if is_initialized {
+        Box::pin(erasure_history::record(
+            &owned,
+            store,
+            &controller.references,
+        ))
+        .await?;
     }
     let reconciled = reconcile_agreed_backups(controller, &owned, store, &mut status_update);
     if let Err(error) = Box::pin(reconciled).await {

@@ -148,6 +148,25 @@ impl StepApplier<'_> {
                 owned_objects::delete(&api, &binding, uid).await
             }
             Step::RemoveAnnotation { name, value } => owned.remove_annotation(name, value).await,
+            Step::RecordLedger(record) => {
+                let (api, name) = (owned.secrets(), names::keys(owned.name()));
+                let mut secret = call_api("get the keys Secret", api.get(&name)).await?;
+                owned.check_ownership(
+                    "Secret",
+                    &name,
+                    secret.labels(),
+                    secret.owner_references(),
+                )?;
+                secret
+                    .annotations_mut()
+                    .insert(labels::LEDGER.into(), serde_json::to_string(record)?);
+                call_api(
+                    "annotate the keys Secret",
+                    api.replace(&name, &PostParams::default(), &secret),
+                )
+                .await
+                .map(drop)
+            }
             Step::EmitEvent { reason, note } => {
                 owned.emit_event(reason, true, note).await;
                 Ok(())

@@ -17,6 +17,7 @@ use k8s_openapi::api::core::v1::Secret;
 use kube::ResourceExt;
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::ledger_identity::LedgerRecord;
 use super::ledger_summary::{LedgerState, LedgerSummary};
 use super::step::Step;
 use domicile_api::labels;
@@ -52,6 +53,8 @@ pub struct KeyInventory {
     pub lost_days: BTreeMap<Date, Timestamp>,
     /// The confirmation code with which the loss was accepted.
     pub accepted_code: Option<String>,
+    /// The ledger in which the workflow has stored data.
+    pub ledger: Option<LedgerRecord>,
     /// The resource version of the Secret.
     pub version: String,
 }
@@ -67,6 +70,7 @@ impl KeyInventory {
                 .and_then(|days| serde_json::from_str(days).ok())
                 .unwrap_or_default(),
             accepted_code: get_annotation(labels::ACCEPT_LOST_KEYS).cloned(),
+            ledger: get_annotation(labels::LEDGER).and_then(|json| serde_json::from_str(json).ok()),
             ..Self::default()
         }
     }

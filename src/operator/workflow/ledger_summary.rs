@@ -32,6 +32,8 @@ pub struct LedgerSummary {
     pub epochs: BTreeSet<Date>,
     /// Whether the ledger has no requests, open or closed, and no record of erased data subjects.
     pub empty: bool,
+    /// Whether any legal hold is active.
+    pub has_holds: bool,
     /// The time of the read, by the ledger's clock.
     pub read_at: Timestamp,
     /// Whether any request matched no data and needs a manual review.
@@ -101,6 +103,7 @@ impl From<&LedgerCounts> for LedgerSummary {
             nearest_deadline: nearest.and_then(|t| Timestamp::from_second(t.as_second()).ok()),
             epochs: counts.epochs.iter().copied().collect(),
             empty: counts.empty,
+            has_holds: counts.has_holds,
             read_at: counts.at,
             in_review: counts.nobody_found() > 0,
             failing: collect_failures(|s| s.target_failure.as_ref()),

@@ -33,6 +33,7 @@ use super::assess::{self, PlanFindings, StatusDraft};
 use super::child_kinds::ChildKind;
 use super::desk;
 use super::keys;
+use super::ledger_identity;
 use super::ledger_summary::LedgerState;
 use super::lost_keys::{self, LossDecision};
 use super::observe::ObservedState;
@@ -207,6 +208,10 @@ fn plan_objects(observed: &ObservedState, settings: &Settings, now: Timestamp) -
             value: regions.clone(),
         });
     }
+    if observed.keys.is_some() {
+        steps.extend(ledger_identity::plan_record(observed));
+    }
+    problems.extend(ledger_identity::problem(observed));
     // Last, so that a failover of the store does not hold up the other steps.
     steps.extend(declaration);
     findings.missing_objects = steps.iter().filter_map(describe_required_object).collect();

@@ -17,6 +17,7 @@ use std::sync::Arc;
 use super::child_kinds::ChildKind;
 use super::clusters::Withdrawal;
 use super::components::{DESK, GATEWAY};
+use super::ledger_identity::LedgerRecord;
 use crate::common::certificates::CertificateUsage;
 use crate::common::ownership::OwnershipStep;
 use domicile_api::PrivacyDataStore;
@@ -125,6 +126,8 @@ pub enum Step {
         /// The handled value. A different value is a new request and is not removed.
         value: String,
     },
+    /// Records on the keys Secret in which ledger the workflow stores its data.
+    RecordLedger(LedgerRecord),
     /// Records a warning event.
     EmitEvent {
         reason: &'static str,
@@ -287,6 +290,7 @@ impl fmt::Display for Step {
                 )
             }
             Self::RemoveAnnotation { name, .. } => write!(f, "remove the annotation {name}"),
+            Self::RecordLedger(_) => write!(f, "record the ledger on the keys Secret"),
             Self::EmitEvent { reason, note } => write!(f, "record event {reason}: {note}"),
         }
     }

@@ -8,6 +8,7 @@ mod deletion;
 mod deployments;
 mod desk;
 mod fake_cluster;
+mod ledger_identity;
 mod lost_keys;
 mod operations;
 mod residency;

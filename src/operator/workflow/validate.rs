@@ -19,12 +19,14 @@ use std::sync::Arc;
 
 use super::components::WORKER;
 use super::observe::ObservedState;
+use super::referenced_secrets::UrlDatabase;
 use super::rule_checks::check_rules;
 use super::store_database::store_database;
 use super::store_residency;
 use crate::common::effective_policy::{PolicyUsage, Problem};
 use crate::coordination::CoordinationError;
 use domicile_api::conditions::reasons;
+use domicile_api::privacy_data_store::DatabaseAccess;
 use domicile_api::privacy_data_store::{RightsAccess, TableAccess};
 use domicile_api::residency_policy::Data;
 use domicile_api::rights_targets::{PostgreSqlTarget, Resolution, TableErasure, Target};
@@ -241,6 +243,28 @@ fn resolve_config(
             store_access.owner_login = true;
             access.insert(store.clone(), store_access);
         }
+        let is_declared = |url: &&UrlDatabase| {
+            found
+                .spec
+                .databases
+                .iter()
+                .any(|database| database.name == url.database)
+                && (url.user == application.owner
+                    || found.spec.roles.iter().any(|role| role.name == url.user))
+        };
+        let databases = observed.url_databases.iter().filter(is_declared);
+        let databases = BTreeSet::from_iter(databases.map(|url| DatabaseAccess {
+            name: url.database.clone(),
+            role: url.user.clone(),
+        }));
+        if !databases.is_empty() {
+            let databases = Vec::from_iter(databases);
+            let store_access = RightsAccess {
+                databases,
+                ..entry(access, store)
+            };
+            access.insert(store.clone(), store_access);
+        }
     }
     for store_access in access.values_mut() {
         store_access.tables = merge_table_access(std::mem::take(&mut store_access.tables));
@@ -267,7 +291,7 @@ fn resolve_config(
                     .iter()
                     .flat_map(|k| k.lost_days.clone())
                     .collect(),
-                ledger_replacement: None,
+                ledger_replacement: super::ledger_identity::replacement(observed),
                 second_person: spec
                     .desk
                     .iter()

@@ -120,6 +120,14 @@ impl FakeApiServer {
                 }
                 (200, object.clone())
             }
+            // Ignores the label selector.
+            "GET" if path.ends_with("/secrets") => {
+                let items = objects.iter().filter(|(key, _)| key.starts_with(path));
+                (
+                    200,
+                    json!({ "metadata": {}, "items": Vec::from_iter(items.map(|(_, item)| item)) }),
+                )
+            }
             _ => objects
                 .get(path)
                 .map_or((404, not_found), |o| (200, o.clone())),

@@ -10,6 +10,7 @@ use domicile::backup::layout::{
     BACKUP_METADATA_FILE, LINEAGE_FILE, LineageMetadata, parse_lineage_term,
 };
 use domicile::backup::restore_request::{RESTORE_REQUEST_FILE, RestoreRequest};
+use domicile::backup::source_history::{DESCENDANT_KEYS_FILE, SOURCE_HISTORY_FILE};
 use domicile::shared::encryption::KeyPair;
 use tokio::process::Command;
 
@@ -32,6 +33,8 @@ pub struct BackupFixture {
     generation: u32,
     /// Erasure journal rows that are not in the bucket and are passed to the restore separately.
     pub unarchived_erasures: Option<JournalBatch>,
+    /// The private backup keys of the stores that were restored from this one.
+    pub descendant_keys: Vec<String>,
 }
 
 impl BackupFixture {
@@ -58,6 +61,7 @@ impl BackupFixture {
             store: store.to_owned(),
             generation: 0,
             unarchived_erasures: None,
+            descendant_keys: Vec::new(),
         }
     }
 
@@ -163,6 +167,7 @@ impl BackupFixture {
             renamed: BTreeMap::new(),
             unrelated: Vec::new(),
             skip_journal_entries: Vec::new(),
+            accept_missing_erasures: Vec::new(),
             checks: vec!["SELECT count(*) >= 0 FROM customer".into()],
         }
     }
@@ -203,6 +208,11 @@ impl BackupFixture {
             .write_backup_secret(&self.prefix(), "", &restore);
         if let Some(rows) = &self.unarchived_erasures {
             std::fs::write(
+                restore.join(SOURCE_HISTORY_FILE),
+                r#"{"hasReadSource": true}"#,
+            )
+            .unwrap();
+            std::fs::write(
                 restore.join(UNARCHIVED_ROWS_FILE),
                 serde_json::to_vec(rows).unwrap(),
             )
@@ -211,6 +221,11 @@ impl BackupFixture {
         std::fs::write(
             restore.join(RESTORE_REQUEST_FILE),
             serde_json::to_vec(request).unwrap(),
+        )
+        .unwrap();
+        std::fs::write(
+            restore.join(DESCENDANT_KEYS_FILE),
+            self.descendant_keys.join("\n"),
         )
         .unwrap();
         std::fs::create_dir_all(&keys).unwrap();

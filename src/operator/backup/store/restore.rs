@@ -14,6 +14,7 @@ use domicile_api::{BackupLocation, PrivacyDataStore, RightsWorkflow, labels, nam
 use domicile_backup::base_backup::RecoveryTarget;
 use domicile_backup::erasure_journal::{JournalBatch, JournalRow, UNARCHIVED_ROWS_FILE};
 use domicile_backup::restore_request::{CHECKED_KEYS_FILE, RESTORE_REQUEST_FILE, RestoreRequest};
+use domicile_backup::source_history::{DESCENDANT_KEYS_FILE, SOURCE_HISTORY_FILE};
 use domicile_coordination::store_declaration::whole_store;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{
@@ -26,6 +27,7 @@ use serde_json::json;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use super::erasure_history::{self, Source};
 use super::source_access::{self, SourceAccess};
 use super::target_adoption::targets_for_store;
 use super::{secret, source_journal, target};
@@ -230,13 +232,13 @@ pub async fn prepare(
         secrets.get_metadata_opt(&keys),
     )
     .await?;
-    if keys_metadata.is_none() {
+    let Some(keys_metadata) = keys_metadata else {
         let message = format!(
             "Secret {keys} does not exist, but the restore needs it to decrypt the backups of store {source_namespace}/{source_store}; correct \
              spec.restore.store, or copy the Secret from the namespace or cluster of the source store"
         );
         return Ok(Err(problem(reasons::CREDENTIALS_MISSING, message)));
-    }
+    };
     let mut files = secret::bucket_files(&folder, &credentials)?;
     let existing = observed.secret.as_ref();
     let earlier = existing.and_then(|existing| {
@@ -272,6 +274,32 @@ pub async fn prepare(
     match unarchived {
         Ok(rows) => files.extend(rows.map(|rows| (UNARCHIVED_ROWS_FILE.to_owned(), rows))),
         Err(problem) => return Ok(Err(problem)),
+    }
+    if !files.contains_key(CHECKED_KEYS_FILE) {
+        let source_ref = ObjectRef::new(source_store).within(source_namespace);
+        let running = references
+            .stores
+            .get(&source_ref)
+            .filter(|s| s.uid() != store.uid());
+        let source = Source {
+            namespace: source_namespace,
+            name: source_store,
+            exists: running.is_some(),
+            location: (source_namespace == namespace).then_some(name.as_str()),
+            presented: keys_metadata.annotations(),
+        };
+        let (history, keys) = Box::pin(erasure_history::read(owned, &source)).await?;
+        // As for the entries, later erasures also run on this store.
+        let saved = |file| {
+            existing
+                .filter(|_| has_read_source)
+                .and_then(|secret| Some(secret_value(secret, file)?.to_vec()))
+        };
+        files.insert(
+            SOURCE_HISTORY_FILE.to_owned(),
+            saved(SOURCE_HISTORY_FILE).unwrap_or(serde_json::to_vec(&history)?),
+        );
+        files.extend((!keys.is_empty()).then(|| (DESCENDANT_KEYS_FILE.to_owned(), keys)));
     }
     files.insert(
         RESTORE_REQUEST_FILE.to_owned(),

@@ -182,6 +182,7 @@ pub async fn reconcile(
         renamed: BTreeMap::new(),
         unrelated: Vec::new(),
         skip_journal_entries: Vec::new(),
+        accept_missing_erasures: Vec::new(),
         checks: inputs
             .spec
             .map(|drill| drill.checks.clone())

@@ -14,6 +14,7 @@ use kube::ResourceExt;
 use super::access::{delete_binding, stores_with_access};
 use crate::workflow::child_kinds::ChildKind;
 use crate::workflow::clusters::Withdrawal;
+use crate::workflow::ledger_identity;
 use crate::workflow::ledger_summary::LedgerState;
 use crate::workflow::observe::ObservedState;
 use crate::workflow::step::{Frontend, Step};
@@ -45,9 +46,11 @@ fn are_frontends_stopped(observed: &ObservedState) -> bool {
     observed.frontend_pod_count() == 0 && deployments.all(|d| d.data["spec"]["replicas"] == 0)
 }
 
-/// Returns whether requests are open that no other cluster can complete.
+/// Returns whether requests are open, or legal holds active, that no other cluster can take over.
 fn must_complete_requests(observed: &ObservedState) -> bool {
-    observed.has_open_requests() && !can_others_continue(observed)
+    let has_holds = observed.ledger.summary().is_some_and(|s| s.has_holds);
+    (observed.has_open_requests() || has_holds && !observed.namespace_terminating)
+        && !can_others_continue(observed)
 }
 
 /// Returns whether other clusters have the keys, and workers for every step that the local workers
@@ -149,7 +152,9 @@ pub(super) fn finalization_steps(observed: &ObservedState) -> Vec<Step> {
     if !workflow.finalizers().iter().any(is_own_finalizer) {
         return Vec::new();
     }
-    let mut steps = Vec::from_iter(withdrawal_step(observed));
+    let has_keys = observed.keys.is_some() && !observed.namespace_terminating;
+    let mut steps = Vec::from_iter(ledger_identity::plan_record(observed).filter(|_| has_keys));
+    steps.extend(withdrawal_step(observed));
     steps.extend(
         stores_with_access(observed).map(|(store, uid)| Step::WithdrawAccess { store, uid }),
     );

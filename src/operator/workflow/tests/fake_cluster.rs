@@ -269,6 +269,7 @@ impl FakeCluster {
                     lost_at: accepted.as_ref().and_then(|a| a.lost_at),
                     lost_days: BTreeMap::new(),
                     accepted_code: accepted.map(|a| a.confirmation_code),
+                    ledger: None,
                     version: uid.clone(),
                 });
                 self.observed.secrets.insert(keys_secret, uid);
@@ -315,6 +316,9 @@ impl FakeCluster {
                 );
                 keys.epochs.retain(|day| !epochs.contains(day));
                 keys.version = uid;
+            }
+            Step::RecordLedger(record) => {
+                self.observed.keys.as_mut().unwrap().ledger = Some(record);
             }
             Step::WriteProxySecret => {
                 self.observed.proxy_secret = self.settings.network_env.proxy_secret.fingerprint();
