@@ -14,6 +14,8 @@ part() {
 part unit-models 2 'unit::*model_checker::*' check::failover_protocol
 part unit-properties 2 'unit::*' check::property_tests check::rustdoc
 part cloud-storage 2 '*::cloud_storage*' 'rights::connectors::s3_*'
+part instance-cases 3 'instance::history::cases::*'
+part instance-histories 1 'instance::history::*'
 part instance-parameters 2 'instance::parameters::*'
 part instance-backups 3 'instance::*backup*' 'instance::*restore*'
 part instance-failover 3 'instance::*'

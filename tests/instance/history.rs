@@ -6,9 +6,11 @@
 //! - `deployment`: the running processes
 //! - `runner`: carries out the events
 //! - `oracle`: decides whether a guarantee is broken, without any of the product's code
+//! - `cases`: short histories that have broken one
 //! - `shrink`: shortens a history that breaks one
 
 mod application;
+mod cases;
 mod deployment;
 mod events;
 mod oracle;
@@ -25,7 +27,7 @@ use self::runner::Failure;
 /// A history mostly waits, so this many run at once.
 const CONCURRENT_HISTORIES: usize = 3;
 
-fn run_history(history: &[Event]) -> Result<(), Failure> {
+fn run_history(history: &[Event]) -> Result<String, Failure> {
     // The debug logs of the instance managers would fill the memory, and bury the report.
     let _quiet = tracing::subscriber::set_default(tracing::subscriber::NoSubscriber::new());
     let mut runtime = tokio::runtime::Builder::new_current_thread();
@@ -72,4 +74,9 @@ fn assert_histories_keep_guarantees(seeds: Range<u64>) {
 fn random_histories_keep_the_guarantees() {
     let first = setting("DOMICILE_SEED", rand::random::<u32>().into());
     assert_histories_keep_guarantees(first..first + setting("DOMICILE_HISTORIES", 40));
+}
+
+#[test]
+fn sample_histories_keep_the_guarantees() {
+    assert_histories_keep_guarantees(2..4);
 }

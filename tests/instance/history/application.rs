@@ -14,6 +14,9 @@ pub const SCHEMA_SQL: &str = "
 pub const BILLING_DATABASE: &str = "billing";
 pub const BILLING_SCHEMA_SQL: &str = "CREATE TABLE payer (customer_id int, note text)";
 pub const ACCOUNTS_SQL: &str = "SELECT id, email, phone FROM customer ORDER BY id";
+/// Selects the data subjects who have an account, with their opt-out flags: `1 2-sale 3-calls`.
+pub const CUSTOMERS_SQL: &str = "SELECT string_agg(concat(right(phone, 4)::int, CASE WHEN no_sale THEN '-sale' END, \
+    CASE WHEN no_calls THEN '-calls' END), ' ' ORDER BY id) FROM customer";
 
 /// A row of `customer`.
 #[derive(Clone, Debug)]
@@ -126,6 +129,7 @@ pub struct Manifest {
     pub target: String,
     /// The name of the identifier that holds `customer.id`.
     pub id: String,
+    pub former_ids: Vec<String>,
     pub covered_tables: Vec<String>,
     pub has_phone_rule: bool,
 }
@@ -135,6 +139,7 @@ impl Manifest {
         Self {
             target: "shop".into(),
             id: "customerId".into(),
+            former_ids: Vec::new(),
             covered_tables: Vec::new(),
             has_phone_rule: false,
         }
@@ -175,8 +180,12 @@ impl Manifest {
                 "type": "PostgreSQL", "erase": [{"table": "payer", "where": {"customer_id": id}}],
             }})
         }));
+        let former = self
+            .former_ids
+            .iter()
+            .map(|name| json!({"name": name, "renamedTo": id}));
         json!({
-            "identifiers": [id, "email", "phone"], "targets": targets,
+            "identifiers": [id, "email", "phone"], "formerIdentifiers": Vec::from_iter(former), "targets": targets,
             "acceptedOmissions": [{"target": self.target, "omission": "database billing", "reason": "ErasedOtherwise"}],
             "resolve": {"target": self.target, "table": "customer", "where": {"email": "email"},
                         "compare": [{"column": "email", "like": "AnyCase"}], "yields": {id: "id"}},

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use domicile::api::names::rights::{Role, database, role};
-use domicile::api::privacy_data_store::{InstanceRole, TableAccess};
+use domicile::api::privacy_data_store::{DatabaseAccess, InstanceRole, TableAccess};
 use domicile::backup::bucket::BackupBucket;
 use domicile::backup::mounted_secret::{DESTINATION_FILE, SUSPENDED_FILE, SuspendedBackups};
 use domicile::ledger::workflow_file::{System, Workflow};
@@ -243,7 +243,15 @@ impl Store {
             .iter()
             .map(|t| format!("SELECT FROM {} LIMIT 0;", t.table));
         let reads = Vec::from_iter(reads).concat();
-        request_access(&self.fixture, consumers_access(tables));
+        let mut access = consumers_access(tables);
+        let has_billing = workflow.targets.len() > 1;
+        access[0]
+            .databases
+            .extend(has_billing.then(|| DatabaseAccess {
+                name: BILLING_DATABASE.into(),
+                role: "app".into(),
+            }));
+        request_access(&self.fixture, access);
         let worker = role(WORKFLOW, Role::Worker);
         let worker = conninfo(&self.fixture, self.primary(), "app", &worker, Some(&worker));
         wait_until("the worker has its privileges", async || {

@@ -137,11 +137,10 @@ impl Oracle {
         &self,
         subject: Subject,
         [by_all, by_id]: [&Value; 2],
-        is_complete: bool,
     ) -> Result<(), Violation> {
         let reported = by_all["optedOut"].as_array().unwrap();
         for (_, purpose) in self.opt_outs.iter().filter(|(s, _)| *s == subject) {
-            if is_complete && !reported.iter().any(|reported| reported == purpose) {
+            if !reported.iter().any(|reported| reported == purpose) {
                 return ViolationKind::OptOutMissing.of(&[subject], purpose);
             }
         }

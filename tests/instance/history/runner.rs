@@ -13,8 +13,8 @@ use domicile_test_support::gateway_client::{GatewayClient, GatewayResponse};
 use serde_json::{Value, json};
 
 use super::application::{
-    ACCOUNTS_SQL, Account, BILLING_DATABASE, BILLING_SCHEMA_SQL, Data, Manifest, SCHEMA_SQL,
-    change_address_sql, first_address,
+    ACCOUNTS_SQL, Account, BILLING_DATABASE, BILLING_SCHEMA_SQL, CUSTOMERS_SQL, Data, Manifest,
+    SCHEMA_SQL, change_address_sql, first_address,
 };
 use super::deployment::Store;
 use super::events::{Approval, Event, Given, Kind, Subject};
@@ -64,7 +64,8 @@ struct Runner {
 }
 
 /// Runs the history, and then removes every reason to wait, after which all requests must finish.
-pub async fn run(history: &[Event]) -> Result<(), Failure> {
+/// Returns the result of [`CUSTOMERS_SQL`].
+pub async fn run(history: &[Event]) -> Result<String, Failure> {
     // A failover needs three voters. Without one, standbys would only take CPU time.
     let instances = if history.contains(&Event::Failover) {
         3
@@ -103,8 +104,9 @@ pub async fn run(history: &[Event]) -> Result<(), Failure> {
         .iter()
         .find(|r| r.finished_at.is_none());
     let result = result.and(unfinished.map_or(Ok(()), stuck));
+    let customers = runner.store.sql("app", CUSTOMERS_SQL).await;
     runner.store.destroy().await;
-    result.map_err(|violation| Failure {
+    result.map(|()| customers).map_err(|violation| Failure {
         history: done,
         violation,
     })
@@ -279,7 +281,9 @@ impl Runner {
                 while self.post(&path, &json!({"reason": "renamed"})).await["complete"] != true {}
             }
             Event::RenameIdentifier => {
-                self.manifest.id = format!("userId{}", self.now);
+                let former =
+                    std::mem::replace(&mut self.manifest.id, format!("userId{}", self.now));
+                self.manifest.former_ids.push(former);
                 self.apply_workflow().await;
             }
             Event::Failover => self.store.fail_over().await,
@@ -394,9 +398,12 @@ impl Runner {
     }
 
     async fn restore(&mut self, is_repeat: bool) -> Result<bool, Violation> {
-        let (source, point) = match (is_repeat, &self.recovery_point, &self.last_restore) {
+        let (source, point) = match (is_repeat, &self.recovery_point, &mut self.last_restore) {
             (false, Some(point), _) => (&self.store.backups, point.clone()),
-            (true, _, Some((source, point))) => (source, point.clone()),
+            (true, _, Some((source, point))) => {
+                source.descendant_keys = vec![self.store.backups.key.private().to_owned()];
+                (&*source, point.clone())
+            }
             _ => return Ok(false),
         };
         self.store.wait_for_archive().await;
@@ -414,8 +421,8 @@ impl Runner {
         let fixture = Store::new_fixture(instances);
         match source.run_restore(&fixture, &request).await {
             Ok(_) => {}
-            // The source's bucket may lack erasures and requests, so the current store stays.
-            Err(_) if is_repeat || !self.store.has_backups() => return Ok(true),
+            // The bucket may lack erasures and requests, so the current store stays.
+            Err(_) if !self.store.has_backups() => return Ok(true),
             Err(message) => return ViolationKind::RestoreRefused.of(&[], message),
         }
         let restored = Store::start(
@@ -503,9 +510,8 @@ impl Runner {
         let lookup = self.post("/v1/lookups", &body).await;
         let results = lookup["results"].as_array().unwrap().chunks(2);
         for (account, results) in self.accounts.iter().zip(results) {
-            let is_complete = lookup["completeSince"].is_null();
             self.oracle
-                .check_lookups(account.subject, [&results[0], &results[1]], is_complete)?;
+                .check_lookups(account.subject, [&results[0], &results[1]])?;
         }
         Ok(())
     }

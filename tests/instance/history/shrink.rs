@@ -4,10 +4,10 @@ use super::events::Event;
 use super::runner::Failure;
 
 /// Removes events for as long as the same kind of violation occurs.
-pub fn shrink(
+pub fn shrink<T>(
     mut failure: Failure,
     mut remaining_runs: u64,
-    run: impl Fn(&[Event]) -> Result<(), Failure>,
+    run: impl Fn(&[Event]) -> Result<T, Failure>,
 ) -> Failure {
     let mut attempt = |failure: &mut Failure, history: Vec<Event>| {
         if remaining_runs == 0 || history.len() == failure.history.len() {

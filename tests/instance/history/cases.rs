@@ -1,0 +1,73 @@
+//! Short histories that have broken a guarantee. The oracle checks each event, and a case states which
+//! accounts remain in the end. Data subjects 1 to 3 have signed up before it begins.
+
+use super::events::Event::{
+    AddDatabase, AddPhoneRule, AddTable, ChangeAddress, CoverTables, DisableBackups, Hold,
+    MarkRecoveryTarget, Message, OptIn, Release, RenameIdentifier, RenameTarget, Request, Restore,
+    RestoreAgain, Review, SignUp, TakeAddressOf,
+};
+use super::events::{Approval, Event, Given, Kind, Link, Subject};
+
+const fn erase(subject: Subject, given: Given) -> Event {
+    Request(Kind::Deletion, subject, given, Approval::NotNeeded)
+}
+
+const fn erase_after_approval(subject: Subject, given: Given) -> Event {
+    Request(Kind::Deletion, subject, given, Approval::Needed)
+}
+
+const fn opt_out(subject: Subject, given: Given) -> Event {
+    Request(Kind::OptOut, subject, given, Approval::NotNeeded)
+}
+
+macro_rules! cases {
+    ($($name:ident: $events:expr => $customers:literal;)*) => {$(
+        #[test]
+        #[ignore = "make soak: each case starts a store, and most a second one"]
+        fn $name() {
+            let history = [&[1, 2, 3].map(SignUp)[..], &$events].concat();
+            let customers = super::run_history(&history).unwrap_or_else(|failure| panic!("{failure}"));
+            assert_eq!(customers, $customers);
+        }
+    )*};
+}
+
+cases! {
+    mistyped_id_reaches_nobody_else: [
+        Request(Kind::Access, 1, Given::AddressAndIdOf(2), Approval::NotNeeded), Review, erase(1, Given::AddressAndIdOf(2)),
+    ] => "2 3";
+    address_with_a_capital_letter_erases_the_stored_spelling: [erase(1, Given::CapitalizedAddress)] => "2 3";
+    address_that_changes_owners_after_the_lookup_erases_only_the_requester: [
+        erase_after_approval(1, Given::Address), ChangeAddress(1), TakeAddressOf(2, 1),
+    ] => "2 3";
+    rule_added_after_the_parent_is_gone_finds_its_rows: [
+        AddTable(Link::NoForeignKey), erase(1, Given::Address), CoverTables,
+    ] => "2 3";
+    rename_of_an_identifier_hides_no_uncovered_table: [AddTable(Link::NoForeignKey), RenameIdentifier, erase(1, Given::Address)] => "2 3";
+    erasure_right_after_a_migration_orphans_no_rows: [
+        erase(3, Given::AddressAndId), AddTable(Link::SetNull), erase(1, Given::AddressAndId), CoverTables,
+    ] => "2";
+    holds_and_opt_outs_outlive_renames: [
+        Hold(1), opt_out(2, Given::Id), RenameIdentifier, RenameTarget, erase(1, Given::AddressAndId), erase(3, Given::AddressAndId), Release(1),
+    ] => "2-sale";
+    hold_protects_rows_from_the_erasure_of_another_subject: [
+        Message(1, 2), Hold(2), erase(1, Given::AddressAndId), erase(3, Given::AddressAndId), Release(2),
+    ] => "2";
+    opt_outs_need_only_the_identifiers_of_their_purpose_in_any_spelling: [
+        AddPhoneRule, opt_out(1, Given::FormattedPhone), opt_out(2, Given::Id),
+    ] => "1-calls 2-sale 3";
+    restore_erases_a_subject_whose_address_was_anothers: [
+        MarkRecoveryTarget, ChangeAddress(2), TakeAddressOf(1, 2), erase(1, Given::Address), Restore,
+    ] => "2 3";
+    restored_store_issues_no_id_of_an_open_request: [
+        MarkRecoveryTarget, SignUp(4), erase_after_approval(4, Given::AddressAndId), Restore, SignUp(5),
+    ] => "1 2 3 5";
+    restore_replays_erasures_in_an_additional_database: [AddDatabase, MarkRecoveryTarget, erase(1, Given::AddressAndId), Restore] => "2 3";
+    second_restore_replays_the_erasures_of_the_first_restored_store: [
+        MarkRecoveryTarget, Restore, erase(1, Given::Address), Hold(2), RestoreAgain, erase(2, Given::AddressAndId),
+    ] => "3";
+    restore_stops_after_an_erasure_without_backups: [MarkRecoveryTarget, DisableBackups, erase(1, Given::AddressAndId), Restore] => "2 3";
+    restore_skips_an_opt_out_that_was_lifted: [
+        MarkRecoveryTarget, opt_out(1, Given::Id), opt_out(2, Given::Id), OptIn(1), Restore,
+    ] => "1 2-sale 3";
+}
