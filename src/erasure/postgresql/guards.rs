@@ -6,7 +6,9 @@ use tokio_postgres::types::Type;
 use super::connection::{Parameter, TargetConnection};
 use super::error::ConnectorError;
 use super::parameters::BatchParameters;
-use super::queries::guards::{fingerprints_sql, remaining_tuples_sql, tuples_sql};
+use super::queries::guards::{
+    fingerprints_sql, remaining_tuples_sql, surviving_tuples_sql, tuples_sql,
+};
 use super::queries::{ParameterLayout, account_lookup_sql};
 use super::rules::ResolvedRule;
 use super::{BatchItem, PostgreSqlConnector, TransactionContext, statements, with_timeout};
@@ -233,7 +235,7 @@ impl PostgreSqlConnector {
 }
 
 /// Returns the suspect triggers if the transaction has deleted some of the tuples in `before`. An
-/// update replaces a tuple too, as when a foreign key is set to NULL, so the session's counts decide.
+/// update replaces a tuple too, as when a foreign key is set to NULL.
 async fn find_deleted(
     connection: &TargetConnection,
     rule: &ResolvedRule,
@@ -246,12 +248,22 @@ async fn find_deleted(
         .query_typed_one(&remaining_tuples_sql(rule), &parameters)
         .await?;
     let count = |row: &Row, index: usize| row.try_get::<_, i64>(index);
-    let missing = i64::try_from(tuples.len()).unwrap_or(i64::MAX) - count(&after, 0)?;
+    let total = i64::try_from(tuples.len()).unwrap_or(i64::MAX);
+    let missing = total - count(&after, 0)?;
     let (deleted, updated) = (
         count(&after, 1)? - count(before, 3)?,
         count(&after, 2)? - count(before, 4)?,
     );
-    if deleted == 0 || missing <= updated {
+    if deleted == 0 || missing == 0 {
+        return Ok(None);
+    }
+    let surviving = client
+        .query_typed_one(&surviving_tuples_sql(rule), &parameters)
+        .await?;
+    if surviving
+        .try_get::<_, Option<i64>>(0)?
+        .map_or(missing <= updated, |n| n >= total)
+    {
         return Ok(None);
     }
     let triggers = client

@@ -5,11 +5,11 @@ use domicile::connectors::{Connector, FailureReason, TargetError};
 use domicile::erasure::guards::{ErasureGuards, is_target_change};
 use domicile::erasure::row_keys::take_keys;
 use domicile::ledger::model::{Evidence, Identifiers};
-use domicile::ledger::workflow_file::{System, Target};
-use serde_json::{Value, from_value, json};
+use serde_json::{Value, json};
 
 use super::mysql::{self, MariaDbFixture};
 use super::postgres::{self, postgres_with_schema};
+use super::retention::with_rules;
 use super::suite::{TEST_LIMITS, as_subjects, identifiers};
 
 const SCHEMA: &str = "CREATE TABLE message (id int PRIMARY KEY, sender int, recipient int); \
@@ -25,18 +25,6 @@ const ADD_ADDRESSES_SQL: &str = "CREATE TABLE customer (id serial PRIMARY KEY, n
     CREATE TABLE customer_address (id serial PRIMARY KEY, customer_id int, street text)";
 
 type Build<'a> = &'a dyn Fn(Value, Value) -> Box<dyn Connector>;
-
-fn with_rules(mut target: Target, erase_rules: Value, retain_rules: Value) -> Target {
-    if let System::PostgreSql { erase, retain, .. } | System::MySql { erase, retain, .. } =
-        &mut target.system
-    {
-        (*erase, *retain) = (
-            from_value(erase_rules).unwrap(),
-            from_value(retain_rules).unwrap(),
-        );
-    }
-    target
-}
 
 fn customers<const N: usize>(ids: [&str; N]) -> [Identifiers; N] {
     ids.map(|id| identifiers(&[("customerId", id)]))
@@ -166,8 +154,11 @@ async fn assert_guards(build: Build<'_>, add_addresses: impl Future) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn postgresql_erasure_changes_only_what_it_may() {
+    // Each buyer's erasure updates one invoice and deletes another. Only the first deletes a retained one.
     let fixture = postgres_with_schema(&format!(
-        "{SCHEMA}; CREATE FUNCTION tidy() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN DELETE FROM public.invoice WHERE buyer_id = OLD.id; RETURN NULL; END'; \
+        "{SCHEMA}; ALTER TABLE invoice ADD referrer int REFERENCES buyer ON DELETE SET NULL; \
+         INSERT INTO invoice VALUES (2, NULL, NULL), (3, 9, 1), (4, 2, 2); \
+         CREATE FUNCTION tidy() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN DELETE FROM public.invoice WHERE id = OLD.id; RETURN NULL; END'; \
          CREATE CONSTRAINT TRIGGER tidy AFTER DELETE ON buyer INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION tidy()"
     ))
     .await;
@@ -186,7 +177,7 @@ async fn postgresql_erasure_changes_only_what_it_may() {
         fixture.server.execute(&add_addresses),
     ))
     .await;
-    assert_eq!(fixture.server.query_value(REMAINING_SQL).await, "1text511");
+    assert_eq!(fixture.server.query_value(REMAINING_SQL).await, "1text513");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -18,14 +18,22 @@ const SCHEMA: &str = "CREATE TABLE customer (id int PRIMARY KEY); \
 const COUNTS_SQL: &str = "SELECT CONCAT((SELECT count(*) FROM customer), (SELECT count(*) FROM invoice), (SELECT count(*) FROM item))";
 const ADD_CASCADE_SQL: &str = "ALTER TABLE invoice ADD payer int, ADD FOREIGN KEY (payer) REFERENCES customer (id) ON DELETE CASCADE";
 
-fn with_rules(mut target: Target, rules: Value) -> Target {
+pub fn with_rules(mut target: Target, erase_rules: Value, retain_rules: Value) -> Target {
     if let System::PostgreSql { erase, retain, .. } | System::MySql { erase, retain, .. } =
         &mut target.system
     {
-        *erase = vec![rule("customer", "id", "customerId", &[])];
-        *retain = from_value(rules).unwrap();
+        *erase = from_value(erase_rules).unwrap();
+        *retain = from_value(retain_rules).unwrap();
     }
     target
+}
+
+fn with_retention(target: Target, rules: Value) -> Target {
+    with_rules(
+        target,
+        json!([rule("customer", "id", "customerId", &[])]),
+        rules,
+    )
 }
 
 async fn problems(connector: &dyn Connector) -> String {
@@ -97,7 +105,7 @@ async fn postgresql_exports_and_names_retained_rows_without_erasing_them() {
         Vec::new(),
     );
     assert_retention(
-        |rules| fixture.connector_for_target(&with_rules(target.clone(), rules), TEST_LIMITS),
+        |rules| fixture.connector_for_target(&with_retention(target.clone(), rules), TEST_LIMITS),
         fixture.server.execute(ADD_CASCADE_SQL),
     )
     .await;
@@ -110,7 +118,7 @@ async fn postgresql_exports_and_names_retained_rows_without_erasing_them() {
     );
     fixture.server.execute(&add_archive).await;
     let rules = json!([{"table": "archive", "where": {"id": "customerId"}, "basis": "tax"}]);
-    let connector = fixture.connector_for_target(&with_rules(target, rules), TEST_LIMITS);
+    let connector = fixture.connector_for_target(&with_retention(target, rules), TEST_LIMITS);
     let subjects = [identifiers(&[("customerId", "3")])];
     erase_ok(&*connector, &subjects).await;
     let swap = "ALTER TABLE archive RENAME TO t; ALTER TABLE customer RENAME TO archive; ALTER TABLE t RENAME TO customer";
@@ -123,7 +131,9 @@ async fn postgresql_exports_and_names_retained_rows_without_erasing_them() {
 async fn mariadb_exports_and_names_retained_rows_without_erasing_them() {
     let fixture = MariaDbFixture::with_schema(&[], SCHEMA).await;
     assert_retention(
-        |rules| fixture.connector_for_target(&with_rules(mysql::target("shop", Vec::new()), rules)),
+        |rules| {
+            fixture.connector_for_target(&with_retention(mysql::target("shop", Vec::new()), rules))
+        },
         fixture.server.execute(ADD_CASCADE_SQL),
     )
     .await;

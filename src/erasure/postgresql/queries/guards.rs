@@ -50,6 +50,19 @@ pub fn tuples_sql(rules: &[ResolvedRule], layout: &ParameterLayout<'_>) -> Strin
     builder.finish(&selects.join(" UNION ALL "))
 }
 
+/// Returns the query for how many of the tuples `$2` in the table or partition `$1` still have a version.
+/// `currtid2` follows a tuple's updates, and requires the privilege to read that very partition. Without
+/// it, the result is NULL.
+#[must_use]
+pub fn surviving_tuples_sql(rule: &ResolvedRule) -> String {
+    format!(
+        "SELECT CASE WHEN pg_catalog.has_table_privilege($1, 'SELECT') THEN (SELECT pg_catalog.count(*) FROM {} AS t \
+         WHERE t.tableoid OPERATOR(pg_catalog.=) $1 AND t.ctid OPERATOR(pg_catalog.=) ANY (ARRAY( \
+           SELECT pg_catalog.currtid2($1::pg_catalog.regclass::pg_catalog.text, x) FROM pg_catalog.unnest($2::pg_catalog.tid[]) AS x))) END",
+        qualified_table(rule)
+    )
+}
+
 /// Returns the query for how many of the tuples `$2` in the table or partition `$1` are unchanged, and
 /// for the same counts as [`tuples_sql`].
 #[must_use]
