@@ -31,6 +31,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use futures::FutureExt as _;
+use jiff::Timestamp;
 use postgres_protocol::escape::{escape_identifier, escape_literal};
 use tokio_postgres::Client;
 use tokio_util::task::AbortOnDropHandle;
@@ -40,7 +41,9 @@ use super::journal_schema::{additional, adoption};
 use super::postgres::session::{LocalConnection, PostgresSocket, execute, redact_error};
 use domicile_api::PrivacyDataStore;
 use domicile_api::names::rights::{GROUP_ROLE, database};
-use domicile_api::privacy_data_store::{RightsAccess, RightsTrouble};
+use domicile_api::privacy_data_store::{
+    Durability, LastFailover, RightsAccess, RightsTrouble, failover_reasons,
+};
 use domicile_ledger::suppression::mark_incomplete;
 use domicile_ledger::{MigrationOutcome, migrate, roles};
 use domicile_shared::backoff::Backoff;
@@ -64,10 +67,6 @@ const MAX_MESSAGE_CHARS: usize = 512;
 /// Server-side timeouts, so that a statement that the client has abandoned ends too.
 const SESSION_OPTIONS: &str = "-c statement_timeout=60s -c idle_in_transaction_session_timeout=60s";
 
-/// A file in the run directory that tells the new primary of a forced promotion, after which its ledgers
-/// may lack opt-outs.
-pub const DATA_LOSS_FILE: &str = "data-loss-accepted";
-
 /// The access that workflows need in this store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DesiredAccess {
@@ -75,6 +74,8 @@ pub struct DesiredAccess {
     pub database: String,
     /// What each workflow needs.
     pub workflows: Vec<RightsAccess>,
+    /// When a failover may last have lost commits, and with them opt-outs.
+    pub commits_lost_at: Option<Timestamp>,
 }
 
 impl DesiredAccess {
@@ -92,8 +93,27 @@ impl DesiredAccess {
         Self {
             database: store.spec.database.name.clone(),
             workflows,
+            commits_lost_at: status
+                .and_then(|s| commits_lost_at(s.last_failover.as_ref()?, store.spec.durability)),
         }
     }
+}
+
+/// Returns the time of a failover after which acknowledged commits may be missing.
+fn commits_lost_at(failover: &LastFailover, durability: Durability) -> Option<Timestamp> {
+    let may_have_lost = match failover.reason.as_str() {
+        failover_reasons::BY_HAND => true,
+        failover_reasons::PRIMARY_SILENT | failover_reasons::PRIMARY_DEAD => {
+            durability == Durability::Preferred
+                && failover.previous_primary.as_ref() != Some(&failover.primary)
+        }
+        _ => false,
+    };
+    let at = failover
+        .elected_at
+        .as_ref()
+        .or(failover.promoted_at.as_ref())?;
+    may_have_lost.then_some(at.0)
 }
 
 /// Validates a workflow name, from which role names are derived. The CRD schema rejects invalid
@@ -280,8 +300,6 @@ async fn reconcile(
     let members = disable_unused_roles(&connection.client, &desired).await?;
     let candidates = additional::list_candidates(&connection.client).await?;
     drop(connection);
-    let loss_marker = socket.run_dir.join(DATA_LOSS_FILE);
-    let has_lost_commits = loss_marker.exists();
     for workflow in desired.workflows.iter().filter(|w| w.ledger) {
         let name = &workflow.workflow;
         let mut connection = connect(&socket, &database(name)).await?;
@@ -296,12 +314,9 @@ async fn reconcile(
                  compatible with this one"
             )),
         }
-        if has_lost_commits {
-            mark_incomplete(&connection.client).await?;
+        if let Some(at) = desired.commits_lost_at {
+            mark_incomplete(&connection.client, at).await?;
         }
-    }
-    if has_lost_commits {
-        std::fs::remove_file(loss_marker)?;
     }
     // This also runs if no workflow needs access, to revoke earlier grants and to check the journal.
     let mut connection = connect(&socket, &desired.database).await?;
@@ -329,25 +344,47 @@ async fn reconcile_additional_journals(
             .flat_map(|w| w.databases.iter().map(move |access| (w, access)))
     };
     names.extend(all().map(|(_, access)| access.name.clone()));
-    // The other databases are Domicile's own, or a failover drill's.
+    // `spec.databases` allows no hyphen, so such a database is Domicile's own or a failover drill's.
     names.retain(|name| {
         *name != desired.database && !name.contains('-')
             || all().any(|(_, access)| access.name == *name)
     });
+    // The status has room for only a few findings, so one database stands for all.
+    let mut exposed = None;
     for name in names {
         let users = || all().filter(|(_, access)| access.name == name);
         let writers = BTreeSet::from_iter(users().map(|(_, access)| &access.role));
         let reconciled = async {
             additional::reconcile(&mut connect(socket, &name).await?.client, &writers).await
         };
-        if let Err(error) = Box::pin(reconciled).await {
-            let message =
-                format!("failed to set up the erasure journal of database {name}: {error:#}");
-            report
-                .problems
-                .extend(users().map(|(w, _)| workflow_problem(&w.workflow, false, &message)));
-        }
+        let message = match Box::pin(reconciled).await {
+            Err(error) => {
+                format!("failed to set up the erasure journal of database {name}: {error:#}")
+            }
+            Ok(restricted) => {
+                if restricted.any_granted {
+                    exposed.get_or_insert_with(|| name.clone());
+                }
+                if !restricted.any_blocked {
+                    continue;
+                }
+                format!(
+                    "erasures in database {name} fail, because the role in the target's URL cannot add erasure journal entries: use the \
+                     owner's URL, or run GRANT USAGE ON SCHEMA domicile TO ROLE; GRANT INSERT (id, sealed), SELECT (id, object) ON \
+                     domicile.erased TO ROLE"
+                )
+            }
+        };
+        report
+            .problems
+            .extend(users().map(|(w, _)| workflow_problem(&w.workflow, false, &message)));
     }
+    report.security_findings.extend(exposed.map(|name| {
+        format!(
+            "a role without the owner's privileges can add erasure journal entries in database {name}, and so make a restore change \
+             any table there: use the owner's URL in the target"
+        )
+    }));
 }
 
 /// Disables login for the workflow roles that are no longer needed, and terminates their sessions.
@@ -401,6 +438,25 @@ mod tests {
                     ..RightsAccess::default()
                 })
                 .collect(),
+            commits_lost_at: None,
+        }
+    }
+
+    #[test]
+    fn only_some_failovers_can_lose_commits() {
+        for (reason, previous, expected) in [
+            ("ByHand", "s-1", [true, true]),
+            ("PrimaryDead", "s-1", [false, true]),
+            ("PrimaryDead", "s-2", [false, false]),
+            ("HandOver", "s-1", [false, false]),
+        ] {
+            let failover = serde_json::json!({
+                "term": 2, "primary": "s-2", "previousPrimary": previous, "reason": reason, "electedAt": "2026-12-01T00:00:00.000000Z",
+            });
+            let failover = serde_json::from_value(failover).unwrap();
+            let lost = [Durability::Required, Durability::Preferred]
+                .map(|d| commits_lost_at(&failover, d).is_some());
+            assert_eq!(lost, expected, "{reason} of {previous}");
         }
     }
 

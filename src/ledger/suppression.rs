@@ -293,12 +293,15 @@ impl Ledger {
     }
 }
 
-/// Records that opt-outs from before now may be missing. Requires a superuser's connection to a ledger,
-/// which may predate the list.
-pub async fn mark_incomplete(client: &Client) -> Result<(), LedgerError> {
-    let sql = "DO $$ BEGIN IF to_regclass('ledger.suppression_state') IS NOT NULL \
-        THEN UPDATE ledger.suppression_state SET complete_since = now(); END IF; END $$";
-    Ok(client.batch_execute(sql).await?)
+/// Records that opt-outs from before `at` may be missing, unless the ledger was created later. Requires a
+/// superuser's connection to a ledger, which may predate the list.
+pub async fn mark_incomplete(client: &Client, at: Timestamp) -> Result<(), LedgerError> {
+    let sql = format!(
+        "DO $$ DECLARE lost_at timestamptz := '{at:.6}'; BEGIN IF to_regclass('ledger.suppression_state') IS NOT NULL THEN \
+         UPDATE ledger.suppression_state SET complete_since = lost_at \
+         WHERE lost_at > coalesce(complete_since, (SELECT min(applied_at) FROM ledger.schema_version)); END IF; END $$"
+    );
+    Ok(client.batch_execute(&sql).await?)
 }
 
 /// Returns the purposes that are still listed for each of these requests that has closed. Requires the

@@ -464,6 +464,35 @@ async fn only_the_owner_gets_to_add_entries_to_the_journal_of_an_additional_data
             request_access(&fixture, access);
             wait_until("the privileges are updated", async || node.sql_in("billing", writers).await.as_deref() == Ok(expected)).await;
         }
+
+        node.sql_in("billing", "GRANT INSERT (id, sealed) ON domicile.erased TO eraser").await.unwrap();
+        // A change starts a reconciliation at once.
+        fixture.update_store(|store| store.status.as_mut().unwrap().rights[0].ledger = false);
+        wait_until("the grant is reported", async || {
+            let findings = fixture.instance_status(1).security_findings.unwrap_or_default();
+            findings.iter().any(|finding| finding.contains("entries in database billing"))
+        })
+        .await;
+    }))
+    .await;
+}
+
+#[tokio::test]
+async fn forced_promotion_marks_only_older_ledgers_as_incomplete() {
+    Box::pin(crate::with_timeout(async {
+        let fixture = Fixture::new(1, "Preferred");
+        let node = fixture.start(1);
+        let (ledger, sql) = (database(WORKFLOW), "SELECT extract(year FROM complete_since) FROM ledger.suppression_state");
+        for (year, expected) in [(2000, ""), (2100, "2100")] {
+            let at = format!("{year}-06-01T00:00:00.000000Z");
+            let failover = serde_json::json!({"term": 1, "primary": "s-1", "reason": "ByHand", "electedAt": at});
+            fixture.update_store(|store| store.status.as_mut().unwrap().last_failover = serde_json::from_value(failover).ok());
+            request_access(&fixture, consumers_access(Vec::new()));
+            wait_until("the ledger is reconciled", async || {
+                fixture.instance_status(1).security_findings.is_some() && node.sql_in(&ledger, sql).await.as_deref() == Ok(expected)
+            })
+            .await;
+        }
     }))
     .await;
 }

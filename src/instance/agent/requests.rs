@@ -11,7 +11,6 @@ use tracing::{info, warn};
 
 use super::{Agent, voter_ids};
 use crate::apiserver::store_view;
-use crate::workflows::DATA_LOSS_FILE;
 use domicile_api::PrivacyDataStore;
 use domicile_failover::{Event, LocalState, Role};
 
@@ -75,9 +74,6 @@ impl Agent {
                 "forcing a promotion: a user has accepted the loss of acknowledged commits"
             );
             self.requests.loss_accepted_at = Some(Instant::now());
-            if let Err(error) = std::fs::write(self.config.run_dir.join(DATA_LOSS_FILE), "") {
-                warn!(%error, "failed to record that the ledgers may lack opt-outs");
-            }
             return Some(Event::AcceptDataLoss);
         }
         self.next_switchover_event(&store)

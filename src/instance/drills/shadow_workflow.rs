@@ -82,6 +82,7 @@ pub(super) async fn ensure(
     let privileges = DesiredAccess {
         database: run.clone(),
         workflows: vec![shadow.clone()],
+        commits_lost_at: None,
     };
     let worker = BTreeSet::from([role(run, Role::Worker)]);
     let report = grants::reconcile(&mut connection.client, &privileges, &worker).await?;

@@ -68,7 +68,11 @@ pub async fn list_databases(server: &RecoveredPostgres) -> anyhow::Result<Vec<St
 /// Records that the ledgers may lack the opt-outs that the source store had not archived.
 pub async fn mark_all_incomplete(server: &RecoveredPostgres) -> anyhow::Result<()> {
     for database in list_databases(server).await? {
-        mark_incomplete(&server.connect(&database).await?.client).await?;
+        mark_incomplete(
+            &server.connect(&database).await?.client,
+            jiff::Timestamp::now(),
+        )
+        .await?;
     }
     Ok(())
 }
