@@ -1814,6 +1814,19 @@ spec:
                             maxLength: 127
                             minLength: 1
                             type: string
+                          unkeyedTables:
+                            description: >-
+                              Tables in which the restore could find erased data subjects only by a value
+                              that can change, such as an email address. Rows that had another value at the
+                              recovery target may remain. At most 8 tables are listed; the restore's logs list all of
+                              them.
+                            items:
+                              maxLength: 140
+                              minLength: 1
+                              type: string
+                            maxItems: 8
+                            type: array
+                            x-kubernetes-list-type: atomic
                         required:
                         - backup
                         - eraseSeconds
@@ -2393,9 +2406,8 @@ spec:
                       type: string
                     securityFindings:
                       description: >-
-                        Owners and privileges in the application database that expose the erasure
-                        journal or the superuser, each with its remedy. Reported by the primary once it has
-                        checked the database.
+                        Owners and privileges that expose an erasure journal or the superuser, each
+                        with its remedy. Reported by the primary once it has checked the databases.
                       items:
                         maxLength: 512
                         type: string
@@ -2670,6 +2682,19 @@ spec:
                     maxLength: 127
                     minLength: 1
                     type: string
+                  unkeyedTables:
+                    description: >-
+                      Tables in which the restore could find erased data subjects only by a value
+                      that can change, such as an email address. Rows that had another value at the
+                      recovery target may remain. At most 8 tables are listed; the restore's logs list all of
+                      them.
+                    items:
+                      maxLength: 140
+                      minLength: 1
+                      type: string
+                    maxItems: 8
+                    type: array
+                    x-kubernetes-list-type: atomic
                 required:
                 - backup
                 - eraseSeconds

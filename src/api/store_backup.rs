@@ -409,6 +409,13 @@ pub struct RestoreRecord {
     #[schemars(range(min = 0))]
     pub skipped_entries: Option<i64>,
 
+    /// Tables in which the restore could find erased data subjects only by a value that can change, such as an email address. Rows that had
+    /// another value at the recovery target may remain. At most 8 tables are listed; the restore's logs list all of them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 8), inner(length(min = 1, max = 140)))]
+    #[x_kube(merge_strategy = ListMerge::Atomic)]
+    pub unkeyed_tables: Vec<String>,
+
     /// Time in seconds spent downloading and unpacking the base backup.
     #[schemars(range(min = 0))]
     pub fetch_seconds: i64,
@@ -427,8 +434,8 @@ pub struct RestoreRecord {
 }
 
 impl RestoreRecord {
-    /// Returns a warning about `skipped_rules` and `skipped_entries`, or `None` if the restore skipped
-    /// nothing.
+    /// Returns a warning about `skipped_rules`, `skipped_entries` and `unkeyed_tables`, or `None` if all
+    /// are empty.
     #[must_use]
     pub fn skipped_rules_warning(&self) -> Option<String> {
         let rules = (!self.skipped_rules.is_empty()).then(|| {
@@ -444,7 +451,14 @@ impl RestoreRecord {
                  were not erased again"
             )
         });
-        let warnings = Vec::from_iter(rules.into_iter().chain(entries));
+        let unkeyed = (!self.unkeyed_tables.is_empty()).then(|| {
+            format!(
+                "the restore searched {} without keys: rows of erased data subjects remain there if they had another address at the \
+                 recovery target",
+                self.unkeyed_tables.join(", ")
+            )
+        });
+        let warnings = Vec::from_iter(rules.into_iter().chain(entries).chain(unkeyed));
         (!warnings.is_empty()).then(|| warnings.join("; "))
     }
 }

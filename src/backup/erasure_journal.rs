@@ -59,6 +59,26 @@ pub struct JournalBatch {
     /// The rows of additional databases, by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub databases: BTreeMap<String, Vec<JournalRow>>,
+    /// The OIDs of those databases, which a rename does not change.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub oids: BTreeMap<String, u32>,
+}
+
+impl JournalBatch {
+    /// Returns the rows of the additional database that has this name, or had this OID.
+    pub fn rows_of<'a>(
+        &'a self,
+        name: &'a str,
+        oid: Option<u32>,
+    ) -> impl Iterator<Item = &'a JournalRow> {
+        let is_same = move |other: &str| {
+            other == name || oid.is_some_and(|oid| self.oids.get(other) == Some(&oid))
+        };
+        self.databases
+            .iter()
+            .filter(move |(other, _)| is_same(other))
+            .flat_map(|(_, rows)| rows)
+    }
 }
 
 /// The erasures of one transaction.
@@ -117,6 +137,22 @@ mod tests {
         let rows: JournalBatch = serde_json::from_str(text).unwrap();
         assert_eq!(rows.rows[0].sealed, [0, 1, 2]);
         assert_eq!(serde_json::to_string(&rows).unwrap(), text);
+    }
+
+    #[test]
+    fn finds_the_rows_of_a_database_under_its_former_name() {
+        let text = r#"{"rows":[],"databases":{"payments":[{"id":"01938e5a-0000-7000-8000-000000000001","sealed":""}]},"oids":{"payments":7}}"#;
+        let batch: JournalBatch = serde_json::from_str(text).unwrap();
+        let databases = [
+            ("billing", Some(7)),
+            ("billing", Some(8)),
+            ("billing", None),
+            ("payments", Some(8)),
+        ];
+        assert_eq!(
+            databases.map(|(name, oid)| batch.rows_of(name, oid).count()),
+            [1, 0, 0, 1]
+        );
     }
 
     #[test]

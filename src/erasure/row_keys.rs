@@ -39,8 +39,7 @@ pub fn keyed_rules(
 ) -> Vec<KeyedRule> {
     let rules = || rules.iter().zip(primary_keys);
     let ids = rules().flat_map(|(rule, key)| {
-        let is_id =
-            move |column: &String| key.contains(column) || normalize_name(column).ends_with("id");
+        let is_id = move |column: &String| key.contains(column) || is_id_column(column);
         rule.columns
             .iter()
             .filter(move |(column, _)| is_id(column))
@@ -58,6 +57,12 @@ pub fn keyed_rules(
         })
     });
     keyed.collect()
+}
+
+/// Returns whether a column's name suggests a value that never changes.
+#[must_use]
+pub fn is_id_column(column: &str) -> bool {
+    normalize_name(column).ends_with("id")
 }
 
 #[must_use]

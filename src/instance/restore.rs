@@ -16,7 +16,7 @@
 //! 6. `subscriptions`: disable logical replication subscriptions.
 //! 7. `ledgers`: bring the ledgers (the databases of privacy requests) to their latest state.
 //! 8. `erasure_replay`: re-apply later erasures, which `journals` reads and `journal_entries` decrypts.
-//!    `schema` adapts them to the backup's tables, and `recorded_keys` to its addresses.
+//!    `schema` adapts them to the backup's tables, and `recorded_keys` and `address_changes` to its addresses.
 //!    `opt_out_replay` does the same for opt-outs, and `replay_role` grants the privileges.
 //! 9. `sequences`: skip the IDs that were issued later.
 //!
@@ -27,6 +27,7 @@
 //! store's PGDATA, so a restore that crashes starts over. Existing data is never modified, and the
 //! erasure replay cannot be disabled.
 
+mod address_changes;
 mod base_backup;
 mod download;
 mod erasure_replay;
@@ -46,6 +47,7 @@ mod subscriptions;
 mod tenants;
 mod wal_server;
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -113,9 +115,9 @@ const WAL_GAP_GRACE_PERIOD: Duration = Duration::from_secs(10);
 const WAL_GAP_POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Limits the error message in the report file.
 const MAX_ERROR_CHARS: usize = 1000;
-/// Maximum number of skipped erasure rules that the restore record names. The record travels in the
+/// Maximum number of tables in each list of the restore record. The record travels in the
 /// container's termination message, which holds 4 KiB.
-const MAX_REPORTED_RULES: usize = 8;
+const MAX_REPORTED_TABLES: usize = 8;
 /// Timeout for connections and short statements.
 const SQL_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -280,6 +282,8 @@ async fn restore(
     server.stop().await?;
     let seconds = |time: Duration| i64::try_from(time.as_secs()).unwrap_or(i64::MAX);
     let count = |n: usize| i64::try_from(n).unwrap_or(i64::MAX);
+    let first_tables =
+        |all: BTreeSet<String>| Vec::from_iter(all.into_iter().take(MAX_REPORTED_TABLES));
     let record = RestoreRecord {
         store: request.store.clone(),
         backup: selected.base_backup.id.clone(),
@@ -288,11 +292,8 @@ async fn restore(
         listed: count(summary.listed),
         erased: count(summary.erased),
         left: 0,
-        skipped_rules: summary
-            .skipped_rules
-            .into_iter()
-            .take(MAX_REPORTED_RULES)
-            .collect(),
+        skipped_rules: first_tables(summary.skipped_rules),
+        unkeyed_tables: first_tables(summary.unkeyed_tables),
         skipped_entries: (summary.skipped_entries > 0).then(|| count(summary.skipped_entries)),
         fetch_seconds: seconds(fetch_time),
         replay_seconds: seconds(recovery_time.saturating_sub(fetch_time)),

@@ -1,5 +1,5 @@
 //! Tests that a restore replays the rules stored in the erasure journal, except those that
-//! contradict a foreign key.
+//! contradict a foreign key, and reports where it may have missed rows.
 
 use crate::backup::wait_for_archive;
 use crate::fixture::{Fixture, wait_until};
@@ -17,6 +17,7 @@ async fn restore_skips_and_reports_wrong_rule_and_replays_others() {
          CREATE TABLE card (id int PRIMARY KEY, holder text); \
          CREATE TABLE customer (id int PRIMARY KEY, home int CONSTRAINT home REFERENCES address, card int REFERENCES card); \
          CREATE TABLE directions (place int, hint text); \
+         CREATE TABLE member (id int PRIMARY KEY, nick text); CREATE TABLE guest (nick text); \
          INSERT INTO address VALUES (1, 'Bo'), (2, 'Una'); INSERT INTO card VALUES (1, 'Bo'), (2, 'Una'); \
          INSERT INTO customer VALUES (1, 2, 2), (2, 1, 1); INSERT INTO directions VALUES (1, 'Bo')";
     node.app_sql(schema).await.unwrap();
@@ -43,11 +44,14 @@ async fn restore_skips_and_reports_wrong_rule_and_replays_others() {
         {"table": "card", "referencedBy": {"card": "customer"}}
     ]"#;
     erase_with_rules(&node, rules, &["1".to_owned()]).await;
+    let by_nickname = r#"[{"table": "member", "where": {"nick": "name"}}, {"table": "guest", "where": {"nick": "name"}}]"#;
+    erase_with_rules(&node, by_nickname, &["bo".to_owned()]).await;
     wait_for_archive(&node, &lineage).await;
 
     let (_fixture, restored, record) = backups.restore_and_start(recovery_target, &[]).await;
     assert_eq!(record.skipped_rules, ["address", "directions"]);
-    assert_eq!((record.listed, record.erased), (1, 1));
+    assert_eq!(record.unkeyed_tables, ["guest"]);
+    assert_eq!((record.listed, record.erased), (2, 1));
     let remaining_sql = "SELECT concat_ws(' / ', (SELECT string_agg(id::text, ' ') FROM customer), (SELECT string_agg(holder, ' ') FROM card), \
          (SELECT string_agg(street, ' ' ORDER BY id) FROM address), (SELECT string_agg(hint, ' ') FROM directions))";
     assert_eq!(

@@ -566,8 +566,8 @@ pub struct InstanceStatus {
     #[x_kube(merge_strategy = ListMerge::Atomic)]
     pub left_databases: Vec<String>,
 
-    /// Owners and privileges in the application database that expose the erasure journal or the superuser, each with its remedy.
-    /// Reported by the primary once it has checked the database.
+    /// Owners and privileges that expose an erasure journal or the superuser, each with its remedy. Reported by the primary once it has
+    /// checked the databases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 8), inner(length(max = 512)))]
     #[x_kube(merge_strategy = ListMerge::Atomic)]

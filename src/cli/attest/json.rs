@@ -39,7 +39,7 @@ pub(super) fn latest(verified: &[VerifiedAttestation]) -> Value {
         json!({
             "store": record.store, "backup": record.backup, "lsn": record.lsn, "erasuresReplayed": record.listed,
             "subjectsErased": record.erased, "subjectsRemaining": record.left, "skippedRules": record.skipped_rules,
-            "skippedEntries": record.skipped_entries.unwrap_or(0),
+            "skippedEntries": record.skipped_entries.unwrap_or(0), "unkeyedTables": record.unkeyed_tables,
         })
     });
     json!({

@@ -110,6 +110,7 @@ fn restore_json(record: &RestoreRecord) -> Value {
         "subjectsRemaining": record.left,
         "skippedRules": record.skipped_rules,
         "skippedEntries": record.skipped_entries.unwrap_or(0),
+        "unkeyedTables": record.unkeyed_tables,
         "durationSeconds": record.fetch_seconds + record.replay_seconds + record.erase_seconds,
     })
 }

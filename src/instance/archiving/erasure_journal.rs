@@ -37,6 +37,7 @@ const HOUSEKEEPING_INTERVAL: Duration = Duration::from_secs(5);
 const PENDING_ROWS_SQL: &str =
     "SELECT id, sealed FROM domicile.erased WHERE object IS NULL ORDER BY erased_at, id LIMIT 200";
 const MARK_ARCHIVED_SQL: &str = "UPDATE domicile.erased SET object = $1::text::bigint WHERE id::text = ANY ($2::text::text[]) RETURNING 1";
+const DATABASE_OID_SQL: &str = "SELECT oid FROM pg_database WHERE datname = current_database()";
 const LAST_OBJECT_NUMBER_SQL: &str = "SELECT coalesce(max(object), 0)::bigint FROM domicile.erased";
 const DELETE_EXPIRED_ROWS_SQL: &str = "DELETE FROM domicile.erased WHERE object < (SELECT max(object) FROM domicile.erased) AND erased_at < $1::text::date - 1 RETURNING 1";
 
@@ -201,6 +202,8 @@ impl JournalUploader {
         if is_application {
             batch.rows = rows;
         } else {
+            let oid = session.query_one(DATABASE_OID_SQL).await?.try_get(0)?;
+            batch.oids.insert(database.to_owned(), oid);
             batch.databases.insert(database.to_owned(), rows);
         }
         let number = self.last_number + 1;

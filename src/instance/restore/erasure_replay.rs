@@ -20,6 +20,7 @@ use anyhow::{Context as _, anyhow, bail};
 use tokio_postgres::Client;
 use tracing::{info, warn};
 
+use super::address_changes::AddressChanges;
 use super::journal_entries::decrypt_entries;
 use super::journals::PendingEntries;
 use super::opt_out_replay::{replay_opt_outs, without_lifted};
@@ -32,7 +33,7 @@ use super::schema::{
 };
 use super::tenants::{expand_request, group_by_schema};
 use crate::journal_schema::{self, SchemaState, StoredEntry};
-use crate::postgres::logins::{CleanupConnection, create_replay_role};
+use crate::postgres::logins::{CleanupConnection, create_replay_role, drop_replay_role};
 use crate::postgres::session::{execute, redact_error};
 use domicile_api::names::POSTGRES_PORT;
 use domicile_api::privacy_data_store::TableAccess;
@@ -79,6 +80,8 @@ pub struct ReplaySummary {
     pub skipped_rules: BTreeSet<String>,
     /// Number of entries that the user has chosen to skip.
     pub skipped_entries: usize,
+    /// See [`RecordedKeys::unkeyed_tables`].
+    pub unkeyed_tables: BTreeSet<String>,
 }
 
 /// Data subjects, grouped by the rules with which they were erased. The key is the rules' JSON.
@@ -94,39 +97,45 @@ impl ErasureReplay<'_> {
         mut pending: BTreeMap<String, PendingEntries>,
     ) -> anyhow::Result<ReplaySummary> {
         let own = pending.remove(self.database).unwrap_or_default();
-        let mut summaries = Vec::new();
-        for (database, entries) in pending
-            .into_iter()
-            .filter(|(_, entries)| !entries.is_empty())
-        {
+        // The accounts are usually in the application's database, so it comes first.
+        let (mut total, changes) = Box::pin(self.replay(own, &AddressChanges::default())).await?;
+        let application = self.server.connect(self.database).await?;
+        drop_replay_role(&application.client).await?;
+        pending.retain(|_, entries| !entries.is_empty());
+        for (database, entries) in pending {
             let connection_limit = replay_role::admit(self.server, &database).await?;
             let replay = ErasureReplay {
                 database: &database,
                 ..*self
             };
-            summaries.push(
-                Box::pin(replay.replay(entries))
-                    .await
-                    .with_context(|| format!("in database {database}"))?,
-            );
+            let replayed = Box::pin(replay.replay(entries, &changes)).await;
+            let (summary, _) = replayed.with_context(|| format!("in database {database}"))?;
             replay_role::remove(self.server, &database, connection_limit).await?;
-        }
-        let mut total = Box::pin(self.replay(own)).await?;
-        for summary in summaries {
-            total.listed += summary.listed;
-            total.erased += summary.erased;
+            // The databases have the same data subjects.
+            total.listed = total.listed.max(summary.listed);
+            total.erased = total.erased.max(summary.erased);
             total.skipped_entries += summary.skipped_entries;
             total.skipped_rules.extend(summary.skipped_rules);
+            total.unkeyed_tables.extend(summary.unkeyed_tables);
+        }
+        create_replay_role(&application.client, self.database).await?;
+        for table in &total.unkeyed_tables {
+            warn!(%table, "replayed erasures without keys: rows that had another address at the recovery target remain");
         }
         Ok(total)
     }
 
-    async fn replay(&self, pending: PendingEntries) -> anyhow::Result<ReplaySummary> {
+    /// Applies the `known` changes of address, and returns those that this database shows.
+    async fn replay(
+        &self,
+        pending: PendingEntries,
+        known: &AddressChanges,
+    ) -> anyhow::Result<(ReplaySummary, AddressChanges)> {
         let mut connection = self.server.connect(self.database).await?;
         let client = &mut connection.client;
         create_replay_role(client, self.database).await?;
         if pending.is_empty() {
-            return Ok(ReplaySummary::default());
+            return Ok(Default::default());
         }
         let entries = decrypt_entries(&pending, self.keys, &self.request.skip_journal_entries)?;
         let mut summary = ReplaySummary {
@@ -167,16 +176,45 @@ impl ErasureReplay<'_> {
         }
         // Opt-outs come first, so that the erasures also cover any rows that their triggers copy.
         let reader = self.connector(&[]);
-        let adapt =
-            async |group: &String, rules: Vec<TableErasure>, subjects: BTreeSet<Identifiers>| {
-                let rules = prune_rules(rules, &tables);
-                match recorded.get(group) {
-                    Some(keys) => Box::pin(keys.adapt(&reader, &tables, rules, subjects)).await,
-                    None => Ok((rules, subjects)),
-                }
-            };
+        let mut changes = AddressChanges::default();
+        let mut adapt = async |is_opt_out,
+                               group: &String,
+                               rules: Vec<TableErasure>,
+                               subjects: BTreeSet<Identifiers>| {
+            let keys = recorded
+                .get(group)
+                .context("a journal entry has no group")?;
+            let carried = Vec::from_iter(
+                subjects
+                    .iter()
+                    .map(|subject| known.apply(is_opt_out, subject)),
+            );
+            let (rules, adapted) = Box::pin(keys.adapt(
+                &reader,
+                &tables,
+                prune_rules(rules, &tables),
+                carried.iter().cloned().collect(),
+            ))
+            .await?;
+            let in_backup = carried
+                .iter()
+                .map(|subject| adapted.get(subject).cloned().unwrap_or_default());
+            let subjects = BTreeMap::from_iter(subjects.into_iter().zip(in_backup));
+            if !is_opt_out && !self.is_restore_test {
+                summary
+                    .unkeyed_tables
+                    .extend(keys.unkeyed_tables(&rules, &subjects, &tables));
+            }
+            for (journaled, in_backup) in &subjects {
+                changes.record(is_opt_out, journaled, in_backup);
+            }
+            anyhow::Ok((
+                rules,
+                BTreeSet::from_iter(subjects.into_values().filter(|subject| !subject.is_empty())),
+            ))
+        };
         for (group, (rules, subjects)) in opt_outs {
-            let (rules, subjects) = adapt(&group, rules, subjects).await?;
+            let (rules, subjects) = adapt(true, &group, rules, subjects).await?;
             replay_opt_outs(
                 &mut self.connector(&[]),
                 rules,
@@ -191,7 +229,7 @@ impl ErasureReplay<'_> {
             summary.listed +=
                 BTreeSet::from_iter(subjects.iter().map(|s| s.only(|name| !is_key_name(name))))
                     .len();
-            erasures.push(adapt(&group, rules, subjects).await?);
+            erasures.push(adapt(false, &group, rules, subjects).await?);
         }
         for (rules, subjects) in erasures {
             let connector = self.connector(&rules);
@@ -212,7 +250,7 @@ impl ErasureReplay<'_> {
         record_applied_erasures(client, pending)
             .await
             .context("failed to record the re-applied erasures in domicile.erased")?;
-        Ok(summary)
+        Ok((summary, changes))
     }
 
     /// Returns the erasures, the opt-outs, and the recorded keys of both.

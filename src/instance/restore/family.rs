@@ -212,7 +212,7 @@ impl Member {
 
 fn describe_interruption(at: Timestamp) -> String {
     format!(
-        "has not uploaded its erasures here since {at:.0}, because its backups were disabled or moved"
+        "has not uploaded its erasures here since {at:.0}, because its backups were disabled or moved (if it still runs, enable them here again)"
     )
 }
 

@@ -39,6 +39,8 @@ pub type PendingEntries = BTreeMap<Uuid, Vec<u8>>;
 pub struct ErasureJournal {
     /// Whether this is the lineage that was restored.
     is_restored_lineage: bool,
+    /// Whether the source store wrote it. A descendant may have given the same OIDs to other databases.
+    is_from_source: bool,
     object_numbers: BTreeSet<u64>,
     /// The number up to which all objects must exist, if known.
     last_number: Option<u64>,
@@ -94,10 +96,14 @@ pub async fn read_journals(
     let restored = read_journal(mounted, &selected.lineage_dir, selected).await?;
     let mut journals = vec![ErasureJournal {
         is_restored_lineage: true,
+        is_from_source: true,
         ..restored
     }];
     for dir in &selected.related_dirs {
-        journals.push(read_journal(mounted, dir, selected).await?);
+        journals.push(ErasureJournal {
+            is_from_source: true,
+            ..read_journal(mounted, dir, selected).await?
+        });
     }
     Ok(journals)
 }
@@ -143,6 +149,7 @@ pub async fn read_journal(
     });
     Ok(ErasureJournal {
         is_restored_lineage: false,
+        is_from_source: false,
         object_numbers,
         last_number: recent_watermark.map(|watermark| watermark.erased),
         batches: batches.buffered(FETCH_CONCURRENCY).try_collect().await?,
@@ -159,7 +166,7 @@ pub async fn find_pending(
     let mut connection = server.connect(application).await?;
     adopt_once(&mut connection.client, &server.socket(), application).await?;
     // A limit of -2 marks a database that was being dropped.
-    let sql = "SELECT datname::text, datallowconn FROM pg_database WHERE datconnlimit <> -2 AND datname NOT LIKE 'rights-%'";
+    let sql = "SELECT datname::text, datallowconn, oid FROM pg_database WHERE datconnlimit <> -2 AND datname NOT LIKE 'rights-%'";
     let databases = connection
         .client
         .query(sql, &[])
@@ -168,18 +175,19 @@ pub async fn find_pending(
     let (mut pending, mut last_applied) = (BTreeMap::new(), 0);
     for row in databases {
         let (name, is_open): (String, bool) = (row.try_get(0)?, row.try_get(1)?);
-        let batches = journals.iter().flat_map(|journal| &journal.batches);
-        let rows = batches.flat_map(|batch| {
-            if name == application {
-                Some(&batch.rows)
-            } else {
-                batch.databases.get(&name)
+        let oid: u32 = row.try_get(2)?;
+        let mut entries = PendingEntries::new();
+        for journal in &journals {
+            for batch in &journal.batches {
+                let rows = match name == application {
+                    true => Vec::from_iter(&batch.rows),
+                    false => batch
+                        .rows_of(&name, journal.is_from_source.then_some(oid))
+                        .collect(),
+                };
+                entries.extend(rows.into_iter().map(|row| (row.id, row.sealed.clone())));
             }
-        });
-        let mut entries: PendingEntries = rows
-            .flatten()
-            .map(|row| (row.id, row.sealed.clone()))
-            .collect();
+        }
         if !is_open && entries.is_empty() {
             continue;
         }

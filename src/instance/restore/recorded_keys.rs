@@ -13,6 +13,7 @@ use domicile_backup::erasure_journal::ErasureJournalEntry;
 use domicile_erasure::Connector;
 use domicile_erasure::account_search::AccountTable;
 use domicile_erasure::resolution::lookup_rules;
+use domicile_erasure::row_keys::is_id_column;
 use domicile_ledger::model::Identifiers;
 use domicile_ledger::resolution::{AccountSearch, FoundAccounts, account_key};
 
@@ -24,6 +25,16 @@ struct AddressTable {
     is_lookup: bool,
 }
 
+impl AddressTable {
+    /// Returns whether an address belongs to one person in this table.
+    fn has_accounts(&self, tables: &RestoredTables) -> bool {
+        let restored = tables.get(&split_name(&self.by_address.table));
+        let is_unique =
+            |column: &String| restored.is_some_and(|t| t.unique_columns.contains(column));
+        self.is_lookup || self.by_address.columns.keys().any(is_unique)
+    }
+}
+
 /// The tables in which the entries of one group have keys, by their names in the backup.
 pub struct RecordedKeys(Vec<AddressTable>);
 
@@ -32,7 +43,8 @@ pub struct RecordedKeys(Vec<AddressTable>);
 struct Ownership {
     /// The account table has the address for someone else.
     is_refuted: bool,
-    /// Some table has the address for other rows, and another one for the subject's.
+    /// Some table has the address for other rows, and another one for the subject's, or the subject had no
+    /// account.
     is_doubted: bool,
     is_confirmed: bool,
     /// The addresses that only the subject's account had.
@@ -106,16 +118,48 @@ impl RecordedKeys {
         })
     }
 
-    /// Adds the rules that select rows by key, and gives the subjects their addresses in the backup.
+    /// Returns the tables that `rules` search by a value that may have been different in the backup,
+    /// and for which neither keys nor an account table make up. `subjects` maps the journal's identifiers to those in the backup.
+    #[must_use]
+    pub fn unkeyed_tables(
+        &self,
+        rules: &[TableErasure],
+        subjects: &BTreeMap<Identifiers, Identifiers>,
+        tables: &RestoredTables,
+    ) -> Vec<String> {
+        let ids = rules
+            .iter()
+            .flat_map(|rule| &rule.columns)
+            .filter(|(column, _)| is_id_column(column));
+        let accounts = self.0.iter().filter(|table| table.has_accounts(tables));
+        let traced =
+            accounts.flat_map(|table| table.by_address.columns.iter().chain(&table.by_key.columns));
+        let mut reliable = BTreeSet::from_iter(ids.chain(traced).map(|(_, name)| name));
+        reliable.retain(|name| {
+            subjects
+                .iter()
+                .all(|(journaled, in_backup)| in_backup.has(name) || !journaled.has(name))
+        });
+        let unkeyed = rules.iter().filter(|rule| {
+            rule.columns.values().any(|name| !reliable.contains(name))
+                && self
+                    .0
+                    .iter()
+                    .all(|keyed| keyed.is_lookup || keyed.by_key.table != rule.table)
+        });
+        unkeyed.map(|rule| rule.table.clone()).collect()
+    }
+
+    /// Adds the rules that select rows by key, and maps each subject to its identifiers in the backup.
     pub async fn adapt(
         &self,
         reader: &dyn Connector,
         tables: &RestoredTables,
         mut rules: Vec<TableErasure>,
         subjects: BTreeSet<Identifiers>,
-    ) -> anyhow::Result<(Vec<TableErasure>, BTreeSet<Identifiers>)> {
+    ) -> anyhow::Result<(Vec<TableErasure>, BTreeMap<Identifiers, Identifiers>)> {
         let fit = |rule: &TableErasure| prune_rules(vec![rule.clone()], tables).pop();
-        let searches = subjects.into_iter().map(|submitted| AccountSearch {
+        let searches = subjects.iter().cloned().map(|submitted| AccountSearch {
             submitted,
             known: Vec::new(),
         });
@@ -132,10 +176,7 @@ impl RecordedKeys {
             else {
                 continue;
             };
-            let restored = tables.get(&split_name(&by_address.table));
-            let is_unique =
-                |column: &String| restored.is_some_and(|t| t.unique_columns.contains(column));
-            let is_account_table = table.is_lookup || by_address.columns.keys().any(is_unique);
+            let is_account_table = table.has_accounts(tables);
             let resolution = Resolution {
                 table: Some(by_address.table),
                 columns: by_address.columns,
@@ -152,15 +193,28 @@ impl RecordedKeys {
             let Some(name) = accounts.address_name() else {
                 continue;
             };
-            let has_both = |search: &AccountSearch| {
-                search.submitted.has(name)
-                    && !account_key(&resolution, &search.submitted).is_empty()
+            let has_key =
+                |search: &AccountSearch| !account_key(&resolution, &search.submitted).is_empty();
+            // The lookup found no account for a subject without a key. If the backup has one, and no rule
+            // erases it by the address, it stays, and so must the rows under its address.
+            let uses = |rule: &TableErasure, name: &String| {
+                rule.columns.values().any(|other| other == name)
+            };
+            let checks_guests = table.is_lookup
+                && rules
+                    .iter()
+                    .any(|rule| resolution.yields.keys().any(|id| uses(rule, id)))
+                && !rules.iter().any(|rule| {
+                    split_name(&rule.table) == split_name(&table.by_key.table) && uses(rule, name)
+                });
+            let is_checked = |search: &AccountSearch| {
+                search.submitted.has(name) && (has_key(search) || checks_guests)
             };
             let (indexes, known): (Vec<usize>, Vec<AccountSearch>) = searches
                 .iter()
                 .cloned()
                 .enumerate()
-                .filter(|(_, s)| has_both(s))
+                .filter(|(_, s)| is_checked(s))
                 .unzip();
             let results = accounts
                 .search(&known)
@@ -175,7 +229,11 @@ impl RecordedKeys {
                     })
                 };
                 let ownership = ownerships.entry((index, name.clone())).or_default();
-                ownership.record(&found.unwrap_or_default(), is_own, is_account_table);
+                let found = found.unwrap_or_default();
+                match has_key(search) {
+                    true => ownership.record(&found, is_own, is_account_table),
+                    false => ownership.is_doubted |= !found.matches.is_empty(),
+                }
             }
         }
         for ((index, name), ownership) in ownerships {
@@ -183,12 +241,7 @@ impl RecordedKeys {
                 ownership.apply(&name, &mut search.submitted);
             }
         }
-        Ok((
-            rules,
-            searches
-                .into_iter()
-                .map(|search| search.submitted)
-                .collect(),
-        ))
+        let adapted = searches.into_iter().map(|search| search.submitted);
+        Ok((rules, subjects.into_iter().zip(adapted).collect()))
     }
 }

@@ -330,7 +330,7 @@ fn derive_history(source: &Source<'_>, records: &BTreeMap<String, Record>) -> So
         if record.suspended && !(name == source && history.has_read_source) {
             history.gaps.push(JournalGap::new(
                 &qualify(name),
-                "has erasures that are not in the bucket, because its backups were disabled",
+                "has erasures that are not in the bucket, because its backups were disabled (if it still runs, enable them again)",
             ));
         }
         let is_followed = |workflow: &&String| {

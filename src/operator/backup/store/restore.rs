@@ -14,7 +14,7 @@ use domicile_api::{BackupLocation, PrivacyDataStore, RightsWorkflow, labels, nam
 use domicile_backup::base_backup::RecoveryTarget;
 use domicile_backup::erasure_journal::{JournalBatch, JournalRow, UNARCHIVED_ROWS_FILE};
 use domicile_backup::restore_request::{CHECKED_KEYS_FILE, RESTORE_REQUEST_FILE, RestoreRequest};
-use domicile_backup::source_history::{DESCENDANT_KEYS_FILE, SOURCE_HISTORY_FILE};
+use domicile_backup::source_history::{DESCENDANT_KEYS_FILE, SOURCE_HISTORY_FILE, SourceHistory};
 use domicile_coordination::store_declaration::whole_store;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{
@@ -29,7 +29,7 @@ use std::sync::Arc;
 
 use super::erasure_history::{self, Source};
 use super::source_access::{self, SourceAccess};
-use super::target_adoption::targets_for_store;
+use super::target_adoption::{role_targets, targets_for_store};
 use super::{secret, source_journal, target};
 use crate::backup::{access, credentials};
 use crate::common::context::{call_api, format_error};
@@ -196,8 +196,11 @@ pub async fn prepare(
         let source = source.filter(|s| s.spec.is_multi_cluster() && s.uid() != store.uid());
         let remote = source.map_or(Ok(None), |source| erasing_workflow(owned, &source));
         let workflows = references.workflows.state();
-        if let Some(no_workflow) = missing_workflow_problem(store, restore, &workflows, remote) {
-            return Ok(Err(no_workflow));
+        let stores = [(source_namespace, source_store), (namespace, owned.name())];
+        if let Some(missing) = missing_workflow_problem(store, restore, &workflows, remote)
+            .or_else(|| missing_role_target_problem(stores, &workflows))
+        {
+            return Ok(Err(missing));
         }
     }
     let request = match RestoreRequest::new(restore, namespace, owned.name(), &store.spec.database)
@@ -289,15 +292,18 @@ pub async fn prepare(
             presented: keys_metadata.annotations(),
         };
         let (history, keys) = Box::pin(erasure_history::read(owned, &source)).await?;
-        // As for the entries, later erasures also run on this store.
-        let saved = |file| {
-            existing
-                .filter(|_| has_read_source)
-                .and_then(|secret| Some(secret_value(secret, file)?.to_vec()))
-        };
+        // As for the entries, later erasures also run on this store. Only a gap is checked again,
+        // because the user may have closed it.
+        let saved = existing
+            .filter(|_| has_read_source)
+            .and_then(|secret| secret_value(secret, SOURCE_HISTORY_FILE));
+        let saved = saved.and_then(|json| serde_json::from_slice::<SourceHistory>(json).ok());
+        let history = saved
+            .filter(|saved| saved.gaps.is_empty())
+            .unwrap_or(history);
         files.insert(
             SOURCE_HISTORY_FILE.to_owned(),
-            saved(SOURCE_HISTORY_FILE).unwrap_or(serde_json::to_vec(&history)?),
+            serde_json::to_vec(&history)?,
         );
         files.extend((!keys.is_empty()).then(|| (DESCENDANT_KEYS_FILE.to_owned(), keys)));
     }
@@ -435,6 +441,32 @@ fn missing_workflow_problem(
              let the restore start, add store {name} to the targets of a RightsWorkflow in namespace {namespace} of this cluster"
         ),
     ))
+}
+
+/// Returns a problem if a workflow erases from the source store as a declared role, but none does so from
+/// the new store. The stores are given by namespace and name.
+fn missing_role_target_problem(
+    [source, new]: [(&str, &str); 2],
+    workflows: &[Arc<RightsWorkflow>],
+) -> Option<Problem> {
+    let targets = |(namespace, store): (&str, &str)| {
+        let local = workflows
+            .iter()
+            .filter(|w| w.metadata.namespace.as_deref() == Some(namespace));
+        Vec::from_iter(local.flat_map(|workflow| role_targets(workflow, store)))
+    };
+    let present = targets(new);
+    let (target, role) = targets(source)
+        .into_iter()
+        .find(|(_, role)| present.iter().all(|(_, other)| other != role))?;
+    let message = format!(
+        "target {target} erases from source store {}/{}, but no target erases the same data in the new store. To let the restore start, \
+         declare the same roles in the new store, and add a copy of that target whose urlFrom names the Secret {}",
+        source.0,
+        source.1,
+        names::role_secret(new.1, role)
+    );
+    Some(problem(reasons::NOT_A_TARGET, message))
 }
 
 /// Returns the state of the restore container.

@@ -46,7 +46,8 @@ pub async fn find_pending_adoption(
     store: &str,
 ) -> anyhow::Result<Option<Problem>> {
     for workflow in references.workflows.state() {
-        let store_targets = targets_for_store(&workflow, store);
+        let mut store_targets = targets_for_store(&workflow, store);
+        store_targets.extend(role_targets(&workflow, store).map(|(target, _)| target.to_owned()));
         if workflow.namespace().as_deref() != Some(namespace) || store_targets.is_empty() {
             continue;
         }
@@ -138,6 +139,30 @@ pub(super) fn targets_for_store(workflow: &RightsWorkflow, store: &str) -> BTree
         store_ref.is_some_and(|store_ref| store_ref.name == store)
     });
     matching.map(|target| target.name.clone()).collect()
+}
+
+/// Returns the targets that use the Secret of a role that `store` declares, as those in additional
+/// databases do. Each comes with the role's name as that Secret spells it.
+pub(super) fn role_targets<'w>(
+    workflow: &'w RightsWorkflow,
+    store: &str,
+) -> impl Iterator<Item = (&'w str, &'w str)> + use<'w> {
+    let prefix = names::role_secret(store, "");
+    let targets = workflow
+        .spec
+        .targets
+        .iter()
+        .filter(|_| !workflow.is_shadow());
+    targets.filter_map(move |target| {
+        let secret = &target
+            .postgresql
+            .as_ref()?
+            .url_from
+            .as_ref()?
+            .secret_key_ref
+            .name;
+        Some((target.name.as_str(), secret.strip_prefix(&prefix)?))
+    })
 }
 
 /// Returns the target names in the workers' ConfigMap.
