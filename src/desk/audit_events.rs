@@ -71,7 +71,9 @@ pub fn describe_action(event: &AuditEvent) -> String {
         "opt-in-refused" => "tried to record an opt-in, and learned of an opt-out",
         "place-hold" => "placed a legal hold",
         "review-hold" => "reviewed and kept a legal hold",
-        "extend-hold" => "extended a legal hold to a system that has changed",
+        "extend-hold" => {
+            "extended a legal hold to a changed system, or to the account of its address"
+        }
         "release-hold" => "released a legal hold",
         "except" => "recorded an exception",
         "confirm-targets" => "confirmed the deletion in new or renamed systems",

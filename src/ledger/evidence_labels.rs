@@ -33,7 +33,7 @@ const LABELS: &[(&str, &str)] = &[
     ("awaitsSelection", "awaits a selection of accounts"),
     ("earlierDeletion", "earlier request that may have left data"),
     ("selectOnlyOne", "only one account can be selected"),
-    ("approved", "already approved"),
+    ("approved", "needs only the selection"),
     (
         "sharedIdentifiers",
         "not searched by, because another account shares it",

@@ -9,6 +9,8 @@ mod coverage;
 mod key_rotation;
 mod subjects;
 
+pub use subjects::UnresolvedHold;
+
 use std::collections::BTreeSet;
 use std::time::Duration;
 

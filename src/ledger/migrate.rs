@@ -275,10 +275,16 @@ const MIGRATIONS: &[Migration] = &[
         compatible_since: 4,
         sql: include_str!("migrations/0039_subject_identity.sql"),
     },
+    Migration {
+        version: 40,
+        name: "hold_lookups",
+        compatible_since: 4,
+        sql: include_str!("migrations/0040_hold_lookups.sql"),
+    },
 ];
 
 /// The schema version that this release installs. The release cannot use an older schema.
-pub const SCHEMA_VERSION: i32 = 39;
+pub const SCHEMA_VERSION: i32 = 40;
 
 /// The advisory lock that serializes migrations. The value is arbitrary, but must be the same in
 /// all releases.

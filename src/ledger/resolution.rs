@@ -78,6 +78,31 @@ pub struct FoundAccounts {
     pub holders: Vec<(Identifiers, Vec<Identifiers>)>,
 }
 
+impl FoundAccounts {
+    /// Adds what the same lookup found in a copy of the database, in which an ID means the same person.
+    pub fn merge(&mut self, copy: Self, resolution: &Resolution) {
+        let has = |accounts: &[Identifiers], account: &Identifiers| {
+            accounts
+                .iter()
+                .any(|other| account_key(resolution, other) == account_key(resolution, account))
+        };
+        for (accounts, added) in [
+            (&mut self.matches, copy.matches),
+            (&mut self.named, copy.named),
+        ] {
+            let added = Vec::from_iter(added.into_iter().filter(|account| !has(accounts, account)));
+            accounts.extend(added);
+        }
+        self.named.retain(|account| !has(&self.matches, account));
+        for (address, holders) in copy.holders {
+            match self.holders.iter_mut().find(|(other, _)| *other == address) {
+                Some((_, known)) => known.extend(holders),
+                None => self.holders.push((address, holders)),
+            }
+        }
+    }
+}
+
 /// Returns the identifiers that tell an account from others.
 #[must_use]
 pub fn account_key(resolution: &Resolution, account: &Identifiers) -> Identifiers {
@@ -126,5 +151,33 @@ impl Workflow {
             .values()
             .all(|name| identifiers.has(name));
         is_needed.then(|| resolution.target.clone())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn account_matches_if_it_has_the_address_in_any_copy() {
+        let resolution =
+            from_value(json!({"target": "t", "where": {"email": "email"}, "yields": {"id": "id"}}))
+                .unwrap();
+        let accounts = |ids: &[&str]| {
+            Vec::from_iter(ids.iter().map(|id| Identifiers::from_iter([("id", *id)])))
+        };
+        let found = |matches, named| FoundAccounts {
+            matches: accounts(matches),
+            named: accounts(named),
+            holders: Vec::new(),
+        };
+        let mut merged = found(&["1"], &["2", "4"]);
+        merged.merge(found(&["1", "2", "3"], &["4"]), &resolution);
+        assert_eq!(
+            (merged.matches, merged.named),
+            (accounts(&["1", "2", "3"]), accounts(&["4"]))
+        );
     }
 }

@@ -615,6 +615,12 @@ pub struct LedgerCounts {
     /// Whether any legal hold is active.
     #[serde(default)]
     pub has_holds: bool,
+    /// When the latest hold was placed, even if it has been released.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_hold_at: Option<Timestamp>,
+    /// When the latest active hold was placed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_active_hold_at: Option<Timestamp>,
 }
 
 impl LedgerCounts {

@@ -88,6 +88,10 @@ pub struct Workflow {
     pub remote_targets: Vec<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resolve: Option<Resolution>,
+    /// The targets whose store is a restore of the resolving target's, or its source. Any of them may be
+    /// the one that the application uses, so lookups run in all.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub resolve_copies: Vec<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mail: Option<Mail>,
     /// The connection parameters of the ledger.

@@ -24,6 +24,7 @@
 //! - `key_pins`: makes the ledger of a multi-cluster store refuse superseded keys
 //! - `desk`: checks the desk's Secrets and plans the rotation of its cookie keys
 //! - `referenced_secrets`: the user-provided Secrets that the spec references
+//! - `store_copies`: the targets in which account lookups run too
 //! - `store_database`: the hosts through which a database is reached
 //! - `locality`: the Kubernetes cluster of each pool and target, if the ledger spans several
 //! - `clusters` and `agreement`: the state that those clusters share, and their differences
@@ -67,6 +68,7 @@ mod rule_checks;
 pub mod scaling;
 pub mod shared_keys;
 pub mod step;
+mod store_copies;
 pub mod store_database;
 mod store_residency;
 pub mod targets;

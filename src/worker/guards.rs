@@ -32,7 +32,8 @@ pub struct HeldSubjects {
 }
 
 /// Returns an error that pauses the whole target.
-fn blocked(cause: &str) -> TargetError {
+#[must_use]
+pub fn blocked(cause: &str) -> TargetError {
     TargetError::new(
         FailureReason::Missing,
         format!("erasures are suspended, because {cause}"),
@@ -40,6 +41,12 @@ fn blocked(cause: &str) -> TargetError {
 }
 
 impl HeldSubjects {
+    /// Returns whether a claim has reported holds, and others than those loaded.
+    #[must_use]
+    pub fn has_changed(&self, digest: Option<&str>) -> bool {
+        digest.is_some() && digest != self.version.as_ref().map(|(digest, _)| digest.as_str())
+    }
+
     /// Loads the holds that a claim has reported as `digest`. Fails if some holds may be unknown, or
     /// cannot match.
     pub async fn refresh(
@@ -51,7 +58,7 @@ impl HeldSubjects {
     ) -> Result<(), TargetError> {
         if workflow.ledger_replacement.is_some_and(|r| !r.accepted) {
             return Err(blocked(
-                "the ledger lacks the legal holds of the workflow's earlier ledger: see the Ready condition",
+                "the ledger lacks legal holds that the workflow has stored: see the Ready condition",
             ));
         }
         let Some(digest) = digest else {

@@ -36,6 +36,7 @@ pub mod evidence;
 pub mod export_loop;
 pub mod failing_connector;
 pub mod guards;
+mod hold_resolution;
 mod http;
 pub mod lease;
 pub mod load_monitor;
@@ -347,6 +348,11 @@ impl Worker {
                 if matches!(operation, Operation::Erase | Operation::Export) {
                     continue;
                 }
+                let copies = workflow
+                    .resolve_copies
+                    .iter()
+                    .filter(|_| operation == Operation::Resolve);
+                let copies = copies.filter_map(|name| active.running.get(name));
                 let operation_loop = OperationLoop {
                     executor: OperationExecutor {
                         operation,
@@ -354,6 +360,9 @@ impl Worker {
                         workflow: workflow.clone(),
                         ledger: active.ledger.clone(),
                         connector: self.new_connector(&workflow.name, target),
+                        copies: copies
+                            .map(|(copy, _)| self.new_connector(&workflow.name, copy))
+                            .collect(),
                         keys: keys.clone(),
                     },
                     region: self.args.region.clone(),

@@ -32,6 +32,8 @@ pub struct OperationExecutor {
     pub workflow: Arc<Workflow>,
     pub ledger: Ledger,
     pub connector: Box<dyn Connector>,
+    /// See [`resolve_batch`].
+    pub copies: Vec<Box<dyn Connector>>,
     pub keys: Keyring,
 }
 
@@ -187,7 +189,7 @@ impl OperationExecutor {
                 resolve_batch(
                     &self.ledger,
                     &self.keys,
-                    &*self.connector,
+                    (&*self.connector, &self.copies),
                     &self.workflow,
                     &steps,
                 )

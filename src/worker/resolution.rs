@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use domicile_api::rights_targets::NoAccountAction;
 use domicile_connectors::{AccountTable, Connector, FailureReason, SubjectResults, TargetError};
 use domicile_ledger::encryption::Keyring;
 use domicile_ledger::model::Evidence;
@@ -12,18 +13,22 @@ use domicile_ledger::{ClaimedStep, Ledger, retry_while_unavailable};
 /// A backstop. While the ledger is unavailable, the lease expires first and cancels the batch.
 const LEDGER_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Returns a result for each step. The caller records only the failures in the ledger.
+/// Returns a result for each step. The caller records only the failures in the ledger. `copies` are those
+/// of [`Workflow::resolve_copies`] that this worker may reach.
 pub async fn resolve_batch(
     ledger: &Ledger,
     keys: &Keyring,
-    connector: &dyn Connector,
+    (connector, copies): (&dyn Connector, &[Box<dyn Connector>]),
     workflow: &Workflow,
     steps: &[&ClaimedStep],
 ) -> Result<SubjectResults<Evidence>, TargetError> {
-    let resolution = workflow
-        .resolve
-        .as_ref()
-        .ok_or_else(|| failure("the workflow no longer has spec.resolve"))?;
+    let resolution = workflow.resolve.clone();
+    let mut resolution =
+        resolution.ok_or_else(|| failure("the workflow no longer has spec.resolve"))?;
+    if copies.len() < workflow.resolve_copies.len() {
+        resolution.if_no_account = Some(NoAccountAction::Review);
+    }
+    let resolution = &resolution;
     let searches = retry_while_unavailable(LEDGER_TIMEOUT, || ledger.account_searches(keys, steps));
     let searches = searches.await.map_err(failure)?;
     let resolver = workflow
@@ -31,9 +36,36 @@ pub async fn resolve_batch(
         .iter()
         .find(|t| t.name == resolution.target);
     let rules = resolver.map_or(&[][..], Target::table_rules);
-    let matches = AccountTable::new(connector, resolution, rules)
+    let mut matches = AccountTable::new(connector, resolution, rules)
         .search(&searches)
         .await?;
+    for copy in copies {
+        match AccountTable::new(&**copy, resolution, rules)
+            .search(&searches)
+            .await
+        {
+            Ok(in_copy) => {
+                for (found, in_copy) in matches.iter_mut().zip(in_copy) {
+                    match (found, in_copy) {
+                        (Ok(found), Ok(in_copy)) => found.merge(in_copy, resolution),
+                        (found, Err(error)) => *found = Err(error),
+                        (Err(_), Ok(_)) => {}
+                    }
+                }
+            }
+            // A copy that is down must not delay the data subjects who were found without it.
+            Err(error) => {
+                for found in &mut matches {
+                    if found.as_ref().is_ok_and(|found| found.matches.is_empty()) {
+                        *found = Err(failure(format!(
+                            "the account may be in a restored copy of the store: {}",
+                            error.detail
+                        )));
+                    }
+                }
+            }
+        }
+    }
     let lookups = steps.iter().zip(&matches);
     let lookups =
         Vec::from_iter(lookups.filter_map(|(step, found)| Some((*step, found.as_ref().ok()?))));

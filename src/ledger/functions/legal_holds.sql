@@ -268,7 +268,33 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET j
     WHERE h.released_at IS NULL AND h.spellings IS NOT NULL AND target_name <> ALL (h.excluded_targets)
 $$;
 
--- Returns a digest of the IDs of those holds, or null. It is volatile so that it sees each hold that
+-- Returns the encrypted identifiers of holds whose accounts no worker has looked up. After a day, an
+-- address may have a new owner.
+CREATE OR REPLACE FUNCTION worker.unresolved_holds() RETURNS TABLE (id uuid, epoch date, wrapped_key bytea, spellings bytea)
+LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off AS $$
+    SELECT h.id, h.epoch, h.wrapped_key, h.spellings FROM ledger.legal_hold h
+    WHERE h.released_at IS NULL AND h.spellings IS NOT NULL AND h.resolved_at IS NULL AND h.placed_at > now() - interval '1 day'
+    ORDER BY h.id LIMIT 200
+$$;
+
+-- Records the lookups of holds. Only a hold that gets further identifiers has `spellings` and `hashes`.
+CREATE OR REPLACE FUNCTION worker.resolve_holds(results jsonb) RETURNS void
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off AS $$
+DECLARE result record;
+BEGIN
+    PERFORM ledger.durably();
+    PERFORM pg_advisory_xact_lock(hashtext('ledger.legal_hold'));
+    FOR result IN SELECT * FROM jsonb_to_recordset(results) AS g (id uuid, spellings bytea, hashes bytea[], key_fingerprint bytea) LOOP
+        UPDATE ledger.legal_hold h SET resolved_at = now(), spellings = coalesce(result.spellings, h.spellings), hashes = h.hashes || result.hashes
+        WHERE h.id = result.id AND h.spellings IS NOT NULL AND h.resolved_at IS NULL AND h.key_fingerprint = result.key_fingerprint;
+        IF FOUND AND result.spellings IS NOT NULL THEN
+            PERFORM ledger.write_down(NULL, NULL, jsonb_build_object('act', 'extend-hold', 'details', jsonb_build_object('hold', result.id)));
+        END IF;
+    END LOOP;
+END
+$$;
+
+-- Returns a digest of the holds that cover a target, or null. It is volatile so that it sees each hold that
 -- precedes a claim in the same statement.
 CREATE OR REPLACE FUNCTION worker.held_subjects_digest(target_name text) RETURNS text
 LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off AS $$
@@ -276,7 +302,7 @@ BEGIN
     IF NOT ledger.has_legal_holds() THEN
         RETURN NULL;
     END IF;
-    RETURN (SELECT encode(sha256(string_agg(uuid_send(h.id), '' ORDER BY h.id)), 'hex') FROM worker.held_subjects(target_name) h);
+    RETURN (SELECT encode(sha256(string_agg(uuid_send(h.id) || int4send(length(h.spellings)), '' ORDER BY h.id)), 'hex') FROM worker.held_subjects(target_name) h);
 END
 $$;
 

@@ -50,6 +50,8 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET m
         FROM ledger.step s GROUP BY s.lane)
     SELECT jsonb_build_object(
         'at', now(), 'has_holds', ledger.has_legal_holds(),
+        'last_hold_at', (SELECT max(h.placed_at) FROM ledger.legal_hold h),
+        'last_active_hold_at', (SELECT max(h.placed_at) FROM ledger.legal_hold h WHERE h.released_at IS NULL),
         -- True if no stored data depends on the workflow's keys.
         'empty', NOT EXISTS (SELECT FROM ledger.request) AND NOT EXISTS (SELECT FROM ledger.closed)
             AND NOT EXISTS (SELECT FROM ledger.erased) AND NOT EXISTS (SELECT FROM ledger.suppression) AND NOT ledger.has_legal_holds(),

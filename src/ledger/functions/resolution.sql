@@ -146,7 +146,7 @@ BEGIN
         SELECT * FROM jsonb_to_recordset(results) AS g (
             request uuid, lane integer, lease uuid, evidence jsonb, identifiers bytea, names text[], hashes bytea,
             search_hashes bytea[], folded_hashes bytea[], shared_hashes bytea[], candidates bytea, selected_accounts integer[],
-            contradicted boolean)
+            contradicted boolean, replaced_hashes bytea[])
     LOOP
         UPDATE ledger.step s
         SET state = 'done', outcome = 'applied', lease = NULL, worker = NULL, due_at = NULL, finished_at = now(),
@@ -159,7 +159,7 @@ BEGIN
         -- `subject` and `content` stay, so that a repeated submission is still recognized.
         UPDATE ledger.request r
         SET submitted_identifiers = coalesce(r.submitted_identifiers, r.sealed), sealed = result.identifiers, names = result.names,
-            folded_hashes = nullif(ARRAY(SELECT DISTINCT unnest(r.folded_hashes || result.folded_hashes)), '{}'),
+            folded_hashes = nullif(ARRAY(SELECT unnest(r.folded_hashes || result.folded_hashes) EXCEPT SELECT unnest(result.replaced_hashes)), '{}'),
             hashes = result.hashes, candidates = result.candidates, selected_accounts = result.selected_accounts,
             contradicted = result.contradicted, resolver_changed = false,
             state = CASE WHEN result.evidence ? 'awaitsSelection' THEN 'awaiting-approval' ELSE r.state END
@@ -168,6 +168,11 @@ BEGIN
         SELECT result.request, unnest(result.search_hashes)
         EXCEPT SELECT m.request, m.person FROM ledger.mention m WHERE m.request = result.request;
         UPDATE ledger.mention m SET shared = true WHERE m.request = result.request AND m.person = ANY (result.shared_hashes);
+        IF result.replaced_hashes <> '{}' THEN
+            -- An opt-out keeps them, because they are in the suppression list already.
+            DELETE FROM ledger.mention m USING ledger.request r
+            WHERE r.id = result.request AND r.kind <> 'opt-out' AND m.request = result.request AND m.person = ANY (result.replaced_hashes);
+        END IF;
         -- If an account has appeared since a lookup without a match, the earlier results are void.
         UPDATE ledger.step s
         SET state = 'parked', outcome = NULL, until = NULL, evidence = NULL, finished_at = NULL, rules = NULL,

@@ -1,15 +1,18 @@
-//! Decrypts the identifiers of legal holds, for workers and for staff.
+//! Decrypts the identifiers of legal holds, for workers and for staff, and adds those of their accounts.
 
 use std::time::Duration;
 
+use serde_json::{Value, json};
 use tokio_postgres::Row;
 use tokio_postgres::types::Type;
 use uuid::Uuid;
 
+use super::coverage::list_spellings;
 use crate::Ledger;
 use crate::casework::{Casework, CaseworkError};
-use crate::encryption::Keyring;
+use crate::encryption::{Keyring, WrappedKey};
 use crate::identifier_variants::{fold, normalize};
+use crate::json::encode_bytea;
 use crate::model::Identifiers;
 use crate::pool::Query;
 
@@ -17,6 +20,16 @@ const HELD_SUBJECTS_QUERY: Query = Query {
     sql: "SELECT * FROM worker.held_subjects($1)",
     types: &[Type::TEXT],
     timeout: Duration::from_secs(5),
+};
+const UNRESOLVED_QUERY: Query = Query {
+    sql: "SELECT * FROM worker.unresolved_holds()",
+    types: &[],
+    timeout: Duration::from_secs(5),
+};
+const RESOLVE_QUERY: Query = Query {
+    sql: "SELECT worker.resolve_holds($1)",
+    types: &[Type::JSONB],
+    timeout: Duration::from_secs(10),
 };
 const LOG_ACCESS_QUERY: Query = Query {
     sql: "SELECT staff.log_hold_access($1, $2)",
@@ -38,7 +51,58 @@ fn decrypt_spellings(keyring: &Keyring, row: &Row) -> Result<Identifiers, Casewo
     )?)
 }
 
+/// A hold whose accounts no worker has looked up.
+pub struct UnresolvedHold {
+    key: WrappedKey,
+    pub spellings: Identifiers,
+}
+
 impl Ledger {
+    /// Returns a page of the holds that await a lookup.
+    pub async fn unresolved_holds(
+        &self,
+        keyring: &Keyring,
+    ) -> Result<Vec<UnresolvedHold>, CaseworkError> {
+        let rows = self.pool.query(&UNRESOLVED_QUERY, &[]).await?;
+        let parse = |row: &Row| {
+            let key = WrappedKey {
+                request: row.try_get(0)?,
+                epoch: row.try_get(1)?,
+                bytes: row.try_get(2)?,
+            };
+            Ok(UnresolvedHold {
+                key,
+                spellings: decrypt_spellings(keyring, row)?,
+            })
+        };
+        rows.iter().map(parse).collect()
+    }
+
+    /// Records the lookups of holds, each with the identifiers to add.
+    pub async fn resolve_holds(
+        &self,
+        keyring: &Keyring,
+        results: &[(UnresolvedHold, Identifiers)],
+    ) -> Result<(), CaseworkError> {
+        let mut records = Vec::new();
+        for (hold, added) in results {
+            let mut spellings = list_spellings(added, &[]);
+            let (hashes, fingerprint) = keyring.hash_spellings(&spellings);
+            spellings.merge(&hold.spellings);
+            let ciphertext = keyring.encrypt_json(&hold.key, "identifiers", &spellings)?;
+            records.push(json!({
+                "id": hold.key.request,
+                "spellings": (!added.is_empty()).then(|| encode_bytea(ciphertext)),
+                "hashes": Vec::from_iter(hashes.iter().map(encode_bytea)),
+                "key_fingerprint": encode_bytea(fingerprint),
+            }));
+        }
+        self.pool
+            .query(&RESOLVE_QUERY, &[&Value::Array(records)])
+            .await?;
+        Ok(())
+    }
+
     /// Returns the spellings of each data subject who is under a hold at a target.
     pub async fn held_subjects(
         &self,

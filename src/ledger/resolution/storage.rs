@@ -246,14 +246,17 @@ impl<'a> PendingResolution<'a> {
         } else {
             Vec::new()
         };
+        let mut replaced_hashes = Vec::new();
         if decision.summary.contradictory && !decision.summary.awaits_selection {
-            // A lookup must not report the owner of a mistyped ID as erased.
-            let own = all_search_hashes(keyring, &decision.identifiers);
-            let ids = all_search_hashes(
+            // A lookup must not report the owner of a mistyped ID as erased, and a hold on that person
+            // must not delay the request.
+            let own = all_hashes(keyring, &decision.identifiers);
+            replaced_hashes = all_hashes(
                 keyring,
                 &account_key(self.lookup.resolution, &self.lookup.submitted),
             );
-            shared_hashes.extend(ids.into_iter().filter(|hash| !own.contains(hash)));
+            replaced_hashes.retain(|hash| !own.contains(hash));
+            shared_hashes.extend(replaced_hashes.iter().cloned());
         }
         let search_forms = identifiers().flat_map(|(name, value)| {
             scheme
@@ -278,6 +281,7 @@ impl<'a> PendingResolution<'a> {
             "search_hashes": search_hashes,
             "folded_hashes": folded_hashes,
             "shared_hashes": shared_hashes,
+            "replaced_hashes": replaced_hashes,
             "candidates": encode_bytea(keyring.encrypt_json(&self.key, CANDIDATES_PURPOSE, &decision.candidates)?),
             "selected_accounts": decision.selection,
             "unresolved_targets": decision.unresolved_targets,
@@ -297,6 +301,23 @@ fn all_search_hashes(keyring: &Keyring, identifiers: &Identifiers) -> Vec<String
                     .map(truncate),
             );
         }
+    }
+    hashes
+}
+
+/// Like [`all_search_hashes`], with those by which a hold matches.
+fn all_hashes(keyring: &Keyring, identifiers: &Identifiers) -> Vec<String> {
+    let (scheme, mut hashes) = (keyring.scheme(), all_search_hashes(keyring, identifiers));
+    for (name, form) in identifiers
+        .iter()
+        .flat_map(|(name, value)| hold_forms(&scheme, name, value))
+    {
+        hashes.extend(
+            keyring
+                .hash_under_all_names(name, &form)
+                .iter()
+                .map(truncate),
+        );
     }
     hashes
 }

@@ -34,6 +34,10 @@ pub struct LedgerSummary {
     pub empty: bool,
     /// Whether any legal hold is active.
     pub has_holds: bool,
+    /// When the latest legal hold was placed, even if it has been released.
+    pub last_hold_at: Option<Timestamp>,
+    /// When the latest active hold was placed.
+    pub last_active_hold_at: Option<Timestamp>,
     /// The time of the read, by the ledger's clock.
     pub read_at: Timestamp,
     /// Whether any request matched no data and needs a manual review.
@@ -104,6 +108,8 @@ impl From<&LedgerCounts> for LedgerSummary {
             epochs: counts.epochs.iter().copied().collect(),
             empty: counts.empty,
             has_holds: counts.has_holds,
+            last_hold_at: counts.last_hold_at,
+            last_active_hold_at: counts.last_active_hold_at,
             read_at: counts.at,
             in_review: counts.nobody_found() > 0,
             failing: collect_failures(|s| s.target_failure.as_ref()),

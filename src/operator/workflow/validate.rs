@@ -21,6 +21,7 @@ use super::components::WORKER;
 use super::observe::ObservedState;
 use super::referenced_secrets::UrlDatabase;
 use super::rule_checks::check_rules;
+use super::store_copies::resolve_copies;
 use super::store_database::store_database;
 use super::store_residency;
 use crate::common::effective_policy::{PolicyUsage, Problem};
@@ -216,7 +217,7 @@ fn resolve_config(
             None
         }
     };
-    let mut targets = Vec::new();
+    let (mut targets, resolve_copies) = (Vec::new(), resolve_copies(observed));
     for target in &spec.targets {
         match resolve_target(observed, target) {
             Ok(resolved) => targets.extend(resolved),
@@ -228,7 +229,10 @@ fn resolve_config(
             && observed.locality().has_target(target)
         {
             let mut store_access = entry(access, &store.name);
-            let resolution = spec.resolution_at(&target.name);
+            let resolution = spec
+                .resolve
+                .as_ref()
+                .filter(|r| r.target == target.name || resolve_copies.contains(&target.name));
             store_access
                 .tables
                 .extend(table_access(postgres, resolution));
@@ -301,6 +305,7 @@ fn resolve_config(
                 cluster: None,
                 remote_targets: Vec::new(),
                 resolve: spec.resolve.clone(),
+                resolve_copies,
                 mail: spec.mail.as_ref().map(workflow_file::Mail::from),
                 ledger,
                 targets,

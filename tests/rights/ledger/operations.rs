@@ -298,3 +298,31 @@ async fn pending_steps_follow_resolving_target_and_target_type() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn erasure_waits_for_another_lookup_after_an_hour() {
+    with_timeout(async {
+        let (fixture, targets) = (LedgerFixture::new().await, two_targets());
+        let worker = &fixture.worker;
+        worker
+            .publish_targets_with(1, &targets, Some("a"))
+            .await
+            .unwrap();
+        let mut submission = unique_deletion(false);
+        submission.options.resolve_at = Some("a".to_owned());
+        fixture.submit(&submission, &targets).await;
+        let found = json!({"evidence": {"found": true, "accounts": 1}});
+        finish_lookup(&fixture, "a", found.clone()).await;
+        let age = "UPDATE ledger.target SET ruled_at = ruled_at - interval '2 hours'; \
+            UPDATE ledger.step SET finished_at = finished_at - interval '61 minutes'";
+        fixture.superuser.batch_execute(age).await.unwrap();
+        for target in ["a", "b"] {
+            assert!(claim_steps(worker, target, 10).await.is_empty());
+        }
+        finish_lookup(&fixture, "a", found).await;
+        for target in ["a", "b"] {
+            assert_eq!(claim_steps(worker, target, 10).await.len(), 1);
+        }
+    })
+    .await;
+}

@@ -162,6 +162,7 @@ fn is_significant_change(before: &LedgerState, after: &LedgerState) -> bool {
                 ),
                 (t.retired, t.findings, t.revision),
                 (t.rules_digests, t.sync_error),
+                (t.last_hold_at, t.last_active_hold_at),
             )
         });
         (failed, facts)

@@ -50,3 +50,66 @@ fn legal_hold_blocks_the_deletion_of_its_workflow() {
     cluster.delete_workflow();
     assert_eq!(cluster.planned_steps(), [""; 0]);
 }
+
+#[test]
+fn ledger_that_loses_a_hold_suspends_erasures_until_the_loss_is_accepted() {
+    let mut cluster = cluster_with_requests(1);
+    initialize_ledger_store(&mut cluster, "1");
+    let is_suspended_with = |cluster: &mut FakeCluster, last, last_active| {
+        let at = |second: Option<i64>| second.map(|s| jiff::Timestamp::from_second(s).unwrap());
+        (
+            cluster.ledger.last_hold_at,
+            cluster.ledger.last_active_hold_at,
+        ) = (at(last), at(last_active));
+        cluster.tick();
+        cluster.settle();
+        let is_suspended = workflow_config(cluster)
+            .ledger_replacement
+            .is_some_and(|r| !r.accepted);
+        assert_eq!(
+            cluster.condition(READY).1 == reasons::LEDGER_REPLACED,
+            is_suspended
+        );
+        is_suspended
+    };
+    // A hold is placed, is released and expires. The next one is lost, and another is placed.
+    let states = [
+        (Some(1), Some(1)),
+        (Some(1), None),
+        (None, None),
+        (Some(2), Some(2)),
+        (None, None),
+        (Some(3), Some(3)),
+    ];
+    let suspended = states.map(|(last, active)| is_suspended_with(&mut cluster, last, active));
+    assert_eq!(suspended, [false, false, false, false, true, true]);
+
+    cluster.update_workflow(|w| {
+        w.annotations_mut().insert(
+            labels::ACCEPT_LOST_LEDGER.into(),
+            "1970-01-01T00:00:02Z".into(),
+        );
+    });
+    assert!(!is_suspended_with(&mut cluster, Some(3), Some(3)));
+    assert!(is_suspended_with(&mut cluster, Some(2), Some(2)));
+}
+
+#[test]
+fn returning_from_another_ledger_that_has_data_needs_a_confirmation_too() {
+    let mut cluster = cluster_with_requests(1);
+    for system_identifier in ["1", "2", "1"] {
+        initialize_ledger_store(&mut cluster, system_identifier);
+    }
+    assert_eq!(cluster.condition(READY).1, reasons::LEDGER_REPLACED);
+    cluster.update_workflow(|w| {
+        w.annotations_mut()
+            .insert(labels::ACCEPT_LOST_LEDGER.into(), "2".into());
+    });
+    cluster.settle();
+    assert!(
+        workflow_config(&cluster)
+            .ledger_replacement
+            .unwrap()
+            .accepted
+    );
+}
