@@ -12,7 +12,8 @@ pub const SCHEMA_SQL: &str = "
     CREATE TABLE newsletter (email text, note text);
     CREATE TABLE invoice (customer_id int, note text)";
 pub const BILLING_DATABASE: &str = "billing";
-pub const BILLING_SCHEMA_SQL: &str = "CREATE TABLE payer (customer_id int, note text)";
+pub const BILLING_SCHEMA_SQL: &str =
+    "CREATE TABLE payer (customer_id int, note text); CREATE TABLE receipt (email text, note text)";
 pub const ACCOUNTS_SQL: &str = "SELECT id, email, phone FROM customer ORDER BY id";
 /// Selects the data subjects who have an account, with their opt-out flags: `1 2-sale 3-calls`.
 pub const CUSTOMERS_SQL: &str = "SELECT string_agg(concat(right(phone, 4)::int, CASE WHEN no_sale THEN '-sale' END, \
@@ -92,6 +93,18 @@ impl Data {
         inserts.concat()
     }
 
+    /// Returns the SQL that adds the accounts to the billing database.
+    pub fn billing_sql(&mut self, accounts: &[Account], now: usize) -> String {
+        let receipts = Vec::from_iter(accounts.iter().map(|account| {
+            let marker = self.mark("receipt", &[account.subject], now);
+            format!(
+                "INSERT INTO receipt VALUES ('{}', {marker});",
+                account.email
+            )
+        }));
+        receipts.concat() + &self.fill_sql("payer", accounts, now)
+    }
+
     pub fn message_sql(&mut self, from: &Account, to: &Account, now: usize) -> String {
         let marker = self.mark("message", &[from.subject, to.subject], now);
         format!(
@@ -114,14 +127,11 @@ impl Data {
     }
 }
 
-pub fn change_address_sql(account: &Account, address: &str) -> String {
-    let update = |table| {
-        format!(
-            "UPDATE {table} SET email = '{address}' WHERE email = '{}';",
-            account.email
-        )
-    };
-    update("customer") + &update("newsletter")
+pub fn change_address_sql(table: &str, account: &Account, address: &str) -> String {
+    format!(
+        "UPDATE {table} SET email = '{address}' WHERE email = '{}';",
+        account.email
+    )
 }
 
 /// The choices in the workflow's manifest. A restore does not rewind them.
@@ -177,7 +187,8 @@ impl Manifest {
         }})];
         targets.extend(data.has_billing.then(|| {
             json!({"name": BILLING_DATABASE, "regions": ["here"], "system": {
-                "type": "PostgreSQL", "erase": [{"table": "payer", "where": {"customer_id": id}}],
+                "type": "PostgreSQL",
+                "erase": [{"table": "payer", "where": {"customer_id": id}}, {"table": "receipt", "where": {"email": "email"}}],
             }})
         }));
         let former = self

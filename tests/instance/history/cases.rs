@@ -2,9 +2,9 @@
 //! accounts remain in the end. Data subjects 1 to 3 have signed up before it begins.
 
 use super::events::Event::{
-    AddDatabase, AddPhoneRule, AddTable, ChangeAddress, CoverTables, DisableBackups, Hold,
-    MarkRecoveryTarget, Message, OptIn, Release, RenameIdentifier, RenameTarget, Request, Restore,
-    RestoreAgain, Review, SignUp, TakeAddressOf,
+    AddDatabase, AddPhoneRule, AddTable, ChangeAddress, CoverTables, DisableBackups, GuestDeletion,
+    Hold, MarkRecoveryTarget, Message, MistypedHold, OptIn, Release, RenameIdentifier,
+    RenameTarget, Request, Restore, RestoreAgain, Review, SignUp, TakeAddressOf,
 };
 use super::events::{Approval, Event, Given, Kind, Link, Subject};
 
@@ -36,6 +36,7 @@ cases! {
     mistyped_id_reaches_nobody_else: [
         Request(Kind::Access, 1, Given::AddressAndIdOf(2), Approval::NotNeeded), Review, erase(1, Given::AddressAndIdOf(2)),
     ] => "2 3";
+    hold_on_the_owner_of_a_mistyped_id_delays_nobody: [Hold(2), erase(1, Given::AddressAndIdOf(2)), Review] => "2 3";
     address_with_a_capital_letter_erases_the_stored_spelling: [erase(1, Given::CapitalizedAddress)] => "2 3";
     address_that_changes_owners_after_the_lookup_erases_only_the_requester: [
         erase_after_approval(1, Given::Address), ChangeAddress(1), TakeAddressOf(2, 1),
@@ -53,6 +54,11 @@ cases! {
     hold_protects_rows_from_the_erasure_of_another_subject: [
         Message(1, 2), Hold(2), erase(1, Given::AddressAndId), erase(3, Given::AddressAndId), Release(2),
     ] => "2";
+    hold_with_a_mistyped_id_protects_the_account_of_its_address: [Message(1, 2), MistypedHold(2, 3), erase(1, Given::AddressAndId)] => "2 3";
+    restore_spares_the_former_owner_of_an_address: [
+        AddDatabase, MarkRecoveryTarget, ChangeAddress(1), ChangeAddress(2), GuestDeletion(1), SignUp(4), TakeAddressOf(4, 2),
+        erase(4, Given::Address), Restore,
+    ] => "1 2 3";
     opt_outs_need_only_the_identifiers_of_their_purpose_in_any_spelling: [
         AddPhoneRule, opt_out(1, Given::FormattedPhone), opt_out(2, Given::Id),
     ] => "1-calls 2-sale 3";
@@ -62,7 +68,9 @@ cases! {
     restored_store_issues_no_id_of_an_open_request: [
         MarkRecoveryTarget, SignUp(4), erase_after_approval(4, Given::AddressAndId), Restore, SignUp(5),
     ] => "1 2 3 5";
-    restore_replays_erasures_in_an_additional_database: [AddDatabase, MarkRecoveryTarget, erase(1, Given::AddressAndId), Restore] => "2 3";
+    restore_replays_erasures_in_an_additional_database_by_the_addresses_in_the_backup: [
+        AddDatabase, MarkRecoveryTarget, ChangeAddress(2), TakeAddressOf(1, 2), erase(1, Given::Address), Restore,
+    ] => "2 3";
     second_restore_replays_the_erasures_of_the_first_restored_store: [
         MarkRecoveryTarget, Restore, erase(1, Given::Address), Hold(2), RestoreAgain, erase(2, Given::AddressAndId),
     ] => "3";

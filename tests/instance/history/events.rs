@@ -53,6 +53,10 @@ pub enum Event {
     /// The first data subject takes the address with which the second signed up, if it is free.
     TakeAddressOf(Subject, Subject),
     Request(Kind, Subject, Given, Approval),
+    /// Someone without an account asks for the erasure of the address with which a data subject signed up.
+    GuestDeletion(Subject),
+    /// The hold has the first data subject's address, and by mistake the ID of the second.
+    MistypedHold(Subject, Subject),
     /// Staff approve the waiting requests, select the requesters' accounts, and make corrections.
     Review,
     Hold(Subject),
@@ -82,9 +86,11 @@ impl Event {
         match self {
             Self::Message(a, b)
             | Self::TakeAddressOf(a, b)
+            | Self::MistypedHold(a, b)
             | Self::Request(_, a, Given::AddressAndIdOf(b), _) => vec![a, b],
             Self::SignUp(a)
             | Self::ChangeAddress(a)
+            | Self::GuestDeletion(a)
             | Self::Request(_, a, ..)
             | Self::Hold(a)
             | Self::Release(a)

@@ -57,6 +57,7 @@ struct Runner {
     data: Data,
     manifest: Manifest,
     accounts: Vec<Account>,
+    has_reused_address: bool,
     hold_ids: BTreeMap<Subject, String>,
     recovery_point: Option<RecoveryPoint>,
     last_restore: Option<(BackupFixture, RecoveryPoint)>,
@@ -74,7 +75,7 @@ pub async fn run(history: &[Event]) -> Result<String, Failure> {
     };
     let mut runner = Box::pin(Runner::start(instances)).await;
     let holds = history.iter().filter_map(|event| match event {
-        Event::Hold(subject) => Some(Event::Release(*subject)),
+        Event::Hold(subject) | Event::MistypedHold(subject, _) => Some(Event::Release(*subject)),
         _ => None,
     });
     // An approved request can ask for a selection of accounts, which takes a second review.
@@ -142,6 +143,7 @@ impl Runner {
             data,
             manifest,
             accounts: Vec::new(),
+            has_reused_address: false,
             hold_ids: BTreeMap::new(),
             recovery_point: None,
             last_restore: None,
@@ -205,9 +207,7 @@ impl Runner {
             }
             (Event::ChangeAddress(_), [Some(account)]) => {
                 let address = format!("later-{}@example.com", self.now);
-                self.store
-                    .sql("app", &change_address_sql(account, &address))
-                    .await;
+                self.change_address(account, &address).await;
             }
             (Event::TakeAddressOf(_, other), [Some(account), _])
                 if self
@@ -215,20 +215,35 @@ impl Runner {
                     .iter()
                     .all(|a| a.email != first_address(other)) =>
             {
-                let sql = change_address_sql(account, &first_address(other));
-                self.store.sql("app", &sql).await;
+                self.has_reused_address = true;
+                self.change_address(account, &first_address(other)).await;
             }
             (Event::Request(kind, _, given, approval), [Some(account), ..]) => {
                 return self.submit(kind, account, given, approval).await;
             }
             (Event::Review, _) => return Ok(self.review().await),
             (Event::Hold(subject), [Some(account)]) if !self.oracle.held.contains(&subject) => {
-                let identifiers = self.all_identifiers(account);
-                let hold = json!({"identifiers": identifiers, "basis": "litigation", "reference": "Case 1"});
-                let hold = self.post("/v1/holds", &hold).await;
-                self.hold_ids
-                    .insert(subject, hold["id"].as_str().unwrap().into());
-                self.oracle.held.insert(subject);
+                self.place_hold(subject, account).await;
+            }
+            (Event::MistypedHold(subject, _), [Some(account), Some(other)]) => {
+                self.place_hold(
+                    subject,
+                    &Account {
+                        id: other.id.clone(),
+                        ..account.clone()
+                    },
+                )
+                .await;
+            }
+            (Event::GuestDeletion(subject), [Some(account)]) => {
+                let guest = Account {
+                    subject: 0,
+                    email: first_address(subject),
+                    ..account.clone()
+                };
+                return self
+                    .submit(Kind::Deletion, &guest, Given::Address, Approval::NotNeeded)
+                    .await;
             }
             (Event::Release(subject), _) if self.oracle.held.remove(&subject) => {
                 let path = format!("/v1/holds/{}/release", self.hold_ids[&subject]);
@@ -268,7 +283,7 @@ impl Runner {
             Event::AddDatabase if !self.data.has_billing => {
                 self.data.has_billing = true;
                 self.store.add_database(BILLING_DATABASE).await;
-                let fill = self.data.fill_sql("payer", &self.accounts, self.now);
+                let fill = self.data.billing_sql(&self.accounts, self.now);
                 let sql = format!("{BILLING_SCHEMA_SQL}; {fill}");
                 self.store.sql(BILLING_DATABASE, &sql).await;
                 self.apply_workflow().await;
@@ -306,6 +321,24 @@ impl Runner {
         Ok(true)
     }
 
+    async fn place_hold(&mut self, subject: Subject, account: &Account) {
+        let hold = json!({"identifiers": self.all_identifiers(account), "basis": "litigation", "reference": "Case 1"});
+        let hold = self.post("/v1/holds", &hold).await;
+        self.hold_ids
+            .insert(subject, hold["id"].as_str().unwrap().into());
+        self.oracle.held.insert(subject);
+    }
+
+    async fn change_address(&self, account: &Account, address: &str) {
+        let sql = |table| change_address_sql(table, account, address);
+        self.store
+            .sql("app", &(sql("customer") + &sql("newsletter")))
+            .await;
+        if self.data.has_billing {
+            self.store.sql(BILLING_DATABASE, &sql("receipt")).await;
+        }
+    }
+
     async fn sign_up(&mut self, subject: Subject) {
         let sql = self.data.sign_up_sql(subject, self.now);
         self.store.sql("app", &sql).await;
@@ -314,7 +347,7 @@ impl Runner {
         let sql = ["purchase", "invoice"].map(|t| self.data.fill_sql(t, &account, self.now));
         self.store.sql("app", &sql.concat()).await;
         if self.data.has_billing {
-            let sql = self.data.fill_sql("payer", &account, self.now);
+            let sql = self.data.billing_sql(&account, self.now);
             self.store.sql(BILLING_DATABASE, &sql).await;
         }
     }
@@ -407,7 +440,13 @@ impl Runner {
             _ => return Ok(false),
         };
         self.store.wait_for_archive().await;
-        let name = format!("n/store-{}", self.now);
+        // A descendant is in the namespace of its source, or in that of the next restore.
+        let is_elsewhere = !self.store.backups.store.starts_with("n/") || self.now % 2 == 1;
+        let name = format!(
+            "{}/store-{}",
+            if is_elsewhere { "m" } else { "n" },
+            self.now
+        );
         let mut absent_tables = self.data.added_tables.clone();
         absent_tables.retain(|table| !point.data.added_tables.contains(table));
         let request = RestoreRequest {
@@ -447,8 +486,22 @@ impl Runner {
         let mut steps = view["steps"].as_array().into_iter().flatten();
         let is_blocked = !view["heldUp"].is_null() || steps.any(|step| !step["heldUp"].is_null());
         waits_for_staff(request)
-            || view["waitingFor"] == "hold" && !self.oracle.held.is_empty()
+            || view["waitingFor"] == "hold" && self.may_be_held(request.subject)
             || is_blocked && self.has_uncovered_tables()
+    }
+
+    /// Returns whether a hold is on the data subject, or on one who shares a row or an address.
+    fn may_be_held(&self, subject: Subject) -> bool {
+        let is_held = |other: &Subject| self.oracle.held.contains(other);
+        let shared = self
+            .data
+            .rows
+            .iter()
+            .map(|row| &row.owners)
+            .filter(|owners| owners.contains(&subject));
+        is_held(&subject)
+            || shared.flatten().any(is_held)
+            || self.has_reused_address && !self.oracle.held.is_empty()
     }
 
     /// Reads a request's state, and downloads its export if that is ready.

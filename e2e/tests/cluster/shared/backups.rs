@@ -21,11 +21,13 @@ use serde_json::{Value, json};
 use super::rights::wait_for_closed;
 
 /// The namespaces of these tests, each with its own object store.
-const NAMESPACES: [&str; 4] = [
+const NAMESPACES: [&str; 6] = [
     "e2e-backups",
     "e2e-restore-test",
     "e2e-backup-keys",
     "e2e-old-name",
+    "e2e-moved",
+    "e2e-role-target",
 ];
 
 /// Starts an object store with an empty bucket in us-west, and creates a BackupLocation for it.
@@ -258,6 +260,152 @@ async fn reports_lost_backup_keys_until_they_are_restored() -> Result<()> {
     scope.remove_in_background().await
 }
 
+async fn annotate_workflow(scope: &TestNamespace, name: &str, value: &str) -> Result<()> {
+    let patch = Patch::Merge(json!({ "metadata": { "annotations": { name: value } } }));
+    workflows(scope)
+        .patch("consumers", &PatchParams::default(), &patch)
+        .await?;
+    Ok(())
+}
+
+async fn abandon_workflow(scope: &TestNamespace) -> Result<()> {
+    annotate_workflow(scope, "domicile.dev/abandon-requests", "true").await?;
+    workflows(scope)
+        .delete("consumers", &DeleteParams::default())
+        .await?;
+    wait_for_deletion(workflows(scope), "consumers").await
+}
+
+fn small_store(scope: &TestNamespace, name: &str) -> Value {
+    scope.store_manifest(name, &[("us-west", 1)], |store| {
+        store["spec"]["durability"] = json!("Preferred");
+    })
+}
+
+/// Waits until a condition of the store `again` has a message that contains `text`.
+async fn wait_for_restore_message(scope: &TestNamespace, text: &'static str) -> Result<()> {
+    let has_message = |s: &DynamicObject| s.data["status"]["conditions"].to_string().contains(text);
+    scope
+        .wait_for_store("again", DEFAULT_TIMEOUT, has_message)
+        .await?;
+    Ok(())
+}
+
+/// The data and the ledger move to a new store, as in a major upgrade by dump and restore.
+#[tokio::test]
+#[ignore = "make soak: starts three stores"]
+async fn new_ledger_and_restore_of_the_old_store_wait_for_confirmation() -> Result<()> {
+    let harness = Harness::attach().await?;
+    let scope = harness.fresh_namespace("e2e-moved").await?;
+    let BackupFixture { mut workflow, .. } = Box::pin(set_up_backed_up_store(&scope)).await?;
+    scope.apply(&small_store(&scope, "next")).await?;
+    scope.wait_for_ready("next").await?;
+    scope.start_client("next", "us-west-2", "next").await?;
+    subjects::populate_tables(&scope, "next", SUBJECT_COUNT).await?;
+    abandon_workflow(&scope).await?;
+    workflow["spec"]["ledgerRef"]["name"] = json!("next");
+    workflow["spec"]["targets"] = json!([subjects::store_target("accounts", "next")]);
+    scope.apply(&workflow).await?;
+
+    wait_for_workflow_condition(&scope, "consumers", "TargetsReady", "True").await?;
+    let gateway = GatewayEndpoint::for_workflow(&scope, "consumers").await?;
+    let mut client = gateway.client();
+    let id = client
+        .submit("two", &subjects::erasure_request(2), DEFAULT_TIMEOUT)
+        .await?;
+    let blocked = wait_for_workflow_condition(&scope, "consumers", "TargetsReady", "False").await?;
+    let conditions = blocked.data["status"]["conditions"].to_string();
+    ensure!(
+        conditions.contains("LedgerReplaced") && conditions.contains("lacks legal holds"),
+        "{conditions}"
+    );
+    assert_eq!(subjects::count_remaining(&scope, "next", 2, 2).await?[0], 1);
+    let earlier = wait_for_status(&scope, "consumers", |status| {
+        status["systemIdentifier"].is_string()
+    })
+    .await?;
+    let earlier = earlier["systemIdentifier"].as_str().unwrap_or_default();
+    annotate_workflow(&scope, "domicile.dev/accept-lost-ledger", earlier).await?;
+    wait_for_closed(&gateway, &[id], "closed", DEFAULT_TIMEOUT).await?;
+
+    let mut restored = small_store(&scope, "again");
+    restored["spec"]["restore"] =
+        json!({ "locationRef": { "name": "west" }, "store": "consumers" });
+    scope.apply(&restored).await?;
+    wait_for_restore_message(&scope, "whose later erasures did not reach it").await?;
+    restored["spec"]["restore"]["acceptMissingErasures"] = json!(["e2e-moved/consumers"]);
+    scope.apply(&restored).await?;
+    scope.wait_for_ready("again").await?;
+    scope.remove_in_background().await
+}
+
+#[tokio::test]
+#[ignore = "make soak: restores a store"]
+async fn erasures_reach_the_additional_database_and_new_accounts_of_a_restored_store() -> Result<()>
+{
+    let harness = Harness::attach().await?;
+    let scope = harness.fresh_namespace("e2e-role-target").await?;
+    let BackupFixture {
+        mut store,
+        mut workflow,
+        ..
+    } = Box::pin(set_up_backed_up_store(&scope)).await?;
+    let declare = |store: &mut Value| {
+        store["spec"]["roles"] = json!([{ "name": "billing" }]);
+        store["spec"]["databases"] = json!([{ "name": "billing", "owner": "billing" }]);
+    };
+    let billing = |store: &str| {
+        json!({ "name": format!("{store}-billing"), "type": "PostgreSQL", "region": "us-west", "postgresql": {
+            "urlFrom": { "secretKeyRef": { "name": format!("{store}-role-billing"), "key": "uri" } },
+            "erase": [{ "table": "payer", "where": { "customer_id": "customerId" } }],
+        } })
+    };
+    declare(&mut store);
+    scope.apply(&store).await?;
+    let mut targets = ["consumers", "again"]
+        .map(|store| subjects::store_target(store, store))
+        .to_vec();
+    targets.push(billing("consumers"));
+    workflow["spec"]["identifiers"] = json!(["customerId", "email"]);
+    workflow["spec"]["resolve"] = json!({ "target": "consumers", "table": "customer", "where": { "email": "email" }, "yields": { "customerId": "id" } });
+    workflow["spec"]["targets"] = json!(targets);
+    scope.apply(&workflow).await?;
+
+    let mut restored = small_store(&scope, "again");
+    declare(&mut restored);
+    restored["spec"]["restore"] =
+        json!({ "locationRef": { "name": "west" }, "store": "consumers" });
+    scope.apply(&restored).await?;
+    wait_for_restore_message(&scope, "names the Secret again-role-billing").await?;
+    targets.push(billing("again"));
+    workflow["spec"]["targets"] = json!(targets);
+    scope.apply(&workflow).await?;
+    scope.wait_for_ready("again").await?;
+
+    // `spec.resolve` still names the source store, which never had this account.
+    scope.start_client("again", "us-west-2", "again").await?;
+    scope
+        .client_sql(
+            "again",
+            "INSERT INTO customer VALUES (99, 'new@example.com')",
+        )
+        .await?;
+    let gateway = GatewayEndpoint::for_workflow(&scope, "consumers").await?;
+    let request = json!({ "kind": "deletion", "identifiers": { "email": "new@example.com" } });
+    gateway
+        .client()
+        .submit("new", &request, DEFAULT_TIMEOUT)
+        .await?;
+    let erased = async {
+        while subjects::count_remaining(&scope, "again", 99, 99).await?[0] > 0 {}
+        anyhow::Ok(())
+    };
+    tokio::time::timeout(DEFAULT_TIMEOUT, erased)
+        .await
+        .context("the account remains")??;
+    scope.remove_in_background().await
+}
+
 /// Follows the manual: delete the workflow first, because its ledger cannot move to another store,
 /// and recreate it last.
 #[tokio::test]
@@ -271,20 +419,7 @@ async fn restores_ledger_with_its_store() -> Result<()> {
         request_id,
         ..
     } = set_up_backed_up_store(&scope).await?;
-    let annotated =
-        json!({ "metadata": { "annotations": { "domicile.dev/abandon-requests": "true" } } });
-    let workflow_api = workflows(&scope);
-    workflow_api
-        .patch(
-            "consumers",
-            &PatchParams::default(),
-            &Patch::Merge(annotated),
-        )
-        .await?;
-    workflow_api
-        .delete("consumers", &DeleteParams::default())
-        .await?;
-    wait_for_deletion(workflows(&scope), "consumers").await?;
+    abandon_workflow(&scope).await?;
     scope.delete_store("consumers").await?;
     let pvcs = scope.api::<PersistentVolumeClaim>();
     let selector = ListParams::default().labels("domicile.dev/store=consumers");
