@@ -8,7 +8,7 @@ use domicile_benchmarks::rights::gateway_client::GatewayEndpoint;
 use domicile_benchmarks::rights::workflow::{wait_for_workflow_condition, workflows};
 use domicile_benchmarks::rights::{sessions, subjects};
 use domicile_test_support::harness::{
-    DEFAULT_TIMEOUT, Harness, POLICY, TestNamespace, wait_for_deletion,
+    DEFAULT_TIMEOUT, Harness, POLICY, TestNamespace, wait_for, wait_for_deletion,
 };
 use domicile_test_support::object_store::{ObjectStore, SIGNING_REGION, endpoint, secret_key_ref};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Secret};
@@ -307,18 +307,20 @@ async fn new_ledger_and_restore_of_the_old_store_wait_for_confirmation() -> Resu
     workflow["spec"]["targets"] = json!([subjects::store_target("accounts", "next")]);
     scope.apply(&workflow).await?;
 
-    wait_for_workflow_condition(&scope, "consumers", "TargetsReady", "True").await?;
+    wait_for_workflow_condition(&scope, "consumers", "BacklogKnown", "True").await?;
     let gateway = GatewayEndpoint::for_workflow(&scope, "consumers").await?;
     let mut client = gateway.client();
     let id = client
         .submit("two", &subjects::erasure_request(2), DEFAULT_TIMEOUT)
         .await?;
-    let blocked = wait_for_workflow_condition(&scope, "consumers", "TargetsReady", "False").await?;
-    let conditions = blocked.data["status"]["conditions"].to_string();
-    ensure!(
-        conditions.contains("LedgerReplaced") && conditions.contains("lacks legal holds"),
-        "{conditions}"
-    );
+    let has_refused = |workflow: &DynamicObject| {
+        let conditions = workflow.data["status"]["conditions"].to_string();
+        conditions.contains("LedgerReplaced") && conditions.contains("lacks legal holds")
+    };
+    let refused = wait_for(workflows(&scope), "consumers", has_refused);
+    tokio::time::timeout(DEFAULT_TIMEOUT, refused)
+        .await
+        .context("no worker refused the erasure")??;
     assert_eq!(subjects::count_remaining(&scope, "next", 2, 2).await?[0], 1);
     let earlier = wait_for_status(&scope, "consumers", |status| {
         status["systemIdentifier"].is_string()

@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use domicile_api::conditions::{READY, is_true};
+use domicile_api::privacy_data_store::RightsAccess;
 use domicile_api::{PrivacyDataStore, RightsWorkflow, labels, names};
 use domicile_backup::mounted_secret::SUSPENDED_FILE;
 use domicile_backup::source_history::{DESCENDANT_KEYS_FILE, JournalGap, SourceHistory};
@@ -153,6 +154,31 @@ fn has_urls(workflow: &RightsWorkflow) -> bool {
     targets.any(|target| target.store_ref.is_none())
 }
 
+fn erasing_rights(store: &PrivacyDataStore) -> impl Iterator<Item = &RightsAccess> {
+    let rights = store.status.iter().flat_map(|status| &status.rights);
+    rights.filter(|access| access.erases())
+}
+
+/// Returns whether a workflow exists, and has no target for a store.
+fn lacks_target(
+    references: &ReferenceCaches,
+    namespace: &str,
+    workflow: &str,
+    store: &str,
+) -> bool {
+    let workflow = references
+        .workflows
+        .get(&ObjectRef::new(workflow).within(namespace));
+    // A workflow that has just been created again, or lacks a URL's Secret, has yet to request its access.
+    workflow.is_some_and(|w| {
+        w.metadata.deletion_timestamp.is_none()
+            && w.status
+                .as_ref()
+                .is_some_and(|status| is_true(&status.conditions, READY) || !has_urls(&w))
+            && targets_for_store(&w, store).is_empty()
+    })
+}
+
 /// Updates the records of an initialized store and of its source.
 pub async fn record(
     owned: &OwnedObjects<'_>,
@@ -160,22 +186,10 @@ pub async fn record(
     references: &ReferenceCaches,
 ) -> anyhow::Result<()> {
     let (namespace, name) = (owned.namespace(), owned.name());
-    let rights = store.status.iter().flat_map(|status| &status.rights);
-    let rights = Vec::from_iter(rights.filter(|access| access.erases()));
+    let rights = Vec::from_iter(erasing_rights(store));
     let erasing = BTreeSet::from_iter(rights.iter().map(|access| access.workflow.clone()));
-    let lacks_target = |workflow: &str, store: &str| {
-        let workflow = references
-            .workflows
-            .get(&ObjectRef::new(workflow).within(namespace));
-        // A workflow that has just been created again, or lacks a URL's Secret, has yet to request its access.
-        workflow.is_some_and(|w| {
-            w.metadata.deletion_timestamp.is_none()
-                && w.status
-                    .as_ref()
-                    .is_some_and(|status| is_true(&status.conditions, READY) || !has_urls(&w))
-                && targets_for_store(&w, store).is_empty()
-        })
-    };
+    let lacks_target =
+        |workflow: &str, store: &str| lacks_target(references, namespace, workflow, store);
     let secrets = list_secrets(owned, namespace, name).await?;
     let has_file = |secret: &Secret, file: &str| {
         secret
@@ -261,6 +275,7 @@ pub struct Source<'a> {
 pub async fn read(
     owned: &OwnedObjects<'_>,
     source: &Source<'_>,
+    references: &ReferenceCaches,
 ) -> anyhow::Result<(SourceHistory, Vec<u8>)> {
     let (mut records, mut keys, mut pending) =
         (BTreeMap::new(), Vec::new(), vec![source.name.to_owned()]);
@@ -273,7 +288,31 @@ pub async fn read(
         let annotations = secret
             .map(ResourceExt::annotations)
             .or(is_source.then_some(source.presented));
-        let record = annotations.map(Record::parse).unwrap_or_default();
+        let mut record = annotations.map(Record::parse).unwrap_or_default();
+        // A workflow may have left since the store's last reconcile. If the store is gone, the new one
+        // can take its place.
+        let store = references
+            .stores
+            .get(&ObjectRef::new(&name).within(source.namespace));
+        let has_left = |workflow: &String| {
+            let lacks = |store| lacks_target(references, source.namespace, workflow, store);
+            lacks(&name)
+                && (store.is_some() || source.namespace != owned.namespace() || lacks(owned.name()))
+        };
+        let erasing = BTreeSet::from_iter(
+            store
+                .iter()
+                .flat_map(|s| erasing_rights(s))
+                .map(|access| access.workflow.clone()),
+        );
+        let left = Vec::from_iter(
+            record
+                .workflows
+                .difference(&erasing)
+                .filter(|w| has_left(w))
+                .cloned(),
+        );
+        record.left_by.extend(left);
         pending.extend(record.descendants.keys().cloned());
         // Holding the source's keys gives no claim to another namespace's other keys.
         if let Some(secret) = secret.filter(|_| !is_source && source.namespace == owned.namespace())

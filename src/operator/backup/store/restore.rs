@@ -291,7 +291,7 @@ pub async fn prepare(
             location: (source_namespace == namespace).then_some(name.as_str()),
             presented: keys_metadata.annotations(),
         };
-        let (history, keys) = Box::pin(erasure_history::read(owned, &source)).await?;
+        let (history, keys) = Box::pin(erasure_history::read(owned, &source, references)).await?;
         // As for the entries, later erasures also run on this store. Only a gap is checked again,
         // because the user may have closed it.
         let saved = existing
