@@ -59,8 +59,10 @@ component_tests() {
   # Each directory in tests/ with a main.rs is a test target. `--test '*'` would also select the cluster tests.
   local file status=0
   for file in tests/*/main.rs; do
-    without_leaks component_test "$(basename "$(dirname "$file")")" || status=$?
+    without_leaks component_test "$(basename "$(dirname "$file")")" --skip sample_histories || status=$?
   done
+  # The histories keep two cores busy by themselves.
+  without_leaks component_test instance sample_histories || status=$?
   return "$status"
 }
 # component_test TARGET [FILTER…]

@@ -21,18 +21,23 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Mutex;
 
-use self::events::{Event, generate};
-use self::runner::Failure;
+use self::events::{EVENTS, Event, generate};
+use self::runner::{Failure, Summary};
 
 /// A history mostly waits, so this many run at once.
 const CONCURRENT_HISTORIES: usize = 3;
 
+/// Returns the customers that remain.
 fn run_history(history: &[Event]) -> Result<String, Failure> {
+    Ok(run_with_spare_events(history, &[])?.customers)
+}
+
+fn run_with_spare_events(history: &[Event], spare: &[Event]) -> Result<Summary, Failure> {
     // The debug logs of the instance managers would fill the memory, and bury the report.
     let _quiet = tracing::subscriber::set_default(tracing::subscriber::NoSubscriber::new());
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     let runtime = runtime.enable_all().build().unwrap();
-    runtime.block_on(Box::pin(runner::run(history)))
+    runtime.block_on(Box::pin(runner::run(history, spare)))
 }
 
 fn setting(name: &str, default: u64) -> u64 {
@@ -47,9 +52,19 @@ fn assert_histories_keep_guarantees(seeds: Range<u64>) {
         for _ in 0..CONCURRENT_HISTORIES {
             scope.spawn(|| {
                 while let Some(seed) = next_seed() {
-                    let Err(failure) = run_history(&generate(seed)) else {
-                        println!("seed {seed}: ok");
-                        continue;
+                    let (history, spare) = generate(seed);
+                    let failure = match run_with_spare_events(&history, &spare) {
+                        Ok(Summary {
+                            events, restores, ..
+                        }) => {
+                            assert!(
+                                events >= EVENTS,
+                                "seed {seed} has only {events} possible events"
+                            );
+                            println!("seed {seed}: ok, {events} events, {restores} restores");
+                            continue;
+                        }
+                        Err(failure) => failure,
                     };
                     println!("seed {seed}: {}", failure.violation);
                     let mut failures = failures.lock().unwrap();

@@ -6,7 +6,8 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{Rng as _, SeedableRng as _};
 
-const EVENTS: usize = 50;
+/// The number of events that a random history carries out at least.
+pub const EVENTS: usize = 50;
 
 /// The number of a data subject, which the product never sees.
 pub type Subject = u32;
@@ -100,16 +101,17 @@ impl Event {
     }
 }
 
-/// Returns the history of a seed. Three in ten consecutive seeds have a restore.
+/// Returns the history of a seed, and spare events to make up for those that turn out to be impossible.
+/// Three in ten consecutive seeds have a restore.
 ///
 /// Each seed leaves out a random half of the less common events (swarm testing). Otherwise the most
 /// likely defect would end every history, and hide the others.
-pub fn generate(seed: u64) -> Vec<Event> {
+pub fn generate(seed: u64) -> (Vec<Event>, Vec<Event>) {
     let rng = &mut StdRng::seed_from_u64(seed);
     let enabled: u32 = rng.random();
     let mut history = Vec::from_iter((1..=3).map(Event::SignUp));
     let mut subjects = 3;
-    while history.len() < EVENTS {
+    let mut next_event = |rng: &mut StdRng| {
         // Recent data subjects are the most likely to have an account still.
         let mut recent = || subjects - rng.random_range(0..subjects.min(5));
         let (a, b) = (recent(), recent());
@@ -154,8 +156,9 @@ pub fn generate(seed: u64) -> Vec<Event> {
         let choices = Vec::from_iter(common.iter().chain(optional.flat_map(|(_, e)| e)));
         let (_, event) = choices.choose_weighted(rng, |(weight, _)| *weight).unwrap();
         subjects += u32::from(matches!(event, Event::SignUp(_)));
-        history.push(*event);
-    }
+        *event
+    };
+    history.resize_with(EVENTS, || next_event(rng));
     if seed % 10 < 3 {
         if rng.random() {
             history.insert(rng.random_range(40..48), Event::RestoreAgain);
@@ -163,5 +166,8 @@ pub fn generate(seed: u64) -> Vec<Event> {
         history.insert(rng.random_range(22..36), Event::Restore);
         history.insert(rng.random_range(6..20), Event::MarkRecoveryTarget);
     }
-    history
+    (
+        history,
+        Vec::from_iter((0..3 * EVENTS).map(|_| next_event(rng))),
+    )
 }

@@ -17,7 +17,7 @@ use super::application::{
     SCHEMA_SQL, change_address_sql, first_address,
 };
 use super::deployment::Store;
-use super::events::{Approval, Event, Given, Kind, Subject};
+use super::events::{Approval, EVENTS, Event, Given, Kind, Subject};
 use super::oracle::{Oracle, Request, Violation, ViolationKind, check_export};
 use crate::fixture::{poll_until, wait_until};
 use crate::minio::Minio;
@@ -42,6 +42,16 @@ impl fmt::Display for Failure {
     }
 }
 
+/// The result of a history that broke no guarantee.
+pub struct Summary {
+    /// The number of events that were possible.
+    pub events: usize,
+    /// The number of restores that completed.
+    pub restores: usize,
+    /// The result of [`CUSTOMERS_SQL`].
+    pub customers: String,
+}
+
 #[derive(Clone)]
 struct RecoveryPoint {
     target: RecoveryTarget,
@@ -61,12 +71,15 @@ struct Runner {
     hold_ids: BTreeMap<Subject, String>,
     recovery_point: Option<RecoveryPoint>,
     last_restore: Option<(BackupFixture, RecoveryPoint)>,
+    restores: usize,
     oracle: Oracle,
 }
 
-/// Runs the history, and then removes every reason to wait, after which all requests must finish.
-/// Returns the result of [`CUSTOMERS_SQL`].
-pub async fn run(history: &[Event]) -> Result<String, Failure> {
+/// Runs the history, and `spare` events until [`EVENTS`] were possible. Then removes every reason to wait,
+/// after which all requests must finish.
+pub async fn run(history: &[Event], spare: &[Event]) -> Result<Summary, Failure> {
+    let spare_positions = history.len()..history.len() + spare.len();
+    let history = [history, spare].concat();
     // A failover needs three voters. Without one, standbys would only take CPU time.
     let instances = if history.contains(&Event::Failover) {
         3
@@ -81,8 +94,11 @@ pub async fn run(history: &[Event]) -> Result<String, Failure> {
     // An approved request can ask for a selection of accounts, which takes a second review.
     let ending = holds.chain([Event::CoverTables, Event::Review, Event::Review]);
     let mut result = Ok(());
-    let mut done = Vec::new();
+    let mut done: Vec<Event> = Vec::new();
     for (position, event) in history.iter().copied().chain(ending).enumerate() {
+        if spare_positions.contains(&position) && done.len() >= EVENTS {
+            continue;
+        }
         runner.now = position + 1;
         let applied = Box::pin(runner.apply(event)).await;
         if matches!(applied, Ok(false)) {
@@ -91,7 +107,9 @@ pub async fn run(history: &[Event]) -> Result<String, Failure> {
         done.extend(history.get(position));
         // A failover interrupts the request before it.
         result = match applied {
-            Ok(_) if history.get(position + 1) == Some(&Event::Failover) => Ok(()),
+            Ok(_) if done.len() < EVENTS && history.get(position + 1) == Some(&Event::Failover) => {
+                Ok(())
+            }
             Ok(_) => Box::pin(runner.check()).await,
             Err(violation) => Err(violation),
         };
@@ -105,9 +123,13 @@ pub async fn run(history: &[Event]) -> Result<String, Failure> {
         .iter()
         .find(|r| r.finished_at.is_none());
     let result = result.and(unfinished.map_or(Ok(()), stuck));
-    let customers = runner.store.sql("app", CUSTOMERS_SQL).await;
+    let summary = Summary {
+        events: done.len(),
+        restores: runner.restores,
+        customers: runner.store.sql("app", CUSTOMERS_SQL).await,
+    };
     runner.store.destroy().await;
-    result.map(|()| customers).map_err(|violation| Failure {
+    result.map(|()| summary).map_err(|violation| Failure {
         history: done,
         violation,
     })
@@ -147,6 +169,7 @@ impl Runner {
             hold_ids: BTreeMap::new(),
             recovery_point: None,
             last_restore: None,
+            restores: 0,
             oracle: Oracle::default(),
         }
     }
@@ -473,6 +496,7 @@ impl Runner {
         let replaced = std::mem::replace(&mut self.store, restored).destroy().await;
         self.data = point.data.clone();
         self.recovery_point = None;
+        self.restores += 1;
         if !is_repeat {
             self.last_restore = Some((replaced, point));
         }

@@ -51,7 +51,7 @@ fn keeps_only_the_events_that_the_violation_needs() {
             }),
         false => Ok(()),
     };
-    let mut history = super::events::generate(5);
+    let mut history = super::events::generate(5).0;
     history.retain(|event| !needed[1..].contains(event));
     history.insert(20, needed[1]);
     history.insert(30, needed[2]);
