@@ -143,7 +143,7 @@ pub const DRAIN_REQUESTS: &str = "domicile.dev/drain-requests";
 /// it applies to that loss only. The operator removes the annotation and records an event.
 pub const ACCEPT_LOST_KEYS: &str = "domicile.dev/accept-lost-keys";
 /// On a RightsWorkflow: an administrator accepts that its ledger lacks the legal holds and opt-outs of
-/// an earlier one. The value is the system identifier of the earlier ledger's store.
+/// an earlier one. The `Ready` condition gives the value, which identifies that one loss.
 pub const ACCEPT_LOST_LEDGER: &str = "domicile.dev/accept-lost-ledger";
 /// On a workflow's key Secret: a JSON record of the ledger in which the workflow has stored data.
 pub const LEDGER: &str = "domicile.dev/ledger";

@@ -222,7 +222,7 @@ fn deletion_message(observed: &ObservedState) -> (&'static str, String) {
         "its open requests (status.backlog.open) cannot finish, because its namespace is being deleted"
     } else if observed.ledger.summary().is_some_and(|t| t.open > 0) {
         open_requests.as_str()
-    } else if observed.ledger.summary().is_some_and(|t| t.has_holds) {
+    } else if observed.has_legal_holds() {
         "waiting for the release of its legal holds"
     } else if !matches!(observed.ledger, LedgerState::Known(_)) {
         "waiting to confirm that no request is open, but the ledger cannot be read at the moment"

@@ -1,16 +1,18 @@
-//! Detects that a `RightsWorkflow` was created again with another ledger, or that the ledger's store was
-//! replaced by an empty one. The legal holds and opt-outs are then gone.
+//! Detects that a `RightsWorkflow` was created again with another ledger or name, or that the ledger's
+//! store was replaced by an empty one. The legal holds and opt-outs are then gone.
 //!
 //! The keys Secret outlives the workflow, so it records the ledger in which data was stored. A restored
 //! store has the same system identifier. It counts as a replacement only if it lacks the latest hold, as
 //! does a store that has lost commits in a failover. Does no I/O.
+
+use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 use kube::ResourceExt;
 use serde::{Deserialize, Serialize};
 
 use super::ledger_summary::LedgerState;
-use super::observe::ObservedState;
+use super::observe::{ObservedState, referenced_stores};
 use super::step::Step;
 use crate::common::effective_policy::Problem;
 use domicile_api::conditions::reasons;
@@ -35,6 +37,9 @@ pub struct LedgerRecord {
     /// The name and system identifier of a store whose ledger received data while it stood in for this one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     interim: Option<(String, String)>,
+    /// The deleted workflows whose place this one may have taken, and whether their loss was accepted.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    predecessors: BTreeMap<String, bool>,
 }
 
 /// Returns when the workflow started to use its current ledger.
@@ -54,17 +59,36 @@ fn is_accepted(observed: &ObservedState, loss: &str) -> bool {
         .is_some_and(|value| value == loss)
 }
 
-/// Returns the record that the current ledger would have, once its store is initialized.
+/// Returns the deleted workflows that kept their ledger in a store of this one, if it has no data yet.
+/// Also returns those that stood in for this one.
+fn predecessors(observed: &ObservedState) -> impl Iterator<Item = &String> {
+    let (name, stores) = (
+        observed.workflow.name_any(),
+        referenced_stores(&observed.workflow),
+    );
+    let deleted = observed
+        .deleted_workflows
+        .iter()
+        .filter(move |(_, ledger)| {
+            recorded(observed).is_none() && stores.contains(&*ledger.store)
+                || ledger.predecessors.contains_key(&name)
+        });
+    deleted.map(|(name, _)| name)
+}
+
+/// Returns the record that the current ledger would have, once its store is initialized. A drill's
+/// shadow workflow has none, because its data subjects are synthetic.
 fn current(observed: &ObservedState) -> Option<LedgerRecord> {
     let store = observed
-        .stores
-        .get(&observed.workflow.spec.ledger_ref.name)?;
+        .ledger_store()
+        .filter(|_| !observed.workflow.is_shadow())?;
     let system_identifier = store.status.as_ref()?.system_identifier.clone()?;
     let mut record = match recorded(observed) {
         Some(recorded) if recorded.system_identifier == system_identifier => recorded.clone(),
         earlier => LedgerRecord {
             system_identifier,
             replaced_at: earlier.map(|_| used_since(observed)),
+            predecessors: earlier.map(|e| e.predecessors.clone()).unwrap_or_default(),
             ..LedgerRecord::default()
         },
     };
@@ -72,6 +96,17 @@ fn current(observed: &ObservedState) -> Option<LedgerRecord> {
     if record.interim.is_some() {
         record.replaced_at = Some(used_since(observed));
         record.interim.take_if(|(_, id)| is_accepted(observed, id));
+    }
+    for name in predecessors(observed) {
+        record.predecessors.entry(name.clone()).or_default();
+    }
+    for (name, accepted) in record
+        .predecessors
+        .iter_mut()
+        .filter(|(_, accepted)| !**accepted)
+    {
+        record.replaced_at = Some(used_since(observed));
+        *accepted = is_accepted(observed, name);
     }
     if let LedgerState::Known(summary) = &observed.ledger {
         record.lacks_hold = record.last_hold_at.is_some_and(|at| {
@@ -114,30 +149,38 @@ pub fn replacement(observed: &ObservedState) -> Option<LedgerReplacement> {
 
 #[must_use]
 pub fn problem(observed: &ObservedState) -> Option<Problem> {
-    let earlier = lost(observed).map(|earlier| {
-        (
-            earlier.store.clone(),
-            earlier.system_identifier.clone(),
-            "Use that store, or a restore of it. ",
+    const DATA: &str = "the requests, legal holds and opt-outs";
+    let record = current(observed)?;
+    let in_store = |store: &str, remedy: &str| {
+        format!(
+            "{DATA} that the workflow stored in an earlier store {store}. {remedy}To continue without it"
         )
-    });
-    let interim = current(observed)?
-        .interim
-        .map(|(store, id)| (store, id, ""));
-    let (missing, confirmation) = match earlier.or(interim) {
-        Some((store, id, remedy)) => (
+    };
+    let (missing, confirmation) = if let Some(earlier) = lost(observed) {
+        let remedy = "Use that store, or a restore of it. ";
+        (
+            in_store(&earlier.store, remedy),
+            earlier.system_identifier.clone(),
+        )
+    } else if let Some((store, id)) = record.interim {
+        (in_store(&store, ""), id)
+    } else if let Some((name, _)) = record
+        .predecessors
+        .into_iter()
+        .find(|(_, accepted)| !accepted)
+    {
+        (
             format!(
-                "the requests, legal holds and opt-outs that the workflow stored in an earlier store {store}. {remedy}To continue without it"
+                "{DATA} of the deleted workflow {name}. Only a workflow with that name has them. To continue without them"
             ),
-            id,
-        ),
-        None => {
-            let at = lost_hold(observed)?;
-            let missing = format!(
-                "the legal hold that was placed at {at:.0}, and possibly other changes of that time. To continue"
-            );
-            (missing, at.to_string())
-        }
+            name,
+        )
+    } else {
+        let at = lost_hold(observed)?;
+        let missing = format!(
+            "the legal hold that was placed at {at:.0}, and possibly other changes of that time. To continue"
+        );
+        (missing, at.to_string())
     };
     let message = format!(
         "erasures are suspended, because the ledger lacks {missing}, place the holds and submit the requests again, and then set the \
@@ -163,6 +206,7 @@ pub fn plan_record(observed: &ObservedState) -> Option<Step> {
         Some(_) => return None,
         None => record,
     };
-    ((has_data || recorded.is_some()) && recorded != Some(&record))
+    let is_confirmed = record.predecessors.values().any(|accepted| *accepted);
+    ((has_data || is_confirmed || recorded.is_some()) && recorded != Some(&record))
         .then_some(Step::RecordLedger(record))
 }

@@ -32,8 +32,6 @@ pub struct LedgerSummary {
     pub epochs: BTreeSet<Date>,
     /// Whether the ledger has no requests, open or closed, and no record of erased data subjects.
     pub empty: bool,
-    /// Whether any legal hold is active.
-    pub has_holds: bool,
     /// When the latest legal hold was placed, even if it has been released.
     pub last_hold_at: Option<Timestamp>,
     /// When the latest active hold was placed.
@@ -107,7 +105,6 @@ impl From<&LedgerCounts> for LedgerSummary {
             nearest_deadline: nearest.and_then(|t| Timestamp::from_second(t.as_second()).ok()),
             epochs: counts.epochs.iter().copied().collect(),
             empty: counts.empty,
-            has_holds: counts.has_holds,
             last_hold_at: counts.last_hold_at,
             last_active_hold_at: counts.last_active_hold_at,
             read_at: counts.at,

@@ -13,6 +13,7 @@
 use k8s_openapi::api::core::v1::{Pod, Secret};
 use k8s_openapi::api::rbac::v1::ClusterRoleBinding;
 use kube::api::{DynamicObject, ListParams};
+use kube::runtime::reflector::ObjectRef;
 use kube::{Api, Resource, ResourceExt};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,6 +25,7 @@ use super::clusters::ObservedClusters;
 use super::components::{DESK, GATEWAY};
 use super::controller_state::WorkflowControllerState;
 use super::keys;
+use super::ledger_identity::LedgerRecord;
 use super::ledger_summary::LedgerState;
 use super::locality::Locality;
 use super::referenced_secrets::{SecretKeys, UrlDatabase, postgres_urls, referenced_secrets};
@@ -81,6 +83,8 @@ pub struct ObservedState {
     /// Whether the keys Secret exists without the workflow's labels, for example after a manual
     /// restore.
     pub keys_unlabeled: bool,
+    /// The ledgers of the namespace's other workflows that are deleted or being deleted, by workflow.
+    pub deleted_workflows: BTreeMap<String, LedgerRecord>,
     /// Certificates, by the name of their Secret.
     pub certificates: BTreeMap<String, CertificateInfo>,
     /// The UIDs of the workflow's Secrets, by name.
@@ -269,6 +273,7 @@ pub async fn observe(
         children,
         keys: None,
         keys_unlabeled: false,
+        deleted_workflows: find_deleted_workflows(ctx, references, owner),
         certificates: BTreeMap::new(),
         secrets: BTreeMap::new(),
         gateway_binding: gateway_binding
@@ -312,6 +317,40 @@ pub async fn observe(
             .strict_ledger_state(workflow.uid().as_deref());
     }
     Ok(observed)
+}
+
+/// Reads [`ObservedState::deleted_workflows`] from the keys Secrets, which outlive their workflows.
+fn find_deleted_workflows(
+    ctx: &Context,
+    references: &ReferenceCaches,
+    owner: Owner<'_>,
+) -> BTreeMap<String, LedgerRecord> {
+    let cache = &ctx.caches.objects;
+    let is_deleted = |name: &str| {
+        let workflow = references
+            .workflows
+            .get(&ObjectRef::new(name).within(owner.namespace));
+        workflow.is_none_or(|w| w.metadata.deletion_timestamp.is_some())
+    };
+    let owners = cache.owners("Secret", labels::WORKFLOW).into_iter();
+    owners
+        .filter(|(namespace, name)| {
+            namespace == owner.namespace && name != owner.name && is_deleted(name)
+        })
+        .filter_map(|(_, name)| {
+            let secrets: Vec<Secret> = cache.list(
+                "Secret",
+                Owner {
+                    name: &name,
+                    ..owner
+                },
+            )?;
+            let secret = secrets
+                .iter()
+                .find(|s| s.name_any() == names::rights::keys(&name))?;
+            Some((name, keys::KeyInventory::from_secret(secret).ledger?))
+        })
+        .collect()
 }
 
 fn assess_ownership(
@@ -466,6 +505,12 @@ impl ObservedState {
                 reported.is_some_and(|backlog| backlog.open > 0)
             }
         }
+    }
+
+    #[must_use]
+    pub fn has_legal_holds(&self) -> bool {
+        let summary = self.ledger.summary();
+        summary.is_some_and(|s| s.last_active_hold_at.is_some())
     }
 
     /// Returns the store with the instances and retained volumes of all of its clusters, or `None`

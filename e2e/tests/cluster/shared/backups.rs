@@ -338,6 +338,18 @@ async fn new_ledger_and_restore_of_the_old_store_wait_for_confirmation() -> Resu
     restored["spec"]["restore"]["acceptMissingErasures"] = json!(["e2e-moved/consumers"]);
     scope.apply(&restored).await?;
     scope.wait_for_ready("again").await?;
+
+    // Another name means another ledger, even in the same store.
+    abandon_workflow(&scope).await?;
+    workflow["metadata"]["name"] = json!("renamed");
+    scope.apply(&workflow).await?;
+    let suspended = wait_for(workflows(&scope), "renamed", |workflow: &DynamicObject| {
+        let conditions = workflow.data["status"]["conditions"].to_string();
+        conditions.contains("accept-lost-ledger=consumers")
+    });
+    tokio::time::timeout(DEFAULT_TIMEOUT, suspended)
+        .await
+        .context("the operator did not detect the rename")??;
     scope.remove_in_background().await
 }
 
@@ -379,9 +391,17 @@ async fn erasures_reach_the_additional_database_and_new_accounts_of_a_restored_s
         json!({ "locationRef": { "name": "west" }, "store": "consumers" });
     scope.apply(&restored).await?;
     wait_for_restore_message(&scope, "names the Secret again-role-billing").await?;
+
+    // The journal of an additional database can reach the restore only through the bucket.
+    let mut without_backups = store.clone();
+    let spec = without_backups["spec"].as_object_mut();
+    spec.context("the store has no spec")?.remove("backup");
+    scope.apply(&without_backups).await?;
     targets.push(billing("again"));
     workflow["spec"]["targets"] = json!(targets);
     scope.apply(&workflow).await?;
+    wait_for_restore_message(&scope, "its backups were disabled").await?;
+    scope.apply(&store).await?;
     scope.wait_for_ready("again").await?;
 
     // `spec.resolve` still names the source store, which never had this account.

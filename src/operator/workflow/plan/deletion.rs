@@ -48,8 +48,7 @@ fn are_frontends_stopped(observed: &ObservedState) -> bool {
 
 /// Returns whether requests are open, or legal holds active, that no other cluster can take over.
 fn must_complete_requests(observed: &ObservedState) -> bool {
-    let has_holds = observed.ledger.summary().is_some_and(|s| s.has_holds);
-    (observed.has_open_requests() || has_holds && !observed.namespace_terminating)
+    (observed.has_open_requests() || observed.has_legal_holds() && !observed.namespace_terminating)
         && !can_others_continue(observed)
 }
 

@@ -1,6 +1,7 @@
 //! Tests that legal holds are not lost together with a workflow or its ledger.
 
 use kube::ResourceExt;
+use serde_json::json;
 
 use super::fake_cluster::FakeCluster;
 use super::{cluster_with_requests, workflow_config};
@@ -44,7 +45,7 @@ fn another_ledger_suspends_erasures_until_the_loss_is_accepted() {
 #[test]
 fn legal_hold_blocks_the_deletion_of_its_workflow() {
     let mut cluster = cluster_with_requests(0);
-    cluster.ledger.has_holds = true;
+    cluster.ledger.last_active_hold_at = Some(jiff::Timestamp::UNIX_EPOCH);
     cluster.tick();
     cluster.settle();
     cluster.delete_workflow();
@@ -112,4 +113,48 @@ fn returning_from_another_ledger_that_has_data_needs_a_confirmation_too() {
             .unwrap()
             .accepted
     );
+}
+
+#[test]
+fn renamed_workflow_suspends_erasures_until_each_loss_is_accepted() {
+    let mut cluster = cluster_with_requests(1);
+    let store = cluster.observed.workflow.spec.ledger_ref.name.clone();
+    let delete = |cluster: &mut FakeCluster, name: &str, store: &str, predecessors| {
+        let record = json!({"store": store, "systemIdentifier": "1", "predecessors": predecessors});
+        let deleted = &mut cluster.observed.deleted_workflows;
+        deleted.insert(name.into(), serde_json::from_value(record).unwrap());
+    };
+    let is_suspended_after = |cluster: &mut FakeCluster, confirmation: &str| {
+        cluster.update_workflow(|w| {
+            w.annotations_mut()
+                .insert(labels::ACCEPT_LOST_LEDGER.into(), confirmation.into());
+        });
+        cluster.settle();
+        let is_suspended = !workflow_config(cluster)
+            .ledger_replacement
+            .unwrap()
+            .accepted;
+        assert_eq!(
+            cluster.condition(READY).1 == reasons::LEDGER_REPLACED,
+            is_suspended
+        );
+        is_suspended
+    };
+    delete(&mut cluster, "first", &store, json!({}));
+    delete(&mut cluster, "second", &store, json!({}));
+    delete(&mut cluster, "unrelated", "another-store", json!({}));
+    initialize_ledger_store(&mut cluster, "1");
+    let suspended = ["true", "first", "second"].map(|c| is_suspended_after(&mut cluster, c));
+    assert_eq!(suspended, [true, true, false]);
+
+    delete(&mut cluster, "neighbor", &store, json!({}));
+    assert!(!is_suspended_after(&mut cluster, ""));
+    delete(
+        &mut cluster,
+        "stand-in",
+        &store,
+        json!({"consumers": false}),
+    );
+    assert!(is_suspended_after(&mut cluster, ""));
+    assert!(!is_suspended_after(&mut cluster, "stand-in"));
 }
