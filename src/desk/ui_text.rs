@@ -417,6 +417,10 @@ pub fn describe_blocker(target: Option<&str>, reason: &str, detail: Option<&str>
             format!("deletions in {target} are paused because the key of a legal hold was lost"),
             CONTACT_WORKFLOW_ADMIN,
         ),
+        "hold-unresolved" => (
+            format!("deletions in {target} are paused until the account of a new legal hold is looked up"),
+            CONTACT_WORKFLOW_ADMIN,
+        ),
         "protocol" => (format!("{target} returned an unexpected response"), CONTACT_TARGET_ADMIN),
         _ => (format!("{target} reported an error"), CONTACT_TARGET_ADMIN),
     };

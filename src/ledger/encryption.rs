@@ -52,6 +52,8 @@ pub use chunks::ChunkKey;
 const KEY_LEN: usize = 32;
 /// How long loaded keys are used before the key files are read again.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
+/// Binds the ciphertext of a request's or a hold's identifiers to its use.
+pub(crate) const IDENTIFIERS_PURPOSE: &str = "identifiers";
 /// Plaintexts are padded to a multiple of this many bytes, so that a ciphertext's length reveals
 /// little.
 const PADDING_BLOCK_LEN: usize = 64;
@@ -245,7 +247,7 @@ impl Keyring {
         if let Some(recipient) = &submission.options.recipient {
             // In the format of identifiers, because it becomes the closed request's contact address.
             let contact = serde_json::json!({ Recipient::IDENTIFIER: recipient.as_str() });
-            let context = associated_data("identifiers", submission.id, None);
+            let context = associated_data(IDENTIFIERS_PURPOSE, submission.id, None);
             let ciphertext = encrypt(
                 &request_key,
                 &pad(contact.to_string().into_bytes()),
@@ -324,7 +326,7 @@ impl Keyring {
         let plaintext = decrypt(
             &request_key,
             ciphertext,
-            &associated_data("identifiers", request, None),
+            &associated_data(IDENTIFIERS_PURPOSE, request, None),
         )?;
         // Discard the parser's error, which could quote the plaintext.
         let mut identifiers: Identifiers =

@@ -281,10 +281,16 @@ const MIGRATIONS: &[Migration] = &[
         compatible_since: 4,
         sql: include_str!("migrations/0040_hold_lookups.sql"),
     },
+    Migration {
+        version: 41,
+        name: "unresolved_holds",
+        compatible_since: 4,
+        sql: include_str!("migrations/0041_unresolved_holds.sql"),
+    },
 ];
 
 /// The schema version that this release installs. The release cannot use an older schema.
-pub const SCHEMA_VERSION: i32 = 40;
+pub const SCHEMA_VERSION: i32 = 41;
 
 /// The advisory lock that serializes migrations. The value is arbitrary, but must be the same in
 /// all releases.

@@ -151,14 +151,6 @@ impl Identifiers {
         }
     }
 
-    /// Returns all values, with the shared ones under their original names.
-    #[must_use]
-    pub fn with_shared(&self) -> Self {
-        self.iter()
-            .map(|(name, value)| (name.trim_end_matches(SHARED_SUFFIX), value))
-            .collect()
-    }
-
     /// Iterates over all name-value pairs, ordered by name.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &str)> {
         let entries = self.0.iter();

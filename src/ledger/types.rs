@@ -612,9 +612,6 @@ pub struct LedgerCounts {
     /// subjects.
     #[serde(default)]
     pub empty: bool,
-    /// Whether any legal hold is active.
-    #[serde(default)]
-    pub has_holds: bool,
     /// When the latest hold was placed, even if it has been released.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_hold_at: Option<Timestamp>,

@@ -29,8 +29,7 @@ use super::clock::BootInstant;
 use super::decrypt::{decrypt_identifiers, decryption_failure};
 use super::erase_and_verify::{BatchOutcome, ErasureStep, erase_and_verify};
 use super::evidence::merge_erasures;
-use super::guards::{GuardedConnector, HeldSubjects, blocked};
-use super::hold_resolution::resolve_holds;
+use super::guards::{GuardedConnector, HeldSubjects};
 use super::lease::{self, LocalLease};
 use super::load_monitor::LoadMonitor;
 use super::metrics::{Metrics, TargetMetrics};
@@ -285,7 +284,6 @@ impl ErasureLoop {
             region: self.region.clone(),
             credentials_dir: self.credentials_dir.clone(),
             ledger: self.ledger.clone(),
-            keys: self.keys.clone(),
             connector: self.connector.clone(),
             metrics: self.metrics.clone(),
             signals,
@@ -422,20 +420,7 @@ impl ErasureLoop {
     ) -> (BatchOutcome, Vec<Identifiers>) {
         let (workflow, name) = (self.workflow.borrow().clone(), &self.target.name);
         let ledger = (&self.ledger, &self.keys);
-        let refresh = async {
-            if state.holds.has_changed(holds_digest.as_deref()) {
-                let resolved = resolve_holds(ledger, &*self.connector, &workflow, name).await;
-                resolved.map_err(|error| {
-                    blocked(&format!(
-                        "the account of a new legal hold cannot be looked up: {error}"
-                    ))
-                })?;
-            }
-            state
-                .holds
-                .refresh(ledger, &workflow, name, holds_digest)
-                .await
-        };
+        let refresh = state.holds.refresh(ledger, &workflow, name, holds_digest);
         let refreshed = Box::pin(refresh).await;
         let scanned = state.signals.scanned.borrow().clone();
         let guards = ErasureGuards {

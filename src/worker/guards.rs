@@ -32,8 +32,7 @@ pub struct HeldSubjects {
 }
 
 /// Returns an error that pauses the whole target.
-#[must_use]
-pub fn blocked(cause: &str) -> TargetError {
+fn blocked(cause: &str) -> TargetError {
     TargetError::new(
         FailureReason::Missing,
         format!("erasures are suspended, because {cause}"),
@@ -41,12 +40,6 @@ pub fn blocked(cause: &str) -> TargetError {
 }
 
 impl HeldSubjects {
-    /// Returns whether a claim has reported holds, and others than those loaded.
-    #[must_use]
-    pub fn has_changed(&self, digest: Option<&str>) -> bool {
-        digest.is_some() && digest != self.version.as_ref().map(|(digest, _)| digest.as_str())
-    }
-
     /// Loads the holds that a claim has reported as `digest`. Fails if some holds may be unknown, or
     /// cannot match.
     pub async fn refresh(

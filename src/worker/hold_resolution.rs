@@ -1,74 +1,80 @@
 //! Adds to each new legal hold the IDs of the account that has its address. A hold with a mistyped or
 //! missing ID would otherwise protect neither that account's rows, nor against a request by ID.
+//! The ledger starts no erasure at the hold's targets before this lookup.
+
+use std::time::Duration;
 
 use domicile_api::rights_targets::Resolution;
-use domicile_connectors::{AccountTable, Connector};
-use domicile_ledger::Ledger;
-use domicile_ledger::encryption::Keyring;
+use domicile_connectors::{FailureReason, TargetError};
 use domicile_ledger::model::Identifiers;
 use domicile_ledger::resolution::{AccountSearch, account_key, share_value};
-use domicile_ledger::workflow_file::Workflow;
+use tracing::warn;
 
-/// Does nothing unless `spec.resolve` names a table, and `target` is its target or a copy of that.
-pub async fn resolve_holds(
-    ledger: (&Ledger, &Keyring),
-    connector: &dyn Connector,
-    workflow: &Workflow,
-    target: &str,
-) -> anyhow::Result<()> {
-    let copies = &workflow.resolve_copies;
-    let applies = |r: &&Resolution| {
-        r.table.is_some() && (r.target == target || copies.iter().any(|copy| copy == target))
+use super::breaker::MAX_LOGIN_RETRY_INTERVAL;
+use super::operation_batch::OperationExecutor;
+use super::resolution::search_accounts;
+
+/// Shorter than the poll interval of an idle loop, so that each of its polls includes the holds.
+const MIN_INTERVAL: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_secs(5);
+
+/// Looks up a page of holds with the executor of the resolve steps. Returns the delay before the next call.
+pub async fn resolve_holds(resolver: &OperationExecutor) -> Duration {
+    let Err(error) = look_up(resolver).await else {
+        return MIN_INTERVAL;
     };
-    match workflow.resolve.as_ref().filter(applies) {
-        Some(resolution) => look_up(ledger, connector, resolution, !copies.is_empty()).await,
-        None => Ok(()),
+    warn!(%error, "failed to look up the accounts of new legal holds");
+    match error.downcast_ref::<TargetError>() {
+        Some(error) if error.reason == FailureReason::Credentials => MAX_LOGIN_RETRY_INTERVAL,
+        _ => RETRY_DELAY,
     }
 }
 
-/// If the database `has_copies`, a hold without a match is left to their lookups.
-async fn look_up(
-    (ledger, keys): (&Ledger, &Keyring),
-    connector: &dyn Connector,
-    resolution: &Resolution,
-    has_copies: bool,
-) -> anyhow::Result<()> {
-    let is_address = |name: &str| resolution.columns.values().any(|other| other == name);
-    let mut previous_page = Vec::new();
-    loop {
-        let holds = ledger.unresolved_holds(keys).await?;
-        let page = Vec::from_iter(holds.iter().map(|hold| hold.spellings.clone()));
-        // Some holds stay unresolved, such as one whose hash key is being replaced.
-        if page.is_empty() || page == previous_page {
-            return Ok(());
-        }
-        let (complete, partial): (Vec<_>, Vec<_>) = holds.into_iter().partition(|hold| {
-            resolution
-                .columns
-                .values()
-                .all(|name| hold.spellings.has(name))
-        });
-        let searches = complete.iter().map(|hold| AccountSearch {
-            submitted: hold.spellings.only(is_address),
-            known: Vec::new(),
-        });
-        let found = AccountTable::new(connector, resolution, &[])
-            .search(&Vec::from_iter(searches))
-            .await?;
-        // A lookup fails only for a value that no rule could match.
-        let results = complete.into_iter().zip(found).filter_map(|(hold, found)| {
-            let accounts = found.unwrap_or_default().matches;
+async fn look_up(resolver: &OperationExecutor) -> anyhow::Result<()> {
+    let Some(resolution) = &resolver.workflow.resolve else {
+        return Ok(());
+    };
+    let holds = resolver.ledger.unresolved_holds(&resolver.keys).await?;
+    let address_names = || resolution.columns.values();
+    // A webhook could fail for one address indefinitely, and so suspend all erasures.
+    let (searchable, others): (Vec<_>, Vec<_>) = holds.into_iter().partition(|hold| {
+        resolution.table.is_some() && address_names().all(|name| hold.spellings.has(name))
+    });
+    let mut results = Vec::from_iter(
+        others
+            .into_iter()
+            .map(|hold| (hold, Identifiers::default())),
+    );
+    if !searchable.is_empty() {
+        let searches = Vec::from_iter(searchable.iter().map(|hold| {
+            AccountSearch {
+                submitted: hold
+                    .spellings
+                    .only(|name| address_names().any(|n| n == name)),
+                known: Vec::new(),
+            }
+        }));
+        let connectors = (&*resolver.connector, &resolver.copies[..]);
+        let found = search_accounts(connectors, resolution, &[], &searches).await?;
+        for (hold, found) in searchable.into_iter().zip(found) {
+            let accounts = match found {
+                Err(error) if error.reason == FailureReason::Unreachable => {
+                    return Err(error.into());
+                }
+                // Otherwise, a lookup fails only for a value that no rule could match.
+                found => found.unwrap_or_default().matches,
+            };
             let added = missing_ids(resolution, &hold.spellings, &accounts);
-            (!accounts.is_empty() || !has_copies).then_some((hold, added))
-        });
-        let results = results.chain(
-            partial
-                .into_iter()
-                .map(|hold| (hold, Identifiers::default())),
-        );
-        ledger.resolve_holds(keys, &Vec::from_iter(results)).await?;
-        previous_page = page;
+            results.push((hold, added));
+        }
     }
+    if !results.is_empty() {
+        resolver
+            .ledger
+            .resolve_holds(&resolver.keys, &results)
+            .await?;
+    }
+    Ok(())
 }
 
 /// Returns the IDs that a hold lacks. If it names one of the `accounts` with its address, the others

@@ -16,6 +16,7 @@ use super::batch_size::{BatchSize, CallsOutcome, HALF_OPEN_BATCH_SIZE, claim_int
 use super::batch_stats::BatchStatsRecorder;
 use super::breaker::{BreakerFault, BreakerPermit, CircuitBreaker};
 use super::clock::BootInstant;
+use super::hold_resolution::resolve_holds;
 use super::lease::{LEASE_DURATION, LocalLease};
 use super::metrics::{Metrics, TargetMetrics};
 use super::operation_batch::{BatchResult, OperationExecutor};
@@ -61,6 +62,7 @@ impl OperationLoop {
         let stats_key = format!("{}/{}", target.name, operation.as_str());
         let mut wakeups = self.wakeups.clone();
         let mut state = LoopState::default();
+        let mut holds_due_at = BootInstant::now();
         while !self.stop.is_cancelled() {
             let claim_sent_at = BootInstant::now();
             let limit = match state.breaker.permit(claim_sent_at) {
@@ -94,6 +96,11 @@ impl OperationLoop {
                 let span = batch_span(steps.iter().map(|step| step.claim.step.request));
                 let batch = self.process_batch(&mut state, &steps, claim_sent_at, metrics);
                 Box::pin(batch).instrument(span).await;
+            }
+            if operation == Operation::Resolve && BootInstant::now() >= holds_due_at {
+                let lookups = Box::pin(resolve_holds(&self.executor));
+                let delay = self.stop.run_until_cancelled(lookups).await;
+                holds_due_at = BootInstant::now().saturating_add(delay.unwrap_or_default());
             }
             let stats = state.stats.take_if_due(BootInstant::now());
             report_stats(ledger, &stats_key, region, stats).await;

@@ -3,10 +3,11 @@
 
 use std::time::Duration;
 
-use domicile_api::rights_targets::NoAccountAction;
+use domicile_api::rights_targets::{NoAccountAction, Resolution, TableErasure};
 use domicile_connectors::{AccountTable, Connector, FailureReason, SubjectResults, TargetError};
 use domicile_ledger::encryption::Keyring;
 use domicile_ledger::model::Evidence;
+use domicile_ledger::resolution::{AccountSearch, FoundAccounts};
 use domicile_ledger::workflow_file::{Target, Workflow};
 use domicile_ledger::{ClaimedStep, Ledger, retry_while_unavailable};
 
@@ -36,36 +37,7 @@ pub async fn resolve_batch(
         .iter()
         .find(|t| t.name == resolution.target);
     let rules = resolver.map_or(&[][..], Target::table_rules);
-    let mut matches = AccountTable::new(connector, resolution, rules)
-        .search(&searches)
-        .await?;
-    for copy in copies {
-        match AccountTable::new(&**copy, resolution, rules)
-            .search(&searches)
-            .await
-        {
-            Ok(in_copy) => {
-                for (found, in_copy) in matches.iter_mut().zip(in_copy) {
-                    match (found, in_copy) {
-                        (Ok(found), Ok(in_copy)) => found.merge(in_copy, resolution),
-                        (found, Err(error)) => *found = Err(error),
-                        (Err(_), Ok(_)) => {}
-                    }
-                }
-            }
-            // A copy that is down must not delay the data subjects who were found without it.
-            Err(error) => {
-                for found in &mut matches {
-                    if found.as_ref().is_ok_and(|found| found.matches.is_empty()) {
-                        *found = Err(failure(format!(
-                            "the account may be in a restored copy of the store: {}",
-                            error.detail
-                        )));
-                    }
-                }
-            }
-        }
-    }
+    let matches = search_accounts((connector, copies), resolution, rules, &searches).await?;
     let lookups = steps.iter().zip(&matches);
     let lookups =
         Vec::from_iter(lookups.filter_map(|(step, found)| Some((*step, found.as_ref().ok()?))));
@@ -86,6 +58,50 @@ pub async fn resolve_batch(
         )),
     });
     Ok(results.collect())
+}
+
+/// Searches a target and its restored `copies`. If a copy is down, the searches without a match fail as
+/// [`FailureReason::Unreachable`].
+pub async fn search_accounts(
+    (connector, copies): (&dyn Connector, &[Box<dyn Connector>]),
+    resolution: &Resolution,
+    rules: &[TableErasure],
+    searches: &[AccountSearch],
+) -> Result<SubjectResults<FoundAccounts>, TargetError> {
+    let mut matches = AccountTable::new(connector, resolution, rules)
+        .search(searches)
+        .await?;
+    for copy in copies {
+        match AccountTable::new(&**copy, resolution, rules)
+            .search(searches)
+            .await
+        {
+            Ok(in_copy) => {
+                for (found, in_copy) in matches.iter_mut().zip(in_copy) {
+                    match (found, in_copy) {
+                        (Ok(found), Ok(in_copy)) => found.merge(in_copy, resolution),
+                        (found, Err(error)) => *found = Err(error),
+                        (Err(_), Ok(_)) => {}
+                    }
+                }
+            }
+            // A copy that is down must not delay the data subjects who were found without it.
+            Err(error) => {
+                for found in &mut matches {
+                    if found.as_ref().is_ok_and(|found| found.matches.is_empty()) {
+                        *found = Err(TargetError::new(
+                            FailureReason::Unreachable,
+                            format!(
+                                "failed to find the account, which may be in a restored copy of the store: {}",
+                                error.detail
+                            ),
+                        ));
+                    }
+                }
+            }
+        }
+    }
+    Ok(matches)
 }
 
 fn failure(cause: impl std::fmt::Display) -> TargetError {

@@ -21,13 +21,11 @@ use tracing::{debug, info, warn};
 use super::bisection::FailureScope;
 use super::breaker::MAX_LOGIN_RETRY_INTERVAL;
 use super::clock::BootInstant;
-use super::hold_resolution::resolve_holds;
 use super::maintenance;
 use super::metrics::Metrics;
 use super::step_outcome::failure_scope;
 use domicile_connectors::guards::TargetVersion;
 use domicile_connectors::{Connector, FailureReason, TargetError};
-use domicile_ledger::encryption::Keyring;
 use domicile_ledger::model::{Finding, Severity};
 use domicile_ledger::workflow_file::{Target, Workflow};
 use domicile_ledger::{Ledger, LedgerError, UPDATE_BATCH_SIZE};
@@ -114,7 +112,6 @@ pub struct RuleChecker {
     /// Directory with the target's credentials, if it has any.
     pub credentials_dir: PathBuf,
     pub ledger: Ledger,
-    pub keys: Keyring,
     pub connector: Arc<dyn Connector>,
     pub metrics: Arc<Metrics>,
     pub signals: Arc<CheckerSignals>,
@@ -164,16 +161,6 @@ impl RuleChecker {
             }
             if is_scanned && reported.is_some() {
                 self.signals.scanned.send_replace(version);
-                let workflow = self.workflow.borrow().clone();
-                let resolved = resolve_holds(
-                    (&self.ledger, &self.keys),
-                    &*self.connector,
-                    &workflow,
-                    &self.target.name,
-                );
-                if let Err(error) = Box::pin(resolved).await {
-                    warn!(%error, "failed to look up the accounts of new legal holds");
-                }
             }
             reschedule_pending |= update.maybe_fixed;
             if reschedule_pending {

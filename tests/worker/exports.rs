@@ -113,6 +113,10 @@ async fn export_contains_all_subject_data_and_erases_nothing() {
         client.get(&path).await.body["state"] == "closed"
     })
     .await;
+    assert_eq!(
+        client.get(&path).await.body["steps"][0]["evidence"]["keys"],
+        json!({"profile:{customerId}": 1, "session:{customerId}:*": 1})
+    );
     for subject in subjects.iter().chain(&bystanders) {
         assert_eq!(
             count_subject_data(&shop, &mut redis, subject).await,

@@ -17,6 +17,7 @@ mod config_changes;
 mod exports;
 mod faults;
 mod fixture;
+mod legal_holds;
 mod logs;
 mod multi_cluster;
 mod operations;

@@ -108,18 +108,28 @@ BEGIN
 END
 $$;
 
--- Returns those of a claim's erasure steps that may be leased.
+-- Returns those of a claim's erasure steps that may be leased. Until its lookup, a hold may lack the ID
+-- of its account, and so could apply to any request.
 CREATE OR REPLACE FUNCTION ledger.enforce_holds(steps tid[], target_name text) RETURNS tid[]
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET jit = off AS $$
+DECLARE
+    unresolved_since timestamptz := (SELECT min(h.placed_at) FROM ledger.unresolved_holds() h WHERE target_name <> ALL (h.excluded_targets));
+    reason text;
+    cause text;
 BEGIN
-    IF NOT ledger.has_unmatchable_hold(target_name) THEN
+    IF ledger.has_unmatchable_hold(target_name) THEN
+        reason := 'hold-key-lost';
+        cause := 'the hash key of a legal hold was lost; if this lasts for more than five minutes, '
+                 || 'place each unmatchable hold again, and then release the original';
+    ELSIF unresolved_since IS NULL THEN
         RETURN ledger.park_held_steps(steps);
+    ELSIF unresolved_since < now() - interval '1 minute' THEN
+        reason := 'hold-unresolved';
+        cause := 'no worker has looked up the account of a new legal hold; check the target of spec.resolve, '
+                 || 'any restored copy of its store, and the logs of its workers';
     END IF;
-    UPDATE ledger.lane l
-    SET trouble = 'hold-key-lost', troubled_until = now() + interval '20 seconds',
-        detail = 'erasures are suspended because the hash key of a legal hold was lost; if this lasts for more than five minutes, '
-                 || 'place each unmatchable hold again, and then release the original'
-    WHERE l.target = target_name AND l.id > 0 AND coalesce(l.troubled_until < now() + interval '10 seconds', true);
+    UPDATE ledger.lane l SET trouble = reason, troubled_until = now() + interval '20 seconds', detail = 'erasures are suspended because ' || cause
+    WHERE reason IS NOT NULL AND l.target = target_name AND l.id > 0 AND coalesce(l.troubled_until < now() + interval '10 seconds', true);
     RETURN '{}';
 END
 $$;
@@ -179,21 +189,12 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET jit = off AS $$
     SELECT count(*) FROM ledger.legal_hold h WHERE h.released_at IS NULL AND h.review_by <= (now() AT TIME ZONE 'UTC')::date
 $$;
 
--- Places a hold, whose columns are in `fields`. Returns changed, already or hold-id-reused.
-CREATE OR REPLACE FUNCTION staff.place_hold(fields jsonb, actor text) RETURNS text
-LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off AS $$
-DECLARE
-    h ledger.legal_hold := jsonb_populate_record(NULL::ledger.legal_hold, fields);
-    request_ids uuid[];
+-- Parks the erasure steps and manual tasks that a new or extended hold covers. The caller has the
+-- advisory lock.
+CREATE OR REPLACE FUNCTION ledger.park_matching_requests(h ledger.legal_hold) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET jit = off AS $$
+DECLARE request_ids uuid[];
 BEGIN
-    PERFORM ledger.durably();
-    PERFORM pg_advisory_xact_lock(hashtext('ledger.legal_hold'));
-    SELECT clock_timestamp(), now(), actor, NULL INTO h.placed_at, h.wrapped_at, h.placed_by, h.released_at;
-    INSERT INTO ledger.legal_hold SELECT h.* ON CONFLICT DO NOTHING;
-    IF NOT FOUND THEN
-        RETURN (SELECT CASE WHEN o.content = h.content AND o.released_at IS NULL THEN 'already' ELSE 'hold-id-reused' END
-                FROM ledger.legal_hold o WHERE o.id = h.id);
-    END IF;
     PERFORM ledger.index_folded_hashes(r.id, ARRAY[h.id]) FROM ledger.request r WHERE r.folded_hashes && h.hashes AND r.kind = 'deletion';
     request_ids := ledger.matching_requests(h.hashes);
     PERFORM FROM ledger.request r WHERE r.id = ANY (request_ids) ORDER BY r.id FOR UPDATE;
@@ -203,6 +204,23 @@ BEGIN
     PERFORM ledger.park_held_steps(ARRAY(
         SELECT s.ctid FROM ledger.step s
         WHERE s.request = ANY (request_ids) AND s.lane > 0 AND s.state IN ('ready', 'waiting') AND NOT s.settling));
+END
+$$;
+
+-- Places a hold, whose columns are in `fields`. Returns changed, already or hold-id-reused.
+CREATE OR REPLACE FUNCTION staff.place_hold(fields jsonb, actor text) RETURNS text
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off AS $$
+DECLARE h ledger.legal_hold := jsonb_populate_record(NULL::ledger.legal_hold, fields);
+BEGIN
+    PERFORM ledger.durably();
+    PERFORM pg_advisory_xact_lock(hashtext('ledger.legal_hold'));
+    SELECT clock_timestamp(), now(), actor, NULL INTO h.placed_at, h.wrapped_at, h.placed_by, h.released_at;
+    INSERT INTO ledger.legal_hold SELECT h.* ON CONFLICT DO NOTHING;
+    IF NOT FOUND THEN
+        RETURN (SELECT CASE WHEN o.content = h.content AND o.released_at IS NULL THEN 'already' ELSE 'hold-id-reused' END
+                FROM ledger.legal_hold o WHERE o.id = h.id);
+    END IF;
+    PERFORM ledger.park_matching_requests(h);
     PERFORM ledger.write_down(NULL, actor, jsonb_build_object('act', 'place-hold', 'details', jsonb_build_object(
         'hold', h.id, 'basis', h.basis, 'reviewBy', h.review_by, 'excludedTargets', nullif(array_to_string(h.excluded_targets, ', '), ''))));
     RETURN 'changed';
@@ -268,13 +286,20 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET j
     WHERE h.released_at IS NULL AND h.spellings IS NOT NULL AND target_name <> ALL (h.excluded_targets)
 $$;
 
--- Returns the encrypted identifiers of holds whose accounts no worker has looked up. After a day, an
--- address may have a new owner.
+-- Returns the active holds whose accounts no worker has looked up, if the workflow resolves identities.
+CREATE OR REPLACE FUNCTION ledger.unresolved_holds() RETURNS SETOF ledger.legal_hold
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET jit = off AS $$
+BEGIN
+    IF EXISTS (SELECT FROM ledger.target t WHERE 'resolve' = ANY (t.operations)) THEN
+        RETURN QUERY SELECT * FROM ledger.legal_hold h WHERE h.resolved_at IS NULL AND h.spellings IS NOT NULL;
+    END IF;
+END
+$$;
+
+-- Returns the encrypted identifiers of a page of those holds.
 CREATE OR REPLACE FUNCTION worker.unresolved_holds() RETURNS TABLE (id uuid, epoch date, wrapped_key bytea, spellings bytea)
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off AS $$
-    SELECT h.id, h.epoch, h.wrapped_key, h.spellings FROM ledger.legal_hold h
-    WHERE h.released_at IS NULL AND h.spellings IS NOT NULL AND h.resolved_at IS NULL AND h.placed_at > now() - interval '1 day'
-    ORDER BY h.id LIMIT 200
+    SELECT h.id, h.epoch, h.wrapped_key, h.spellings FROM ledger.unresolved_holds() h ORDER BY h.id LIMIT 200
 $$;
 
 -- Records the lookups of holds. Only a hold that gets further identifiers has `spellings` and `hashes`.
@@ -288,6 +313,7 @@ BEGIN
         UPDATE ledger.legal_hold h SET resolved_at = now(), spellings = coalesce(result.spellings, h.spellings), hashes = h.hashes || result.hashes
         WHERE h.id = result.id AND h.spellings IS NOT NULL AND h.resolved_at IS NULL AND h.key_fingerprint = result.key_fingerprint;
         IF FOUND AND result.spellings IS NOT NULL THEN
+            PERFORM ledger.park_matching_requests(h) FROM ledger.legal_hold h WHERE h.id = result.id;
             PERFORM ledger.write_down(NULL, NULL, jsonb_build_object('act', 'extend-hold', 'details', jsonb_build_object('hold', result.id)));
         END IF;
     END LOOP;

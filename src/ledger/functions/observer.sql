@@ -49,7 +49,7 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET m
                    FILTER (WHERE s.state <> 'done' AND s.failures > 0 AND NOT s.settling AND s.detail IS NOT NULL) AS example
         FROM ledger.step s GROUP BY s.lane)
     SELECT jsonb_build_object(
-        'at', now(), 'has_holds', ledger.has_legal_holds(),
+        'at', now(),
         'last_hold_at', (SELECT max(h.placed_at) FROM ledger.legal_hold h),
         'last_active_hold_at', (SELECT max(h.placed_at) FROM ledger.legal_hold h WHERE h.released_at IS NULL),
         -- True if no stored data depends on the workflow's keys.
@@ -147,7 +147,12 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET j
         FROM ledger.step s
         WHERE s.state IN ('ready', 'leased', 'waiting')
             AND (s.lane <> ALL ((SELECT r.lanes FROM retired r)::integer[]) OR s.request >= (SELECT r.since FROM retired r))
-        GROUP BY 1, 2),
+        GROUP BY 1, 2
+        -- The lookups of new holds count as one step that is not urgent, so that an empty pool starts a worker.
+        UNION ALL
+        SELECT t.lane, width_bucket(d.at, (SELECT b.at FROM borders b)), d.at, 1
+        FROM ledger.target t, (SELECT now() + interval '30 days') d (at)
+        WHERE 'resolve' = ANY (t.operations) AND EXISTS (SELECT FROM ledger.unresolved_holds())),
     held AS MATERIALIZED (
         SELECT s.lane, s.worker, count(*) AS steps
         FROM ledger.step s WHERE s.state = 'leased' AND s.due_at > now() GROUP BY 1, 2),

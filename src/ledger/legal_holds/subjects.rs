@@ -10,7 +10,7 @@ use uuid::Uuid;
 use super::coverage::list_spellings;
 use crate::Ledger;
 use crate::casework::{Casework, CaseworkError};
-use crate::encryption::{Keyring, WrappedKey};
+use crate::encryption::{IDENTIFIERS_PURPOSE, Keyring, WrappedKey};
 use crate::identifier_variants::{fold, normalize};
 use crate::json::encode_bytea;
 use crate::model::Identifiers;
@@ -89,7 +89,7 @@ impl Ledger {
             let mut spellings = list_spellings(added, &[]);
             let (hashes, fingerprint) = keyring.hash_spellings(&spellings);
             spellings.merge(&hold.spellings);
-            let ciphertext = keyring.encrypt_json(&hold.key, "identifiers", &spellings)?;
+            let ciphertext = keyring.encrypt_json(&hold.key, IDENTIFIERS_PURPOSE, &spellings)?;
             records.push(json!({
                 "id": hold.key.request,
                 "spellings": (!added.is_empty()).then(|| encode_bytea(ciphertext)),

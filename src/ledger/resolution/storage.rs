@@ -11,15 +11,13 @@ use uuid::Uuid;
 
 use super::decision::Lookup;
 use super::{AccountSearch, CANDIDATES_PURPOSE, FoundAccounts, account_key};
-use crate::encryption::{CryptoError, Keyring, WrappedKey, hold_forms};
+use crate::encryption::{CryptoError, IDENTIFIERS_PURPOSE, Keyring, WrappedKey, hold_forms};
 use crate::json::encode_bytea;
 use crate::model::{Evidence, Identifiers};
 use crate::pool::Query;
 use crate::types::KeyedHash;
 use crate::workflow_file::{Resolution, Target};
 use crate::{ClaimedStep, Ledger, LedgerError};
-
-const IDENTIFIERS_PURPOSE: &str = "identifiers";
 
 const HISTORY_QUERY: Query = Query {
     sql: "SELECT * FROM worker.resolution_state($1)",
