@@ -13,7 +13,9 @@ use domicile_api::rights_workflow::Regime;
 use domicile_ledger::StepState;
 use domicile_ledger::compliance_metrics::Disposition;
 use domicile_ledger::desk::{RequestBlocker, RequestRow, TASK_COUNT_LIMIT, TaskKind};
-use domicile_ledger::model::{Channel, PrivacyRequestKind, RequestState, is_pending_grant};
+use domicile_ledger::model::{
+    Channel, PrivacyRequestKind, RequestState, SHARED_SUFFIX, is_pending_grant,
+};
 use domicile_rules::deadlines::rules;
 use serde::Deserialize as _;
 use serde::de::value::{Error, StrDeserializer};
@@ -177,6 +179,9 @@ impl IdentifierLabels {
     /// Returns the configured label, or else one that is derived from the name.
     #[must_use]
     pub fn label(&self, name: &str) -> String {
+        if let Some(name) = name.strip_suffix(SHARED_SUFFIX) {
+            return format!("{} (may be another person's)", self.label(name));
+        }
         self.0
             .get(name)
             .cloned()
@@ -415,6 +420,10 @@ pub fn describe_blocker(target: Option<&str>, reason: &str, detail: Option<&str>
         ),
         "hold-key-lost" => (
             format!("deletions in {target} are paused because the key of a legal hold was lost"),
+            CONTACT_WORKFLOW_ADMIN,
+        ),
+        "holds-missing" => (
+            format!("deletions in {target} are paused because legal holds may be missing"),
             CONTACT_WORKFLOW_ADMIN,
         ),
         "hold-unresolved" => (

@@ -67,12 +67,14 @@ impl<'a> AccountTable<'a> {
         let matches = self
             .query(self.resolution.columns.clone(), &submitted)
             .await?;
-        let mut results = Vec::from_iter(matches.into_iter().map(|matches| {
-            Ok(FoundAccounts {
-                matches: matches?,
-                ..FoundAccounts::default()
-            })
-        }));
+        let mut results =
+            Vec::from_iter(matches.into_iter().zip(searches).map(|(matches, search)| {
+                let is_by_id = !search.known.is_empty() && search.submitted.is_empty();
+                Ok(FoundAccounts {
+                    matches: if is_by_id { Vec::new() } else { matches? },
+                    ..FoundAccounts::default()
+                })
+            }));
         // A webhook searches only by the address.
         if self.resolution.table.is_some() {
             self.add_named(searches, &mut results).await?;

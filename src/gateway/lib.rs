@@ -335,6 +335,12 @@ async fn run_maintenance_loop(
                 if let Err(error) = ledger.register_hash_key(&gateway.settings.keyring()).await {
                     warn!(%error, "failed to register the hash key and the identifiers for lookups");
                 }
+                if let Err(error) = ledger
+                    .report_missing_holds(&gateway.settings.workflow())
+                    .await
+                {
+                    warn!(%error, "failed to record whether the ledger lacks legal holds");
+                }
                 if counts_tx.borrow().is_none() {
                     info!("connected to the ledger");
                 }

@@ -70,7 +70,10 @@ impl StepView {
     /// Returns whether staff can complete the step now.
     #[must_use]
     pub fn is_open_task(&self) -> bool {
-        self.manual && self.state == StepState::Ready && !self.retired
+        self.manual
+            && self.state == StepState::Ready
+            && !self.retired
+            && self.target_failure.is_none()
     }
 
     /// Returns the statement with which a user completed the step.

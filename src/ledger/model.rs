@@ -45,7 +45,7 @@ impl IdentifierValues {
 }
 
 /// Appended to the name of a shared identifier. No rule can refer to the resulting name.
-const SHARED_SUFFIX: &str = " (shared)";
+pub const SHARED_SUFFIX: &str = " (shared)";
 
 impl Identifiers {
     /// Adds a value to an identifier, unless it is already present.

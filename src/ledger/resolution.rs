@@ -61,6 +61,7 @@ pub struct ResolutionSummary {
 /// What a lookup starts from.
 #[derive(Clone, Debug, Default)]
 pub struct AccountSearch {
+    /// Empty to look up only the `known` accounts.
     pub submitted: Identifiers,
     /// The accounts that earlier lookups found.
     pub known: Vec<Identifiers>,
@@ -72,7 +73,8 @@ pub struct AccountSearch {
 pub struct FoundAccounts {
     /// The accounts that have the submitted address.
     pub matches: Vec<Identifiers>,
-    /// The other accounts that have a submitted or known ID.
+    /// The accounts that have a submitted or known ID, and another address or none. If copies of the
+    /// database disagree, an account is in both lists, and has all of its addresses here.
     pub named: Vec<Identifiers>,
     /// Each other address of the named and known accounts, with all accounts that have it now.
     pub holders: Vec<(Identifiers, Vec<Identifiers>)>,
@@ -81,19 +83,26 @@ pub struct FoundAccounts {
 impl FoundAccounts {
     /// Adds what the same lookup found in a copy of the database, in which an ID means the same person.
     pub fn merge(&mut self, copy: Self, resolution: &Resolution) {
-        let has = |accounts: &[Identifiers], account: &Identifiers| {
-            accounts
-                .iter()
-                .any(|other| account_key(resolution, other) == account_key(resolution, account))
-        };
+        let key = |account: &Identifiers| account_key(resolution, account);
         for (accounts, added) in [
             (&mut self.matches, copy.matches),
             (&mut self.named, copy.named),
         ] {
-            let added = Vec::from_iter(added.into_iter().filter(|account| !has(accounts, account)));
-            accounts.extend(added);
+            for account in added {
+                match accounts
+                    .iter_mut()
+                    .find(|other| key(other) == key(&account))
+                {
+                    Some(other) => other.merge(&account),
+                    None => accounts.push(account),
+                }
+            }
         }
-        self.named.retain(|account| !has(&self.matches, account));
+        for account in &mut self.named {
+            if let Some(matching) = self.matches.iter().find(|m| key(m) == key(account)) {
+                account.merge(matching);
+            }
+        }
         for (address, holders) in copy.holders {
             match self.holders.iter_mut().find(|(other, _)| *other == address) {
                 Some((_, known)) => known.extend(holders),
@@ -177,7 +186,7 @@ mod tests {
         merged.merge(found(&["1", "2", "3"], &["4"]), &resolution);
         assert_eq!(
             (merged.matches, merged.named),
-            (accounts(&["1", "2", "3"]), accounts(&["4"]))
+            (accounts(&["1", "2", "3"]), accounts(&["2", "4"]))
         );
     }
 }

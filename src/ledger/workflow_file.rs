@@ -173,6 +173,12 @@ struct WorkflowFile {
 }
 
 impl Workflow {
+    /// Returns whether erasures are suspended, because the ledger may lack legal holds.
+    #[must_use]
+    pub fn lacks_holds(&self) -> bool {
+        self.ledger_replacement.is_some_and(|r| !r.accepted)
+    }
+
     /// Returns whether another user must approve such a request when a staff member submits it.
     /// Empty `regimes` means all of the workflow's.
     #[must_use]

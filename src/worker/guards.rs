@@ -49,9 +49,9 @@ impl HeldSubjects {
         target: &str,
         digest: Option<String>,
     ) -> Result<(), TargetError> {
-        if workflow.ledger_replacement.is_some_and(|r| !r.accepted) {
+        if workflow.lacks_holds() {
             return Err(blocked(
-                "the ledger lacks legal holds that the workflow has stored: see the Ready condition",
+                "the ledger lacks legal holds that may apply: see the Ready condition",
             ));
         }
         let Some(digest) = digest else {

@@ -1,13 +1,15 @@
-//! Adds to each new legal hold the IDs of the account that has its address. A hold with a mistyped or
-//! missing ID would otherwise protect neither that account's rows, nor against a request by ID.
-//! The ledger starts no erasure at the hold's targets before this lookup.
+//! Adds to each legal hold the IDs and the stored addresses of its accounts. A hold with a mistyped or
+//! missing identifier would otherwise protect neither the rows that it selects, nor against a request by it.
+//!
+//! The ledger starts no erasure at a hold's targets before its first lookup. Later lookups follow a change
+//! of address, or find an account that did not exist before.
 
 use std::time::Duration;
 
 use domicile_api::rights_targets::Resolution;
 use domicile_connectors::{FailureReason, TargetError};
 use domicile_ledger::model::Identifiers;
-use domicile_ledger::resolution::{AccountSearch, account_key, share_value};
+use domicile_ledger::resolution::{AccountSearch, FoundAccounts, account_key, share_value};
 use tracing::warn;
 
 use super::breaker::MAX_LOGIN_RETRY_INTERVAL;
@@ -23,7 +25,7 @@ pub async fn resolve_holds(resolver: &OperationExecutor) -> Duration {
     let Err(error) = look_up(resolver).await else {
         return MIN_INTERVAL;
     };
-    warn!(%error, "failed to look up the accounts of new legal holds");
+    warn!(%error, "failed to look up the accounts of legal holds");
     match error.downcast_ref::<TargetError>() {
         Some(error) if error.reason == FailureReason::Credentials => MAX_LOGIN_RETRY_INTERVAL,
         _ => RETRY_DELAY,
@@ -34,57 +36,73 @@ async fn look_up(resolver: &OperationExecutor) -> anyhow::Result<()> {
     let Some(resolution) = &resolver.workflow.resolve else {
         return Ok(());
     };
-    let holds = resolver.ledger.unresolved_holds(&resolver.keys).await?;
-    let address_names = || resolution.columns.values();
-    // A webhook could fail for one address indefinitely, and so suspend all erasures.
-    let (searchable, others): (Vec<_>, Vec<_>) = holds.into_iter().partition(|hold| {
-        resolution.table.is_some() && address_names().all(|name| hold.spellings.has(name))
-    });
-    let mut results = Vec::from_iter(
-        others
-            .into_iter()
-            .map(|hold| (hold, Identifiers::default())),
+    let (ledger, keys) = (&resolver.ledger, &resolver.keys);
+    let mut holds = ledger.unresolved_holds(keys).await?;
+    if holds.is_empty() {
+        return Ok(());
+    }
+    // Erasures wait for the new holds, so no repeated lookup may delay those.
+    let are_new = holds.iter().any(|hold| hold.is_new);
+    holds.retain(|hold| hold.is_new == are_new);
+    let searches = Vec::from_iter(
+        holds
+            .iter()
+            .map(|hold| search_for(resolution, &hold.spellings)),
     );
-    if !searchable.is_empty() {
-        let searches = Vec::from_iter(searchable.iter().map(|hold| {
-            AccountSearch {
-                submitted: hold
-                    .spellings
-                    .only(|name| address_names().any(|n| n == name)),
-                known: Vec::new(),
+    let found = if resolution.table.is_some() {
+        search_accounts(
+            (&*resolver.connector, &resolver.copies),
+            resolution,
+            &[],
+            searches,
+            |_| !are_new,
+        )
+        .await?
+    } else {
+        // A webhook could fail for one address indefinitely, and so suspend all erasures.
+        vec![Ok(FoundAccounts::default()); holds.len()]
+    };
+    let (mut results, mut outcome) = (Vec::new(), Ok(()));
+    for (hold, found) in holds.into_iter().zip(found) {
+        let mut found = match found {
+            Err(error) if hold.is_new && error.reason != FailureReason::Identifier => {
+                outcome = Err(anyhow::anyhow!("hold {}: {error}", hold.id()));
+                continue;
             }
-        }));
-        let connectors = (&*resolver.connector, &resolver.copies[..]);
-        let found = search_accounts(connectors, resolution, &[], &searches).await?;
-        for (hold, found) in searchable.into_iter().zip(found) {
-            let accounts = match found {
-                Err(error) if error.reason == FailureReason::Unreachable => {
-                    return Err(error.into());
-                }
-                // Otherwise, a lookup fails only for a value that no rule could match.
-                found => found.unwrap_or_default().matches,
-            };
-            let added = missing_ids(resolution, &hold.spellings, &accounts);
-            results.push((hold, added));
+            // No rule could match the value, or the next repeat tries again.
+            found => found.unwrap_or_default(),
+        };
+        if hold.is_new && found.matches.is_empty() {
+            // A deletion may have erased the account, but not yet all data under its ID.
+            let deletions = ledger.held_deletions(keys, &hold).await?;
+            found
+                .matches
+                .extend(deletions.iter().map(|d| account_key(resolution, d)));
         }
+        let added = missing_identifiers(resolution, &hold.spellings, &found, hold.is_new);
+        results.push((hold, added));
     }
-    if !results.is_empty() {
-        resolver
-            .ledger
-            .resolve_holds(&resolver.keys, &results)
-            .await?;
-    }
-    Ok(())
+    ledger.resolve_holds(keys, &results).await?;
+    outcome
 }
 
-/// Returns the IDs that a hold lacks. If it names one of the `accounts` with its address, the others
-/// belong to people who share that address.
-fn missing_ids(
+fn search_for(resolution: &Resolution, held: &Identifiers) -> AccountSearch {
+    let names = || resolution.columns.values();
+    let has_address = names().all(|name| held.has(name));
+    AccountSearch {
+        submitted: held.only(|name| has_address && names().any(|n| n == name)),
+        known: vec![account_key(resolution, held)],
+    }
+}
+
+/// Returns the identifiers of its own accounts that a hold lacks.
+fn missing_identifiers(
     resolution: &Resolution,
     held: &Identifiers,
-    accounts: &[Identifiers],
+    found: &FoundAccounts,
+    is_new: bool,
 ) -> Identifiers {
-    let is_named = |account: &&Identifiers| {
+    let is_named = |account: &Identifiers| {
         let mut given = resolution
             .yields
             .keys()
@@ -92,40 +110,89 @@ fn missing_ids(
             .peekable();
         given.peek().is_some() && given.all(|name| share_value(account, held, name))
     };
-    let is_any_named = accounts.iter().any(|account| is_named(&account));
-    let own = accounts
+    let named = || {
+        found
+            .matches
+            .iter()
+            .chain(&found.named)
+            .filter(|account| is_named(account))
+    };
+    // Another person may share the address of a named account, or have taken it since the first lookup.
+    let is_anothers = |account: &Identifiers| {
+        named().any(|own| {
+            !is_new
+                || resolution
+                    .columns
+                    .values()
+                    .all(|name| share_value(own, account, name))
+        })
+    };
+    let accounts = found
+        .matches
         .iter()
-        .filter(|account| !is_any_named || is_named(account));
-    let keys = Vec::from_iter(own.map(|account| account_key(resolution, account)));
-    let ids = keys.iter().flat_map(Identifiers::iter);
-    ids.filter(|(name, value)| !held.values(name).iter().any(|v| v == value))
+        .filter(|account| is_named(account) || !is_anothers(account));
+    let addresses = found
+        .holders
+        .iter()
+        .filter(|(_, holders)| holders.iter().all(is_named));
+    let own = accounts.chain(addresses.map(|(address, _)| address));
+    own.flat_map(Identifiers::iter)
+        .filter(|(name, value)| !held.values(name).iter().any(|v| v == value))
         .collect()
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{from_value, json};
+    use serde_json::{Value, from_value, json};
 
     use super::*;
 
-    #[test]
-    fn hold_gets_every_account_of_its_address_unless_it_names_one() {
+    fn added_to(held: Value, found: &FoundAccounts, is_new: bool) -> Value {
         let resolution =
-            from_value(json!({"target": "t", "where": {"email": "email"}, "yields": {"id": "id"}}))
-                .unwrap();
-        let accounts: Vec<Identifiers> =
-            from_value(json!([{"id": "43", "email": "e"}, {"id": "44", "email": "e"}])).unwrap();
-        for (held, expected) in [
-            (json!({"id": "43"}), json!({})),
-            (json!({"id": "34"}), json!({"id": ["43", "44"]})),
-            (json!({"email": "e"}), json!({"id": ["43", "44"]})),
+            json!({"target": "t", "where": {"email": "email"}, "yields": {"id": "id"}});
+        json!(missing_identifiers(
+            &from_value(resolution).unwrap(),
+            &from_value(held).unwrap(),
+            found,
+            is_new
+        ))
+    }
+
+    #[test]
+    fn hold_gets_every_account_of_each_address_unless_it_names_one() {
+        let accounts = json!([{"id": "43", "email": "e"}, {"id": "44", "email": "e"}, {"id": "45", "email": "F"}]);
+        let found = FoundAccounts {
+            matches: from_value(accounts).unwrap(),
+            ..FoundAccounts::default()
+        };
+        let all = json!({"id": ["43", "44", "45"], "email": "F"});
+        for (id, is_new, expected) in [
+            ("43", true, json!({"id": "45", "email": "F"})),
+            ("43", false, json!({})),
+            ("34", true, all.clone()),
+            ("34", false, all),
         ] {
             assert_eq!(
-                json!(missing_ids(
-                    &resolution,
-                    &from_value(held).unwrap(),
-                    &accounts
-                )),
+                added_to(json!({"id": id, "email": ["e", "f"]}), &found, is_new),
+                expected
+            );
+        }
+    }
+
+    #[test]
+    fn hold_follows_its_account_to_an_address_that_nobody_shares() {
+        let own = json!({"id": "43", "email": "new"});
+        for (holders, expected) in [
+            (json!([own]), json!({"email": "new"})),
+            (json!([own, {"id": "45"}]), json!({})),
+        ] {
+            let found = FoundAccounts {
+                matches: from_value(json!([{"id": "44", "email": "old"}])).unwrap(),
+                named: from_value(json!([own])).unwrap(),
+                holders: from_value(json!([[{"email": "new"}, holders]])).unwrap(),
+            };
+            assert_eq!(
+                added_to(json!({"id": "43", "email": "old"}), &found, false),
                 expected
             );
         }

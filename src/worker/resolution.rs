@@ -6,7 +6,7 @@ use std::time::Duration;
 use domicile_api::rights_targets::{NoAccountAction, Resolution, TableErasure};
 use domicile_connectors::{AccountTable, Connector, FailureReason, SubjectResults, TargetError};
 use domicile_ledger::encryption::Keyring;
-use domicile_ledger::model::Evidence;
+use domicile_ledger::model::{Evidence, PrivacyRequestKind};
 use domicile_ledger::resolution::{AccountSearch, FoundAccounts};
 use domicile_ledger::workflow_file::{Target, Workflow};
 use domicile_ledger::{ClaimedStep, Ledger, retry_while_unavailable};
@@ -37,7 +37,13 @@ pub async fn resolve_batch(
         .iter()
         .find(|t| t.name == resolution.target);
     let rules = resolver.map_or(&[][..], Target::table_rules);
-    let matches = search_accounts((connector, copies), resolution, rules, &searches).await?;
+    let is_opt_out = |index: usize| {
+        steps
+            .get(index)
+            .is_some_and(|step| step.kind == PrivacyRequestKind::OptOut)
+    };
+    let matches =
+        search_accounts((connector, copies), resolution, rules, searches, is_opt_out).await?;
     let lookups = steps.iter().zip(&matches);
     let lookups =
         Vec::from_iter(lookups.filter_map(|(step, found)| Some((*step, found.as_ref().ok()?))));
@@ -60,48 +66,60 @@ pub async fn resolve_batch(
     Ok(results.collect())
 }
 
-/// Searches a target and its restored `copies`. If a copy is down, the searches without a match fail as
-/// [`FailureReason::Unreachable`].
+/// Searches a target and its restored `copies`. If a copy is down, a search fails as
+/// [`FailureReason::Unreachable`], unless it has a match and `is_urgent` holds for its index.
 pub async fn search_accounts(
     (connector, copies): (&dyn Connector, &[Box<dyn Connector>]),
     resolution: &Resolution,
     rules: &[TableErasure],
-    searches: &[AccountSearch],
+    mut searches: Vec<AccountSearch>,
+    is_urgent: impl Fn(usize) -> bool,
 ) -> Result<SubjectResults<FoundAccounts>, TargetError> {
-    let mut matches = AccountTable::new(connector, resolution, rules)
-        .search(searches)
-        .await?;
-    for copy in copies {
-        match AccountTable::new(&**copy, resolution, rules)
-            .search(searches)
-            .await
-        {
-            Ok(in_copy) => {
-                for (found, in_copy) in matches.iter_mut().zip(in_copy) {
-                    match (found, in_copy) {
-                        (Ok(found), Ok(in_copy)) => found.merge(in_copy, resolution),
-                        (found, Err(error)) => *found = Err(error),
-                        (Err(_), Ok(_)) => {}
-                    }
-                }
-            }
-            // A copy that is down must not delay the data subjects who were found without it.
-            Err(error) => {
-                for found in &mut matches {
-                    if found.as_ref().is_ok_and(|found| found.matches.is_empty()) {
-                        *found = Err(TargetError::new(
-                            FailureReason::Unreachable,
-                            format!(
-                                "failed to find the account, which may be in a restored copy of the store: {}",
-                                error.detail
-                            ),
-                        ));
-                    }
+    // The second round finds each account's address in the other copies, and the third who else has it.
+    let rounds = if copies.is_empty() { 1 } else { 3 };
+    let mut results: SubjectResults<FoundAccounts> = Vec::new();
+    for _ in 0..rounds {
+        for (search, found) in searches.iter_mut().zip(results) {
+            let found = found.unwrap_or_default();
+            search
+                .known
+                .extend(found.matches.into_iter().chain(found.named));
+        }
+        results = AccountTable::new(connector, resolution, rules)
+            .search(&searches)
+            .await?;
+        let mut outage = None;
+        for copy in copies {
+            let in_copy = AccountTable::new(&**copy, resolution, rules)
+                .search(&searches)
+                .await;
+            let in_copy = in_copy.map_err(|error| outage = Some(error.detail));
+            for (found, in_copy) in results.iter_mut().zip(in_copy.unwrap_or_default()) {
+                match (found, in_copy) {
+                    (Ok(found), Ok(in_copy)) => found.merge(in_copy, resolution),
+                    (found, Err(error)) => *found = Err(error),
+                    (Err(_), Ok(_)) => {}
                 }
             }
         }
+        if let Some(cause) = outage {
+            let message =
+                format!("failed to look up the account in a restored copy of the store: {cause}");
+            for (index, found) in results.iter_mut().enumerate() {
+                if found
+                    .as_ref()
+                    .is_ok_and(|f| f.matches.is_empty() || !is_urgent(index))
+                {
+                    *found = Err(TargetError::new(
+                        FailureReason::Unreachable,
+                        message.clone(),
+                    ));
+                }
+            }
+            break;
+        }
     }
-    Ok(matches)
+    Ok(results)
 }
 
 fn failure(cause: impl std::fmt::Display) -> TargetError {

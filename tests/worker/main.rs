@@ -12,12 +12,12 @@
     reason = "tests fail by panicking, and each test is a single future that is polled in place"
 )]
 
+mod account_lookups;
 mod checker;
 mod config_changes;
 mod exports;
 mod faults;
 mod fixture;
-mod legal_holds;
 mod logs;
 mod multi_cluster;
 mod operations;

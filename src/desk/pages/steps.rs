@@ -68,6 +68,12 @@ impl StepRow {
                     None => ("info", "Waiting for the corrected values"),
                 }
             }
+            None if step.state == StepState::Waiting
+                && !step.settling
+                && step.last_failure.as_deref() == Some("legal-hold") =>
+            {
+                ("warning", "Shared data is on legal hold")
+            }
             None if step.is_open_task() => ("warning", "Waiting for staff"),
             None => (
                 "info",
@@ -115,7 +121,7 @@ impl StepRow {
             _ if step.outcome.is_some() || step.settling || request_closed => None,
             _ if step.retired => Some("retired"),
             (Some(target_failure), _) => Some(&*target_failure.reason),
-            (None, Some("identifier")) => Some("identifier"),
+            (None, Some(reason @ ("identifier" | "legal-hold"))) => Some(reason),
             (None, last) => last.filter(|_| step.failures >= PERSISTENT_FAILURE_THRESHOLD),
         };
         let target_failure = step.target_failure.as_ref().map(|h| h.detail.clone());

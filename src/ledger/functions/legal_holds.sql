@@ -44,12 +44,42 @@ BEGIN
 END
 $$;
 
--- Returns whether a request must not erase data at a target.
-CREATE OR REPLACE FUNCTION ledger.is_on_hold(request_id uuid, target_name text) RETURNS boolean
-LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+-- Returns the `reason` and `detail` of why no request may erase data at a target, or null. Until its
+-- first lookup, a hold may lack the ID of its account. It counts once it is `min_age` old.
+CREATE OR REPLACE FUNCTION ledger.hold_suspension(target_name text, min_age interval DEFAULT NULL) RETURNS jsonb
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET jit = off AS $$
 BEGIN
-    RETURN ledger.has_legal_holds() AND (ledger.covering_holds(request_id, target_name) <> '{}' OR ledger.has_unmatchable_hold(target_name));
+    IF ledger.lacks_holds() THEN
+        RETURN jsonb_build_object('reason', 'holds-missing', 'detail',
+            'erasures are suspended because the ledger lacks legal holds that may apply; see the workflow''s Ready condition in each cluster');
+    ELSIF ledger.has_unmatchable_hold(target_name) THEN
+        RETURN jsonb_build_object('reason', 'hold-key-lost', 'detail',
+            'erasures are suspended because the hash key of a legal hold was lost; if this lasts for more than five minutes, '
+            || 'place each unmatchable hold again, and then release the original');
+    ELSIF EXISTS (SELECT FROM ledger.unresolved_holds() h
+                  WHERE target_name <> ALL (h.excluded_targets) AND (min_age IS NULL OR h.placed_at < now() - min_age)) THEN
+        RETURN jsonb_build_object('reason', 'hold-unresolved', 'detail',
+            'erasures are suspended because no worker has looked up the account of a new legal hold; check the target of spec.resolve, '
+            || 'any restored copy of its store, and the logs of its workers');
+    END IF;
+    RETURN NULL;
 END
+$$;
+
+-- Returns whether a gateway has reported that the workflow has the reason LedgerReplaced.
+CREATE OR REPLACE FUNCTION ledger.lacks_holds() RETURNS boolean
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET jit = off AS $$
+BEGIN
+    RETURN EXISTS (SELECT FROM ledger.suppression_state s WHERE s.singleton AND s.holds_missing_at IS NOT NULL);
+END
+$$;
+
+-- Gateways repeat this call at least once a minute. Each cluster's operator decides by itself, so a recent
+-- report of another cluster stands.
+CREATE OR REPLACE FUNCTION gateway.report_missing_holds(are_missing boolean) RETURNS void
+LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+    UPDATE ledger.suppression_state SET holds_missing_at = CASE WHEN are_missing THEN now() END
+    WHERE are_missing OR holds_missing_at < now() - CASE WHEN ledger.is_multi_cluster() THEN interval '2 minutes' ELSE '0' END
 $$;
 
 -- Indexes the folded hashes by which a request matches a hold, for ledger.matching_requests.
@@ -108,28 +138,17 @@ BEGIN
 END
 $$;
 
--- Returns those of a claim's erasure steps that may be leased. Until its lookup, a hold may lack the ID
--- of its account, and so could apply to any request.
+-- Returns those of a claim's erasure steps that may be leased.
 CREATE OR REPLACE FUNCTION ledger.enforce_holds(steps tid[], target_name text) RETURNS tid[]
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET jit = off AS $$
-DECLARE
-    unresolved_since timestamptz := (SELECT min(h.placed_at) FROM ledger.unresolved_holds() h WHERE target_name <> ALL (h.excluded_targets));
-    reason text;
-    cause text;
 BEGIN
-    IF ledger.has_unmatchable_hold(target_name) THEN
-        reason := 'hold-key-lost';
-        cause := 'the hash key of a legal hold was lost; if this lasts for more than five minutes, '
-                 || 'place each unmatchable hold again, and then release the original';
-    ELSIF unresolved_since IS NULL THEN
+    IF ledger.hold_suspension(target_name) IS NULL THEN
         RETURN ledger.park_held_steps(steps);
-    ELSIF unresolved_since < now() - interval '1 minute' THEN
-        reason := 'hold-unresolved';
-        cause := 'no worker has looked up the account of a new legal hold; check the target of spec.resolve, '
-                 || 'any restored copy of its store, and the logs of its workers';
     END IF;
-    UPDATE ledger.lane l SET trouble = reason, troubled_until = now() + interval '20 seconds', detail = 'erasures are suspended because ' || cause
-    WHERE reason IS NOT NULL AND l.target = target_name AND l.id > 0 AND coalesce(l.troubled_until < now() + interval '10 seconds', true);
+    -- A short wait for a lookup is no failure of the target.
+    UPDATE ledger.lane l SET trouble = cause ->> 'reason', detail = cause ->> 'detail', troubled_until = now() + interval '20 seconds'
+    FROM ledger.hold_suspension(target_name, '1 minute') cause
+    WHERE cause IS NOT NULL AND l.target = target_name AND l.id > 0 AND coalesce(l.troubled_until < now() + interval '10 seconds', true);
     RETURN '{}';
 END
 $$;
@@ -296,22 +315,36 @@ BEGIN
 END
 $$;
 
--- Returns the encrypted identifiers of a page of those holds.
-CREATE OR REPLACE FUNCTION worker.unresolved_holds() RETURNS TABLE (id uuid, epoch date, wrapped_key bytea, spellings bytea)
+-- Returns the encrypted identifiers of a page of the holds that are due for a lookup, new ones first.
+CREATE OR REPLACE FUNCTION worker.unresolved_holds() RETURNS TABLE (id uuid, epoch date, wrapped_key bytea, spellings bytea, is_new boolean)
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off AS $$
-    SELECT h.id, h.epoch, h.wrapped_key, h.spellings FROM ledger.unresolved_holds() h ORDER BY h.id LIMIT 200
+    SELECT h.id, h.epoch, h.wrapped_key, h.spellings, h.resolved_at IS NULL FROM ledger.legal_hold h
+    WHERE h.spellings IS NOT NULL AND (h.resolved_at IS NULL OR h.resolved_at < now() - interval '5 minutes')
+    ORDER BY h.resolved_at NULLS FIRST LIMIT 200
+$$;
+
+-- Returns the encrypted identifiers of the open deletions that match a hold, and have found an account.
+CREATE OR REPLACE FUNCTION worker.held_deletions(hold_id uuid) RETURNS TABLE (id uuid, epoch date, wrapped_key bytea, identifiers bytea)
+LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off AS $$
+    SELECT r.id, r.epoch, r.wrapped_key, r.sealed
+    FROM ledger.legal_hold h CROSS JOIN unnest(ledger.matching_requests(h.hashes)) m (id)
+    CROSS JOIN LATERAL (SELECT * FROM ledger.request q WHERE q.id = m.id OFFSET 0) r
+    WHERE h.id = hold_id AND r.kind = 'deletion' AND r.selected_accounts <> '{}' LIMIT 50
 $$;
 
 -- Records the lookups of holds. Only a hold that gets further identifiers has `spellings` and `hashes`.
+-- A result counts only if the hold still has the `old_spellings` that the worker read.
 CREATE OR REPLACE FUNCTION worker.resolve_holds(results jsonb) RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off AS $$
 DECLARE result record;
 BEGIN
     PERFORM ledger.durably();
-    PERFORM pg_advisory_xact_lock(hashtext('ledger.legal_hold'));
-    FOR result IN SELECT * FROM jsonb_to_recordset(results) AS g (id uuid, spellings bytea, hashes bytea[], key_fingerprint bytea) LOOP
+    PERFORM pg_advisory_xact_lock(hashtext('ledger.legal_hold')) WHERE results @? '$[*].hashes[*]';
+    FOR result IN
+        SELECT * FROM jsonb_to_recordset(results) AS g (id uuid, old_spellings bytea, spellings bytea, hashes bytea[], key_fingerprint bytea) ORDER BY id
+    LOOP
         UPDATE ledger.legal_hold h SET resolved_at = now(), spellings = coalesce(result.spellings, h.spellings), hashes = h.hashes || result.hashes
-        WHERE h.id = result.id AND h.spellings IS NOT NULL AND h.resolved_at IS NULL AND h.key_fingerprint = result.key_fingerprint;
+        WHERE h.id = result.id AND h.spellings = result.old_spellings AND h.key_fingerprint = result.key_fingerprint;
         IF FOUND AND result.spellings IS NOT NULL THEN
             PERFORM ledger.park_matching_requests(h) FROM ledger.legal_hold h WHERE h.id = result.id;
             PERFORM ledger.write_down(NULL, NULL, jsonb_build_object('act', 'extend-hold', 'details', jsonb_build_object('hold', result.id)));
@@ -321,14 +354,14 @@ END
 $$;
 
 -- Returns a digest of the holds that cover a target, or null. It is volatile so that it sees each hold that
--- precedes a claim in the same statement.
+-- precedes a claim in the same statement. A ciphertext's authentication tag changes if the hold is extended.
 CREATE OR REPLACE FUNCTION worker.held_subjects_digest(target_name text) RETURNS text
 LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off AS $$
 BEGIN
     IF NOT ledger.has_legal_holds() THEN
         RETURN NULL;
     END IF;
-    RETURN (SELECT encode(sha256(string_agg(uuid_send(h.id) || int4send(length(h.spellings)), '' ORDER BY h.id)), 'hex') FROM worker.held_subjects(target_name) h);
+    RETURN (SELECT encode(sha256(string_agg(uuid_send(h.id) || substring(h.spellings FROM length(h.spellings) - 15), '' ORDER BY h.id)), 'hex') FROM worker.held_subjects(target_name) h);
 END
 $$;
 

@@ -140,14 +140,14 @@ $$;
 CREATE OR REPLACE FUNCTION ledger.is_task_on_hold(s ledger.step, target_name text) RETURNS boolean
 LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    RETURN s.lane > 0 AND ledger.is_on_hold(s.request, target_name);
+    RETURN s.lane > 0 AND ledger.has_legal_holds() AND ledger.covering_holds(s.request, target_name) <> '{}';
 END
 $$;
 
--- Returns the queues of the workflow's manual targets.
+-- Returns the queues of the workflow's manual targets, except those of suspended erasures.
 CREATE OR REPLACE FUNCTION ledger.task_queues() RETURNS SETOF ledger.lane
 LANGUAGE sql STABLE ROWS 4 SET search_path = pg_catalog, pg_temp AS $$
-    SELECT l.* FROM ledger.lane l WHERE l.manual AND NOT ledger.is_retired_lane(l)
+    SELECT l.* FROM ledger.lane l WHERE l.manual AND NOT ledger.is_retired_lane(l) AND (l.id < 0 OR ledger.hold_suspension(l.target) IS NULL)
 $$;
 
 -- Counts the open tasks of each manual target that has any, up to `max_count`.

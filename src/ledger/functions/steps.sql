@@ -94,7 +94,7 @@ BEGIN
           ORDER BY x.deadline, x.received_at, x.request LIMIT most) p;
     IF picked IS NULL THEN
         RETURN;
-    ELSIF claimed_operation = 'erase' AND ledger.has_legal_holds() THEN
+    ELSIF claimed_operation = 'erase' AND (ledger.has_legal_holds() OR ledger.lacks_holds()) THEN
         picked := ledger.enforce_holds(picked, wanted);
     END IF;
     IF claimed_operation = 'erase' AND EXISTS (SELECT FROM ledger.target t WHERE 'resolve' = ANY (t.operations)) THEN
@@ -188,7 +188,7 @@ $$;
 CREATE OR REPLACE FUNCTION ledger.held_up(l ledger.lane) RETURNS jsonb
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT CASE
-        WHEN l.manual THEN NULL
+        WHEN l.manual THEN CASE WHEN l.id > 0 THEN ledger.hold_suspension(l.target, '1 minute') END
         WHEN l.troubled_until > now() THEN jsonb_build_object('reason', l.trouble, 'detail', l.detail)
         WHEN EXISTS (SELECT FROM ledger.target t WHERE t.name = l.target AND t.since < now() - interval '5 minutes')
             AND NOT EXISTS (SELECT FROM ledger.finding f
@@ -215,7 +215,8 @@ BEGIN
         'detail', s.detail,
         'due_at', s.due_at,
         'retired', CASE WHEN s.state <> 'done' AND ledger.is_retired_lane(l) THEN true END,
-        'held_up', CASE WHEN s.state NOT IN ('done', 'parked') THEN ledger.held_up(l) END,
+        'held_up', CASE WHEN s.state IN ('done', 'parked') THEN NULL
+                        WHEN l.manual AND l.id > 0 THEN ledger.hold_suspension(l.target) ELSE ledger.held_up(l) END,
         'outcome', CASE WHEN s.outcome IS NOT NULL THEN
             jsonb_build_object('outcome', s.outcome, 'until', s.until, 'section', s.section) END,
         'finished_at', s.finished_at))

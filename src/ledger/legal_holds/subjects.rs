@@ -8,13 +8,14 @@ use tokio_postgres::types::Type;
 use uuid::Uuid;
 
 use super::coverage::list_spellings;
-use crate::Ledger;
 use crate::casework::{Casework, CaseworkError};
 use crate::encryption::{IDENTIFIERS_PURPOSE, Keyring, WrappedKey};
 use crate::identifier_variants::{fold, normalize};
 use crate::json::encode_bytea;
 use crate::model::Identifiers;
 use crate::pool::Query;
+use crate::workflow_file::Workflow;
+use crate::{Ledger, LedgerError};
 
 const HELD_SUBJECTS_QUERY: Query = Query {
     sql: "SELECT * FROM worker.held_subjects($1)",
@@ -24,6 +25,16 @@ const HELD_SUBJECTS_QUERY: Query = Query {
 const UNRESOLVED_QUERY: Query = Query {
     sql: "SELECT * FROM worker.unresolved_holds()",
     types: &[],
+    timeout: Duration::from_secs(5),
+};
+const HELD_DELETIONS_QUERY: Query = Query {
+    sql: "SELECT * FROM worker.held_deletions($1)",
+    types: &[Type::UUID],
+    timeout: Duration::from_secs(5),
+};
+const MISSING_HOLDS_QUERY: Query = Query {
+    sql: "SELECT gateway.report_missing_holds($1)",
+    types: &[Type::BOOL],
     timeout: Duration::from_secs(5),
 };
 const RESOLVE_QUERY: Query = Query {
@@ -51,10 +62,20 @@ fn decrypt_spellings(keyring: &Keyring, row: &Row) -> Result<Identifiers, Casewo
     )?)
 }
 
-/// A hold whose accounts no worker has looked up.
+/// A hold whose accounts are due for a lookup.
 pub struct UnresolvedHold {
     key: WrappedKey,
+    ciphertext: Vec<u8>,
     pub spellings: Identifiers,
+    /// Whether this is its first lookup.
+    pub is_new: bool,
+}
+
+impl UnresolvedHold {
+    #[must_use]
+    pub fn id(&self) -> Uuid {
+        self.key.request
+    }
 }
 
 impl Ledger {
@@ -72,10 +93,37 @@ impl Ledger {
             };
             Ok(UnresolvedHold {
                 key,
+                ciphertext: row.try_get(3)?,
+                is_new: row.try_get(4)?,
                 spellings: decrypt_spellings(keyring, row)?,
             })
         };
         rows.iter().map(parse).collect()
+    }
+
+    /// Returns the identifiers of the open deletions that match a hold, and have found an account. Skips
+    /// those whose key was lost.
+    pub async fn held_deletions(
+        &self,
+        keyring: &Keyring,
+        hold: &UnresolvedHold,
+    ) -> Result<Vec<Identifiers>, CaseworkError> {
+        let rows = self
+            .pool
+            .query(&HELD_DELETIONS_QUERY, &[&hold.key.request])
+            .await?;
+        Ok(rows
+            .iter()
+            .filter_map(|row| decrypt_spellings(keyring, row).ok())
+            .collect())
+    }
+
+    /// Suspends or resumes erasures and manual deletion tasks in all clusters, according to [`Workflow::lacks_holds`].
+    pub async fn report_missing_holds(&self, workflow: &Workflow) -> Result<(), LedgerError> {
+        self.pool
+            .query(&MISSING_HOLDS_QUERY, &[&workflow.lacks_holds()])
+            .await?;
+        Ok(())
     }
 
     /// Records the lookups of holds, each with the identifiers to add.
@@ -92,6 +140,7 @@ impl Ledger {
             let ciphertext = keyring.encrypt_json(&hold.key, IDENTIFIERS_PURPOSE, &spellings)?;
             records.push(json!({
                 "id": hold.key.request,
+                "old_spellings": encode_bytea(&hold.ciphertext),
                 "spellings": (!added.is_empty()).then(|| encode_bytea(ciphertext)),
                 "hashes": Vec::from_iter(hashes.iter().map(encode_bytea)),
                 "key_fingerprint": encode_bytea(fingerprint),

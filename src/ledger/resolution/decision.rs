@@ -129,8 +129,20 @@ impl Lookup<'_> {
                 .filter(|m| self.agrees_with_submission(m))
                 .cloned(),
         );
-        let has_address = |account: &&Identifiers| self.key(account) != **account;
-        let mut others = Vec::from_iter(named.iter().filter(has_address).cloned());
+        // If the address and the ID agree in one copy of the database, another copy is merely outdated.
+        let is_confirmed =
+            |account: &&Identifiers| self.names_account() && self.contains(&agreeing, account);
+        let mut others = Vec::from_iter(named.iter().filter(|a| !is_confirmed(a)).cloned());
+        let mut address_names = self.resolution.columns.values();
+        if !agreeing.is_empty() && address_names.any(|name| self.submitted.values(name).len() > 1) {
+            // A further address may lead to a further account of the requester.
+            others.extend(
+                matches
+                    .iter()
+                    .filter(|m| !self.contains(&agreeing, m))
+                    .cloned(),
+            );
+        }
         if others.is_empty() && agreeing.is_empty() && !matches.is_empty() {
             // No account has the submitted ID, but data may remain under it.
             others.push(self.key(&self.submitted));
@@ -407,10 +419,33 @@ mod tests {
         matches: Value,
         selection: Option<Vec<i32>>,
     ) -> Decision {
+        decide_with(
+            resolution,
+            conditions,
+            submitted,
+            &found(matches, json!([])),
+            selection,
+        )
+    }
+
+    fn found(matches: Value, named: Value) -> FoundAccounts {
+        FoundAccounts {
+            matches: from_value(matches).unwrap(),
+            named: from_value(named).unwrap(),
+            holders: Vec::new(),
+        }
+    }
+
+    fn decide_with(
+        resolution: Value,
+        conditions: &[Value],
+        submitted: Value,
+        found: &FoundAccounts,
+        selection: Option<Vec<i32>>,
+    ) -> Decision {
         let rules = Vec::from_iter(conditions.iter().map(|c| json!({"table": "t", "where": c})));
         let target =
             json!({"name": "db", "regions": ["here"], "system": {"type": "MySQL", "erase": rules}});
-        let matches: Vec<Identifiers> = from_value(matches).unwrap();
         Lookup {
             resolution: &from_value(resolution).unwrap(),
             targets: &[from_value(target).unwrap()],
@@ -418,11 +453,8 @@ mod tests {
             restricts_processing: false,
             earlier_deletion: None,
             submitted: from_value(submitted).unwrap(),
-            found: &FoundAccounts {
-                matches: matches.clone(),
-                ..FoundAccounts::default()
-            },
-            earlier_candidates: selection.is_some().then(|| matches.clone()),
+            found,
+            earlier_candidates: selection.is_some().then(|| found.matches.clone()),
             selection,
             was_shared: false,
             was_contradictory: false,
@@ -453,6 +485,44 @@ mod tests {
         assert_eq!(resolve("9").values("shop"), ["2"]);
         let unknown = resolve("8");
         assert!(!unknown.has("id") && !unknown.has("shop") && !unknown.has("email"));
+    }
+
+    #[test]
+    fn request_waits_unless_all_of_its_identifiers_lead_to_one_account() {
+        let (a, b) = (
+            json!({"id": "7", "email": "a"}),
+            json!({"id": "9", "email": "b"}),
+        );
+        let mut moved = found(json!([a]), json!([]));
+        let resolution = from_value(yielding_two()).unwrap();
+        moved.merge(
+            found(json!([]), json!([{"id": "7", "email": "b"}])),
+            &resolution,
+        );
+        for (submitted, found, waits) in [
+            (a.clone(), found(json!([]), json!([{"id": "7"}])), true),
+            (
+                json!({"id": "7", "email": ["a", "b"]}),
+                found(json!([a, b]), json!([])),
+                true,
+            ),
+            (
+                json!({"id": "7", "email": ["a", "b"]}),
+                found(json!([a]), json!([])),
+                false,
+            ),
+            (json!({"email": "a"}), moved.clone(), true),
+            (a, moved, false),
+        ] {
+            let decision = decide_with(
+                yielding_two(),
+                &[json!({"i": "id"})],
+                submitted.clone(),
+                &found,
+                None,
+            );
+            assert_eq!(decision.summary.awaits_selection, waits, "{submitted}");
+        }
     }
 
     #[test]

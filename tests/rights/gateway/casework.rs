@@ -1,5 +1,6 @@
 //! Tests manual tasks, corrections, assignees and notes through the API. They share one server.
 
+use domicile::ledger::workflow_file::LedgerReplacement;
 use std::io::{Cursor, Read as _};
 
 use axum::body::Body;
@@ -40,6 +41,15 @@ async fn staff_complete_tasks_correct_assign_and_add_notes() {
             assert!(!dump.contains(CANARY), "{table}");
         }
         assert!(!captured_logs().contains(CANARY));
+
+        let id = submit(&mut ada, "deletion", false).await;
+        drop(gateway);
+        for accepted in [false, true] {
+            workflow.ledger_replacement = Some(LedgerReplacement { at: Timestamp::UNIX_EPOCH, accepted });
+            std::fs::write(fixture.dir.path().join("workflow.json"), workflow.to_json().unwrap()).unwrap();
+            let gateway = fixture.start_gateway(&[]).await;
+            Box::pin(assert_task_is_offered(&mut gateway.client("ada-token"), &id, accepted)).await;
+        }
     })
     .await;
 }
@@ -73,6 +83,19 @@ async fn complete(
 
 async fn read(client: &mut GatewayClient, id: &str) -> Value {
     client.get(&format!("/v1/requests/{id}")).await.body
+}
+
+async fn assert_task_is_offered(ada: &mut GatewayClient, id: &str, is_offered: bool) {
+    let reason = read(ada, id).await["steps"][0]["heldUp"]["reason"].take();
+    assert_eq!(reason.as_str(), (!is_offered).then_some("holds-missing"));
+    assert_eq!(ada.get(TASKS).await.text.contains(id), is_offered);
+    let revealed = act(ada, id, "reveal", &json!({})).await.body;
+    assert_eq!(revealed["tasks"]["vendor"].is_object(), is_offered);
+    complete(ada, "vendor", &[id], "done").await;
+    assert_eq!(
+        read(ada, id).await.to_string().contains("attested"),
+        is_offered
+    );
 }
 
 async fn deletion_waits_for_every_task(ada: &mut GatewayClient) {
