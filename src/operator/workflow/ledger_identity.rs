@@ -5,14 +5,14 @@
 //! store has the same system identifier. It counts as a replacement only if it lacks the latest hold, as
 //! does a store that has lost commits in a failover. Does no I/O.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 
 use jiff::Timestamp;
 use kube::ResourceExt;
 use serde::{Deserialize, Serialize};
 
 use super::ledger_summary::LedgerState;
-use super::observe::{ObservedState, referenced_stores};
+use super::observe::ObservedState;
 use super::step::Step;
 use crate::common::effective_policy::Problem;
 use domicile_api::conditions::reasons;
@@ -37,9 +37,17 @@ pub struct LedgerRecord {
     /// The name and system identifier of a store whose ledger received data while it stood in for this one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     interim: Option<(String, String)>,
-    /// The deleted workflows whose place this one may have taken, and whether their loss was accepted.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    predecessors: BTreeMap<String, bool>,
+    /// The first entry of [`erased_data`] for each target. All of them might not fit in an annotation.
+    #[serde(default)]
+    erases: Vec<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    deleted_at: Option<Timestamp>,
+    /// When the deletion completed. The workflow accepts opt-outs until then.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    stopped_at: Option<Timestamp>,
+    /// The [`overlapping_workflows`] without whose holds and opt-outs this one may run.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    accepted_overlaps: BTreeSet<String>,
 }
 
 /// Returns when the workflow started to use its current ledger.
@@ -59,21 +67,45 @@ fn is_accepted(observed: &ObservedState, loss: &str) -> bool {
         .is_some_and(|value| value == loss)
 }
 
-/// Returns the deleted workflows that kept their ledger in a store of this one, if it has no data yet.
-/// Also returns those that stood in for this one.
-fn predecessors(observed: &ObservedState) -> impl Iterator<Item = &String> {
-    let (name, stores) = (
-        observed.workflow.name_any(),
-        referenced_stores(&observed.workflow),
+/// Names the tables of each SQL target or, if there is none, the targets.
+fn erased_data(observed: &ObservedState) -> Vec<Vec<String>> {
+    let targets = &observed.workflow.spec.targets;
+    let tables = Vec::from_iter(targets.iter().filter_map(|target| {
+        let (postgresql, mysql) = (target.postgresql.as_ref(), target.mysql.as_ref());
+        let rules = postgresql.map(|t| &t.erase).or(mysql.map(|t| &t.erase))?;
+        let store = postgresql.and_then(|t| t.store_ref.as_ref());
+        let system = store.map_or(&target.name, |store| &store.name);
+        Some(Vec::from_iter(
+            rules.iter().map(|rule| format!("{system}/{}", rule.table)),
+        ))
+    }));
+    if tables.is_empty() {
+        return targets.iter().map(|t| vec![t.name.clone()]).collect();
+    }
+    tables
+}
+
+/// Returns the other workflows that erase the same data, and have legal holds or were deleted, unless
+/// `record` accepts them. A deletion ends a workflow's opt-outs too, so it needs its own confirmation.
+fn overlapping_workflows(observed: &ObservedState, record: &LedgerRecord) -> Vec<String> {
+    let mut own = erased_data(observed).concat();
+    own.extend(
+        observed
+            .workflow
+            .spec
+            .targets
+            .iter()
+            .map(|t| t.name.clone()),
     );
-    let deleted = observed
-        .deleted_workflows
-        .iter()
-        .filter(move |(_, ledger)| {
-            recorded(observed).is_none() && stores.contains(&*ledger.store)
-                || ledger.predecessors.contains_key(&name)
-        });
-    deleted.map(|(name, _)| name)
+    let others = observed.other_ledgers.iter();
+    others
+        .filter(|(_, other)| other.erases.iter().any(|data| own.contains(data)))
+        .filter_map(|(name, other)| match other.deleted_at {
+            Some(at) => Some(format!("{name}@{at}")),
+            None => other.last_hold_at.map(|_| name.clone()),
+        })
+        .filter(|overlap| !record.accepted_overlaps.contains(overlap))
+        .collect()
 }
 
 /// Returns the record that the current ledger would have, once its store is initialized. A drill's
@@ -88,7 +120,9 @@ fn current(observed: &ObservedState) -> Option<LedgerRecord> {
         earlier => LedgerRecord {
             system_identifier,
             replaced_at: earlier.map(|_| used_since(observed)),
-            predecessors: earlier.map(|e| e.predecessors.clone()).unwrap_or_default(),
+            accepted_overlaps: earlier
+                .map(|e| e.accepted_overlaps.clone())
+                .unwrap_or_default(),
             ..LedgerRecord::default()
         },
     };
@@ -97,16 +131,27 @@ fn current(observed: &ObservedState) -> Option<LedgerRecord> {
         record.replaced_at = Some(used_since(observed));
         record.interim.take_if(|(_, id)| is_accepted(observed, id));
     }
-    for name in predecessors(observed) {
-        record.predecessors.entry(name.clone()).or_default();
+    let erased = erased_data(observed).into_iter();
+    record.erases = erased.filter_map(|data| data.into_iter().next()).collect();
+    record.deleted_at = observed
+        .workflow
+        .metadata
+        .deletion_timestamp
+        .as_ref()
+        .map(|at| at.0);
+    let overlaps = overlapping_workflows(observed, &record);
+    if is_accepted(observed, &overlaps.join(",")) {
+        record.accepted_overlaps.extend(overlaps);
     }
-    for (name, accepted) in record
-        .predecessors
-        .iter_mut()
-        .filter(|(_, accepted)| !**accepted)
-    {
-        record.replaced_at = Some(used_since(observed));
-        *accepted = is_accepted(observed, name);
+    for (name, other) in &observed.other_ledgers {
+        if other
+            .deleted_at
+            .is_some_and(|at| record.accepted_overlaps.contains(&format!("{name}@{at}")))
+        {
+            record.replaced_at = record
+                .replaced_at
+                .max(other.stopped_at.or(other.deleted_at));
+        }
     }
     if let LedgerState::Known(summary) = &observed.ledger {
         record.lacks_hold = record.last_hold_at.is_some_and(|at| {
@@ -141,9 +186,11 @@ fn lost(observed: &ObservedState) -> Option<&LedgerRecord> {
 /// Returns what gateways and workers must know.
 #[must_use]
 pub fn replacement(observed: &ObservedState) -> Option<LedgerReplacement> {
+    let accepted = problem(observed).is_none();
+    let at = current(observed)?.replaced_at.max(lost_hold(observed));
     Some(LedgerReplacement {
-        at: current(observed)?.replaced_at.max(lost_hold(observed))?,
-        accepted: problem(observed).is_none(),
+        at: at.or_else(|| (!accepted).then(|| used_since(observed)))?,
+        accepted,
     })
 }
 
@@ -151,6 +198,7 @@ pub fn replacement(observed: &ObservedState) -> Option<LedgerReplacement> {
 pub fn problem(observed: &ObservedState) -> Option<Problem> {
     const DATA: &str = "the requests, legal holds and opt-outs";
     let record = current(observed)?;
+    let overlaps = overlapping_workflows(observed, &record);
     let in_store = |store: &str, remedy: &str| {
         format!(
             "{DATA} that the workflow stored in an earlier store {store}. {remedy}To continue without it"
@@ -164,16 +212,13 @@ pub fn problem(observed: &ObservedState) -> Option<Problem> {
         )
     } else if let Some((store, id)) = record.interim {
         (in_store(&store, ""), id)
-    } else if let Some((name, _)) = record
-        .predecessors
-        .into_iter()
-        .find(|(_, accepted)| !accepted)
-    {
+    } else if !overlaps.is_empty() {
+        let names = overlaps.join(" and ").replace('@', ", deleted at ");
+        let remedy =
+            "If you renamed the workflow, return to the earlier name. To continue under this name";
         (
-            format!(
-                "{DATA} of the deleted workflow {name}. Only a workflow with that name has them. To continue without them"
-            ),
-            name,
+            format!("{DATA} of another workflow for the same data: {names}. {remedy}"),
+            overlaps.join(","),
         )
     } else {
         let at = lost_hold(observed)?;
@@ -193,20 +238,23 @@ pub fn problem(observed: &ObservedState) -> Option<Problem> {
     })
 }
 
-/// Returns the step that records a ledger that has data, or that replaces a recorded one.
+/// Returns the step that records a ledger that has data, or that replaces a recorded one. The last call
+/// for a deleted workflow sets `stopped_at`.
 #[must_use]
-pub fn plan_record(observed: &ObservedState) -> Option<Step> {
+pub fn plan_record(observed: &ObservedState, stopped_at: Option<Timestamp>) -> Option<Step> {
     let has_data = matches!(&observed.ledger, LedgerState::Known(summary) if !summary.empty);
     let (record, recorded) = (current(observed)?, recorded(observed));
-    let record = match lost(observed) {
-        Some(earlier) if has_data => LedgerRecord {
-            interim: Some((record.store, record.system_identifier)),
+    let mut record = match lost(observed) {
+        Some(earlier) => LedgerRecord {
+            interim: has_data
+                .then_some((record.store, record.system_identifier))
+                .or_else(|| earlier.interim.clone()),
+            deleted_at: record.deleted_at,
             ..earlier.clone()
         },
-        Some(_) => return None,
         None => record,
     };
-    let is_confirmed = record.predecessors.values().any(|accepted| *accepted);
-    ((has_data || is_confirmed || recorded.is_some()) && recorded != Some(&record))
+    record.stopped_at = stopped_at.and(record.stopped_at.or(stopped_at));
+    ((has_data || recorded.is_some()) && recorded != Some(&record))
         .then_some(Step::RecordLedger(record))
 }

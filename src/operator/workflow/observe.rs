@@ -13,7 +13,6 @@
 use k8s_openapi::api::core::v1::{Pod, Secret};
 use k8s_openapi::api::rbac::v1::ClusterRoleBinding;
 use kube::api::{DynamicObject, ListParams};
-use kube::runtime::reflector::ObjectRef;
 use kube::{Api, Resource, ResourceExt};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -83,8 +82,8 @@ pub struct ObservedState {
     /// Whether the keys Secret exists without the workflow's labels, for example after a manual
     /// restore.
     pub keys_unlabeled: bool,
-    /// The ledgers of the namespace's other workflows that are deleted or being deleted, by workflow.
-    pub deleted_workflows: BTreeMap<String, LedgerRecord>,
+    /// The ledgers of the namespace's other workflows, including deleted ones, by workflow.
+    pub other_ledgers: BTreeMap<String, LedgerRecord>,
     /// Certificates, by the name of their Secret.
     pub certificates: BTreeMap<String, CertificateInfo>,
     /// The UIDs of the workflow's Secrets, by name.
@@ -273,7 +272,7 @@ pub async fn observe(
         children,
         keys: None,
         keys_unlabeled: false,
-        deleted_workflows: find_deleted_workflows(ctx, references, owner),
+        other_ledgers: find_other_ledgers(ctx, owner),
         certificates: BTreeMap::new(),
         secrets: BTreeMap::new(),
         gateway_binding: gateway_binding
@@ -319,24 +318,12 @@ pub async fn observe(
     Ok(observed)
 }
 
-/// Reads [`ObservedState::deleted_workflows`] from the keys Secrets, which outlive their workflows.
-fn find_deleted_workflows(
-    ctx: &Context,
-    references: &ReferenceCaches,
-    owner: Owner<'_>,
-) -> BTreeMap<String, LedgerRecord> {
+/// Reads [`ObservedState::other_ledgers`] from the keys Secrets, which outlive their workflows.
+fn find_other_ledgers(ctx: &Context, owner: Owner<'_>) -> BTreeMap<String, LedgerRecord> {
     let cache = &ctx.caches.objects;
-    let is_deleted = |name: &str| {
-        let workflow = references
-            .workflows
-            .get(&ObjectRef::new(name).within(owner.namespace));
-        workflow.is_none_or(|w| w.metadata.deletion_timestamp.is_some())
-    };
     let owners = cache.owners("Secret", labels::WORKFLOW).into_iter();
     owners
-        .filter(|(namespace, name)| {
-            namespace == owner.namespace && name != owner.name && is_deleted(name)
-        })
+        .filter(|(namespace, name)| namespace == owner.namespace && name != owner.name)
         .filter_map(|(_, name)| {
             let secrets: Vec<Secret> = cache.list(
                 "Secret",

@@ -67,7 +67,7 @@ pub fn plan(observed: &ObservedState, settings: &Settings, now: Timestamp) -> Pl
     let deleting = workflow.metadata.deletion_timestamp.is_some();
     if deleting && can_finalize(observed) {
         return Plan {
-            steps: finalization_steps(observed),
+            steps: finalization_steps(observed, now),
             draft: assess::on_hold(
                 observed,
                 reasons::DELETING,
@@ -209,7 +209,7 @@ fn plan_objects(observed: &ObservedState, settings: &Settings, now: Timestamp) -
         });
     }
     if observed.keys.is_some() {
-        steps.extend(ledger_identity::plan_record(observed));
+        steps.extend(ledger_identity::plan_record(observed, None));
     }
     problems.extend(ledger_identity::problem(observed));
     // Last, so that a failover of the store does not hold up the other steps.

@@ -345,7 +345,7 @@ async fn new_ledger_and_restore_of_the_old_store_wait_for_confirmation() -> Resu
     scope.apply(&workflow).await?;
     let suspended = wait_for(workflows(&scope), "renamed", |workflow: &DynamicObject| {
         let conditions = workflow.data["status"]["conditions"].to_string();
-        conditions.contains("accept-lost-ledger=consumers")
+        conditions.contains("accept-lost-ledger=consumers@")
     });
     tokio::time::timeout(DEFAULT_TIMEOUT, suspended)
         .await

@@ -9,6 +9,7 @@
 //!
 //! If several Kubernetes clusters share the workflow, one can leave the open requests to the others.
 
+use jiff::Timestamp;
 use kube::ResourceExt;
 
 use super::access::{delete_binding, stores_with_access};
@@ -145,14 +146,15 @@ pub(super) fn can_finalize(observed: &ObservedState) -> bool {
 ///
 /// Garbage collection deletes all other objects except the keys Secret, which the ledger still
 /// needs.
-pub(super) fn finalization_steps(observed: &ObservedState) -> Vec<Step> {
+pub(super) fn finalization_steps(observed: &ObservedState, now: Timestamp) -> Vec<Step> {
     let workflow = &observed.workflow;
     let is_own_finalizer = |f: &String| f == labels::RIGHTS_FINALIZER;
     if !workflow.finalizers().iter().any(is_own_finalizer) {
         return Vec::new();
     }
     let has_keys = observed.keys.is_some() && !observed.namespace_terminating;
-    let mut steps = Vec::from_iter(ledger_identity::plan_record(observed).filter(|_| has_keys));
+    let mut steps =
+        Vec::from_iter(ledger_identity::plan_record(observed, Some(now)).filter(|_| has_keys));
     steps.extend(withdrawal_step(observed));
     steps.extend(
         stores_with_access(observed).map(|(store, uid)| Step::WithdrawAccess { store, uid }),

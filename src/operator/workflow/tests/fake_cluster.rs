@@ -178,7 +178,7 @@ impl FakeCluster {
                 ownership: Default::default(),
                 keys: None,
                 keys_unlabeled: false,
-                deleted_workflows: BTreeMap::new(),
+                other_ledgers: BTreeMap::new(),
                 certificates: BTreeMap::new(),
                 secrets: BTreeMap::new(),
                 gateway_binding: None,

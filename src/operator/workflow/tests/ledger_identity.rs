@@ -1,7 +1,6 @@
 //! Tests that legal holds are not lost together with a workflow or its ledger.
 
 use kube::ResourceExt;
-use serde_json::json;
 
 use super::fake_cluster::FakeCluster;
 use super::{cluster_with_requests, workflow_config};
@@ -116,45 +115,71 @@ fn returning_from_another_ledger_that_has_data_needs_a_confirmation_too() {
 }
 
 #[test]
-fn renamed_workflow_suspends_erasures_until_each_loss_is_accepted() {
-    let mut cluster = cluster_with_requests(1);
-    let store = cluster.observed.workflow.spec.ledger_ref.name.clone();
-    let delete = |cluster: &mut FakeCluster, name: &str, store: &str, predecessors| {
-        let record = json!({"store": store, "systemIdentifier": "1", "predecessors": predecessors});
-        let deleted = &mut cluster.observed.deleted_workflows;
-        deleted.insert(name.into(), serde_json::from_value(record).unwrap());
-    };
-    let is_suspended_after = |cluster: &mut FakeCluster, confirmation: &str| {
-        cluster.update_workflow(|w| {
+fn workflow_for_the_same_data_suspends_erasures_once_it_has_holds_or_is_deleted() {
+    let [mut old, mut renamed] = [1, 1].map(cluster_with_requests);
+    initialize_ledger_store(&mut old, "1");
+    initialize_ledger_store(&mut renamed, "1");
+    let is_suspended = |renamed: &mut FakeCluster, old: &mut FakeCluster, confirmation: &str| {
+        old.tick();
+        old.settle();
+        let record = old.observed.keys.clone().unwrap().ledger.unwrap();
+        renamed.observed.other_ledgers.insert("old".into(), record);
+        renamed.update_workflow(|w| {
             w.annotations_mut()
                 .insert(labels::ACCEPT_LOST_LEDGER.into(), confirmation.into());
         });
-        cluster.settle();
-        let is_suspended = !workflow_config(cluster)
-            .ledger_replacement
-            .unwrap()
-            .accepted;
+        renamed.settle();
+        let is_suspended = workflow_config(renamed).lacks_holds();
         assert_eq!(
-            cluster.condition(READY).1 == reasons::LEDGER_REPLACED,
+            renamed.condition(READY).1 == reasons::LEDGER_REPLACED,
             is_suspended
         );
         is_suspended
     };
-    delete(&mut cluster, "first", &store, json!({}));
-    delete(&mut cluster, "second", &store, json!({}));
-    delete(&mut cluster, "unrelated", "another-store", json!({}));
-    initialize_ledger_store(&mut cluster, "1");
-    let suspended = ["true", "first", "second"].map(|c| is_suspended_after(&mut cluster, c));
-    assert_eq!(suspended, [true, true, false]);
+    assert!(!is_suspended(&mut renamed, &mut old, ""));
 
-    delete(&mut cluster, "neighbor", &store, json!({}));
-    assert!(!is_suspended_after(&mut cluster, ""));
-    delete(
-        &mut cluster,
-        "stand-in",
-        &store,
-        json!({"consumers": false}),
+    let placed_at = Some(jiff::Timestamp::UNIX_EPOCH);
+    (old.ledger.last_hold_at, old.ledger.last_active_hold_at) = (placed_at, placed_at);
+    let suspended = ["true", "old", ""].map(|c| is_suspended(&mut renamed, &mut old, c));
+    assert_eq!(suspended, [true, false, false]);
+    assert_eq!(workflow_config(&renamed).ledger_replacement, None);
+
+    old.delete_workflow();
+    let deleted_at = old
+        .observed
+        .workflow
+        .metadata
+        .deletion_timestamp
+        .clone()
+        .unwrap()
+        .0;
+    let suspended =
+        ["old", &format!("old@{deleted_at}")].map(|c| is_suspended(&mut renamed, &mut old, c));
+    assert_eq!(suspended, [true, false]);
+    assert_eq!(
+        workflow_config(&renamed).ledger_replacement.unwrap().at,
+        deleted_at
     );
-    assert!(is_suspended_after(&mut cluster, ""));
-    assert!(!is_suspended_after(&mut cluster, "stand-in"));
+
+    old.now += jiff::SignedDuration::from_hours(1);
+    old.update_workflow(|w| {
+        w.annotations_mut()
+            .insert(labels::ABANDON_REQUESTS.into(), "true".into());
+    });
+    assert!(!is_suspended(&mut renamed, &mut old, ""));
+    assert!(workflow_config(&renamed).ledger_replacement.unwrap().at > deleted_at);
+
+    let mut unrelated = cluster_with_requests(1);
+    unrelated.update_workflow(|w| {
+        let targets = w
+            .spec
+            .targets
+            .iter_mut()
+            .filter_map(|t| t.postgresql.as_mut());
+        targets
+            .flat_map(|t| &mut t.erase)
+            .for_each(|rule| rule.table.insert_str(0, "staff_"));
+    });
+    initialize_ledger_store(&mut unrelated, "1");
+    assert!(!is_suspended(&mut unrelated, &mut old, ""));
 }
