@@ -41,6 +41,9 @@ cases! {
     address_that_changes_owners_after_the_lookup_erases_only_the_requester: [
         erase_after_approval(1, Given::Address), ChangeAddress(1), TakeAddressOf(2, 1),
     ] => "2 3";
+    selection_of_an_account_that_was_erased_meanwhile_reports_its_retained_rows: [
+        erase(1, Given::Address), TakeAddressOf(2, 1), erase(2, Given::Address), erase(2, Given::AddressAndId),
+    ] => "3";
     rule_added_after_the_parent_is_gone_finds_its_rows: [
         AddTable(Link::NoForeignKey), erase(1, Given::Address), CoverTables,
     ] => "2 3";

@@ -67,10 +67,14 @@ struct Runner {
     data: Data,
     manifest: Manifest,
     accounts: Vec<Account>,
+    /// The ID with which each data subject signed up. Staff recognize it even once the account is erased.
+    account_ids: BTreeMap<Subject, String>,
     has_reused_address: bool,
     hold_ids: BTreeMap<Subject, String>,
     recovery_point: Option<RecoveryPoint>,
     last_restore: Option<(BackupFixture, RecoveryPoint)>,
+    /// The tables that restores have undone. The source's journal still refers to them.
+    undone_tables: Vec<String>,
     restores: usize,
     oracle: Oracle,
 }
@@ -165,10 +169,12 @@ impl Runner {
             data,
             manifest,
             accounts: Vec::new(),
+            account_ids: BTreeMap::new(),
             has_reused_address: false,
             hold_ids: BTreeMap::new(),
             recovery_point: None,
             last_restore: None,
+            undone_tables: Vec::new(),
             restores: 0,
             oracle: Oracle::default(),
         }
@@ -367,6 +373,7 @@ impl Runner {
         self.store.sql("app", &sql).await;
         self.read_accounts().await;
         let account = [self.account(subject).unwrap()];
+        self.account_ids.insert(subject, account[0].id.clone());
         let sql = ["purchase", "invoice"].map(|t| self.data.fill_sql(t, &account, self.now));
         self.store.sql("app", &sql.concat()).await;
         if self.data.has_billing {
@@ -434,7 +441,7 @@ impl Runner {
                 self.post(&path("close"), &json!({"outcome": "done"})).await;
             } else if view["steps"][0]["evidence"]["awaitsSelection"] == true {
                 let revealed = self.post(&path("reveal"), &json!({})).await;
-                let own_id = self.account(*subject).map(|account| json!(account.id));
+                let own_id = self.account_ids.get(subject).map(|id| json!(id));
                 let is_own = |candidate: &Value| {
                     let mut values = candidate.as_object().unwrap().values();
                     values.any(|value| Some(value) == own_id.as_ref())
@@ -470,7 +477,7 @@ impl Runner {
             if is_elsewhere { "m" } else { "n" },
             self.now
         );
-        let mut absent_tables = self.data.added_tables.clone();
+        let mut absent_tables = [&*self.undone_tables, &self.data.added_tables].concat();
         absent_tables.retain(|table| !point.data.added_tables.contains(table));
         let request = RestoreRequest {
             store: source.store.clone(),
@@ -496,6 +503,7 @@ impl Runner {
         let replaced = std::mem::replace(&mut self.store, restored).destroy().await;
         self.data = point.data.clone();
         self.recovery_point = None;
+        self.undone_tables = request.absent_tables;
         self.restores += 1;
         if !is_repeat {
             self.last_restore = Some((replaced, point));
