@@ -141,16 +141,25 @@ pub fn read_history(wal_dir: &Path, timeline: u32) -> Option<TimelineHistory> {
 }
 
 /// Parses the content of a timeline history file. Returns `None` if any line is malformed.
+///
+/// After PITR to a point before a failover, PostgreSQL also lists the timelines that it never reached,
+/// with their later switch points. No ancestor extends past its successor, so those are lowered.
 #[must_use]
 pub fn parse_history(text: &str) -> Option<TimelineHistory> {
     let lines = text.lines().map(str::trim);
-    lines
+    let mut history: TimelineHistory = lines
         .filter(|l| !l.is_empty() && !l.starts_with('#'))
         .map(|line| {
             let mut fields = line.split_whitespace();
             Some((fields.next()?.parse().ok()?, parse_lsn(fields.next()?)?))
         })
-        .collect()
+        .collect::<Option<_>>()?;
+    let mut end = Lsn::MAX;
+    for (_, switch_lsn) in history.iter_mut().rev() {
+        end = end.min(*switch_lsn);
+        *switch_lsn = end;
+    }
+    Some(history)
 }
 
 /// Returns the highest timeline that has a history file.
@@ -202,6 +211,13 @@ mod tests {
         assert!(!has_valid_page_addresses(&two_pages[100..], 0x300_0064));
         let recycled = [page(0x300_0000), page(0x100_2000)].concat();
         assert!(!has_valid_page_addresses(&recycled, 0x300_0000));
+    }
+
+    #[test]
+    fn timelines_that_a_restore_never_reached_end_at_its_recovery_target() {
+        let text = "1\t0/10\tno\n2\t0/30\tno\n3\t0/40\tno\n4\t0/20\tbefore\n5\t0/28\tno\n";
+        let expected = vec![(1, 0x10), (2, 0x20), (3, 0x20), (4, 0x20), (5, 0x28)];
+        assert_eq!(parse_history(text), Some(expected));
     }
 
     #[test]

@@ -2,9 +2,9 @@
 //! accounts remain in the end. Data subjects 1 to 3 have signed up before it begins.
 
 use super::events::Event::{
-    AddDatabase, AddPhoneRule, AddTable, ChangeAddress, CoverTables, DisableBackups, GuestDeletion,
-    Hold, MarkRecoveryTarget, Message, MistypedHold, OptIn, Release, RenameIdentifier,
-    RenameTarget, Request, Restore, RestoreAgain, Review, SignUp, TakeAddressOf,
+    AddDatabase, AddPhoneRule, AddTable, ChangeAddress, CoverTables, DisableBackups, EnableBackups,
+    Failover, GuestDeletion, Hold, MarkRecoveryTarget, Message, MistypedHold, OptIn, Release,
+    RenameIdentifier, RenameTarget, Request, Restore, RestoreAgain, Review, SignUp, TakeAddressOf,
 };
 use super::events::{Approval, Event, Given, Kind, Link, Subject};
 
@@ -77,6 +77,10 @@ cases! {
     second_restore_replays_the_erasures_of_the_first_restored_store: [
         MarkRecoveryTarget, Restore, erase(1, Given::Address), Hold(2), RestoreAgain, erase(2, Given::AddressAndId),
     ] => "3";
+    store_that_was_restored_to_before_a_failover_has_usable_backups: [
+        MarkRecoveryTarget, DisableBackups, EnableBackups, DisableBackups, EnableBackups, Failover, Restore,
+        MarkRecoveryTarget, Failover, erase(1, Given::AddressAndId), Restore,
+    ] => "2 3";
     restore_stops_after_an_erasure_without_backups: [MarkRecoveryTarget, DisableBackups, erase(1, Given::AddressAndId), Restore] => "2 3";
     restore_skips_an_opt_out_that_was_lifted: [
         MarkRecoveryTarget, opt_out(1, Given::Id), opt_out(2, Given::Id), OptIn(1), Restore,
