@@ -52,8 +52,8 @@ BEGIN
 END
 $$;
 
--- Returns those of a claim's erasure steps whose lookup is recent. The others wait for a new lookup,
--- because the address may have changed owners while the erasure was blocked.
+-- Returns those of a claim's steps whose lookup is recent. The others wait for a new lookup, because
+-- the address may have changed owners while they were blocked. An opt-out waits only if it can lock an account.
 CREATE OR REPLACE FUNCTION ledger.repeat_stale_lookups(steps tid[], target_name text) RETURNS tid[]
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
 DECLARE
@@ -64,15 +64,18 @@ BEGIN
         SELECT s.ctid, s.request FROM ledger.step s
         WHERE s.ctid = ANY (steps) AND NOT s.settling AND EXISTS (
             SELECT FROM ledger.step p WHERE p.request = s.request AND p.outcome = 'applied' AND p.finished_at < greatest(oldest,
-                CASE s.last_failure WHEN 'legal-hold' THEN (SELECT max(h.released_at) FROM ledger.legal_hold h) END) OFFSET 0)
+                CASE s.last_failure WHEN 'legal-hold' THEN (SELECT max(h.released_at) FROM ledger.legal_hold h) END)
+                AND (SELECT l.operation FROM ledger.lane l WHERE l.id = p.lane) = 'resolve' OFFSET 0)
     LOOP
+        CONTINUE WHEN (SELECT 'processing' <> ALL (coalesce(r.purposes, '{}')) AND r.kind = 'opt-out' FROM ledger.request r WHERE r.id = stale.request);
         steps := array_remove(steps, stale.ctid);
         -- Others lock the request first, so waiting for it could deadlock. The next claim tries again.
         PERFORM FROM ledger.request r WHERE r.id = stale.request FOR UPDATE SKIP LOCKED;
         IF FOUND AND ledger.repeat_lookup(stale.request) THEN
             -- The other targets' claims no longer see a lookup that they could find stale.
             UPDATE ledger.step s SET state = 'parked', due_at = NULL, erasure = ledger.known(s, ledger.timeline(), true)
-            WHERE s.request = stale.request AND (s.ctid = stale.ctid OR s.lane > 0 AND s.state IN ('ready', 'waiting') AND NOT s.settling);
+            WHERE s.request = stale.request AND (s.ctid = stale.ctid OR s.state IN ('ready', 'waiting') AND NOT s.settling)
+                AND (SELECT l.operation FROM ledger.lane l WHERE l.id = s.lane) <> 'resolve';
         END IF;
     END LOOP;
     RETURN steps;

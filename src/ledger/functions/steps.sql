@@ -97,7 +97,7 @@ BEGIN
     ELSIF claimed_operation = 'erase' AND (ledger.has_legal_holds() OR ledger.lacks_holds()) THEN
         picked := ledger.enforce_holds(picked, wanted);
     END IF;
-    IF claimed_operation = 'erase' AND EXISTS (SELECT FROM ledger.target t WHERE 'resolve' = ANY (t.operations)) THEN
+    IF claimed_operation <> 'resolve' AND EXISTS (SELECT FROM ledger.target t WHERE 'resolve' = ANY (t.operations)) THEN
         picked := ledger.repeat_stale_lookups(picked, wanted);
     END IF;
     RETURN QUERY

@@ -44,6 +44,10 @@ cases! {
     selection_of_an_account_that_was_erased_meanwhile_reports_its_retained_rows: [
         erase(1, Given::Address), TakeAddressOf(2, 1), erase(2, Given::Address), erase(2, Given::AddressAndId),
     ] => "3";
+    repeated_export_omits_the_new_owner_of_the_address: [
+        AddTable(Link::NoForeignKey), erase(3, Given::Address), Request(Kind::Access, 1, Given::Address, Approval::NotNeeded),
+        ChangeAddress(1), TakeAddressOf(2, 1), CoverTables,
+    ] => "1 2";
     rule_added_after_the_parent_is_gone_finds_its_rows: [
         AddTable(Link::NoForeignKey), erase(1, Given::Address), CoverTables,
     ] => "2 3";
