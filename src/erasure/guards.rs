@@ -1,6 +1,6 @@
 //! The conditions under which a SQL connector may commit an erasure. The rules do not show what
-//! cascades and triggers change, so a connector compares the protected rows before and after its
-//! statements, and rolls back if one is missing. Performs no I/O.
+//! cascades and triggers change, so a connector compares the protected rows with and without its
+//! changes, and rolls back if one is missing. Performs no I/O.
 
 use std::collections::BTreeMap;
 
@@ -68,14 +68,17 @@ pub fn is_target_change(error: &TargetError) -> bool {
 /// primary key and the columns that rules clear, so the application's other updates do not change it.
 pub type HeldRows<F> = BTreeMap<(String, F), u32>;
 
-/// Fails if a held row was deleted or cleared between the two reads.
+/// Fails if the erasure's transaction lacks a held row that another session sees.
+///
+/// Both reads must follow the erasure's statements. A read before them would miss a row that the
+/// application commits while they wait for a lock.
 pub fn check_held_rows<F: Ord>(
-    before: &HeldRows<F>,
-    after: &HeldRows<F>,
+    committed: &HeldRows<F>,
+    remaining: &HeldRows<F>,
 ) -> Result<(), ConnectorError> {
-    let Some(((table, _), _)) = before
+    let Some(((table, _), _)) = committed
         .iter()
-        .find(|(row, count)| after.get(row) < Some(count))
+        .find(|(row, count)| remaining.get(row) < Some(count))
     else {
         return Ok(());
     };

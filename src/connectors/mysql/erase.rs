@@ -104,9 +104,7 @@ impl MySqlConnector {
         let keys = self
             .read_row_keys(connection, &rules, (batch, &criteria), guards)
             .await?;
-        let protected = self
-            .read_protected_rows(connection, &rules, batch, guards)
-            .await?;
+        let retained = self.read_retained_rows(connection, batch).await?;
         let mut counts = RowCounts::new();
         for rule_indexes in erasure_order(&rules, &catalog) {
             let table = rule_indexes.first().and_then(|at| rules.get(*at));
@@ -123,7 +121,7 @@ impl MySqlConnector {
             };
             self.erase_table(connection, &table, &mut counts).await?;
         }
-        self.check_guards(connection, &rules, &protected, guards)
+        self.check_guards(connection, &rules, &retained, guards)
             .await?;
         let committed = connection.execute("COMMIT", "commit the erasure").await;
         committed.map_err(|error| {

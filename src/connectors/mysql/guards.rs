@@ -29,11 +29,8 @@ const SCHEMA_VERSION_SQL: &str = "SELECT \
 /// Selects the triggers that mention a name. A user sees only those that it may drop.
 const SUSPECT_TRIGGERS_SQL: &str = "SELECT trigger_name FROM information_schema.triggers WHERE INSTR(action_statement, ?) ORDER BY 1 LIMIT 3";
 
-/// The protected rows before the erasure.
-pub(super) struct ProtectedRows {
-    held: HeldRows<String>,
-    retained: Vec<(ResolvedRule, KeyedRows)>,
-}
+/// The retained rows before the erasure.
+type RetainedRows = Vec<(ResolvedRule, KeyedRows)>;
 
 impl MySqlConnector {
     pub(super) async fn query_version(
@@ -114,13 +111,11 @@ impl MySqlConnector {
         Ok(keys.iter().map(usable_keys).collect())
     }
 
-    pub(super) async fn read_protected_rows(
+    pub(super) async fn read_retained_rows(
         &self,
         connection: &mut MySqlConnection,
-        rules: &[ResolvedRule],
         batch: &[BatchItem<'_>],
-        guards: ErasureGuards<'_>,
-    ) -> Result<ProtectedRows, ConnectorError> {
+    ) -> Result<RetainedRows, ConnectorError> {
         let mut retained = Vec::new();
         if let Some(reader) = &self.retained {
             let (rules, _) = reader.load_rules(connection).await?;
@@ -132,8 +127,7 @@ impl MySqlConnector {
                 retained.push((rule.clone(), rows));
             }
         }
-        let held = self.read_held_rows(connection, rules, guards).await?;
-        Ok(ProtectedRows { held, retained })
+        Ok(retained)
     }
 
     /// Fails if the erasure must be rolled back.
@@ -141,19 +135,26 @@ impl MySqlConnector {
         &self,
         connection: &mut MySqlConnection,
         rules: &[ResolvedRule],
-        before: &ProtectedRows,
+        retained: &RetainedRows,
         guards: ErasureGuards<'_>,
     ) -> Result<(), ConnectorError> {
         if guards.scanned.is_some() {
             guards.check_version(&self.query_version(connection).await?)?;
         }
-        if !before.held.is_empty() {
-            check_held_rows(
-                &before.held,
-                &self.read_held_rows(connection, rules, guards).await?,
-            )?;
+        if !guards.held.is_empty() {
+            // Another session does not see the erasure's changes.
+            let read = |mut other: MySqlConnection| async move {
+                (self.read_held_rows(&mut other, rules, guards).await, other)
+            };
+            let committed = self
+                .with_connection(&self.probe_connection, "domicile-rights-prober", read)
+                .await?;
+            if !committed.is_empty() {
+                let remaining = self.read_held_rows(connection, rules, guards).await?;
+                check_held_rows(&committed, &remaining)?;
+            }
         }
-        for (rule, rows) in &before.retained {
+        for (rule, rows) in retained {
             let keys = Vec::from_iter(rows.values().map(|(key, _)| key.as_slice()));
             for keys in keys.chunks(MAX_KEYS_PER_QUERY) {
                 let (condition, parameters) = primary_key_condition(&rule.primary_key, keys, "");

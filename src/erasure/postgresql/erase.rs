@@ -79,8 +79,7 @@ impl PostgreSqlConnector {
             true => Box::pin(self.read_row_keys(connection, &transaction, batch, guards)).await?,
             false => Default::default(),
         };
-        let protected =
-            Box::pin(self.read_protected_rows(connection, &transaction, batch, guards)).await?;
+        let retained = Box::pin(self.read_retained_rows(connection, batch)).await?;
         let journal_entry = journal_recipient.map(|key| {
             EncryptedJournalEntry::new(
                 &self.journal_entry(batch, &keyed_rules, &keys, guards),
@@ -104,7 +103,7 @@ impl PostgreSqlConnector {
             );
             counts.extend(erased.await?);
         }
-        Box::pin(self.check_guards(connection, &transaction, &protected, guards)).await?;
+        Box::pin(self.check_guards(connection, &transaction, &retained, guards)).await?;
         let commit_sql = match journal_entry {
             Some(_) => statements::COMMIT_ERASURE_SQL,
             None => statements::COMMIT_WITHOUT_JOURNAL_SQL,

@@ -11,7 +11,9 @@ use super::queries::guards::{
 };
 use super::queries::{ParameterLayout, account_lookup_sql};
 use super::rules::ResolvedRule;
-use super::{BatchItem, PostgreSqlConnector, TransactionContext, statements, with_timeout};
+use super::{
+    BatchItem, PostgreSqlConnector, TransactionContext, server_timeout_ms, statements, with_timeout,
+};
 use crate::guards::{ErasureGuards, HeldRows, TargetVersion, check_held_rows, retained_rows_error};
 use crate::row_keys::{KeyedRule, keyed_rules, usable_keys};
 use domicile_ledger::model::Identifiers;
@@ -34,12 +36,8 @@ const SUSPECT_TRIGGERS_SQL: &str = "SELECT DISTINCT t.tgname::pg_catalog.text FR
      JOIN pg_catalog.pg_proc AS p ON p.oid OPERATOR(pg_catalog.=) t.tgfoid \
      WHERE NOT t.tgisinternal AND pg_catalog.strpos(p.prosrc, $1) OPERATOR(pg_catalog.>) 0 ORDER BY 1 LIMIT 3";
 
-/// The protected rows before the erasure.
-pub(super) struct ProtectedRows {
-    held: HeldRows<i64>,
-    /// Each result row of [`tuples_sql`], with its rule.
-    retained: Vec<(ResolvedRule, Row)>,
-}
+/// The retained rows before the erasure: each result row of [`tuples_sql`], with its rule.
+type RetainedRows = Vec<(ResolvedRule, Row)>;
 
 impl PostgreSqlConnector {
     pub(super) async fn query_version(
@@ -117,29 +115,22 @@ impl PostgreSqlConnector {
         Ok((keyed, keys.iter().map(usable_keys).collect()))
     }
 
-    pub(super) async fn read_protected_rows(
+    pub(super) async fn read_retained_rows(
         &self,
         connection: &TargetConnection,
-        transaction: &TransactionContext,
         batch: &[BatchItem<'_>],
-        guards: ErasureGuards<'_>,
-    ) -> Result<ProtectedRows, ConnectorError> {
-        let held = self.read_held_rows(connection, transaction, guards).await?;
+    ) -> Result<RetainedRows, ConnectorError> {
         let Some(reader) = &self.retained else {
-            return Ok(ProtectedRows {
-                held,
-                retained: Vec::new(),
-            });
+            return Ok(Vec::new());
         };
         let reading = Box::pin(reader.begin(connection, "", statements::NO_OP_SQL)).await?;
         let retained = self
             .query_groups(connection, &reading, batch, tuples_sql)
             .await?;
-        let retained = retained
+        Ok(retained
             .into_iter()
             .map(|(rule, row)| (rule.clone(), row))
-            .collect();
-        Ok(ProtectedRows { held, retained })
+            .collect())
     }
 
     /// Fails if the erasure must be rolled back. The erasure's table locks keep a migration from
@@ -148,13 +139,13 @@ impl PostgreSqlConnector {
         &self,
         connection: &TargetConnection,
         transaction: &TransactionContext,
-        before: &ProtectedRows,
+        retained: &RetainedRows,
         guards: ErasureGuards<'_>,
     ) -> Result<(), ConnectorError> {
         if guards.scanned.is_some() {
             guards.check_version(&self.query_version(connection).await?)?;
         }
-        if before.held.is_empty() && before.retained.is_empty() {
+        if guards.held.is_empty() && retained.is_empty() {
             return Ok(());
         }
         let run_deferred_triggers = connection
@@ -163,11 +154,12 @@ impl PostgreSqlConnector {
             .batch_execute("SET CONSTRAINTS ALL IMMEDIATE");
         self.await_query(run_deferred_triggers, "commit the erasure")
             .await?;
-        check_held_rows(
-            &before.held,
-            &self.read_held_rows(connection, transaction, guards).await?,
-        )?;
-        for (rule, row) in &before.retained {
+        let committed = self.read_committed_held_rows(guards).await?;
+        if !committed.is_empty() {
+            let remaining = self.read_held_rows(connection, transaction, guards).await?;
+            check_held_rows(&committed, &remaining)?;
+        }
+        for (rule, row) in retained {
             if let Some(triggers) = self
                 .await_query(find_deleted(connection, rule, row), ACTION)
                 .await?
@@ -176,6 +168,34 @@ impl PostgreSqlConnector {
             }
         }
         Ok(())
+    }
+
+    /// Reads the held rows in another session, which does not see the erasure's changes.
+    async fn read_committed_held_rows(
+        &self,
+        guards: ErasureGuards<'_>,
+    ) -> Result<HeldRows<i64>, ConnectorError> {
+        if guards.held.is_empty() {
+            return Ok(HeldRows::new());
+        }
+        let begin_sql = &statements::begin_read_only_sql(
+            self.limits.lock.as_millis(),
+            server_timeout_ms(self.statement_timeout()),
+        );
+        let read = |connection: TargetConnection| async move {
+            let held = async {
+                let reading = self
+                    .begin(&connection, begin_sql, statements::NO_OP_SQL)
+                    .await?;
+                let held = self.read_held_rows(&connection, &reading, guards).await?;
+                let commit = connection.session.client.batch_execute("COMMIT");
+                self.await_query(commit, ACTION).await?;
+                Ok(held)
+            };
+            (held.await, connection)
+        };
+        self.with_connection(&self.probe_connection, "domicile-rights-prober", read)
+            .await
     }
 
     async fn read_held_rows(

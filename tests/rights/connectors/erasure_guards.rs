@@ -11,6 +11,7 @@ use super::mysql::{self, MariaDbFixture};
 use super::postgres::{self, postgres_with_schema};
 use super::retention::with_rules;
 use super::suite::{TEST_LIMITS, as_subjects, identifiers};
+use crate::servers::wait_until;
 
 const SCHEMA: &str = "CREATE TABLE message (id int PRIMARY KEY, sender int, recipient int); \
     CREATE TABLE note (id int PRIMARY KEY, author int, reader int, body varchar(9)); \
@@ -76,6 +77,15 @@ async fn assert_held_rows_remain(build: Build<'_>) {
         ],
         "{results:?}"
     );
+
+    let follow = |column: &str| json!({"table": "message", "follow": {column: "buyer"}});
+    let rules = json!([by_id("buyer", "id"), follow("sender"), follow("recipient")]);
+    let mut results = erase(&*build(rules, json!([])), &customers(["1"]), guards).await;
+    let error = results.remove(0).unwrap_err();
+    assert!(
+        error.reason == FailureReason::LegalHold && error.detail.contains("rows of message"),
+        "{error}"
+    );
 }
 
 async fn assert_later_rule_follows_recorded_key(build: Build<'_>) {
@@ -98,7 +108,7 @@ async fn assert_later_rule_follows_recorded_key(build: Build<'_>) {
     assert_eq!(evidence.0["rows"], json!({"member": 0, "visit": 1}));
 }
 
-async fn assert_trigger_deletes_no_retained_rows(build: Build<'_>) {
+async fn assert_trigger_deletes_no_retained_rows(build: Build<'_>, cause: &str) {
     let retain = json!([{"table": "invoice", "where": {"buyer_id": "customerId"}, "basis": "tax"}]);
     let connector = build(json!([by_id("buyer", "id")]), retain);
     let results = erase(
@@ -108,17 +118,15 @@ async fn assert_trigger_deletes_no_retained_rows(build: Build<'_>) {
     )
     .await;
     let error = results[0].as_ref().unwrap_err();
-    assert!(
-        error.detail.contains("deleted retained rows of invoice"),
-        "{error}"
-    );
+    let expected = format!("because {cause} deleted retained rows of invoice");
+    assert!(error.detail.contains(&expected), "{error}");
     assert!(results[1].is_ok(), "{results:?}");
 }
 
-async fn assert_guards(build: Build<'_>, add_addresses: impl Future) {
+async fn assert_guards(build: Build<'_>, trigger: &str, add_addresses: impl Future) {
     assert_held_rows_remain(build).await;
     assert_later_rule_follows_recorded_key(build).await;
-    assert_trigger_deletes_no_retained_rows(build).await;
+    assert_trigger_deletes_no_retained_rows(build, trigger).await;
 
     let connector = build(json!([by_id("message", "sender")]), json!([]));
     let scanned = connector.read_version().await.unwrap();
@@ -174,6 +182,7 @@ async fn postgresql_erasure_changes_only_what_it_may() {
     };
     Box::pin(assert_guards(
         &build,
+        "trigger tidy",
         fixture.server.execute(&add_addresses),
     ))
     .await;
@@ -195,11 +204,109 @@ async fn mariadb_erasure_changes_only_what_it_may() {
     };
     Box::pin(assert_guards(
         &build,
+        // The worker's user lacks the TRIGGER privilege, without which it sees no trigger's name.
+        "a trigger or an erasure rule",
         fixture.server.execute(ADD_ADDRESSES_SQL),
     ))
     .await;
     assert_eq!(
         fixture.server.query_column(REMAINING_SQL).await,
         ["1text511"]
+    );
+}
+
+/// Erases customer 1 while customer 2 is held. `write` commits a message once the erasure waits for it.
+async fn assert_erasure_yields_to_hold(build: Build<'_>, write: impl Future<Output = ()>) {
+    let rules = json!([
+        by_id("customer", "id"),
+        by_id("message", "sender"),
+        by_id("message", "recipient")
+    ]);
+    let connector = build(rules, json!([]));
+    let guards = ErasureGuards {
+        held: &customers(["2"]),
+        ..ErasureGuards::default()
+    };
+    let erasure = async {
+        let mut reason = Some(FailureReason::Locked);
+        while reason == Some(FailureReason::Locked) {
+            let result = erase(&*connector, &customers(["1"]), guards)
+                .await
+                .remove(0);
+            reason = result.err().map(|error| error.reason);
+        }
+        assert_eq!(reason, Some(FailureReason::LegalHold));
+    };
+    tokio::join!(erasure, write);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn postgresql_protects_held_rows_while_the_application_writes() {
+    let fixture = postgres_with_schema(
+        "CREATE TABLE customer (id int PRIMARY KEY); INSERT INTO customer VALUES (1), (2), (3); \
+         CREATE TABLE message (sender int REFERENCES customer ON DELETE CASCADE, recipient int)",
+    )
+    .await;
+    let server = &fixture.server;
+    let target = postgres::target(
+        "app",
+        Some(fixture.database(&[&server.address])),
+        Vec::new(),
+    );
+    let build = |erase, retain| {
+        fixture.connector_for_target(&with_rules(target.clone(), erase, retain), TEST_LIMITS)
+    };
+    let application = server.connect_as_superuser().await;
+    // The cascade would delete the first message. The second keeps the number of held rows the same.
+    for sender in [1, 3] {
+        let insert = format!(
+            "BEGIN; SELECT FROM customer FOR KEY SHARE; INSERT INTO message VALUES ({sender}, 2)"
+        );
+        application.batch_execute(&insert).await.unwrap();
+        let commit = async {
+            let waiting = "SELECT count(*) FROM pg_locks WHERE NOT granted";
+            wait_until("the erasure waits", async || {
+                server.query_value(waiting).await != "0"
+            })
+            .await;
+            application.batch_execute("COMMIT").await.unwrap();
+        };
+        assert_erasure_yields_to_hold(&build, commit).await;
+    }
+    assert_eq!(
+        server.query_value("SELECT count(*) FROM message").await,
+        "2"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn mariadb_protects_held_rows_while_the_application_writes() {
+    let schema = "CREATE TABLE customer (id int PRIMARY KEY); INSERT INTO customer VALUES (1), (2); \
+        CREATE TABLE message (id int PRIMARY KEY, sender int REFERENCES customer (id) ON DELETE CASCADE, recipient int)";
+    let fixture = MariaDbFixture::with_schema(&[], schema).await;
+    let server = &fixture.server;
+    let build = |erase, retain| {
+        fixture.connector_for_target(&with_rules(
+            mysql::target("shop", Vec::new()),
+            erase,
+            retain,
+        ))
+    };
+    // A prepared transaction outlives its connection.
+    server
+        .execute("XA START 'a'; INSERT INTO message VALUES (1, 1, 2); XA END 'a'; XA PREPARE 'a'")
+        .await;
+    let commit = async {
+        let waits = "SELECT variable_value FROM information_schema.global_status WHERE variable_name = 'Innodb_row_lock_waits'";
+        wait_until("the erasure waits", async || {
+            server.query_column(waits).await != ["0"]
+        })
+        .await;
+        server.execute("XA COMMIT 'a'").await;
+    };
+    assert_erasure_yields_to_hold(&build, commit).await;
+    assert_eq!(
+        server.query_column("SELECT count(*) FROM message").await,
+        ["1"]
     );
 }

@@ -16,7 +16,12 @@ pub fn fingerprints_sql(rules: &[ResolvedRule], layout: &ParameterLayout<'_>) ->
             .flat_map(|r| &r.cleared_columns)
             .map(|c| &c.column);
         let columns = rule.primary_key.iter().chain(cleared);
-        let columns = Vec::from_iter(columns.map(|column| format!("t.{}", quote_ident(column))));
+        let mut columns =
+            Vec::from_iter(columns.map(|column| format!("t.{}", quote_ident(column))));
+        if rule.primary_key.is_empty() {
+            // A new row could otherwise take the place of an erased one.
+            columns.push("t.tableoid, t.ctid".into());
+        }
         let selection = builder.select_rows_with_shared(index, rule);
         selects.push(format!(
             "SELECT {index}, pg_catalog.array_agg(pg_catalog.hashtextextended(ROW({})::pg_catalog.text COLLATE pg_catalog.\"C\", 0)) \
