@@ -422,11 +422,13 @@ impl ErasureLoop {
         let ledger = (&self.ledger, &self.keys);
         let refresh = state.holds.refresh(ledger, &workflow, name, holds_digest);
         let refreshed = Box::pin(refresh).await;
-        let scanned = state.signals.scanned.borrow().clone();
+        let mut scanned = state.signals.scanned.borrow().clone();
+        if state.outdated_scans >= MAX_OUTDATED_SCANS {
+            warn!("the schema keeps changing, so one batch runs on the latest coverage scan");
+            scanned = None;
+        }
         let guards = ErasureGuards {
-            scanned: scanned
-                .as_ref()
-                .filter(|_| state.outdated_scans < MAX_OUTDATED_SCANS),
+            scanned: scanned.as_ref(),
             resolution: workflow.resolve.as_ref().filter(|r| r.target == *name),
             ..ErasureGuards::default()
         };
