@@ -1,5 +1,6 @@
 //! Tests restores from a bucket into a new store: recovery targets and erasure replay.
 
+mod descendants;
 pub mod fixture;
 mod multi_cluster;
 mod refusals;
@@ -124,6 +125,17 @@ async fn restores_to_every_kind_of_target_across_failover() {
     Box::pin(assert_restores_across_failover(&minio, 4, async {})).await;
 }
 
+/// Makes the table `customer` a workflow's target, and waits for the journal that this creates.
+pub async fn create_erasure_journal(fixture: &Fixture, node: &Node) {
+    let tables = vec![table_access("customer", true, &[])];
+    request_access(fixture, consumers_access(tables));
+    wait_until("the erasure journal exists", async || {
+        let journal_sql = "SELECT count(*) FROM domicile.erased";
+        node.sql_in("app", journal_sql).await.is_ok()
+    })
+    .await;
+}
+
 /// Erases one data subject as a worker does, including the probe that completes the step.
 pub async fn erase(node: &Node, table: &str, name: &str) {
     erase_all(node, table, &[name.to_owned()]).await;
@@ -227,20 +239,13 @@ pub async fn assert_restore_replays_erasures(
     let node = fixture.start(1);
     fixture.wait_for_ready(1).await;
     let setup_sql = "CREATE TABLE customer (id text, no_sale boolean, no_ads boolean CONSTRAINT unused CHECK (NOT no_ads)); \
-        INSERT INTO customer VALUES ('eva'), ('bob'), ('zoe')";
+        INSERT INTO customer VALUES ('eva'), ('bob'), ('zoe'); CREATE TABLE ticket (number serial PRIMARY KEY); CREATE SEQUENCE voucher";
     node.app_sql(setup_sql).await.unwrap();
-    request_access(
-        &fixture,
-        consumers_access(vec![table_access("customer", true, &[])]),
-    );
-    wait_until("the erasure journal exists", async || {
-        node.sql_in("app", "SELECT count(*) FROM domicile.erased")
+    create_erasure_journal(&fixture, &node).await;
+    wait_until("the ledger exists", async || {
+        node.sql_in("rights-consumers", "SELECT count(*) FROM ledger.request")
             .await
             .is_ok()
-            && node
-                .sql_in("rights-consumers", "SELECT count(*) FROM ledger.request")
-                .await
-                .is_ok()
     })
     .await;
     // Zoe is erased and registers again before the backup.
@@ -262,6 +267,9 @@ pub async fn assert_restore_replays_erasures(
         .await
         .unwrap();
     erase(&node, "later", "dan").await;
+    // More IDs than a restore skips as a precaution.
+    let issue_ids = "SELECT setval('ticket_number_seq', 5000000), setval('voucher', 100)";
+    node.app_sql(issue_ids).await.unwrap();
     let ledger_marker_sql = "SELECT gateway.register_hash_key('key'); \
         INSERT INTO ledger.suppression (hash, request, since, purposes) \
         VALUES (substring(sha256('bob') FOR 16), gen_random_uuid(), now(), '{sale}')";
@@ -286,15 +294,15 @@ pub async fn assert_restore_replays_erasures(
     assert_eq!(restored.app_sql(names).await.as_deref(), Ok("bob,zoe"));
     let opted_out = "SELECT string_agg(id, ',') FROM customer WHERE no_sale OR no_ads";
     assert_eq!(restored.app_sql(opted_out).await.as_deref(), Ok("bob"));
-    let ledger_marker_sql =
-        "SELECT gateway.look_up(ARRAY[sha256('bob')], 'key') #>> '{entries,0,1,0}'";
-    assert_eq!(
-        restored
-            .sql_in("rights-consumers", ledger_marker_sql)
-            .await
-            .as_deref(),
-        Ok("sale")
-    );
+    let next_ids = "SELECT concat_ws(' ', nextval('ticket_number_seq'), nextval('voucher'))";
+    let next_ids = restored.app_sql(next_ids).await;
+    assert_eq!(next_ids.as_deref(), Ok("6000001 101"));
+    let lookup_sql = "SELECT concat_ws(' ', found #>> '{entries,0,1,0}', found ->> 'complete_since' IS NULL) \
+        FROM gateway.look_up(ARRAY[sha256('bob')], 'key') AS found";
+    for (store, expected) in [(&node, "sale t"), (&restored, "sale f")] {
+        let lookup = store.sql_in("rights-consumers", lookup_sql).await;
+        assert_eq!(lookup.as_deref(), Ok(expected));
+    }
     let audit_sql = "SELECT count(*) FROM ledger.record WHERE entry::jsonb ->> 'act' = 'restored'";
     assert_eq!(
         restored
@@ -337,15 +345,7 @@ async fn restore_reads_unarchived_erasures_from_source_store() {
     fixture.wait_for_ready(1).await;
     let setup_sql = "CREATE TABLE customer (id text); INSERT INTO customer VALUES ('eva'), ('bob')";
     node.app_sql(setup_sql).await.unwrap();
-    request_access(
-        &fixture,
-        consumers_access(vec![table_access("customer", true, &[])]),
-    );
-    wait_until("the erasure journal exists", async || {
-        let journal_sql = "SELECT count(*) FROM domicile.erased";
-        node.sql_in("app", journal_sql).await.is_ok()
-    })
-    .await;
+    create_erasure_journal(&fixture, &node).await;
     let lineage = backups.take_base_backup(&fixture, "s-1").await;
     let recovery_target = current_time_target(&node).await;
     node.app_sql("INSERT INTO customer VALUES ('zoe')")
@@ -401,6 +401,7 @@ async fn restore_reads_unarchived_erasures_from_source_store() {
         .unwrap();
     assert_eq!((rows.rows.len(), total), (1, 1));
     backups.unarchived_erasures = Some(rows);
+    backups.history.has_read_source = true;
     let (_restored, restored, record) = backups.restore_and_start(recovery_target, &[]).await;
     assert_eq!((record.listed, record.erased, record.left), (1, 1, 0));
     let names = "SELECT string_agg(id, ',' ORDER BY id) FROM customer";

@@ -2,9 +2,10 @@
 //! contradict a foreign key, and reports where it may have missed rows.
 
 use crate::backup::wait_for_archive;
-use crate::fixture::{Fixture, wait_until};
-use crate::restore::{BackupFixture, current_time_target, erase_with_rules};
-use crate::workflow_access::{consumers_access, request_access, table_access};
+use crate::fixture::Fixture;
+use crate::restore::{
+    BackupFixture, create_erasure_journal, current_time_target, erase_with_rules,
+};
 
 #[tokio::test]
 #[ignore = "make soak: takes a base backup and restores it"]
@@ -21,16 +22,7 @@ async fn restore_skips_and_reports_wrong_rule_and_replays_others() {
          INSERT INTO address VALUES (1, 'Bo'), (2, 'Una'); INSERT INTO card VALUES (1, 'Bo'), (2, 'Una'); \
          INSERT INTO customer VALUES (1, 2, 2), (2, 1, 1); INSERT INTO directions VALUES (1, 'Bo')";
     node.app_sql(schema).await.unwrap();
-    request_access(
-        &fixture,
-        consumers_access(vec![table_access("customer", true, &[])]),
-    );
-    wait_until("the erasure journal exists", async || {
-        node.sql_in("app", "SELECT count(*) FROM domicile.erased")
-            .await
-            .is_ok()
-    })
-    .await;
+    create_erasure_journal(&fixture, &node).await;
     let lineage = backups.take_base_backup(&fixture, "s-1").await;
     let recovery_target = current_time_target(&node).await;
     // Without the foreign key the wrong rule runs, and is stored, as it was by an earlier release.
@@ -58,4 +50,30 @@ async fn restore_skips_and_reports_wrong_rule_and_replays_others() {
         restored.app_sql(remaining_sql).await.as_deref(),
         Ok("2 / Bo / Bo Una / Bo")
     );
+}
+
+#[tokio::test]
+#[ignore = "make soak: takes a base backup and restores it"]
+async fn restore_erases_by_key_if_an_address_has_changed_or_was_anothers() {
+    let fixture = Fixture::new(1, "Preferred");
+    let backups = BackupFixture::new(&fixture, 1).await;
+    let node = fixture.start(1);
+    fixture.wait_for_ready(1).await;
+    let schema = "CREATE TABLE customer (id int PRIMARY KEY, email text UNIQUE); \
+         CREATE TABLE orders (customer_id int REFERENCES customer); \
+         INSERT INTO customer VALUES (1, 'ada'), (2, 'bo'), (3, 'una'); INSERT INTO orders VALUES (1), (2), (3)";
+    node.app_sql(schema).await.unwrap();
+    create_erasure_journal(&fixture, &node).await;
+    let lineage = backups.take_base_backup(&fixture, "s-1").await;
+    let recovery_target = current_time_target(&node).await;
+    let moves = "UPDATE customer SET email = 'new-' || email WHERE id < 3; UPDATE customer SET email = 'bo' WHERE id = 3";
+    node.app_sql(moves).await.unwrap();
+    let rules = r#"[{"table": "customer", "where": {"email": "name"}}, {"table": "orders", "follow": {"customer_id": "customer"}}]"#;
+    erase_with_rules(&node, rules, &["new-ada".to_owned(), "bo".to_owned()]).await;
+    wait_for_archive(&node, &lineage).await;
+
+    let (_fixture, restored, record) = backups.restore_and_start(recovery_target, &[]).await;
+    assert_eq!((record.listed, record.erased, record.left), (2, 2, 0));
+    let remaining_sql = "SELECT string_agg(concat(email, ' ', customer_id), ', ') FROM customer FULL JOIN orders ON id = customer_id";
+    assert_eq!(restored.app_sql(remaining_sql).await.as_deref(), Ok("bo 2"));
 }

@@ -491,7 +491,11 @@ impl Runner {
         match source.run_restore(&fixture, &request).await {
             Ok(_) => {}
             // The bucket may lack erasures and requests, so the current store stays.
-            Err(_) if !self.store.has_backups() => return Ok(true),
+            Err(message)
+                if !self.store.has_backups() && message.contains("acceptMissingErasures") =>
+            {
+                return Ok(true);
+            }
             Err(message) => return ViolationKind::RestoreRefused.of(&[], message),
         }
         let restored = Store::start(

@@ -10,7 +10,7 @@ use domicile::backup::layout::{
     BACKUP_METADATA_FILE, LINEAGE_FILE, LineageMetadata, parse_lineage_term,
 };
 use domicile::backup::restore_request::{RESTORE_REQUEST_FILE, RestoreRequest};
-use domicile::backup::source_history::{DESCENDANT_KEYS_FILE, SOURCE_HISTORY_FILE};
+use domicile::backup::source_history::{DESCENDANT_KEYS_FILE, SOURCE_HISTORY_FILE, SourceHistory};
 use domicile::shared::encryption::KeyPair;
 use tokio::process::Command;
 
@@ -35,6 +35,8 @@ pub struct BackupFixture {
     pub unarchived_erasures: Option<JournalBatch>,
     /// The private backup keys of the stores that were restored from this one.
     pub descendant_keys: Vec<String>,
+    /// What the operator would tell a restore about this store.
+    pub history: SourceHistory,
 }
 
 impl BackupFixture {
@@ -62,6 +64,7 @@ impl BackupFixture {
             generation: 0,
             unarchived_erasures: None,
             descendant_keys: Vec::new(),
+            history: SourceHistory::default(),
         }
     }
 
@@ -206,12 +209,9 @@ impl BackupFixture {
         let (restore, keys) = (destination.path(1, "restore"), destination.path(1, "keys"));
         self.access
             .write_backup_secret(&self.prefix(), "", &restore);
+        let history = serde_json::to_vec(&self.history).unwrap();
+        std::fs::write(restore.join(SOURCE_HISTORY_FILE), history).unwrap();
         if let Some(rows) = &self.unarchived_erasures {
-            std::fs::write(
-                restore.join(SOURCE_HISTORY_FILE),
-                r#"{"hasReadSource": true}"#,
-            )
-            .unwrap();
             std::fs::write(
                 restore.join(UNARCHIVED_ROWS_FILE),
                 serde_json::to_vec(rows).unwrap(),
