@@ -255,3 +255,45 @@ async fn account_with_another_address_in_each_copy_is_erased_only_once_confirmed
         );
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn open_request_waits_for_staff_if_its_id_is_anothers_in_a_new_system() {
+    let setup = RestoredShop::start("CREATE DATABASE moved TEMPLATE shop").await;
+    setup.shop.batch_execute(FINISH_RESTORE_SQL).await.unwrap();
+    // The vendor's task keeps the request open.
+    let open = setup
+        .submit_deletion(json!({"email": customer(1).email}))
+        .await;
+    setup.wait_for(PENDING_SQL, "0").await;
+
+    let moved = setup.fixture.shop.connect_as_superuser("moved").await;
+    let reissue_id = "UPDATE customers SET email = 'another' WHERE id = 'canary-1'";
+    moved.batch_execute(reissue_id).await.unwrap();
+    let file = setup.fixture.dir.path().join("targets-a/shop/url");
+    let url = std::fs::read_to_string(&file).unwrap();
+    std::fs::write(file, url.replace("/shop", "/moved")).unwrap();
+    // The next erasure notices the change, long before the periodic check.
+    setup
+        .submit_deletion(json!({"email": customer(2).email}))
+        .await;
+    let waiting = "SELECT max(request::text) FROM ledger.step WHERE evidence ? 'awaitsSelection'";
+    setup.wait_for(waiting, &open.to_string()).await;
+    let customers = "SELECT string_agg(id, ' ' ORDER BY id) FROM customers";
+    wait_until("only the later request is executed", async || {
+        select(&moved, customers).await == "canary-1 canary-3"
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn hold_with_a_removed_identifier_suspends_erasures() {
+    let setup = RestoredShop::start(FINISH_RESTORE_SQL).await;
+    setup.place_hold(json!({"userId": "canary-1"})).await;
+    setup
+        .submit_deletion(json!({"email": customer(1).email}))
+        .await;
+    let refused = "SELECT count(DISTINCT target) FROM ledger.lane WHERE detail LIKE '%identifier userId%spec.formerIdentifiers%'";
+    setup.wait_for(refused, "3").await;
+    let customers = select(&setup.shop, "SELECT count(*) FROM customers").await;
+    assert_eq!(customers, "3");
+}

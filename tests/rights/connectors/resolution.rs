@@ -2,7 +2,9 @@
 
 use domicile::api::rights_targets::{Resolution, TableErasure};
 use domicile::connectors::{Connector, FailureReason};
+use domicile::erasure::account_search::AccountTable;
 use domicile::ledger::model::Identifiers;
+use domicile::ledger::resolution::AccountSearch;
 use domicile::ledger::workflow_file::System;
 use serde_json::{Value, from_value, json};
 
@@ -42,7 +44,26 @@ async fn look_up(connector: &dyn Connector, resolution: &Resolution, addresses: 
         .collect()
 }
 
+async fn assert_mistyped_id_reveals_its_account(connector: &dyn Connector) {
+    let resolution = json!({
+        "target": "app", "table": "customer", "where": {"email": "email"},
+        "compare": [{"column": "email", "like": "AnyCase"}], "yields": {"customerId": "id"},
+    });
+    let resolution = from_value(resolution).unwrap();
+    let search = AccountSearch {
+        submitted: identifiers(&[("email", "oNE"), ("customerId", "4")]),
+        known: Vec::new(),
+    };
+    let table = AccountTable::new(connector, &resolution, &[]);
+    let found = table.search(&[search]).await.unwrap().remove(0).unwrap();
+    assert_eq!(
+        json!([found.matches, found.named]),
+        json!([[{"customerId": "1", "email": "One"}], [{"customerId": "4", "email": "twö"}]])
+    );
+}
+
 async fn assert_sql_lookup(connector: &dyn Connector) {
+    assert_mistyped_id_reveals_its_account(connector).await;
     let mut resolution: Resolution = from_value(json!({
         "target": "app", "table": "customer", "where": {"email": "email"},
         "compare": [{"column": "email", "like": "AnyCase"}], "yields": {"customerId": "id", "loyalty": "card"},

@@ -44,6 +44,10 @@ async fn find_accounts(ledger: &LedgerFixture, numbers: &[u8]) {
         matches: numbers.iter().map(account).collect(),
         ..FoundAccounts::default()
     };
+    finish_lookup(ledger, &found).await;
+}
+
+async fn finish_lookup(ledger: &LedgerFixture, found: &FoundAccounts) {
     let claimed = ledger.worker.claim_operation(
         Operation::Resolve,
         "shop",
@@ -53,7 +57,7 @@ async fn find_accounts(ledger: &LedgerFixture, numbers: &[u8]) {
         Duration::from_secs(60),
     );
     let claimed = claimed.await.unwrap();
-    let lookups = [(&claimed[0].claim, &found)];
+    let lookups = [(&claimed[0].claim, found)];
     // The second call repeats one whose response was lost.
     for _ in 0..2 {
         let results = ledger
@@ -163,6 +167,7 @@ async fn shared_address_needs_selection_except_for_opt_out() {
     Box::pin(restriction_applies_only_to_selected_account(&fixture)).await;
     Box::pin(withdrawn_restriction_leaves_no_hashes(&fixture.ledger)).await;
     Box::pin(data_under_erased_account_needs_staff(&fixture)).await;
+    Box::pin(staff_see_what_tells_contradictory_accounts_apart(&fixture)).await;
     Box::pin(form_and_import_need_only_address(&mut fixture)).await;
 
     let mut clerk = team_lead("eve");
@@ -180,6 +185,36 @@ async fn shared_address_needs_selection_except_for_opt_out() {
             .status,
         403
     );
+}
+
+async fn staff_see_what_tells_contradictory_accounts_apart(fixture: &DeskFixture) {
+    let (ledger, address) = (&fixture.ledger, |name| format!("{name}@{CANARY}.example"));
+    let account =
+        |id, name| Identifiers::from_iter([("customerId", id), ("email", &*address(name))]);
+    let mut submission = canary_submission(PrivacyRequestKind::Access);
+    submission.identifiers = account("21", "ada");
+    submission.options.resolve_at = Some("shop".to_owned());
+    let id = ledger.submit(&submission, &targets()).await;
+    let found = FoundAccounts {
+        matches: vec![account("12", "ada")],
+        named: vec![account("21", "bo")],
+        ..FoundAccounts::default()
+    };
+    finish_lookup(ledger, &found).await;
+    let request = ledger.get_request(id).await;
+    assert_eq!(request.state, RequestState::AwaitingApproval);
+    assert!(request.resolution().contradictory);
+
+    let path = format!("/requests/{id}");
+    let page = fixture.get(&path).await;
+    assert_contains(&page, "belong to different accounts");
+    let page = fixture.submit_form(&page, &path, "").await;
+    let candidates = page.text.lines().filter(|l| l.contains("name=\"account\""));
+    let candidates = Vec::from_iter(candidates);
+    for (id, name) in [(" 12,", "ada"), (" 21,", "bo")] {
+        let shows_account = |line: &&str| line.contains(id) && line.contains(&address(name));
+        assert!(candidates.iter().any(shows_account), "{candidates:?}");
+    }
 }
 
 async fn restriction_applies_only_to_selected_account(fixture: &DeskFixture) {

@@ -119,9 +119,13 @@ impl GatewayFixture {
 
     /// Returns a ledger client with the worker role.
     pub fn worker(&self) -> Ledger {
+        self.ledger_as(Role::Worker)
+    }
+
+    pub fn ledger_as(&self, client: Role) -> Ledger {
         let database: StoreDatabase = self.workflow().ledger;
-        let name = role(WORKFLOW, Role::Worker);
-        Ledger::new(&database, &name, &self.tls_dir(Role::Worker), 2, "test").unwrap()
+        let name = role(WORKFLOW, client);
+        Ledger::new(&database, &name, &self.tls_dir(client), 2, "test").unwrap()
     }
 
     /// Returns a gateway's arguments, with ephemeral ports and the `extra_args` appended.

@@ -3,7 +3,10 @@
 
 use std::time::Duration;
 
+use domicile::api::names::rights::Role;
 use domicile::ledger::Ledger;
+use domicile::ledger::encryption::Keyring;
+use domicile::ledger::model::{Identifiers, Submission};
 use domicile::ledger::workflow_file::{LedgerReplacement, Workflow};
 use jiff::Timestamp;
 use serde_json::{Value, from_value, json};
@@ -11,6 +14,7 @@ use serde_json::{Value, from_value, json};
 use super::fixture::{GatewayFixture, RunningGateway, targets};
 use super::resolution::{done_result, finish_steps};
 use crate::gateway_client::GatewayClient;
+use crate::ledger::fixture::{encrypt_submission, new_deletion};
 use crate::with_timeout;
 
 async fn start_gateway(
@@ -85,14 +89,37 @@ async fn holds_opt_outs_and_steps_keep_their_meaning() {
         .await;
         assert_eq!(lookup["completeSince"], json!(replaced_at));
 
-        // The hash key is lost, and the first request arrives before any background task has run.
         drop(gateway);
-        std::fs::write(fixture.keys_dir().join("hash"), [8; 32]).unwrap();
-        let (_gateway, mut client) = start_gateway(&fixture, &workflow).await;
-        submit_deletion(&mut client, "held").await;
-        assert_eq!(count_claimable(&worker, "accounts").await, 0);
+        lookup_is_incomplete_without_a_former_identifier(&fixture).await;
+        hold_stops_the_first_request_under_a_new_hash_key(&fixture, &worker).await;
     })
     .await;
+}
+
+async fn lookup_is_incomplete_without_a_former_identifier(fixture: &GatewayFixture) {
+    let started = Timestamp::now();
+    let (_gateway, mut client) = start_gateway(fixture, &fixture.workflow()).await;
+    let subjects = json!({"subjects": [{"customerId": "2"}]});
+    let mut lookup = post(&mut client, "/v1/lookups", subjects).await;
+    let complete_since: Timestamp = from_value(lookup["completeSince"].take()).unwrap();
+    assert!(complete_since >= started, "{complete_since}");
+}
+
+/// Submits without a gateway, which would register the key when it starts.
+async fn hold_stops_the_first_request_under_a_new_hash_key(
+    fixture: &GatewayFixture,
+    worker: &Ledger,
+) {
+    std::fs::write(fixture.keys_dir().join("hash"), [8; 32]).unwrap();
+    let keyring = Keyring::load(&fixture.keys_dir()).unwrap();
+    let submission = Submission {
+        identifiers: Identifiers::from_iter([("customerId", "held")]),
+        ..new_deletion("")
+    };
+    let batch = [encrypt_submission(&keyring, &submission, 30)];
+    let gateway = fixture.ledger_as(Role::Gateway);
+    gateway.submit(&batch, &targets()).await.unwrap();
+    assert_eq!(count_claimable(worker, "accounts").await, 0);
 }
 
 async fn step_is_repeated_at_another_system(worker: &Ledger, client: &mut GatewayClient) {

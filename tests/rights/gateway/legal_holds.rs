@@ -321,10 +321,17 @@ impl Scenario {
             steps.any(|step| step["target"] == "archive" && step["state"] == "ready"),
             "{request}"
         );
+        // Another system takes the name of the confirmed target.
+        let mut renamed = extended;
+        renamed.last_mut().unwrap().system = targets[1].system.clone();
+        self.worker.publish_targets(3, &renamed).await.unwrap();
+        assert!(self.claim("archive").await.is_empty());
+        let request = self.lead.get(&path.replace("/exceptions", "")).await;
+        assert_eq!(request.body["waitingFor"], "exception");
         // Exceptions do not prevent a withdrawal, because nothing was erased.
         self.post(&path.replace("exceptions", "withdraw"), &json!({}))
             .await;
-        self.worker.publish_targets(3, targets).await.unwrap();
+        self.worker.publish_targets(4, targets).await.unwrap();
     }
 
     async fn hold_outlives_its_keys(&mut self, old_gateway: fixture::RunningGateway) {

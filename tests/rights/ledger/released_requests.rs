@@ -202,6 +202,9 @@ async fn assert_hold_suspends_erasures_until_released(fixture: &LedgerFixture) {
     };
     fixture.submit_with_distant_deadline(&later).await;
     assert_eq!(claim_steps(&fixture.worker, "a", 9).await, []);
+    // Workers need the identifiers to protect the data subject's rows from other erasures.
+    let held = fixture.worker.held_subjects(&fixture.keyring, "a").await;
+    assert_eq!(held.unwrap(), [identifiers(HELD)]);
     let casework = fixture.casework_of("ada");
     let (holds, _) = casework.list_holds(None).await.unwrap();
     assert_eq!(holds.len(), 1);
