@@ -86,17 +86,15 @@ impl Store {
         psql(&self.conninfo(database), sql).await.expect(sql)
     }
 
+    /// Runs a query without starting `psql`, because the checks after each event add up.
+    pub async fn read(&self, database: &str, sql: &str) -> String {
+        self.primary().sql_in(database, sql).await.expect(sql)
+    }
+
+    /// Returns all rows of the application's tables.
     pub async fn dump(&self, database: &str) -> String {
-        let mut command = Command::new(self.fixture.bin_dir.join("pg_dump"));
-        command.args([
-            "--data-only",
-            "--exclude-schema=domicile",
-            &self.conninfo(database),
-        ]);
-        command.env_clear().env("PGPASSWORD", PASSWORD);
-        let output = command.output().await.unwrap();
-        assert!(output.status.success(), "{output:?}");
-        String::from_utf8(output.stdout).unwrap()
+        let sql = "SELECT schema_to_xml('public', true, false, '')";
+        self.read(database, sql).await
     }
 
     pub async fn add_database(&self, name: &str) {

@@ -130,7 +130,7 @@ pub async fn run(history: &[Event], spare: &[Event]) -> Result<Summary, Failure>
     let summary = Summary {
         events: done.len(),
         restores: runner.restores,
-        customers: runner.store.sql("app", CUSTOMERS_SQL).await,
+        customers: runner.store.read("app", CUSTOMERS_SQL).await,
     };
     runner.store.destroy().await;
     result.map(|()| summary).map_err(|violation| Failure {
@@ -212,7 +212,7 @@ impl Runner {
     }
 
     async fn read_accounts(&mut self) {
-        let lines = self.store.sql("app", ACCOUNTS_SQL).await;
+        let lines = self.store.read("app", ACCOUNTS_SQL).await;
         self.accounts = lines.lines().map(Account::parse).collect();
     }
 
