@@ -102,12 +102,16 @@ install_on_clusters() {
   done
 }
 
+install_checkout() {
+  step "load the image" testbed load "$ARCHIVE"
+  step "install the chart" scripts/install
+}
+
 # Starts the same test bed as `make demo` and installs the chart. Any test bed left by an earlier run is removed first.
 install_on_new_bed() {
   scripts/image && testbed down && testbed up && use_testbed || return
-  step "load the image" testbed load "$ARCHIVE"
   load_object_store "$(command -v minio)"
-  step "install the chart" scripts/install
+  install_checkout
   step "create the Regions" kubectl apply -f config/samples/10-regions.yaml
 }
 
