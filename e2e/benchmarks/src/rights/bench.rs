@@ -46,6 +46,8 @@ pub enum Case {
     Surge,
     /// Throughput, memory usage and the application's commit rate while a backlog is processed.
     Drain,
+    /// The part of `drain` without the application, which takes a fraction of the time.
+    DrainIdle,
     /// Latency of API calls, the desk and commits during bulk submissions and their processing.
     Interactive,
 }
@@ -136,6 +138,9 @@ async fn measure(scope: &TestNamespace, plan: &RightsBenchOptions) -> Result<Vec
         // A gateway's peak memory is meaningful only if it has also served the other cases.
         let is_meaningful = |f: &BenchResult| plan.includes_all() || !f.name.starts_with("memory/");
         metrics.extend(drained.into_iter().filter(is_meaningful));
+    } else if plan.includes(Case::DrainIdle) {
+        let drained = drain::measure_idle(scope, &gateway, latency_subjects, plan.batch);
+        metrics.push(Box::pin(drained).await?);
     }
     if plan.includes(Case::Interactive) {
         metrics.extend(Box::pin(interactive::measure(scope, &gateway, plan)).await?);

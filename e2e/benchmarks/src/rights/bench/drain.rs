@@ -64,17 +64,7 @@ pub(super) async fn measure(
     let idle_rate = drain(scope, count).await?;
     let idle_disorder = out_of_order_fraction(scope, &idle.started_at).await?;
     let processes = domicile_processes()?;
-    let remaining = subjects::count_remaining(
-        scope,
-        CLIENT,
-        subject_offset + 1,
-        subject_offset + 2 * count,
-    )
-    .await?;
-    ensure!(
-        remaining == [0, 0, 0],
-        "all requests are closed, but data of the batch remains (customers, purchases, sessions): {remaining:?}"
-    );
+    ensure_erased(scope, subject_offset, 2 * count).await?;
     let mut metrics = vec![
         BenchResult::new("accept/bulk/rate", "1/s", &[busy.rate, idle.rate])?,
         BenchResult::new("commit/without", "1/s", &[without])?,
@@ -94,6 +84,30 @@ pub(super) async fn measure(
         )?);
     }
     Ok(metrics)
+}
+
+/// Drains one backlog of `count` requests, without the application.
+pub(super) async fn measure_idle(
+    scope: &TestNamespace,
+    gateway: &GatewayEndpoint,
+    subject_offset: usize,
+    count: usize,
+) -> Result<BenchResult> {
+    force_checkpoint(scope).await?;
+    submit_backlog(scope, gateway, subject_offset, count).await?;
+    let rate = drain(scope, count).await?;
+    ensure_erased(scope, subject_offset, count).await?;
+    BenchResult::new("drain/rate/idle", "steps/s", &[rate])
+}
+
+async fn ensure_erased(scope: &TestNamespace, subject_offset: usize, count: usize) -> Result<()> {
+    let (first, last) = (subject_offset + 1, subject_offset + count);
+    let remaining = subjects::count_remaining(scope, CLIENT, first, last).await?;
+    ensure!(
+        remaining == [0, 0, 0],
+        "all requests are closed, but data of the batch remains (customers, purchases, sessions): {remaining:?}"
+    );
+    Ok(())
 }
 
 /// Starts pgbench in the background.
