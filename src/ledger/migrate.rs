@@ -287,10 +287,16 @@ const MIGRATIONS: &[Migration] = &[
         compatible_since: 4,
         sql: include_str!("migrations/0041_unresolved_holds.sql"),
     },
+    Migration {
+        version: 42,
+        name: "load_of_ledger_login",
+        compatible_since: 4,
+        sql: "",
+    },
 ];
 
 /// The schema version that this release installs. The release cannot use an older schema.
-pub const SCHEMA_VERSION: i32 = 41;
+pub const SCHEMA_VERSION: i32 = 42;
 
 /// The advisory lock that serializes migrations. The value is arbitrary, but must be the same in
 /// all releases.

@@ -426,7 +426,7 @@ BEGIN
     PERFORM ledger.durably();
     SELECT sum(a.backend_xid::text::bigint) INTO writers
     FROM pg_stat_get_activity(NULL) a JOIN pg_roles r ON r.oid = a.usesysid
-    WHERE a.backend_xid IS NOT NULL AND NOT r.rolsuper AND r.rolname !~ '^rights-.*-(worker|observer)$';
+    WHERE a.backend_xid IS NOT NULL AND NOT r.rolsuper AND r.rolname !~ '^rights-.*-(worker|ledger|observer)$';
     max_steps := pg_relation_size('ledger.step') / 80;
 END
 $$;

@@ -185,8 +185,7 @@ impl PostgresFixture {
             .await
             .unwrap();
         let session = self.superuser(&database(workflow)).await;
-        for ledger_role in Role::ALL {
-            let name = role(workflow, ledger_role);
+        for name in roles::login_roles(workflow) {
             self.ca.write_tls_secret(&self.path(&name), &name);
         }
         session

@@ -1,6 +1,7 @@
 //! Tests the load samples from which workers decide whether to pause.
 
 use domicile::api::names::rights::{Role, database, role};
+use domicile::ledger::roles::login_roles;
 
 use super::REGION;
 use super::fixture::*;
@@ -15,16 +16,15 @@ async fn load_sample_shows_foreground_writers_of_other_databases_and_bounds_back
         fixture.create_ledger("other").await;
         let worker = fixture.ledger("w", Role::Worker);
         superuser.batch_execute(WRITE_SQL).await.unwrap();
-        for kind in Role::ALL {
-            let name = role("other", kind);
+        let foreground = [Role::Gateway, Role::Desk].map(|kind| role("other", kind));
+        for name in login_roles("other") {
             let session = fixture
                 .connect(&database("other"), &name, &name)
                 .await
                 .unwrap();
             session.batch_execute(WRITE_SQL).await.unwrap();
             let writers = worker.sample_load().await.unwrap().writers;
-            let is_foreground = matches!(kind, Role::Gateway | Role::Desk);
-            assert_eq!(writers.is_some(), is_foreground, "{name}");
+            assert_eq!(writers.is_some(), foreground.contains(&name), "{name}");
             session.batch_execute("COMMIT").await.unwrap();
         }
 
