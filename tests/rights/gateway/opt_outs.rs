@@ -7,7 +7,7 @@ mod tenants;
 use domicile::ledger::AttemptResult;
 use domicile::ledger::model::{Evidence, FinalOutcome};
 use jiff::Timestamp;
-use serde_json::{Value, json};
+use serde_json::{Value, from_value, json};
 
 use super::assert_no_leak;
 use super::fixture::{CANARY, GatewayFixture, targets};
@@ -143,6 +143,41 @@ async fn lookup_follows_opt_outs_opt_ins_and_erasures() {
         }
         site.opt_out("ada", &["sale"]).await;
         tenants::check_composite_identifiers(&fixture).await;
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn signal_needs_only_the_identifiers_of_its_own_rules() {
+    with_timeout(async {
+        let fixture = start_fixture().await;
+        let mut workflow = fixture.workflow();
+        workflow.targets.truncate(1);
+        let (by_id, by_address) = (json!({"id": "customerId"}), json!({"email": "email"}));
+        workflow.targets[0].system = from_value(json!({
+            "type": "PostgreSQL",
+            "erase": [{"table": "users", "where": by_id}, {"table": "newsletter", "where": by_address}],
+            "optOut": [
+                {"purposes": ["sale", "advertising"], "table": "users", "where": by_id, "set": {"no_sale": "true"}},
+                {"purposes": ["marketing"], "table": "newsletter", "where": by_address, "set": {"active": "false"}},
+            ],
+        }))
+        .unwrap();
+        std::fs::write(fixture.path("workflow.json"), workflow.to_json().unwrap()).unwrap();
+        let gateway = fixture.start_gateway(&[]).await;
+        let mut client = gateway.client("website-token");
+        for (mut body, status) in [
+            (json!({"kind": "opt-out", "source": "gpc"}), 201),
+            (json!({"kind": "opt-out", "source": "gpc"}), 200),
+            (json!({"kind": "opt-out", "purposes": ["marketing"]}), 422),
+        ] {
+            body["identifiers"] = customer("ada");
+            let response = client.submit(None, &body).await;
+            assert_eq!(response.status, status, "{response:?}");
+        }
+        let subjects = json!({"subjects": [customer("ada")]});
+        let lookup = client.post("/v1/lookups", &subjects).await;
+        assert_eq!(lookup.body["results"][0]["optedOut"], json!(["sale", "advertising"]));
     })
     .await;
 }
