@@ -18,6 +18,7 @@ use domicile::erasure::{
 use domicile::ledger::model::Identifiers;
 use domicile::ledger::workflow_file::{System, Target};
 use domicile::operator::backup::store::source_journal;
+use domicile::shared::encryption::encrypt;
 use domicile::shared::lsn::parse_lsn;
 use domicile::shared::postgres::StoreDatabase;
 use k8s_openapi::ByteString;
@@ -129,6 +130,10 @@ async fn restores_to_every_kind_of_target_across_failover() {
 pub async fn create_erasure_journal(fixture: &Fixture, node: &Node) {
     let tables = vec![table_access("customer", true, &[])];
     request_access(fixture, consumers_access(tables));
+    wait_for_erasure_journal(node).await;
+}
+
+async fn wait_for_erasure_journal(node: &Node) {
     wait_until("the erasure journal exists", async || {
         let journal_sql = "SELECT count(*) FROM domicile.erased";
         node.sql_in("app", journal_sql).await.is_ok()
@@ -196,6 +201,20 @@ async fn opt_out(node: &Node, name: &str, column: &str) {
     assert_eq!(unarchived.as_deref(), Ok("0"));
 }
 
+/// Journals an opt-out in the format of 62968f6f, which has no purposes, keys or request ID.
+async fn journal_earlier_opt_out(node: &Node, recipient: &str, name: &str) {
+    let entry = serde_json::json!({
+        "people": [{"name": name}],
+        "rules": [{"table": "customer", "where": {"id": "name"}, "clearColumns": ["no_sale"], "clearWith": {"no_sale": "true"}}],
+        "optOut": true,
+    });
+    let sealed = hex::encode(encrypt(recipient, entry.to_string().as_bytes()).unwrap());
+    let sql = format!(
+        "INSERT INTO domicile.erased (id, sealed) VALUES (gen_random_uuid(), '\\x{sealed}')"
+    );
+    node.sql_in("app", &sql).await.unwrap();
+}
+
 /// Like [`erase_all`], with the given erasure rules in JSON.
 pub async fn erase_with_rules(node: &Node, rules: &str, names: &[String]) {
     let socket = app_socket(node);
@@ -239,7 +258,7 @@ pub async fn assert_restore_replays_erasures(
     let node = fixture.start(1);
     fixture.wait_for_ready(1).await;
     let setup_sql = "CREATE TABLE customer (id text, no_sale boolean, no_ads boolean CONSTRAINT unused CHECK (NOT no_ads)); \
-        INSERT INTO customer VALUES ('eva'), ('bob'), ('zoe'); CREATE TABLE ticket (number serial PRIMARY KEY); CREATE SEQUENCE voucher";
+        INSERT INTO customer VALUES ('eva'), ('bob'), ('ida'), ('zoe'); CREATE TABLE ticket (number serial PRIMARY KEY); CREATE SEQUENCE voucher";
     node.app_sql(setup_sql).await.unwrap();
     create_erasure_journal(&fixture, &node).await;
     wait_until("the ledger exists", async || {
@@ -257,6 +276,7 @@ pub async fn assert_restore_replays_erasures(
     let recovery_target = current_time_target(&node).await;
     midway.await;
     erase(&node, "customer", "eva").await;
+    journal_earlier_opt_out(&node, &backups.key.public, "ida").await;
     opt_out(&node, "bob", "no_sale").await;
     // The backup's schema rejects this opt-out, so the restore must be able to skip it.
     node.app_sql("ALTER TABLE customer DROP CONSTRAINT unused")
@@ -291,9 +311,9 @@ pub async fn assert_restore_replays_erasures(
         .await;
     assert_eq!((record.listed, record.erased, record.left), (2, 1, 0));
     let names = "SELECT string_agg(id, ',' ORDER BY id) FROM customer";
-    assert_eq!(restored.app_sql(names).await.as_deref(), Ok("bob,zoe"));
-    let opted_out = "SELECT string_agg(id, ',') FROM customer WHERE no_sale OR no_ads";
-    assert_eq!(restored.app_sql(opted_out).await.as_deref(), Ok("bob"));
+    assert_eq!(restored.app_sql(names).await.as_deref(), Ok("bob,ida,zoe"));
+    let opted_out = "SELECT string_agg(id, ',' ORDER BY id) FROM customer WHERE no_sale OR no_ads";
+    assert_eq!(restored.app_sql(opted_out).await.as_deref(), Ok("bob,ida"));
     let next_ids = "SELECT concat_ws(' ', nextval('ticket_number_seq'), nextval('voucher'))";
     let next_ids = restored.app_sql(next_ids).await;
     assert_eq!(next_ids.as_deref(), Ok("6000001 101"));

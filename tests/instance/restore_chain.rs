@@ -11,8 +11,7 @@ use rand::{Rng as _, SeedableRng as _};
 
 use crate::backup::wait_for_archive;
 use crate::fixture::{Fixture, Node};
-use crate::restore::{BackupFixture, current_time_target, erase};
-use crate::workflow_access::{consumers_access, request_access, table_access};
+use crate::restore::{BackupFixture, create_erasure_journal, current_time_target, erase};
 
 /// Each restore reads all earlier lineages, so the duration grows with the square of this number.
 const RESTORES: u32 = 25;
@@ -132,16 +131,7 @@ async fn erasures_survive_chain_of_restores() {
         .unwrap();
     let (mut model, mut next_id) = (StoreModel::new(Subjects::new()), 0);
     for round in 1..=RESTORES {
-        request_access(
-            &fixture,
-            consumers_access(vec![table_access("customer", true, &[])]),
-        );
-        crate::fixture::wait_until("the erasure journal exists", async || {
-            node.sql_in("app", "SELECT count(*) FROM domicile.erased")
-                .await
-                .is_ok()
-        })
-        .await;
+        create_erasure_journal(&fixture, &node).await;
         apply_random_changes(rng, &node, &mut model, &mut next_id).await;
         let lineage = backups.take_base_backup(&fixture, "s-1").await;
         model = StoreModel::new(model.current);

@@ -12,8 +12,9 @@ use crate::backup::wait_for_archive;
 use crate::fixture::{
     DEFAULT_DETECTION_SECONDS, Fixture, Node, PORT, postgres_bin_dir, wait_until,
 };
-use crate::restore::{BackupFixture, current_time_target, erase, erase_all};
-use crate::workflow_access::{consumers_access, request_access, table_access};
+use crate::restore::{
+    BackupFixture, create_erasure_journal, current_time_target, erase, erase_all,
+};
 
 /// Rounds in the store's history. Each round adds one customer and erases another.
 const ROUNDS: usize = 12;
@@ -35,15 +36,7 @@ pub async fn measure_resurrected_subjects(restores: usize) -> BenchResult {
         "CREATE TABLE customer (id text); INSERT INTO customer SELECT 'gone-' || g FROM generate_series(0, {ROUNDS}) g"
     );
     first.app_sql(&setup_sql).await.unwrap();
-    request_access(
-        &fixture,
-        consumers_access(vec![table_access("customer", true, &[])]),
-    );
-    let journal_sql = "SELECT count(*) FROM domicile.erased";
-    wait_until("the erasure journal exists", async || {
-        first.sql_in("app", journal_sql).await.is_ok()
-    })
-    .await;
+    create_erasure_journal(&fixture, first).await;
     let lineage = backups.take_base_backup(&fixture, "s-2").await;
     let mut targets = Vec::new();
     for round in 0..ROUNDS {
@@ -177,15 +170,7 @@ pub async fn measure_restore_time(runs: usize) -> BenchResult {
     node.app_sql("CREATE INDEX ON big (a); CREATE INDEX ON big (id)")
         .await
         .unwrap();
-    request_access(
-        &fixture,
-        consumers_access(vec![table_access("customer", true, &[])]),
-    );
-    let journal_sql = "SELECT count(*) FROM domicile.erased";
-    wait_until("the erasure journal exists", async || {
-        node.sql_in("app", journal_sql).await.is_ok()
-    })
-    .await;
+    create_erasure_journal(&fixture, &node).await;
     let size = "SELECT pg_size_pretty(pg_database_size('app'))";
     println!("the database has {}", node.sql(size).await.unwrap());
     let lineage = backups.take_base_backup(&fixture, "s-1").await;

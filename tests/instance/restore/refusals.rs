@@ -32,11 +32,7 @@ async fn replays_erasure_in_table_renamed_after_backup() {
     let recovery_target = current_time_target(&node).await;
     let rename = "ALTER TABLE orders RENAME TO purchase";
     node.app_sql(rename).await.unwrap();
-    wait_until("the erasure journal exists", async || {
-        let journal_sql = "SELECT count(*) FROM domicile.erased";
-        node.sql_in("app", journal_sql).await.is_ok()
-    })
-    .await;
+    wait_for_erasure_journal(&node).await;
     erase(&node, "purchase", "eva").await;
     wait_for_archive(&node, &lineage).await;
 

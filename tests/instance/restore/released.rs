@@ -61,11 +61,7 @@ async fn create_archive() -> Vec<u8> {
     node.app_sql(SCHEMA_SQL).await.unwrap();
     request_access(&fixture, workflow_access());
     wait_for_current_ledger(&node).await;
-    wait_until("the erasure journal exists", async || {
-        let journal = "SELECT count(*) FROM domicile.erased";
-        node.sql_in("app", journal).await.is_ok()
-    })
-    .await;
+    wait_for_erasure_journal(&node).await;
     // Zoe registers again before the backup, so a restore must keep her.
     erase_with_rules(&node, RULES, &["zoe".to_owned()]).await;
     node.app_sql("INSERT INTO customer VALUES ('zoe')")
