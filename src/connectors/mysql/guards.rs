@@ -22,10 +22,14 @@ use domicile_ledger::model::Identifiers;
 const ACTION: &str = "check the rows that the erasure must not change";
 const MAX_KEYS_PER_QUERY: usize = 512;
 
-/// Selects a fingerprint of the tables and foreign keys in the database that is given twice.
+/// Selects a fingerprint of the tables, columns and foreign keys in the database that is given three
+/// times. A migration can redefine a key under its old name.
 const SCHEMA_VERSION_SQL: &str = "SELECT \
-    (SELECT SUM(CRC32(table_name)) FROM information_schema.tables WHERE table_schema = ?), \
-    (SELECT SUM(CRC32(constraint_name)) FROM information_schema.referential_constraints WHERE constraint_schema = ?)";
+    (SELECT SUM(CRC32(table_name) + COALESCE(CRC32(engine), 0)) FROM information_schema.tables WHERE table_schema = ?), \
+    (SELECT SUM(CRC32(column_name) + CRC32(column_type) + CRC32(column_key) + CRC32(is_nullable)) \
+        FROM information_schema.columns WHERE table_schema = ?), \
+    (SELECT SUM(CRC32(constraint_name) + CRC32(referenced_table_name) + CRC32(delete_rule)) \
+        FROM information_schema.referential_constraints WHERE constraint_schema = ?)";
 /// Selects the triggers that mention a name. A user sees only those that it may drop.
 const SUSPECT_TRIGGERS_SQL: &str = "SELECT trigger_name FROM information_schema.triggers WHERE INSTR(action_statement, ?) ORDER BY 1 LIMIT 3";
 
@@ -46,7 +50,7 @@ impl MySqlConnector {
         databases.dedup();
         let mut fingerprints = Vec::new();
         for database in databases {
-            let parameters = vec![Value::from(&database), Value::from(&database)];
+            let parameters = vec![Value::from(&database); 3];
             fingerprints.extend(
                 connection
                     .catalog_rows(SCHEMA_VERSION_SQL, parameters)

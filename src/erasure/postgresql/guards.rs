@@ -20,15 +20,16 @@ use domicile_ledger::model::Identifiers;
 
 const ACTION: &str = "check the rows that the erasure must not change";
 
-/// Selects the database's identity, and a fingerprint of its tables, columns and foreign keys.
+/// Selects the database's identity, and a fingerprint of its tables, columns, foreign keys and triggers.
 /// Temporary tables and partitions come and go without a migration.
 const VERSION_SQL: &str = "SELECT pg_catalog.concat(s.system_identifier, '/', pg_catalog.current_database()), pg_catalog.concat( \
-       (SELECT pg_catalog.concat(pg_catalog.sum(c.oid::pg_catalog.int8), ' ', pg_catalog.sum(c.relnatts), ' ', \
-           pg_catalog.count(*) FILTER (WHERE c.relhastriggers)) FROM pg_catalog.pg_class AS c \
+       (SELECT pg_catalog.concat(pg_catalog.sum(c.oid::pg_catalog.int8), ' ', pg_catalog.sum(c.relnatts)) FROM pg_catalog.pg_class AS c \
          WHERE c.oid OPERATOR(pg_catalog.>=) 16384::pg_catalog.oid AND c.relkind OPERATOR(pg_catalog.=) ANY ('{r,p,m}') \
            AND c.relpersistence OPERATOR(pg_catalog.<>) 't' AND NOT c.relispartition), ' ', \
        (SELECT pg_catalog.sum(k.oid::pg_catalog.int8) FROM pg_catalog.pg_constraint AS k \
-         WHERE k.contype OPERATOR(pg_catalog.=) 'f' AND k.conparentid OPERATOR(pg_catalog.=) 0::pg_catalog.oid)) \
+         WHERE k.contype OPERATOR(pg_catalog.=) 'f' AND k.conparentid OPERATOR(pg_catalog.=) 0::pg_catalog.oid), ' ', \
+       (SELECT pg_catalog.sum(t.oid::pg_catalog.int8) FROM pg_catalog.pg_trigger AS t \
+         WHERE NOT t.tgisinternal AND t.tgparentid OPERATOR(pg_catalog.=) 0::pg_catalog.oid)) \
      FROM pg_catalog.pg_control_system() AS s";
 
 /// Selects the triggers whose function mentions the name `$1`.
