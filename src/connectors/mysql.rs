@@ -290,16 +290,13 @@ impl Connector for MySqlConnector {
     }
 
     fn read_version(&self) -> BoxFuture<'_, Result<Option<TargetVersion>, TargetError>> {
-        let read = move |mut connection: MySqlConnection| async move {
-            (
-                self.query_version(&mut connection).await.map(Some),
-                connection,
-            )
-        };
-        let version = self.with_connection(&self.probe_connection, "domicile-rights-checker", read);
-        version
-            .map(|result| result.map_err(|error| error.failure))
-            .boxed()
+        async move {
+            let name = "domicile-rights-checker";
+            let mut connection = MySqlConnection::open(&self.login, &self.limits, name).await?;
+            let version = self.query_version(&mut connection).await;
+            version.map(Some).map_err(|error| error.failure)
+        }
+        .boxed()
     }
 
     fn probe<'a>(

@@ -21,14 +21,16 @@ pub struct ErasureGuards<'a> {
     pub held: &'a [Identifiers],
     /// The state of the target whose findings the ledger has.
     pub scanned: Option<&'a TargetVersion>,
+    /// Whether only the system must be that of `scanned`.
+    pub ignores_schema: bool,
     /// `spec.resolve`, if the accounts are in this target.
     pub resolution: Option<&'a Resolution>,
     /// Whether to return [row keys](crate::row_keys), which the caller must take out of the evidence.
     pub returns_keys: bool,
 }
 
-/// Identifies a database and its schema.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// Identifies a database and its schema. The default matches no database.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TargetVersion {
     /// Changes if the target leads to another database.
     pub system: String,
@@ -48,7 +50,11 @@ impl<'a> ErasureGuards<'a> {
 
     /// Fails unless the coverage scan has seen the `current` state.
     pub fn check_version(&self, current: &TargetVersion) -> Result<(), ConnectorError> {
-        match self.scanned.is_none_or(|scanned| scanned == current) {
+        let is_current = |scanned: &TargetVersion| {
+            scanned.system == current.system
+                && (self.ignores_schema || scanned.schema == current.schema)
+        };
+        match self.scanned.is_none_or(is_current) {
             true => Ok(()),
             false => Err(ConnectorError::for_batch(TargetError::new(
                 FailureReason::Protocol,

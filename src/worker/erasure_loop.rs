@@ -42,7 +42,7 @@ use super::rule_check::{CheckerSignals, RuleChecker, should_reschedule, wait_for
 use super::step_outcome::{ErasureResult, StepContext, decide_outcome, estimate_database_time};
 use super::throttle::ExecutedBatch;
 use super::wakeups::WakeupReceiver;
-use domicile_connectors::guards::ErasureGuards;
+use domicile_connectors::guards::{ErasureGuards, TargetVersion};
 use domicile_connectors::row_keys::is_key_name;
 use domicile_connectors::{Connector, FailureReason, TargetError};
 use domicile_ledger::encryption::Keyring;
@@ -63,10 +63,9 @@ const HEALTH_REPORT_INTERVAL: Duration = Duration::from_secs(10);
 /// How long each report stays valid. This exceeds the longest delay between two attempts.
 const HEALTH_REPORT_TTL: Duration = Duration::from_secs(45);
 
-/// After this many, one batch runs on the latest scan, so that constant migrations cannot stop erasures.
+/// After this many, one batch ignores the schema, so that neither constant migrations nor a scan
+/// that always times out can stop erasures.
 const MAX_OUTDATED_SCANS: u32 = 3;
-/// How long to wait for the scan of a changed target.
-const RESCAN_WAIT: Duration = Duration::from_secs(60);
 
 /// The erasure loop of one target.
 pub struct ErasureLoop {
@@ -87,6 +86,7 @@ pub struct ErasureLoop {
     pub has_revision: bool,
     /// Becomes true after the `RuleChecker` has first checked the rules against the target.
     pub rules_checked: watch::Sender<bool>,
+    pub signals: Arc<CheckerSignals>,
     pub keys: Keyring,
     pub metrics: Arc<Metrics>,
     pub wakeups: WakeupReceiver,
@@ -111,6 +111,8 @@ struct TargetState {
     rescheduled_at: Option<BootInstant>,
     signals: Arc<CheckerSignals>,
     holds: HeldSubjects,
+    /// The scan that preceded the claim. A later one may have made the ledger withhold its steps.
+    scanned: TargetVersion,
     /// How many batches in a row were rolled back because the target had changed since its scan.
     outdated_scans: u32,
 }
@@ -124,15 +126,14 @@ impl ErasureLoop {
         self.metrics
             .for_target(&self.target, &self.region)
             .init(residue);
-        let mut state = TargetState::default();
-        let signals = state.signals.clone();
+        let signals = self.signals.clone();
+        let mut state = TargetState {
+            signals: signals.clone(),
+            ..TargetState::default()
+        };
         // Dropping the set aborts the checker.
         let mut checker_task = JoinSet::new();
-        checker_task.spawn(
-            self.new_rule_checker(signals.clone())
-                .run()
-                .in_current_span(),
-        );
+        checker_task.spawn(self.new_rule_checker().run().in_current_span());
         let mut report_tasks = JoinSet::new();
         wait_for_first_check(self.rules_checked.subscribe(), &self.stop).await;
         while !self.stop.is_cancelled() {
@@ -153,6 +154,7 @@ impl ErasureLoop {
                     continue;
                 }
             };
+            state.scanned = signals.scanned.borrow().clone();
             // Measure the lease from before the claim is sent, so that network latency shortens the
             // local lease instead of extending it.
             let claim_sent_at = BootInstant::now();
@@ -183,7 +185,6 @@ impl ErasureLoop {
                         metrics.record_claim(claimed.len());
                         let batch = self.describe_batch(&claimed, claim_sent_at);
                         let span = batch_span(claimed.iter().map(|c| c.step.request));
-                        let mut scans = signals.scanned.subscribe();
                         let execution =
                             self.execute_batch(&mut state, claim_sent_at, claimed, holds);
                         let results = execution.instrument(span.clone()).await;
@@ -205,9 +206,7 @@ impl ErasureLoop {
                         report_tasks.spawn(report.instrument(span));
                         self.report_target_health(&mut state).await;
                         if state.outdated_scans > 0 {
-                            signals.check_rules.notify_one();
-                            let rescan = tokio::time::timeout(RESCAN_WAIT, scans.changed());
-                            self.stop.run_until_cancelled(rescan).await;
+                            signals.rescan(&state.scanned, &self.stop).await;
                         }
                         self.yield_to_foreground(batch, claim_sent_at).await;
                     }
@@ -276,7 +275,7 @@ impl ErasureLoop {
             .await;
     }
 
-    fn new_rule_checker(&self, signals: Arc<CheckerSignals>) -> RuleChecker {
+    fn new_rule_checker(&self) -> RuleChecker {
         RuleChecker {
             workflow: self.workflow.clone(),
             target: self.target.clone(),
@@ -286,7 +285,7 @@ impl ErasureLoop {
             ledger: self.ledger.clone(),
             connector: self.connector.clone(),
             metrics: self.metrics.clone(),
-            signals,
+            signals: self.signals.clone(),
             rules_checked: self.rules_checked.clone(),
         }
     }
@@ -422,13 +421,13 @@ impl ErasureLoop {
         let ledger = (&self.ledger, &self.keys);
         let refresh = state.holds.refresh(ledger, &workflow, name, holds_digest);
         let refreshed = Box::pin(refresh).await;
-        let mut scanned = state.signals.scanned.borrow().clone();
-        if state.outdated_scans >= MAX_OUTDATED_SCANS {
-            warn!("the schema keeps changing, so one batch runs on the latest coverage scan");
-            scanned = None;
+        let ignores_schema = state.outdated_scans >= MAX_OUTDATED_SCANS;
+        if ignores_schema {
+            warn!("no coverage scan has seen the current schema, so one batch runs without one");
         }
         let guards = ErasureGuards {
-            scanned: scanned.as_ref(),
+            scanned: Some(&state.scanned),
+            ignores_schema,
             resolution: workflow.resolve.as_ref().filter(|r| r.target == *name),
             ..ErasureGuards::default()
         };

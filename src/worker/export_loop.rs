@@ -23,9 +23,10 @@ use super::lease::{self, LocalLease, while_held};
 use super::metrics::{Metrics, TargetMetrics};
 use super::renewal;
 use super::results::{self, build_step_report, claimed_at, report_results, report_stats};
-use super::rule_check::{RulesChecked, wait_for_first_check};
+use super::rule_check::{CheckerSignals, RulesChecked, wait_for_first_check};
 use super::step_outcome::{StepOutcome, estimate_database_time};
 use super::wakeups::WakeupReceiver;
+use domicile_connectors::guards::TargetVersion;
 use domicile_connectors::{Connector, FailureReason, Subject, TargetError};
 use domicile_ledger::encryption::Keyring;
 use domicile_ledger::log_fields::batch_span;
@@ -59,6 +60,7 @@ pub struct ExportLoop {
     pub wakeups: WakeupReceiver,
     /// Becomes true after the target's rules were first checked. The loop waits for that.
     pub rules_checked: RulesChecked,
+    pub signals: Arc<CheckerSignals>,
     pub stop: CancellationToken,
 }
 
@@ -66,6 +68,9 @@ pub struct ExportLoop {
 enum ExportError {
     /// The step's lease was lost, so the export must restart. This does not count as a failure.
     LeaseLost,
+    /// The ledger did not know the target's system at the time of the claim. The data subject's ID
+    /// may be another person's there.
+    UnknownSystem,
     /// The target or the request caused a failure.
     Failed(TargetError),
 }
@@ -86,6 +91,7 @@ impl ExportLoop {
         let stats_key = format!("{}/exports", self.target.name);
         wait_for_first_check(self.rules_checked.clone(), &self.stop).await;
         while !self.stop.is_cancelled() {
+            let scanned = self.signals.scanned.borrow().clone();
             let claim_sent_at = BootInstant::now();
             let claim = self.ledger.claim_export(
                 &self.target.name,
@@ -96,7 +102,7 @@ impl ExportLoop {
             match claim.await {
                 Ok(Some(step)) => {
                     let span = batch_span(std::iter::once(step.step.request));
-                    let execution = self.execute_step(step, claim_sent_at, &mut stats);
+                    let execution = self.execute_step(step, &scanned, claim_sent_at, &mut stats);
                     execution.instrument(span).await;
                     let sample = stats.take_if_due(BootInstant::now());
                     report_stats(&self.ledger, &stats_key, &self.region, sample).await;
@@ -132,6 +138,7 @@ impl ExportLoop {
     async fn execute_step(
         &self,
         step: ClaimedStep,
+        scanned: &TargetVersion,
         claim_sent_at: BootInstant,
         stats: &mut BatchStatsRecorder,
     ) {
@@ -140,13 +147,14 @@ impl ExportLoop {
         let lease = LocalLease::new(claim_sent_at);
         let held_leases = renewal::step_leases(std::slice::from_ref(&step));
         // Boxed because the future, which contains the chunk writer, is large.
-        let exporting = Box::pin(self.export(&step, metrics));
+        let exporting = Box::pin(self.export(&step, scanned, metrics));
         let result = tokio::select! {
             result = while_held(&lease, exporting) => result,
             never = renewal::keep_renewing(&self.ledger, &lease, &held_leases, metrics) => match never {},
             never = renewal::abandon_on_shutdown(&lease, &self.stop) => match never {},
         };
         let elapsed = BootInstant::now().duration_since(claim_sent_at);
+        let needs_scan = matches!(result, Ok(Err(ExportError::UnknownSystem)));
         let outcome = match result {
             Ok(Ok(())) => {
                 info!("export completed");
@@ -160,7 +168,7 @@ impl ExportLoop {
                 metrics.record_lease_loss();
                 StepOutcome::Release
             }
-            Ok(Err(ExportError::LeaseLost)) => StepOutcome::Release,
+            Ok(Err(ExportError::LeaseLost | ExportError::UnknownSystem)) => StepOutcome::Release,
             Ok(Err(ExportError::Failed(failure))) => {
                 metrics.record_step_failure(failure.reason);
                 warn!(reason = failure.reason.as_str(), detail = %failure.detail, "export failed");
@@ -186,6 +194,9 @@ impl ExportLoop {
             metrics,
         )
         .await;
+        if needs_scan {
+            self.signals.rescan(scanned, &self.stop).await;
+        }
         self.sleep(delay).await;
     }
 
@@ -193,6 +204,7 @@ impl ExportLoop {
     async fn export(
         &self,
         step: &ClaimedStep,
+        scanned: &TargetVersion,
         metrics: TargetMetrics<'_>,
     ) -> Result<(), ExportError> {
         let identifiers = decrypt_identifiers(&self.keys, step, PrivacyRequestKind::Access)?;
@@ -200,6 +212,10 @@ impl ExportLoop {
             .keys
             .chunk_key(step.step.request, step.key_epoch, &step.wrapped_key)
             .map_err(|error| decryption_failure(step, &error))?;
+        let current = self.connector.read_version().await?;
+        if current.is_some_and(|current| current.system != scanned.system) {
+            return Err(ExportError::UnknownSystem);
+        }
         let mut writer = ChunkWriter::new(&self.ledger, &self.chunk_write_permits, step, key);
         let subject = Subject {
             identifiers: &identifiers,

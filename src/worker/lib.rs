@@ -466,6 +466,7 @@ impl Worker {
             rules_digest: target.rules_digest().into(),
             has_revision: active.workflow.revision > 0,
             rules_checked: watch::channel(false).0,
+            signals: Arc::default(),
             target,
             region: self.args.region.as_str().into(),
             worker: self.args.name.as_str().into(),
@@ -494,6 +495,7 @@ impl Worker {
             metrics: erasures.metrics.clone(),
             wakeups: erasures.wakeups.clone(),
             rules_checked: erasures.rules_checked.subscribe(),
+            signals: erasures.signals.clone(),
             stop: erasures.stop.clone(),
         }
     }

@@ -47,6 +47,8 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the loops wait for the first check. A target that cannot be checked must not block
 /// requests forever.
 const FIRST_CHECK_WAIT: Duration = Duration::from_secs(60);
+/// How long a loop waits for the scan of a changed target.
+const RESCAN_WAIT: Duration = Duration::from_secs(60);
 /// Delay before reporting again if the ledger does not know this version of the rules yet.
 const REPORT_RETRY_DELAY: Duration = Duration::from_millis(100);
 const FIRST_REPORT_ATTEMPTS: u32 = 50;
@@ -63,7 +65,7 @@ const TARGET_FAILURE_COOLDOWN: Duration = Duration::from_secs(5);
 /// A subject that always fails must not be retried each time another subject succeeds.
 const SUBJECT_FAILURE_COOLDOWN: Duration = Duration::from_secs(300);
 
-/// Notifications between a target's erasure loop and its rule checker.
+/// Notifications between a target's loops and its rule checker.
 #[derive(Debug, Default)]
 pub struct CheckerSignals {
     /// From the loop: the target is failing, so check the rules now.
@@ -72,8 +74,32 @@ pub struct CheckerSignals {
     pub retry_failed: Notify,
     /// From the checker: a problem may have been fixed, so the loop can stop waiting.
     pub maybe_fixed: Notify,
-    /// From the checker: the state of a SQL target whose findings the ledger has.
-    pub scanned: watch::Sender<Option<TargetVersion>>,
+    /// From the checker: the state of a SQL target whose findings the ledger has. A part that the
+    /// ledger does not know yet is empty.
+    pub scanned: watch::Sender<TargetVersion>,
+}
+
+impl CheckerSignals {
+    /// Requests a check and waits for it, unless one has already replaced the `outdated` version.
+    pub async fn rescan(&self, outdated: &TargetVersion, stop: &CancellationToken) {
+        let mut scans = self.scanned.subscribe();
+        if *scans.borrow_and_update() == *outdated {
+            self.check_rules.notify_one();
+            let scan = tokio::time::timeout(RESCAN_WAIT, scans.changed());
+            stop.run_until_cancelled(scan).await;
+        }
+    }
+
+    /// Publishes a `version` whose system the ledger knows. Its schema counts only if `is_scanned`.
+    fn publish_version(&self, mut version: TargetVersion, is_scanned: bool) {
+        if !is_scanned {
+            if self.scanned.borrow().system == version.system {
+                return;
+            }
+            version.schema.clear();
+        }
+        self.scanned.send_replace(version);
+    }
 }
 
 /// Becomes true once the ledger has the target's findings, or once a check has failed. Until then,
@@ -135,10 +161,11 @@ impl RuleChecker {
                 Err(TargetError::new(FailureReason::Timeout, message))
             };
             let result = result.unwrap_or_else(timed_out);
-            let is_scanned = result.is_ok() && self.report_system(version.as_ref()).await;
-            if result.is_err() {
-                // Unblock the loops: no request can finish at a failing target, and the waiting
-                // steps should report the error immediately.
+            let is_scanned = result.is_ok();
+            let is_identified =
+                (is_scanned || version.is_some()) && self.report_system(version.as_ref()).await;
+            if !is_scanned {
+                // Unblock the loops, so that the waiting steps report the error immediately.
                 self.rules_checked.send_replace(true);
             }
             let update = history.record(result);
@@ -146,21 +173,25 @@ impl RuleChecker {
             let is_current = |(findings, at): &(Vec<Finding>, BootInstant)| {
                 *findings == history.findings && now.duration_since(*at) < CHECK_INTERVAL
             };
+            let mut has_new_findings = false;
             if history.has_result && !reported.as_ref().is_some_and(is_current) {
-                let update = reported
+                has_new_findings = reported
                     .as_ref()
                     .is_none_or(|(old, _)| *old != history.findings);
-                if update {
+                if has_new_findings {
                     self.log_blocking_findings(&history.findings);
                 }
                 let accepted = self.report(&history.findings).await;
                 reported = accepted.then(|| (history.findings.clone(), now));
-                if accepted && update {
+            }
+            if reported.is_some() {
+                if let Some(version) = version.filter(|_| is_identified) {
+                    self.signals.publish_version(version, is_scanned);
+                }
+                self.rules_checked.send_replace(true);
+                if has_new_findings {
                     maintenance::resume_held_requests(&self.ledger).await;
                 }
-            }
-            if is_scanned && reported.is_some() {
-                self.signals.scanned.send_replace(version);
             }
             reschedule_pending |= update.maybe_fixed;
             if reschedule_pending {
@@ -252,10 +283,7 @@ impl RuleChecker {
                 .ledger
                 .report_findings(target, &self.region, rules, findings);
             match call.await {
-                Ok(true) => {
-                    self.rules_checked.send_replace(true);
-                    return true;
-                }
+                Ok(true) => return true,
                 // The ledger has a different version of the rules. At startup, another task is
                 // about to publish this version. Later, it means that there is a newer version,
                 // which this worker will load.

@@ -2,6 +2,7 @@
 
 use domicile::ledger::casework::Casework;
 use domicile::ledger::legal_holds::HoldPlacement;
+use domicile::ledger::model::PrivacyRequestKind;
 use domicile::ledger::workflow_file::Workflow;
 use jiff::SignedDuration;
 use redis::AsyncCommands as _;
@@ -84,6 +85,12 @@ impl RestoredShop {
         started
     }
 
+    fn point_shop_at(&self, database: &str) {
+        let file = self.fixture.dir.path().join("targets-a/shop/url");
+        let url = std::fs::read_to_string(&file).unwrap();
+        std::fs::write(file, url.replace("/shop", &format!("/{database}"))).unwrap();
+    }
+
     async fn wait_for(&self, sql: &str, expected: &str) {
         wait_until(sql, async || select(&self.ledger, sql).await == expected).await;
     }
@@ -100,7 +107,12 @@ impl RestoredShop {
     }
 
     async fn submit_deletion(&self, identifiers: Value) -> Uuid {
+        self.submit(PrivacyRequestKind::Deletion, identifiers).await
+    }
+
+    async fn submit(&self, kind: PrivacyRequestKind, identifiers: Value) -> Uuid {
         let mut submission = customer(0).erasure_submission();
+        submission.kind = kind;
         submission.identifiers = from_value(identifiers).unwrap();
         submission.options.resolve_at = self.workflow.resolve_target_for(&submission.identifiers);
         let deadline = submission.received_at + SignedDuration::from_hours(24);
@@ -269,9 +281,7 @@ async fn open_request_waits_for_staff_if_its_id_is_anothers_in_a_new_system() {
     let moved = setup.fixture.shop.connect_as_superuser("moved").await;
     let reissue_id = "UPDATE customers SET email = 'another' WHERE id = 'canary-1'";
     moved.batch_execute(reissue_id).await.unwrap();
-    let file = setup.fixture.dir.path().join("targets-a/shop/url");
-    let url = std::fs::read_to_string(&file).unwrap();
-    std::fs::write(file, url.replace("/shop", "/moved")).unwrap();
+    setup.point_shop_at("moved");
     // The next erasure notices the change, long before the periodic check.
     setup
         .submit_deletion(json!({"email": customer(2).email}))
@@ -283,6 +293,60 @@ async fn open_request_waits_for_staff_if_its_id_is_anothers_in_a_new_system() {
         select(&moved, customers).await == "canary-1 canary-3"
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn new_system_that_is_down_when_the_worker_starts_gets_no_old_id() {
+    let setup = RestoredShop::start("CREATE DATABASE moving TEMPLATE shop").await;
+    // Lookups succeed, but erasures and exports fail.
+    for sql in [FINISH_RESTORE_SQL, "REVOKE ALL ON orders FROM eraser_a"] {
+        setup.shop.batch_execute(sql).await.unwrap();
+    }
+    for (kind, number) in [
+        (PrivacyRequestKind::Deletion, 1),
+        (PrivacyRequestKind::Access, 2),
+    ] {
+        setup
+            .submit(kind, json!({"email": customer(number).email}))
+            .await;
+    }
+    setup.wait_for(PENDING_SQL, "2").await;
+
+    setup.fixture.workers[0].process.kill();
+    // In a database and its restored copy, an ID means the same person.
+    for name in ["moving", "restored"] {
+        let database = setup.fixture.shop.connect_as_superuser(name).await;
+        let reissue_ids = "UPDATE customers SET email = 'another-' || email";
+        database.batch_execute(reissue_ids).await.unwrap();
+    }
+    setup.point_shop_at("moved");
+    let forget_findings = "DELETE FROM ledger.finding";
+    setup.ledger.batch_execute(forget_findings).await.unwrap();
+    setup.fixture.start_workers();
+    setup
+        .wait_for(
+            "SELECT count(*) FROM ledger.finding WHERE target = 'shop'",
+            "1",
+        )
+        .await;
+
+    // The steps are retried before the next check of the rules.
+    let finish_move = "ALTER DATABASE moving RENAME TO moved";
+    setup.shop.batch_execute(finish_move).await.unwrap();
+    let retry = "UPDATE ledger.step SET due_at = now() WHERE state IN ('leased', 'waiting')";
+    setup.ledger.batch_execute(retry).await.unwrap();
+    setup.fixture.waker.notify();
+    let settled = "SELECT count(*) FROM ledger.request WHERE state <> 'open'";
+    setup.wait_for(settled, "2").await;
+    let states = "SELECT string_agg(DISTINCT state, ' ') FROM ledger.request";
+    let moved = setup.fixture.shop.connect_as_superuser("moved").await;
+    assert_eq!(
+        [
+            select(&setup.ledger, states).await,
+            select(&moved, "SELECT count(*) FROM customers").await
+        ],
+        ["awaiting-approval", "3"]
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -2,7 +2,7 @@
 //! MariaDB.
 
 use domicile::connectors::{Connector, FailureReason, TargetError};
-use domicile::erasure::guards::{ErasureGuards, is_target_change};
+use domicile::erasure::guards::{ErasureGuards, TargetVersion, is_target_change};
 use domicile::erasure::row_keys::take_keys;
 use domicile::ledger::model::{Evidence, Identifiers};
 use serde_json::{Value, json};
@@ -24,6 +24,12 @@ const REMAINING_SQL: &str = "SELECT CONCAT((SELECT count(*) FROM message), (SELE
     (SELECT sum(id) FROM buyer), (SELECT count(*) FROM invoice))";
 const ADD_ADDRESSES_SQL: &str = "CREATE TABLE customer (id serial PRIMARY KEY, name text, email text); \
     CREATE TABLE customer_address (id serial PRIMARY KEY, customer_id int, street text)";
+const MIGRATIONS: [&str; 3] = [
+    "ALTER TABLE note ADD message_id int",
+    "ALTER TABLE note ADD CONSTRAINT reply FOREIGN KEY (message_id) REFERENCES message (id)",
+    "ALTER TABLE note DROP CONSTRAINT reply; \
+     ALTER TABLE note ADD CONSTRAINT reply FOREIGN KEY (message_id) REFERENCES message (id) ON DELETE SET NULL",
+];
 
 type Build<'a> = &'a dyn Fn(Value, Value) -> Box<dyn Connector>;
 
@@ -123,27 +129,44 @@ async fn assert_trigger_deletes_no_retained_rows(build: Build<'_>, cause: &str) 
     assert!(results[1].is_ok(), "{results:?}");
 }
 
-async fn assert_guards(build: Build<'_>, trigger: &str, add_addresses: impl Future) {
+async fn assert_migration_outdates_scan(build: Build<'_>, name: &str, migration: impl Future) {
+    let connector = build(json!([by_id("message", "sender")]), json!([]));
+    let attempt = async |customer, scanned: &TargetVersion, ignores_schema| {
+        let guards = ErasureGuards {
+            scanned: Some(scanned),
+            ignores_schema,
+            ..ErasureGuards::default()
+        };
+        let result = erase(&*connector, &customers([customer]), guards)
+            .await
+            .remove(0);
+        result.map(drop).map_err(|error| is_target_change(&error))
+    };
+    let scanned = connector.read_version().await.unwrap().unwrap();
+    assert_eq!(attempt("9", &scanned, false).await, Ok(()), "{name}");
+    migration.await;
+    assert_eq!(attempt("1", &scanned, false).await, Err(true), "{name}");
+    assert_eq!(attempt("9", &scanned, true).await, Ok(()), "{name}");
+    assert_eq!(
+        attempt("1", &TargetVersion::default(), true).await,
+        Err(true)
+    );
+}
+
+/// Runs `dialect_migrations` after [`MIGRATIONS`].
+async fn assert_guards(
+    build: Build<'_>,
+    trigger: &str,
+    dialect_migrations: &[&str],
+    execute: impl AsyncFn(&str),
+) {
     assert_held_rows_remain(build).await;
     assert_later_rule_follows_recorded_key(build).await;
     assert_trigger_deletes_no_retained_rows(build, trigger).await;
 
-    let connector = build(json!([by_id("message", "sender")]), json!([]));
-    let scanned = connector.read_version().await.unwrap();
-    let guards = ErasureGuards {
-        scanned: scanned.as_ref(),
-        ..ErasureGuards::default()
-    };
-    erase(&*connector, &customers(["9"]), guards)
-        .await
-        .remove(0)
-        .unwrap();
-    add_addresses.await;
-    let error = erase(&*connector, &customers(["1"]), guards)
-        .await
-        .remove(0)
-        .unwrap_err();
-    assert!(is_target_change(&error), "{error}");
+    for sql in MIGRATIONS.iter().chain(dialect_migrations) {
+        assert_migration_outdates_scan(build, sql, execute(sql)).await;
+    }
 
     // The table is named after `customer`, but is no copy of it.
     let mistaken = build(
@@ -183,7 +206,11 @@ async fn postgresql_erasure_changes_only_what_it_may() {
     Box::pin(assert_guards(
         &build,
         "trigger tidy",
-        fixture.server.execute(&add_addresses),
+        &[
+            &add_addresses,
+            "CREATE TRIGGER another AFTER UPDATE ON buyer FOR EACH ROW EXECUTE FUNCTION tidy()",
+        ],
+        async |sql| fixture.server.execute(sql).await,
     ))
     .await;
     assert_eq!(fixture.server.query_value(REMAINING_SQL).await, "1text513");
@@ -206,7 +233,8 @@ async fn mariadb_erasure_changes_only_what_it_may() {
         &build,
         // The worker's user lacks the TRIGGER privilege, without which it sees no trigger's name.
         "a trigger or an erasure rule",
-        fixture.server.execute(ADD_ADDRESSES_SQL),
+        &[ADD_ADDRESSES_SQL],
+        async |sql| fixture.server.execute(sql).await,
     ))
     .await;
     assert_eq!(
