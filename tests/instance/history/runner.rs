@@ -608,8 +608,11 @@ impl Runner {
 
 fn waits_for_staff(request: &Request) -> bool {
     let view = &request.view;
+    // A correction is in review from the start, but cannot be closed before its lookup.
+    let first_step = &view["steps"][0];
+    let is_resolving = first_step["operation"] == "resolve" && first_step["outcome"].is_null();
     view["state"] == "awaiting-approval" && view["waitingFor"] != "resolution"
-        || view["state"] == "in-review" && request.kind == Kind::Correction
+        || view["state"] == "in-review" && request.kind == Kind::Correction && !is_resolving
 }
 
 /// Returns the contents of all files in a ZIP archive.
