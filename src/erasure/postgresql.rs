@@ -665,6 +665,11 @@ impl Connector for PostgreSqlConnector {
                 .query_version(&connection)
                 .await
                 .map_err(|error| error.failure)?;
+            // After a change in DNS, open connections still lead to the previous server.
+            if self.scan_cache.observed_system().as_ref() != Some(&version.system) {
+                *self.erase_connection.lock().await = None;
+                *self.probe_connection.lock().await = None;
+            }
             self.scan_cache.observe(&version);
             Ok(Some(version))
         }

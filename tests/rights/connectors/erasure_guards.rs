@@ -8,9 +8,10 @@ use domicile::ledger::model::{Evidence, Identifiers};
 use serde_json::{Value, json};
 
 use super::mysql::{self, MariaDbFixture};
-use super::postgres::{self, postgres_with_schema};
+use super::postgres::{self, AppServer, WORKER_ROLE, postgres_with_schema};
 use super::retention::with_rules;
 use super::suite::{TEST_LIMITS, as_subjects, identifiers};
+use crate::postgres_server::connect;
 use crate::servers::wait_until;
 
 const SCHEMA: &str = "CREATE TABLE message (id int PRIMARY KEY, sender int, recipient int); \
@@ -165,7 +166,7 @@ async fn assert_guards(
     assert_trigger_deletes_no_retained_rows(build, trigger).await;
 
     for sql in MIGRATIONS.iter().chain(dialect_migrations) {
-        assert_migration_outdates_scan(build, sql, execute(sql)).await;
+        Box::pin(assert_migration_outdates_scan(build, sql, execute(sql))).await;
     }
 
     // The table is named after `customer`, but is no copy of it.
@@ -337,4 +338,39 @@ async fn mariadb_protects_held_rows_while_the_application_writes() {
         server.query_column("SELECT count(*) FROM message").await,
         ["1"]
     );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn postgresql_leaves_a_server_that_new_connections_no_longer_reach() {
+    let old = postgres_with_schema(SCHEMA).await;
+    let new = AppServer::start_primary(&old.ca, true).await;
+    let hosts = old.database(&[&old.server.address, &new.address]);
+    let target = postgres::target("app", Some(hosts), Vec::new());
+    let target = with_rules(target, json!([by_id("buyer", "id")]), json!([]));
+    let connector = old.connector_for_target(&target, TEST_LIMITS);
+    let scan_and_erase = async |customer| {
+        let scanned = connector.read_version().await.unwrap();
+        let guards = ErasureGuards {
+            scanned: scanned.as_ref(),
+            ..ErasureGuards::default()
+        };
+        erase(&*connector, &customers([customer]), guards)
+            .await
+            .remove(0)
+            .unwrap();
+    };
+    scan_and_erase("1").await;
+
+    let admin = connect(&new.superuser_config("postgres")).await.unwrap();
+    admin.batch_execute("CREATE DATABASE app").await.unwrap();
+    new.execute(&format!(
+        "{SCHEMA}; GRANT ALL ON buyer TO PUBLIC; CREATE ROLE domicile_rights; CREATE USER \"{WORKER_ROLE}\" IN ROLE domicile_rights"
+    )).await;
+    old.server
+        .execute(&format!("ALTER ROLE \"{WORKER_ROLE}\" NOLOGIN"))
+        .await;
+    scan_and_erase("2").await;
+    let remaining = "SELECT sum(id)::text FROM buyer";
+    assert_eq!(old.server.query_value(remaining).await, "2");
+    assert_eq!(new.query_value(remaining).await, "1");
 }

@@ -54,6 +54,10 @@ impl ScanCache {
         (search.started_at.elapsed() < search.duration * 100).then_some(search)
     }
 
+    pub fn observed_system(&self) -> Option<String> {
+        Some(self.version.lock().ok()?.as_ref()?.system.clone())
+    }
+
     /// Discards the cached scan if the database has changed, so that the next one reuses nothing.
     pub fn observe(&self, current: &TargetVersion) {
         if let (Ok(mut version), Ok(mut last)) = (self.version.lock(), self.last.lock())
