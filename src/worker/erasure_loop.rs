@@ -39,10 +39,11 @@ use super::results::{
     self, StepReport, build_step_report, claimed_at, report_results, report_stats,
 };
 use super::rule_check::{CheckerSignals, RuleChecker, should_reschedule, wait_for_first_check};
+use super::scan_gate::ScanGate;
 use super::step_outcome::{ErasureResult, StepContext, decide_outcome, estimate_database_time};
 use super::throttle::ExecutedBatch;
 use super::wakeups::WakeupReceiver;
-use domicile_connectors::guards::{ErasureGuards, TargetVersion};
+use domicile_connectors::guards::ErasureGuards;
 use domicile_connectors::row_keys::is_key_name;
 use domicile_connectors::{Connector, FailureReason, TargetError};
 use domicile_ledger::encryption::Keyring;
@@ -62,10 +63,6 @@ const RELEASED_POLL_DELAY: Duration = Duration::from_millis(100);
 const HEALTH_REPORT_INTERVAL: Duration = Duration::from_secs(10);
 /// How long each report stays valid. This exceeds the longest delay between two attempts.
 const HEALTH_REPORT_TTL: Duration = Duration::from_secs(45);
-
-/// After this many, one batch ignores the schema, so that neither constant migrations nor a scan
-/// that always times out can stop erasures.
-const MAX_OUTDATED_SCANS: u32 = 3;
 
 /// The erasure loop of one target.
 pub struct ErasureLoop {
@@ -111,10 +108,7 @@ struct TargetState {
     rescheduled_at: Option<BootInstant>,
     signals: Arc<CheckerSignals>,
     holds: HeldSubjects,
-    /// The scan that preceded the claim. A later one may have made the ledger withhold its steps.
-    scanned: TargetVersion,
-    /// How many batches in a row were rolled back because the target had changed since its scan.
-    outdated_scans: u32,
+    gate: ScanGate,
 }
 
 impl ErasureLoop {
@@ -154,7 +148,7 @@ impl ErasureLoop {
                     continue;
                 }
             };
-            state.scanned = signals.scanned.borrow().clone();
+            state.gate.scanned = signals.scanned.borrow().clone();
             // Measure the lease from before the claim is sent, so that network latency shortens the
             // local lease instead of extending it.
             let claim_sent_at = BootInstant::now();
@@ -205,8 +199,8 @@ impl ErasureLoop {
                         };
                         report_tasks.spawn(report.instrument(span));
                         self.report_target_health(&mut state).await;
-                        if state.outdated_scans > 0 {
-                            signals.rescan(&state.scanned, &self.stop).await;
+                        if state.gate.needs_scan() {
+                            signals.rescan(&state.gate.scanned, &self.stop).await;
                         }
                         self.yield_to_foreground(batch, claim_sent_at).await;
                     }
@@ -353,7 +347,7 @@ impl ErasureLoop {
             never = renewal::keep_renewing(&self.ledger, &lease, &held_leases, metrics) => match never {},
             never = renewal::abandon_on_shutdown(&lease, &self.stop) => match never {},
         };
-        if state.outdated_scans > 0 {
+        if state.gate.excuses_batch() {
             // Neither the target nor a step has failed.
             outcome.health = None;
             for result in outcome
@@ -421,12 +415,9 @@ impl ErasureLoop {
         let ledger = (&self.ledger, &self.keys);
         let refresh = state.holds.refresh(ledger, &workflow, name, holds_digest);
         let refreshed = Box::pin(refresh).await;
-        let ignores_schema = state.outdated_scans >= MAX_OUTDATED_SCANS;
-        if ignores_schema {
-            warn!("no coverage scan has seen the current schema, so one batch runs without one");
-        }
+        let ignores_schema = state.gate.ignores_schema();
         let guards = ErasureGuards {
-            scanned: Some(&state.scanned),
+            scanned: Some(&state.gate.scanned),
             ignores_schema,
             resolution: workflow.resolve.as_ref().filter(|r| r.target == *name),
             ..ErasureGuards::default()
@@ -446,11 +437,11 @@ impl ErasureLoop {
             }
             keys
         }));
-        state.outdated_scans = if connector.has_target_changed() {
-            state.outdated_scans + 1
-        } else {
-            0
-        };
+        let is_rolled_back = connector.has_target_changed();
+        if ignores_schema && !is_rolled_back {
+            warn!("a batch ran without a coverage scan of the current schema");
+        }
+        state.gate.record_batch(is_rolled_back);
         (outcome, row_keys)
     }
 

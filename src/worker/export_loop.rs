@@ -195,6 +195,7 @@ impl ExportLoop {
         )
         .await;
         if needs_scan {
+            warn!("exports wait until the ledger knows which system the target leads to");
             self.signals.rescan(scanned, &self.stop).await;
         }
         self.sleep(delay).await;

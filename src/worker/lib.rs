@@ -13,6 +13,7 @@
 //! - [`wakeups`], [`polling`], [`batch_size`], [`backoff`], [`breaker`]: scheduling and retries
 //! - [`throttle`], [`load_monitor`]: yielding to the other clients of the ledger's store
 //! - [`rule_check`], [`failing_connector`]: detecting and reporting rules that cannot be applied
+//! - `scan_gate`: which coverage scan an erasure must match
 //! - [`lease`], [`renewal`], [`clock`]: lease handling
 //! - [`mail`]: letters to data subjects, by SMTP
 //! - [`maintenance`]: background tasks on the ledger
@@ -50,6 +51,7 @@ pub mod renewal;
 pub mod resolution;
 pub mod results;
 pub mod rule_check;
+mod scan_gate;
 pub mod step_outcome;
 pub mod target_diff;
 pub mod throttle;
