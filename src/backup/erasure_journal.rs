@@ -17,7 +17,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-pub use domicile_ledger::erasure_journal::ErasureJournalEntry;
+pub use domicile_requests::erasure_journal::ErasureJournalEntry;
 
 /// The journal table in the application database.
 pub const JOURNAL_TABLE: &str = "domicile.erased";

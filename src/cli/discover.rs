@@ -23,7 +23,7 @@ use super::identifier_args::read_identifiers;
 use super::output::print_text;
 use super::terminal_text::TerminalText;
 use domicile_erasure::{Subject, discovery};
-use domicile_ledger::model::Finding;
+use domicile_requests::model::Finding;
 
 /// The exit status if a check finds drift, or a dry run finds that the erasure would fail.
 const EXIT_RULES_INCOMPLETE: u8 = 3;

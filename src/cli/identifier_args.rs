@@ -7,7 +7,7 @@ use std::io::{IsTerminal as _, stdin};
 use anyhow::{Context as _, ensure};
 
 use domicile_api::RightsWorkflow;
-use domicile_ledger::model::Identifiers;
+use domicile_requests::model::Identifiers;
 use kube::{Api, Client};
 
 use super::errors;

@@ -48,8 +48,8 @@ use domicile_erasure::connector::{
 };
 use domicile_erasure::credentials::CredentialsVersion;
 use domicile_erasure::export::ExportWriter;
-use domicile_ledger::model::{Evidence, Finding};
-use domicile_ledger::workflow_file::{KafkaCluster, Target, TargetLogin};
+use domicile_requests::model::{Evidence, Finding};
+use domicile_requests::workflow_file::{KafkaCluster, Target, TargetLogin};
 use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// The connector for the topics of one Kafka cluster.

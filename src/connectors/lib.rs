@@ -49,7 +49,7 @@ use self::recorded_keys::use_recorded_keys;
 use self::retention::apply_retention;
 use domicile_erasure::PostgreSqlConnector;
 use domicile_erasure::opt_out::SqlOptOuts;
-use domicile_ledger::workflow_file::{System, Target};
+use domicile_requests::workflow_file::{System, Target};
 
 /// Builds the connector for a target, or fails if the target's rules are invalid.
 ///

@@ -57,8 +57,8 @@ use domicile_erasure::connector::{
 };
 use domicile_erasure::export::ExportWriter;
 use domicile_erasure::identifiers::check_requirements;
-use domicile_ledger::model::{Evidence, Finding};
-use domicile_ledger::workflow_file::{Target, TargetLogin};
+use domicile_requests::model::{Evidence, Finding};
+use domicile_requests::workflow_file::{Target, TargetLogin};
 use domicile_shared::target_error::TargetError;
 
 /// Minimum residue period if a secondary is unavailable or lagging. A longer `residueDays` takes

@@ -74,8 +74,8 @@ use domicile_erasure::credentials::CredentialsVersion;
 use domicile_erasure::export::{ExportWriter, TableColumns};
 use domicile_erasure::guards::{ErasureGuards, TargetVersion};
 use domicile_erasure::opt_out::{SqlOptOuts, apply_opt_outs, check_opt_outs};
-use domicile_ledger::model::{Evidence, Finding, Identifiers};
-use domicile_ledger::workflow_file::{Resolution, Target};
+use domicile_requests::model::{Evidence, Finding, Identifiers};
+use domicile_requests::workflow_file::{Resolution, Target};
 use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// Maximum number of data subjects per transaction. It limits the length of conditions, and how

@@ -57,8 +57,8 @@ use domicile_erasure::connector::{
     merge_results,
 };
 use domicile_erasure::export::ExportWriter;
-use domicile_ledger::model::{Evidence, Finding};
-use domicile_ledger::workflow_file::{System, Target, TargetLogin};
+use domicile_requests::model::{Evidence, Finding};
+use domicile_requests::workflow_file::{System, Target, TargetLogin};
 use domicile_shared::target_error::TargetError;
 
 /// Replicas report their offset once per second, or on demand during `WAIT`.

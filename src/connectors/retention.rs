@@ -14,7 +14,7 @@ use domicile_erasure::connector::rule_error_to_finding;
 use domicile_erasure::export::TableColumns;
 use domicile_erasure::guards::ErasureGuards;
 use domicile_erasure::retention::{RetentionRules, SqlReader};
-use domicile_ledger::model::{Evidence, Finding};
+use domicile_requests::model::{Evidence, Finding};
 
 /// Wraps `eraser` if there are `retain` rules. `build_reader` creates a connector to the same
 /// database that is used only to read.

@@ -57,8 +57,8 @@ use domicile_erasure::connector::{
     merge_results,
 };
 use domicile_erasure::export::ExportWriter;
-use domicile_ledger::model::{Evidence, Finding, Identifiers};
-use domicile_ledger::workflow_file::{ObjectStore, Target, TargetLogin};
+use domicile_requests::model::{Evidence, Finding, Identifiers};
+use domicile_requests::workflow_file::{ObjectStore, Target, TargetLogin};
 use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// How long probes reuse the settings of an Azure storage account. Azure Resource Manager allows a

@@ -16,7 +16,7 @@ use serde_json::Value;
 use crate::collateral_loss::CollateralLoss;
 use crate::legacy_text;
 use domicile_erasure::polymorphic_columns::discriminator_column;
-use domicile_ledger::model::{Finding, Severity};
+use domicile_requests::model::{Finding, Severity};
 
 /// An array on the path to a field.
 #[derive(Default)]

@@ -21,9 +21,9 @@ use std::fmt;
 use uuid::Uuid;
 
 use domicile_erasure::identifiers::required_value;
-use domicile_ledger::combinations::check_combination_limit;
-use domicile_ledger::identifier_variants;
-use domicile_ledger::model::Identifiers;
+use domicile_requests::combinations::check_combination_limit;
+use domicile_requests::identifier_variants;
+use domicile_requests::model::Identifiers;
 use domicile_shared::target_error::{FailureReason, TargetError};
 
 pub use self::overmatch::prefix_overlap_warning;

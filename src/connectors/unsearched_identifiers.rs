@@ -13,8 +13,8 @@ use serde_json::json;
 use crate::{Connector, ExportWriter, Presence, Residue, Subject, SubjectResults, TargetError};
 use domicile_api::rights_targets::IdentifierRequirements;
 use domicile_erasure::guards::ErasureGuards;
-use domicile_ledger::model::{Evidence, Finding};
-use domicile_ledger::workflow_file::{System, Target};
+use domicile_requests::model::{Evidence, Finding};
+use domicile_requests::workflow_file::{System, Target};
 
 /// Wraps `inner` if the target can be searched without one of its identifiers: it has alternative
 /// rules, or is a SQL database, where identity resolution can waive an identifier.

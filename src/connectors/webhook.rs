@@ -42,9 +42,8 @@ use domicile_erasure::connector::{
     residue_or_default,
 };
 use domicile_erasure::export::ExportWriter;
-use domicile_ledger::corrections::CorrectionValues;
-use domicile_ledger::model::{Evidence, Finding, Identifiers, Severity};
-use domicile_ledger::workflow_file::{Resolution, Service, Target};
+use domicile_requests::model::{CorrectionValues, Evidence, Finding, Identifiers, Severity};
+use domicile_requests::workflow_file::{Resolution, Service, Target};
 use domicile_shared::target_error::{FailureReason, TargetError};
 
 const MAX_SUBJECTS_PER_MESSAGE: usize = 100;

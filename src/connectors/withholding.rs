@@ -24,9 +24,9 @@ use self::selectors::{Layout, Selector, cursors, resolve, table_names};
 use domicile_erasure::export::{ExportWriter, TableColumns};
 use domicile_erasure::guards::ErasureGuards;
 use domicile_erasure::{Connector, Presence, Residue, Subject, SubjectResults};
-use domicile_ledger::export_omissions::WITHHOLD_ALL;
-use domicile_ledger::model::{Evidence, Finding, Severity};
-use domicile_ledger::workflow_file::Target;
+use domicile_requests::export_omissions::WITHHOLD_ALL;
+use domicile_requests::model::{Evidence, Finding, Severity};
+use domicile_requests::workflow_file::Target;
 use domicile_shared::target_error::TargetError;
 
 /// A connector whose exports are filtered.

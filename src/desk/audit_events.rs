@@ -3,8 +3,8 @@
 //!
 //! Events that this release does not recognize are still shown.
 
-use domicile_ledger::actions::AuditEvent;
 pub use domicile_ledger::assignment::display_name;
+use domicile_requests::actions::AuditEvent;
 use jiff::Timestamp;
 use serde_json::Value;
 

@@ -5,10 +5,10 @@
 //! This module applies no action. The ledger (the database of privacy requests) makes the final
 //! decision, because another user or a worker pod may change the request first.
 
-use domicile_ledger::deadline_extension::extended_deadline;
 use domicile_ledger::desk::{RequestDetails, TaskKind};
-use domicile_ledger::model::{Evidence, PrivacyRequestKind, RequestState};
-use domicile_ledger::{RequestView, StepState, StepView};
+use domicile_requests::deadline_extension::extended_deadline;
+use domicile_requests::model::{Evidence, PrivacyRequestKind, RequestState};
+use domicile_requests::view::{RequestView, StepState, StepView};
 use jiff::Timestamp;
 
 use crate::dates::DeadlineContext;

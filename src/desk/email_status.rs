@@ -1,7 +1,7 @@
 //! Describes the emails of a request that are queued or have failed. The audit log shows the others.
 
-use domicile_ledger::RequestView;
-use domicile_ledger::notices::{NoticeState, NoticeView};
+use domicile_requests::notices::{NoticeState, NoticeView};
+use domicile_requests::view::RequestView;
 
 /// Returns one paragraph for each email that is queued or has failed.
 pub fn describe_unsent(view: &RequestView) -> Vec<String> {

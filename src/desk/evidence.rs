@@ -5,10 +5,10 @@
 //! The summary gives the amount of data found and the time of the last read. The page also shows
 //! every field of the evidence, with the same labels as the CLI.
 
-use domicile_ledger::evidence_labels::{
+use domicile_requests::evidence_labels::{
     format_inline, format_unix_time, has_fields, label, sorted_fields,
 };
-use domicile_ledger::model::Evidence;
+use domicile_requests::model::Evidence;
 use jiff::Timestamp;
 use serde_json::{Map, Value};
 

@@ -5,7 +5,7 @@
 //! `labels=standard` selects the terms that the pages use instead.
 
 use domicile_ledger::compliance_metrics::Disposition;
-use domicile_ledger::model::{Channel, PrivacyRequestKind};
+use domicile_requests::model::{Channel, PrivacyRequestKind};
 
 use crate::{audit_events, ui_text};
 

@@ -12,7 +12,7 @@ use anyhow::Context as _;
 use domicile_api::names::rights::{DESK_PORT, desk_service, paths};
 use domicile_api::rights_desk::{DeskSpec, files};
 use domicile_gateway::tls::TlsFiles;
-use domicile_ledger::workflow_file::{self, Workflow};
+use domicile_requests::workflow_file::Workflow;
 
 /// Options of the desk (web console).
 #[derive(Clone, Debug, clap::Args)]
@@ -83,7 +83,7 @@ impl Args {
         let text = std::fs::read_to_string(&path);
         let text = text.with_context(|| format!("failed to read {}", path.display()))?;
         Ok(DeskSettings {
-            workflow: workflow_file::read(&self.config)?,
+            workflow: domicile_ledger::read_workflow(&self.config)?,
             desk: serde_json::from_str(&text).with_context(|| {
                 format!(
                     "failed to parse the desk configuration in {}",

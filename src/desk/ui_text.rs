@@ -10,12 +10,12 @@ use std::collections::BTreeMap;
 
 use domicile_api::rights_targets::OptOutPurpose;
 use domicile_api::rights_workflow::Regime;
-use domicile_ledger::StepState;
 use domicile_ledger::compliance_metrics::Disposition;
 use domicile_ledger::desk::{RequestBlocker, RequestRow, TASK_COUNT_LIMIT, TaskKind};
-use domicile_ledger::model::{
+use domicile_requests::model::{
     Channel, PrivacyRequestKind, RequestState, SHARED_SUFFIX, is_pending_grant,
 };
+use domicile_requests::view::StepState;
 use domicile_rules::deadlines::rules;
 use serde::Deserialize as _;
 use serde::de::value::{Error, StrDeserializer};
@@ -543,7 +543,7 @@ mod tests {
     #[test]
     fn pending_grant_needs_no_administrator() {
         let remedy = |detail| describe_blocker(Some("shop"), "refused", Some(detail)).remedy;
-        assert!(remedy(domicile_ledger::model::PENDING_GRANT).contains("resumes by itself"));
+        assert!(remedy(domicile_requests::model::PENDING_GRANT).contains("resumes by itself"));
         assert_eq!(remedy("GRANT DELETE on the table"), CONTACT_TARGET_ADMIN);
     }
 

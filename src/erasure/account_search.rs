@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use domicile_api::rights_targets::{Resolution, TableErasure};
 use domicile_api::table_name;
-use domicile_ledger::model::Identifiers;
-use domicile_ledger::resolution::{AccountSearch, FoundAccounts, account_key, share_value};
+use domicile_requests::model::Identifiers;
+use domicile_requests::resolution::{AccountSearch, FoundAccounts, account_key, share_value};
 use domicile_shared::target_error::TargetError;
 
 use crate::connector::{Connector, Subject, SubjectResults};

@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use crate::connector::{ConnectorLimits, Subject, SubjectResults, missing_result_error};
 use crate::identifiers::{check_sql_requirements, optional_values};
 use domicile_api::rights_targets::IdentifierRequirements;
-use domicile_ledger::combinations::check_combination_limit;
-use domicile_ledger::model::Evidence;
+use domicile_requests::combinations::check_combination_limit;
+use domicile_requests::model::Evidence;
 use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// A data subject in a batch.
@@ -229,7 +229,7 @@ impl<'p> BatchBisection<'p> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use domicile_ledger::model::Identifiers;
+    use domicile_requests::model::Identifiers;
 
     #[test]
     fn subject_without_result_gets_an_error() {

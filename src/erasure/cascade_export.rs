@@ -17,7 +17,7 @@ use serde_json::{Map, Value, json};
 use crate::joins::{Exclusions, Join, RuleJoins};
 use crate::rule_graph::{ForeignKey, ReadAccess, RuleGraph, reachable};
 use crate::table_name_matching::is_owner_column;
-use domicile_ledger::model::Evidence;
+use domicile_requests::model::Evidence;
 
 /// Limits the number of rules that are generated for one table. Besides its cascading key, a row
 /// can have other foreign keys that lead to data subjects. Up to this many of them are optional:

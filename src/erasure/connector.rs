@@ -17,9 +17,8 @@ use jiff::{SignedDuration, Timestamp};
 use crate::export::{ExportWriter, TableColumns};
 use crate::guards::{ErasureGuards, TargetVersion};
 use domicile_api::rights_targets::OptOutPurpose;
-use domicile_ledger::corrections::CorrectionValues;
-use domicile_ledger::model::{Evidence, Finding, Identifiers, Severity};
-use domicile_ledger::workflow_file::{Resolution, Target};
+use domicile_requests::model::{CorrectionValues, Evidence, Finding, Identifiers, Severity};
+use domicile_requests::workflow_file::{Resolution, Target};
 use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// The data subject of a request.

@@ -17,7 +17,7 @@ use crate::rule_graph::{
 };
 use domicile_api::rights_targets::TableErasure;
 use domicile_api::table_name;
-use domicile_ledger::model::{Finding, Severity};
+use domicile_requests::model::{Finding, Severity};
 
 /// Substrings of column names that indicate personal data.
 const PERSONAL_COLUMN_SUBSTRINGS: [&str; 18] = [

@@ -1,6 +1,6 @@
 //! Chooses the remedy for a missing SQL privilege, which depends on who grants the privileges.
 
-use domicile_ledger::model::PENDING_GRANT;
+use domicile_requests::model::PENDING_GRANT;
 
 /// Who grants the worker's role the privileges that the rules need.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use domicile_api::rights_targets::Resolution;
-use domicile_ledger::model::Identifiers;
+use domicile_requests::model::Identifiers;
 use domicile_shared::target_error::{FailureReason, TargetError};
 
 use crate::bisection::{BatchItem, ConnectorError};

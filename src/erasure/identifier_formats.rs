@@ -5,7 +5,7 @@
 use uuid::Uuid;
 
 use domicile_api::rights_targets::ComparisonMode;
-use domicile_ledger::identifier_variants::{
+use domicile_requests::identifier_variants::{
     code_variants, international_phone_number, phone_variants, text_variants, trimmed_text_variants,
 };
 

@@ -5,8 +5,8 @@
 //! in an optional identifier.
 
 use domicile_api::rights_targets::IdentifierRequirements;
-use domicile_ledger::identifier_variants::trim;
-use domicile_ledger::model::Identifiers;
+use domicile_requests::identifier_variants::trim;
+use domicile_requests::model::Identifiers;
 use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// Returns the first value of a required identifier.

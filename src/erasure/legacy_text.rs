@@ -5,7 +5,7 @@
 //! Users accept an omission by listing it in `spec.acceptedOmissions` of their `RightsWorkflow`,
 //! and can name it there by its whole text. Changing a single character here would void such an
 //! acceptance and keep privacy requests open. New kinds of omissions need no entry. See
-//! [`domicile_ledger::model::Finding::legacy_detail`].
+//! [`domicile_requests::model::Finding::legacy_detail`].
 
 /// How many omissions of one kind earlier releases listed before they counted the rest.
 pub const MAX_LISTED_PER_KIND: usize = 500;

@@ -11,8 +11,8 @@ use crate::connector::{ConnectorLimits, Presence, Subject, SubjectResults, rule_
 use domicile_api::rights_targets::{
     IdentifierRequirements, OptOutPurpose, OptOutRule, TableErasure,
 };
-use domicile_ledger::model::{Evidence, Finding};
-use domicile_ledger::workflow_file::{System, Target};
+use domicile_requests::model::{Evidence, Finding};
+use domicile_requests::workflow_file::{System, Target};
 use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// Replacements, in order, that adapt the messages of the shared code to opt-outs.

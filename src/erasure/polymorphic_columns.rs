@@ -5,7 +5,7 @@
 //! rows, such as those of a product that has the same ID as the customer.
 
 use crate::legacy_text;
-use domicile_ledger::model::{Finding, Severity};
+use domicile_requests::model::{Finding, Severity};
 
 /// Name suffixes of ID columns.
 const ID_SUFFIXES: [&str; 4] = ["uuid", "id", "pk", "key"];

@@ -2,9 +2,9 @@
 //! subjects, and collecting the accounts that match each of them.
 
 use domicile_api::rights_targets::{IdentifierRequirements, Resolution, TableErasure};
-use domicile_ledger::identifier_variants::trim;
-use domicile_ledger::model::Identifiers;
-use domicile_ledger::resolution::MAX_ACCOUNTS;
+use domicile_requests::identifier_variants::trim;
+use domicile_requests::model::Identifiers;
+use domicile_requests::resolution::MAX_ACCOUNTS;
 use domicile_shared::target_error::{FailureReason, TargetError};
 
 use crate::bisection::{BatchItem, validate_subjects};

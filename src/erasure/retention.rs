@@ -11,7 +11,7 @@ use crate::rule_graph::{KeyConstraint, OnDelete};
 use domicile_api::rights_targets::{RetainRule, TableErasure};
 use domicile_api::schema_pattern::SchemaPattern;
 use domicile_api::table_name;
-use domicile_ledger::model::{Finding, Severity};
+use domicile_requests::model::{Finding, Severity};
 use domicile_shared::target_error::TargetError;
 
 /// The reads that `retain` rules need from a SQL connector.

@@ -7,9 +7,9 @@
 use std::collections::BTreeSet;
 
 use domicile_api::rights_targets::{Resolution, TableErasure};
-use domicile_ledger::identifier_variants::trim;
-use domicile_ledger::model::{Evidence, Identifiers};
-use domicile_ledger::resolution::MAX_ACCOUNTS;
+use domicile_requests::identifier_variants::trim;
+use domicile_requests::model::{Evidence, Identifiers};
+use domicile_requests::resolution::MAX_ACCOUNTS;
 use serde_json::json;
 
 use crate::polymorphic_columns::normalize_name;

@@ -68,7 +68,8 @@ use super::metrics::Metrics;
 use super::problem::{Problem, ProblemKind};
 use super::settings::GatewaySettings;
 use domicile_ledger::log_fields::http_request_span;
-use domicile_ledger::{ActionOutcome, Ledger, LedgerError, RequestAction};
+use domicile_ledger::{ActionOutcome, Ledger, LedgerError};
+use domicile_requests::actions::RequestAction;
 
 /// How long an HTTP request waits for the ledger. A partitioned region makes the ledger unavailable
 /// for six seconds, and a request that arrives at the start of that outage should still succeed.

@@ -2,8 +2,9 @@
 //! appeal is a request of the same kind that awaits approval and has its own legal deadline.
 
 use domicile_ledger::encryption::Keyring;
-use domicile_ledger::workflow_file::Workflow;
-use domicile_ledger::{Ledger, RequestView, retry_while_unavailable};
+use domicile_ledger::{Ledger, retry_while_unavailable};
+use domicile_requests::view::RequestView;
+use domicile_requests::workflow_file::Workflow;
 use domicile_rules::deadlines::compute_appeal_deadlines;
 use serde_json::{Value, json};
 

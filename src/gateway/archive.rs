@@ -33,8 +33,8 @@ use uuid::Uuid;
 use zeroize::Zeroizing;
 
 use domicile_ledger::ArchivePart;
-use domicile_ledger::export_format::{Frame, FrameDecoder, malformed_export};
-use domicile_ledger::export_omissions::ExportOmission;
+use domicile_requests::export_format::{Frame, FrameDecoder, malformed_export};
+use domicile_requests::export_omissions::ExportOmission;
 use domicile_shared::html::escape_html;
 use html::{HtmlTable, link};
 use zip_writer::{ArchiveWriter, ManifestEntry};

@@ -10,8 +10,9 @@ use std::collections::BTreeMap;
 use jiff::Timestamp;
 
 use super::api_types::RequestCounts;
-use domicile_ledger::model::RequestState;
-use domicile_ledger::{Ledger, LedgerError, ListFilter, StepState};
+use domicile_ledger::{Ledger, LedgerError, ListFilter};
+use domicile_requests::model::RequestState;
+use domicile_requests::view::StepState;
 
 /// Number of open requests, earliest deadline first, that are scanned for failing steps.
 const MAX_REQUESTS_SCANNED: u32 = 100;

@@ -23,7 +23,7 @@ use super::api_types::{RequestCounts, RuleFindingSummary, TargetCounts};
 use super::problem::ProblemKind;
 use super::validate::wire_name;
 use domicile_api::rights_workflow::Regime;
-use domicile_ledger::model::{Channel, Submission};
+use domicile_requests::model::{Channel, Submission};
 
 /// The `outcome` label of a submission.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use domicile_ledger::EncryptedSubmission;
 use domicile_ledger::encryption::Keyring;
-use domicile_ledger::model::Submission;
-use domicile_ledger::workflow_file::Workflow;
+use domicile_requests::model::Submission;
+use domicile_requests::workflow_file::Workflow;
 use domicile_rules::deadlines::{RequestDeadlines, compute_deadlines};
 use jiff::Timestamp;
 use serde_json::Value;

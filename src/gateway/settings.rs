@@ -21,8 +21,8 @@ use super::group_commit::SubmissionStore;
 use domicile_api::names::rights::Role;
 use domicile_ledger::encryption::Keyring;
 use domicile_ledger::suppression::SuppressionReader;
-use domicile_ledger::workflow_file::{self, Target, Workflow};
 use domicile_ledger::{EncryptedSubmission, Ledger, LedgerError, SubmitResult, WorkNotifier};
+use domicile_requests::workflow_file::{Target, Workflow};
 
 const RELOAD_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -64,7 +64,7 @@ impl GatewaySettings {
     /// Loads the settings, and keeps reloading them until all clones are dropped. Fails if the
     /// initial load fails.
     pub fn load_and_watch(sources: SettingsSources) -> anyhow::Result<Self> {
-        let initial = workflow_file::read(&sources.config)?;
+        let initial = domicile_ledger::read_workflow(&sources.config)?;
         validate_workflow(&initial)?;
         let keyring = Keyring::load(&sources.keys_dir).with_context(|| {
             format!(
@@ -189,7 +189,7 @@ fn reload(
     sources: &SettingsSources,
     previous: &Workflow,
 ) -> anyhow::Result<Option<(Workflow, Option<LedgerHandle>)>> {
-    let current = workflow_file::read(&sources.config)?;
+    let current = domicile_ledger::read_workflow(&sources.config)?;
     if current == *previous {
         return Ok(None);
     }

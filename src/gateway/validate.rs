@@ -26,10 +26,10 @@ use super::problem::{Fault, ProblemKind};
 use super::strict_json::{FieldReader, expect_string};
 use domicile_api::rights_targets::OptOutPurpose;
 use domicile_api::rights_workflow::{NoMatchAction, Regime};
-use domicile_ledger::model::{
+use domicile_requests::model::{
     Channel, PrivacyRequestKind, SubjectMessage, Submission, SubmissionOptions,
 };
-use domicile_ledger::workflow_file::Workflow;
+use domicile_requests::workflow_file::Workflow;
 use domicile_rules::deadlines::may_require_approval;
 use identifiers::parse_identifiers;
 pub use identifiers::{Values, parse_subject};

@@ -21,7 +21,7 @@ use uuid::Uuid;
 
 use crate::postgres::session::{execute, redact_error};
 use domicile_api::names::REPLICATION_ROLE;
-use domicile_ledger::erasure_journal::INSERT_ENTRY_SQL;
+use domicile_requests::erasure_journal::INSERT_ENTRY_SQL;
 
 pub const SCHEMA: &str = "domicile";
 /// The function that reports how many standbys have replayed an LSN.

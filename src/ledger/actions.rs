@@ -8,8 +8,7 @@
 
 use std::time::Duration;
 
-use jiff::Timestamp;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use serde_json::Value;
 use tokio_postgres::types::{ToSql, Type};
 use uuid::Uuid;
@@ -19,7 +18,8 @@ use super::error::LedgerError;
 use super::json::{decode_error, decode_json, variant_name};
 use super::pool::Query;
 use super::types::ActionOutcome;
-use crate::model::RequestState;
+use domicile_requests::actions::{AuditEvent, RequestAction};
+use domicile_requests::model::RequestState;
 
 const ACTION_QUERY: Query = Query {
     sql: "SELECT to_jsonb(gateway.act($1, $2, $3))",
@@ -43,134 +43,6 @@ const BULK_ACTION_QUERY: Query = Query {
     types: &[Type::UUID_ARRAY, Type::TEXT, Type::JSONB, Type::TEXT],
     timeout: Duration::from_secs(10),
 };
-
-/// An action that a user performs on a request. "Too late" below means that the request's state
-/// does not allow the action, which then returns `ActionOutcome::TooLate`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(tag = "act", content = "details", rename_all = "kebab-case")]
-pub enum RequestAction {
-    /// Confirms the data subject's identity, so that the request is executed. Too late once the
-    /// request is withdrawn, refused, unreadable or expired.
-    Approve,
-    /// Refuses the request. Allowed for as long as [`RequestAction::Withdraw`] is.
-    Refuse(Refusal),
-    /// Withdraws the request on behalf of the data subject. Too late once a step may have erased
-    /// data, awaits the second verification of its erasure, or is claimed by a worker: an erasure
-    /// cannot be undone, and the audit log must not suggest otherwise.
-    Withdraw,
-    /// Extends the legal deadline. Allowed once. The ledger rejects a new deadline that is not
-    /// later than the original (SQLSTATE `DR002`), and a malformed reason (`23514`, a check
-    /// violation).
-    Extend {
-        /// The new deadline.
-        to: Timestamp,
-        /// A reason code of at most 64 lowercase letters, digits and `-`. Free text is not
-        /// accepted, because it could contain personal data.
-        reason: String,
-    },
-    /// Emails the extension notice, and applies [`RequestAction::Extend`] once the relay has
-    /// accepted it. Too late after the deadline, or if the request's letters are not emailed.
-    AnnounceExtension { to: Timestamp, reason: String },
-    /// Retries failed steps immediately, or re-executes a request that is in review. Returns
-    /// [`ActionOutcome::AlreadyApplied`] if no step is waiting for a retry. Not allowed before
-    /// approval or after the request has closed.
-    Retry,
-    /// Closes a request after its manual task is done: a request without a match was reviewed, an
-    /// export was delivered, or a correction or opt-out was executed. Too late if no manual task is
-    /// pending, or if a required outcome is missing.
-    Close {
-        /// The outcome of a correction or opt-out: `done`, `refused` or `nobody-found`. The ledger
-        /// rejects any other value as an invalid outcome (SQLSTATE `DR006`).
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        outcome: Option<String>,
-    },
-    /// Cancels the steps that fail because an identifier is missing, after the request was
-    /// resubmitted with that identifier. Too late if no step fails for that reason.
-    Supersede,
-    /// Records a download of the export. Must be applied before any export data is sent.
-    Fetch,
-    /// Records that a letter was sent to the data subject. Also allowed on closed requests.
-    Letter { letter: Letter },
-    /// Records that an emailed letter was not delivered. Too late if no worker has tried to send it.
-    Bounce { letter: Letter },
-}
-
-/// The type of a letter to the data subject.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Letter {
-    /// Acknowledges receipt of the request.
-    Receipt,
-    /// Announces a deadline extension.
-    Extension,
-    /// Announces that the request is refused.
-    Refusal,
-    /// Reports the outcome of the request.
-    Answer,
-}
-
-impl Letter {
-    /// Returns the letter's name in the outbox, where a request has one closing letter.
-    #[must_use]
-    pub fn notice_name(self) -> &'static str {
-        match self {
-            Self::Receipt => "receipt",
-            Self::Extension => "extension",
-            Self::Refusal | Self::Answer => "answer",
-        }
-    }
-}
-
-/// The grounds for refusing a request.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Refusal {
-    pub reason: RefusalReason,
-    /// The section of the law that permits the refusal.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub section: Option<String>,
-}
-
-/// The category under which yearly reports count a refusal.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum RefusalReason {
-    /// The requester's identity cannot be verified.
-    NotVerifiable,
-    /// The requester is not the data subject.
-    NotThePerson,
-    /// A legal exemption applies.
-    Exempt,
-    Other,
-}
-
-/// Returns whether `text` looks like a legal citation, such as `Civ. Code 1798.105(d)(8)`. Rejects
-/// sentences, which could contain personal data.
-#[must_use]
-pub fn is_legal_citation(text: &str) -> bool {
-    let is_allowed = |c: char| c.is_alphanumeric() || " .,()§-:/".contains(c);
-    (1..=40).contains(&text.chars().count())
-        && text.chars().all(is_allowed)
-        && text.chars().any(|c| c.is_ascii_digit())
-}
-
-/// The fields of an audit log entry that are displayed to users.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-pub struct AuditEvent {
-    /// The time of the action, by the ledger's clock.
-    pub at: Timestamp,
-    /// The acting user. `None` if the client did not record one, as in earlier releases.
-    #[serde(default)]
-    pub by: Option<String>,
-    /// The Kubernetes cluster that authenticated the user, in a multi-cluster store.
-    #[serde(default)]
-    pub cluster: Option<String>,
-    /// The serialized name of a [`RequestAction`], or of an action that this release does not know.
-    #[serde(rename = "act")]
-    pub action: String,
-    /// The action's parameters.
-    #[serde(default)]
-    pub details: Value,
-}
 
 /// The version of a request that a user saw, for optimistic concurrency control.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

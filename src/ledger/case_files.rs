@@ -9,12 +9,12 @@ use tokio_postgres::types::Type;
 use uuid::Uuid;
 
 use crate::casework::{Casework, CaseworkError};
-use crate::corrections::{CORRECTION_PURPOSE, CorrectionValues};
+use crate::corrections::CORRECTION_PURPOSE;
 use crate::data_access::EncryptedSubject;
 use crate::encryption::{CryptoError, Keyring, WrappedKey};
-use crate::model::Identifiers;
 use crate::notes::{NOTE_PURPOSE, Note};
 use crate::pool::Query;
+use domicile_requests::model::{CorrectionValues, Identifiers};
 
 /// Returns the tickets, or NULL if the user has reached the limit.
 const LOG_ACCESS_QUERY: Query = Query {

@@ -22,7 +22,7 @@ use super::appeals::APPEALS_GROUP;
 use super::error::LedgerError;
 use super::json::{decode_error, decode_json};
 use super::pool::Query;
-use crate::model::{Channel, PrivacyRequestKind};
+use domicile_requests::model::{Channel, PrivacyRequestKind};
 
 /// Has a long timeout because it reads every request of the year.
 const METRICS_QUERY: Query = Query {
@@ -115,7 +115,7 @@ pub struct RequestTally {
     pub kind: PrivacyRequestKind,
     #[serde(rename = "answer")]
     pub disposition: Disposition,
-    /// For refused requests, the serialized [`RefusalReason`](crate::actions::RefusalReason).
+    /// For refused requests, the serialized [`RefusalReason`](domicile_requests::actions::RefusalReason).
     #[serde(default)]
     pub reason: Option<String>,
     /// The legal sections that were cited for a refusal, or the reasons for retaining data.

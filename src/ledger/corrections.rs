@@ -2,17 +2,16 @@
 //! request's key, and go to the webhooks and manual targets that take corrections.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::time::Duration;
 
 use jiff::civil::Date;
-use serde::{Deserialize, Serialize};
 use tokio_postgres::types::{ToSql, Type};
 use uuid::Uuid;
 
 use crate::casework::{Casework, CaseworkError, is_single_line};
 use crate::encryption::{CryptoError, Keyring, WrappedKey};
 use crate::pool::Query;
+use domicile_requests::model::CorrectionValues;
 
 const MAX_FIELDS: usize = 20;
 const MAX_FIELD_NAME_CHARS: usize = 64;
@@ -26,54 +25,40 @@ const ENTER_CORRECTION_QUERY: Query = Query {
     timeout: Duration::from_secs(5),
 };
 
-/// The new value of each field. An empty value clears the field.
-#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(transparent)]
-pub struct CorrectionValues(pub BTreeMap<String, String>);
-
-/// Omits the names too, because users type them.
-impl fmt::Debug for CorrectionValues {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("CorrectionValues(..)")
+/// Parses lines of the form `field: value`.
+pub fn parse_correction(text: &str) -> Result<CorrectionValues, CaseworkError> {
+    let mut values = BTreeMap::new();
+    for (line, number) in text.lines().zip(1_usize..) {
+        let problem = match line.split_once(':') {
+            None if line.trim().is_empty() => continue,
+            None => "needs a colon between the field name and the value",
+            Some((name, _)) if values.contains_key(name.trim()) => {
+                "repeats a field name; enter each field once"
+            }
+            Some((name, value)) => {
+                values.insert(name.trim().to_owned(), value.trim().to_owned());
+                continue;
+            }
+        };
+        let remedy = format!("line {number} {problem}");
+        return Err(CaseworkError::invalid("values", remedy));
     }
+    Ok(CorrectionValues(values))
 }
 
-impl CorrectionValues {
-    /// Parses lines of the form `field: value`.
-    pub fn parse_lines(text: &str) -> Result<Self, CaseworkError> {
-        let mut values = BTreeMap::new();
-        for (line, number) in text.lines().zip(1_usize..) {
-            let problem = match line.split_once(':') {
-                None if line.trim().is_empty() => continue,
-                None => "needs a colon between the field name and the value",
-                Some((name, _)) if values.contains_key(name.trim()) => {
-                    "repeats a field name; enter each field once"
-                }
-                Some((name, value)) => {
-                    values.insert(name.trim().to_owned(), value.trim().to_owned());
-                    continue;
-                }
-            };
-            let remedy = format!("line {number} {problem}");
-            return Err(CaseworkError::invalid("values", remedy));
-        }
-        Ok(Self(values))
-    }
-
-    fn validate(&self) -> Result<(), CaseworkError> {
-        let is_name = |name: &String| is_single_line(name, MAX_FIELD_NAME_CHARS);
-        let is_value = |value: &String| value.is_empty() || is_single_line(value, MAX_VALUE_CHARS);
-        let remedy = if !(1..=MAX_FIELDS).contains(&self.0.len()) {
-            format!("enter 1 to {MAX_FIELDS} fields")
-        } else if !self.0.keys().all(is_name) {
-            format!("each field name must be one line of 1 to {MAX_FIELD_NAME_CHARS} characters")
-        } else if !self.0.values().all(is_value) {
-            format!("each value must be one line of at most {MAX_VALUE_CHARS} characters")
-        } else {
-            return Ok(());
-        };
-        Err(CaseworkError::invalid("values", remedy))
-    }
+fn validate(values: &CorrectionValues) -> Result<(), CaseworkError> {
+    let is_name = |name: &String| is_single_line(name, MAX_FIELD_NAME_CHARS);
+    let is_value = |value: &String| value.is_empty() || is_single_line(value, MAX_VALUE_CHARS);
+    let remedy = if !(1..=MAX_FIELDS).contains(&values.0.len()) {
+        format!("enter 1 to {MAX_FIELDS} fields")
+    } else if !values.0.keys().all(is_name) {
+        format!("each field name must be one line of 1 to {MAX_FIELD_NAME_CHARS} characters")
+    } else if !values.0.values().all(is_value) {
+        format!("each value must be one line of at most {MAX_VALUE_CHARS} characters")
+    } else {
+        return Ok(());
+    };
+    Err(CaseworkError::invalid("values", remedy))
 }
 
 impl Keyring {
@@ -102,7 +87,7 @@ impl Casework {
         id: Uuid,
         values: &CorrectionValues,
     ) -> Result<(), CaseworkError> {
-        values.validate()?;
+        validate(values)?;
         let fields = values.0.iter();
         let parts: Vec<&str> = fields
             .flat_map(|(name, value)| [name.as_str(), value.as_str()])

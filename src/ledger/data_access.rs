@@ -139,7 +139,7 @@ impl Ledger {
 
     /// Searches for requests with an identifier that matches one of these [keyed
     /// hashes](crate::encryption::Keyring::hash). The hash of the
-    /// [normalized](crate::identifier_variants::normalize) value matches regardless of case and
+    /// [normalized](domicile_requests::identifier_variants::normalize) value matches regardless of case and
     /// spacing.
     ///
     /// The search is logged as a data access. Returns a ticket for [`Self::search_results`], or

@@ -15,13 +15,15 @@ use tokio_postgres::types::Type;
 use uuid::Uuid;
 
 use super::Ledger;
-use super::actions::{AuditEvent, RequestVersion};
+use super::actions::RequestVersion;
 use super::error::LedgerError;
 use super::json::{decode_error, decode_json, variant_name};
 use super::pool::Query;
 use super::standby_reads::{LedgerReader, ReadResult, select_with_lsn};
-use super::types::{Cursor, RequestView};
-use crate::model::{Channel, PrivacyRequestKind, RequestState};
+use super::types::Cursor;
+use domicile_requests::actions::AuditEvent;
+use domicile_requests::model::{Channel, PrivacyRequestKind, RequestState};
+use domicile_requests::view::RequestView;
 
 /// The cap on each count in the task list. A count that equals it is a lower bound.
 pub const TASK_COUNT_LIMIT: u32 = 1_000;

@@ -37,16 +37,16 @@ use ring::rand::{SecureRandom as _, SystemRandom};
 use uuid::Uuid;
 use zeroize::Zeroizing;
 
-use super::identifier_scheme::IdentifierScheme;
-use super::identifier_variants::{fold, normalize};
 use super::json::variant_name;
 use super::key_pins::{KeyFingerprint, fingerprint};
-use super::model::{Identifiers, SubjectMessage, Submission};
-use super::notices::Recipient;
 use super::types::{EncryptedSubmission, KeyedHash};
-use super::workflow_file::Workflow;
 pub(crate) use casework::WrappedKey;
 pub use chunks::ChunkKey;
+use domicile_requests::identifier_scheme::IdentifierScheme;
+use domicile_requests::identifier_variants::{fold, normalize};
+use domicile_requests::model::{Identifiers, SubjectMessage, Submission};
+use domicile_requests::notices::Recipient;
+use domicile_requests::workflow_file::Workflow;
 
 /// The length of every key, in bytes.
 const KEY_LEN: usize = 32;

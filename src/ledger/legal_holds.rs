@@ -25,9 +25,9 @@ use uuid::Uuid;
 use crate::casework::{Casework, CaseworkError, is_single_line};
 use crate::encryption::WrappedKey;
 use crate::json::{decode_json, encode_bytea};
-use crate::model::Identifiers;
 use crate::pool::Query;
-use crate::workflow_file::Workflow;
+use domicile_requests::model::Identifiers;
+use domicile_requests::workflow_file::Workflow;
 
 /// The grounds for a hold. They are codes, because the audit log records them.
 pub const HOLD_BASES: &[&str] = &["litigation", "law-enforcement", "regulatory", "other"];

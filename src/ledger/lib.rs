@@ -15,26 +15,19 @@
 //!
 //! Types and formats:
 //!
-//! - [`model`], [`types`]: requests, steps and outcomes; parameters and results of queries
+//! - [`types`]: parameters and results of queries
 //! - [`error`]: errors from the ledger, classified by how the caller should react
-//! - [`workflow_file`]: the resolved workflow that gateways and workers read
 //! - [`encryption`]: per-request encryption and keyed hashes of identifiers
-//! - [`identifier_variants`]: equivalent spellings of an identifier
-//! - [`identifier_scheme`]: the names, spellings and combinations that a workflow treats as equal
-//! - [`combinations`]: the limit on the combinations of identifier values that a rule searches for
-//! - [`erasure_journal`]: the entries from which a restore replays erasures
-//! - [`evidence_labels`]: display labels for evidence in the CLI and the desk
-//! - [`export_format`]: the frames in which exported data is stored
-//! - [`export_omissions`]: the data that an export does not contain, and why
 //! - [`log_fields`]: the tracing spans that identify a request in the logs
 //!
 //! Queries:
 //!
 //! - `submission`, `requests`: submitting, reading and listing requests
-//! - [`actions`], [`deadline_extension`]: user actions on requests
+//! - [`actions`]: user actions on requests
 //! - `worker`, `exports`: claiming and finishing steps; storing and reading exports
-//! - [`outbox`], [`notices`]: letters that are sent by email
-//! - [`operations`]: the operations of each target; claiming resolutions, opt-outs and corrections
+//! - [`outbox`]: letters that are sent by email
+//! - [`operations`]: claiming resolutions, opt-outs and corrections
+//! - `account_lookups`, `account_selection`: the results of identity resolution
 //! - `contacts`: contact addresses that are kept for the final response
 //! - [`desk`], [`data_access`]: the web console's lists; audited access to personal data
 //! - [`casework`]: the work of staff on a request, which consists of [`assignment`], [`notes`],
@@ -62,41 +55,31 @@ pub mod assignment;
 pub mod audit_log;
 pub mod case_files;
 pub mod casework;
-pub mod combinations;
 pub mod compliance_metrics;
 pub mod corrections;
 pub mod data_access;
-pub mod deadline_extension;
 pub mod demand;
 pub mod desk;
 pub mod encryption;
-pub mod erasure_journal;
 pub mod error;
-pub mod evidence_labels;
 pub mod exceptions;
-pub mod export_format;
-pub mod export_omissions;
-pub mod identifier_scheme;
-pub mod identifier_variants;
 pub mod key_pins;
 pub mod legal_holds;
 pub mod log_fields;
 pub mod manual_tasks;
 pub mod migrate;
-pub mod model;
 pub mod notes;
-pub mod notices;
 pub mod notify;
 pub mod operations;
 pub mod outbox;
-pub mod resolution;
 pub mod roles;
 pub mod standby_reads;
 pub mod store_load;
 pub mod suppression;
 pub mod types;
-pub mod workflow_file;
 
+mod account_lookups;
+mod account_selection;
 mod connect;
 mod contacts;
 mod exports;
@@ -111,7 +94,6 @@ mod worker;
 use std::path::Path;
 use std::sync::Arc;
 
-pub use actions::RequestAction;
 pub use error::LedgerError;
 pub use exports::CHUNKS_PER_READ;
 pub use key_pins::key_fingerprint;
@@ -123,9 +105,10 @@ pub use submission::MAX_SUBMISSIONS_PER_BATCH;
 pub use types::*;
 pub use worker::UPDATE_BATCH_SIZE;
 
+use anyhow::Context as _;
 use domicile_api::names::rights::{Role, ledger_login, role};
+use domicile_requests::workflow_file::Workflow;
 use domicile_shared::postgres::StoreDatabase;
-use workflow_file::Workflow;
 
 /// A ledger client that authenticates with a role's client certificate. Clones share one connection
 /// pool.
@@ -207,4 +190,16 @@ impl Ledger {
     pub fn work_listener(&self) -> WorkListener {
         WorkListener::new(self.connector.clone())
     }
+}
+
+/// Reads and parses `workflow.json`.
+pub fn read_workflow(path: &Path) -> anyhow::Result<Workflow> {
+    let text = std::fs::read_to_string(path)
+        .with_context(|| format!("failed to read {}", path.display()))?;
+    Workflow::from_json(&text).with_context(|| {
+        format!(
+            "failed to parse the workflow configuration in {}",
+            path.display()
+        )
+    })
 }

@@ -4,20 +4,18 @@
 
 use std::time::Duration;
 
-use domicile_api::rights_targets::ManualTarget;
-use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use tokio_postgres::types::{ToSql, Type};
 use uuid::Uuid;
 
 use crate::casework::{Casework, CaseworkError, NO_UPLOAD_TASK, is_single_line};
 use crate::desk::RequestRow;
-use crate::export_format::{CHUNK_BYTES, FrameTag, write_frame};
 use crate::exports::RedactedBytes;
 use crate::json::{decode_error, decode_json, variant_name};
 use crate::pool::Query;
-use crate::workflow_file::{System, Workflow};
-use crate::{Cursor, Ledger, LedgerError, StepState, StepView};
+use crate::{Cursor, Ledger, LedgerError};
+use domicile_requests::export_format::{CHUNK_BYTES, FrameTag, write_frame};
+use domicile_requests::view::TaskResult;
 
 const MAX_TASKS_PER_CALL: usize = 1_000;
 const MAX_FILE_NAME_CHARS: usize = 255;
@@ -53,52 +51,6 @@ const UPLOAD_QUERY: Query = Query {
     ],
     timeout: Duration::from_secs(10),
 };
-
-/// A user's statement that completes a task.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum TaskResult {
-    /// The request was carried out in the system.
-    Done,
-    /// The system holds no data on the data subject.
-    NothingHeld,
-    /// The system's owner was instructed to carry out the request, and has not confirmed it.
-    Notified,
-}
-
-impl StepView {
-    /// Returns whether staff can complete the step now.
-    #[must_use]
-    pub fn is_open_task(&self) -> bool {
-        self.manual
-            && self.state == StepState::Ready
-            && !self.retired
-            && self.target_failure.is_none()
-    }
-
-    /// Returns the statement with which a user completed the step.
-    #[must_use]
-    pub fn task_result(&self) -> Option<TaskResult> {
-        TaskResult::deserialize(self.evidence.as_ref()?.0.get("attestation")?).ok()
-    }
-}
-
-impl Workflow {
-    /// Returns the names and settings of the manual targets.
-    pub fn manual_targets(&self) -> impl Iterator<Item = (&str, &ManualTarget)> {
-        let targets = self.targets.iter();
-        targets.filter_map(|target| match &target.system {
-            System::Manual(manual) => Some((target.name.as_str(), manual)),
-            _ => None,
-        })
-    }
-
-    #[must_use]
-    pub fn manual_target(&self, name: &str) -> Option<&ManualTarget> {
-        self.manual_targets()
-            .find_map(|(target, manual)| (target == name).then_some(manual))
-    }
-}
 
 impl Ledger {
     /// Returns up to `limit` requests with an open task at `target`, in deadline order after the

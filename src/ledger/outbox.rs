@@ -12,13 +12,13 @@ use tokio_postgres::types::{ToSql, Type};
 use uuid::Uuid;
 
 use super::Ledger;
-use super::actions::Letter;
 use super::encryption::Keyring;
 use super::error::LedgerError;
 use super::json::{decode_error, decode_json, parse_variant};
 use super::pool::Query;
-use super::types::RequestView;
-use crate::notices::{NoticeFailure, NoticeState, Recipient};
+use domicile_requests::actions::Letter;
+use domicile_requests::notices::{NoticeFailure, NoticeState, Recipient};
+use domicile_requests::view::RequestView;
 
 const CLAIM_QUERY: Query = Query {
     sql: "SELECT letter, request_view, claimed_at, epoch, wrapped_key, recipient FROM worker.claim_notices($1)",

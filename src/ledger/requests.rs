@@ -15,9 +15,10 @@ use super::Ledger;
 use super::error::LedgerError;
 use super::json::{decode_error, decode_json, parse_variant, variant_name};
 use super::pool::Query;
-use super::types::{Cursor, ListFilter, RequestSummary, RequestView};
-use crate::model::RequestState;
-use crate::workflow_file::Target;
+use super::types::{Cursor, ListFilter, RequestSummary};
+use domicile_requests::model::RequestState;
+use domicile_requests::view::RequestView;
+use domicile_requests::workflow_file::Target;
 
 /// The maximum number of requests whose steps are retired in one transaction.
 const RETIRE_BATCH_SIZE: i32 = 1_000;

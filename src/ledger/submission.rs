@@ -16,11 +16,11 @@ use uuid::Uuid;
 use super::Ledger;
 use super::error::LedgerError;
 use super::json::variant_name;
-use super::operations::TargetCapabilities;
 use super::pool::Query;
 use super::requests::target_params;
 use super::types::{EncryptedSubmission, SubmitResult};
-use crate::workflow_file::Target;
+use domicile_requests::operations::TargetCapabilities;
+use domicile_requests::workflow_file::Target;
 
 /// The maximum number of submissions in one call.
 pub const MAX_SUBMISSIONS_PER_BATCH: usize = 1_000;

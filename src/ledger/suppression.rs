@@ -17,13 +17,13 @@ use tokio_postgres::types::{ToSql, Type};
 use uuid::Uuid;
 
 use crate::encryption::Keyring;
-use crate::identifier_variants::normalize;
 use crate::json::{decode_error, decode_json, encode_bytea};
-use crate::model::Identifiers;
 use crate::pool::Query;
 use crate::standby_reads::{LedgerReader, MAX_FRESH_AGE, OwnedParams, select_with_lsn};
-use crate::workflow_file::Workflow;
 use crate::{Ledger, LedgerError};
+use domicile_requests::identifier_variants::normalize;
+use domicile_requests::model::Identifiers;
+use domicile_requests::workflow_file::Workflow;
 
 const CONNECTIONS_PER_INSTANCE: usize = 4;
 

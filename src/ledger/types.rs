@@ -16,13 +16,12 @@ use serde::Deserialize;
 use uuid::Uuid;
 
 use crate::key_pins::KeyFingerprint;
-use crate::model::{
-    Acceptance, Channel, Evidence, FinalOutcome, Finding, Omission, PrivacyRequestKind,
-    RequestState,
-};
-use crate::operations::{Operation, WaitingFor};
-use domicile_api::rights_targets::OptOutPurpose;
 use domicile_api::rights_workflow::Regime;
+use domicile_requests::model::{
+    Acceptance, Channel, Evidence, FinalOutcome, Finding, PrivacyRequestKind, RequestState,
+};
+use domicile_requests::operations::Operation;
+use domicile_requests::view::FailureSummary;
 
 /// An HMAC-SHA256 under the workflow's hash key.
 pub type KeyedHash = [u8; 32];
@@ -66,10 +65,10 @@ pub struct EncryptedSubmission {
     /// The name and keyed hash of each identifier value.
     pub hashes: Vec<(String, KeyedHash)>,
     /// For each identifier value, the first 16 bytes of the keyed hash of its normalized form. The
-    /// desk searches by these. The hashes of any [folded](crate::identifier_variants::fold) forms
+    /// desk searches by these. The hashes of any [folded](domicile_requests::identifier_variants::fold) forms
     /// follow, for legal holds.
     pub search_hashes: Vec<[u8; 16]>,
-    /// The serialized [options](crate::model::SubmissionOptions).
+    /// The serialized [options](domicile_requests::model::SubmissionOptions).
     pub options: serde_json::Map<String, serde_json::Value>,
 }
 
@@ -102,106 +101,6 @@ pub enum ActionOutcome {
     NotFound,
     /// The acting user submitted the request, so another user must approve it.
     SelfApprovalDenied,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum StepState {
-    /// The step waits for approval, identity resolution, corrected values or a legal hold.
-    Parked,
-    /// A worker can claim the step.
-    Ready,
-    /// A worker holds the step's lease.
-    Leased,
-    /// The step is waiting for a retry, or for its settle period to end.
-    Waiting,
-    /// The step finished with evidence.
-    Done,
-}
-
-/// The reason why steps at a target fail or cannot run.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-pub struct FailureSummary {
-    /// A reason code.
-    pub reason: String,
-    /// The problem, its location and its remedy. May name objects, but never contains data values.
-    #[serde(default)]
-    pub detail: String,
-}
-
-/// A step as the gateway and the desk show it.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-pub struct StepView {
-    pub target: String,
-    /// The regions whose workers may access the target.
-    pub regions: Vec<String>,
-    /// Unset for erasures and exports.
-    #[serde(default)]
-    pub operation: Option<Operation>,
-    /// Whether staff complete the step.
-    #[serde(default)]
-    pub manual: bool,
-    pub state: StepState,
-    /// Whether the erasure was verified once, and awaits a second probe after the settle period.
-    #[serde(default)]
-    pub settling: bool,
-    /// The number of times that the step was claimed.
-    pub attempts: u32,
-    /// The number of failed attempts.
-    pub failures: u32,
-    /// The reason code of the last failure.
-    #[serde(default)]
-    pub last_failure: Option<String>,
-    /// The connector's description of the last failure and its remedy.
-    #[serde(default)]
-    pub detail: Option<String>,
-    /// Whether the target was removed from the workflow, so that no worker processes the step.
-    #[serde(default)]
-    pub retired: bool,
-    /// Set if a failure of the whole target blocks the step.
-    #[serde(default)]
-    #[serde(rename = "held_up")]
-    pub target_failure: Option<FailureSummary>,
-    /// When the lease expires or the wait ends.
-    #[serde(default)]
-    pub due_at: Option<Timestamp>,
-    /// Set once the step is done. `ledger.rename_new_outcomes` explains the alias.
-    #[serde(default, alias = "result")]
-    pub outcome: Option<FinalOutcome>,
-    #[serde(default)]
-    pub evidence: Option<Evidence>,
-    /// The data that the target's rules omit, and that the outcome and evidence therefore do not
-    /// cover. Set only for finished steps.
-    #[serde(default)]
-    pub omissions: Vec<Omission>,
-    #[serde(default)]
-    pub finished_at: Option<Timestamp>,
-}
-
-impl StepView {
-    /// Returns whether the step only looks up identifiers for the request's other steps.
-    #[must_use]
-    pub fn is_resolution(&self) -> bool {
-        self.operation == Some(Operation::Resolve)
-    }
-}
-
-/// A user's decision that closed a request.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-pub struct Decision {
-    /// The user's name, as authenticated by the gateway.
-    pub by: String,
-    /// The time of the decision, by the ledger's clock.
-    pub at: Timestamp,
-    /// The outcome code of a request that was executed manually or refused.
-    #[serde(default)]
-    pub outcome: Option<String>,
-    /// The reason code of a refusal.
-    #[serde(default)]
-    pub reason: Option<String>,
-    /// The section of the law that permits the refusal.
-    #[serde(default)]
-    pub section: Option<String>,
 }
 
 /// The metadata that is needed to read a finished export.
@@ -247,73 +146,6 @@ pub enum StoreChunkResult {
     LeaseLost,
     /// The request's export has reached the limit of 1 GiB.
     TooLarge,
-}
-
-/// A request as the gateway and the desk show it. Contains no identifiers.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-pub struct RequestView {
-    pub id: Uuid,
-    pub kind: PrivacyRequestKind,
-    /// The applicable laws. Kept as strings, because a newer gateway may use a regime that this
-    /// release does not know.
-    pub regimes: Vec<String>,
-    pub channel: Channel,
-    pub state: RequestState,
-    /// The time of receipt, from which the deadlines are computed.
-    pub received_at: Timestamp,
-    /// The deadline for acknowledging receipt, if a law sets one.
-    #[serde(default)]
-    pub acknowledge_by: Option<Timestamp>,
-    /// The legal deadline, before any extension.
-    pub answer_by: Timestamp,
-    /// The legal deadline after the extension.
-    #[serde(default)]
-    pub extended_to: Option<Timestamp>,
-    #[serde(default)]
-    pub extension_reason: Option<String>,
-    /// When the audit log recorded the open request's extension notice as sent.
-    #[serde(default)]
-    pub extension_notice_at: Option<Timestamp>,
-    /// When the export expires.
-    #[serde(default)]
-    pub fetch_by: Option<Timestamp>,
-    #[serde(default)]
-    pub closed_at: Option<Timestamp>,
-    /// The letters that are sent by email, oldest first. Empty if staff send the letters.
-    #[serde(default)]
-    pub notices: Vec<crate::notices::NoticeView>,
-    #[serde(default)]
-    pub appeal: crate::appeals::AppealLinks,
-    /// Set if a user closed or refused the request.
-    #[serde(default)]
-    pub decision: Option<Decision>,
-    /// The staff member to whom the open request is assigned.
-    #[serde(default)]
-    pub assignee: Option<String>,
-    /// The number of staff notes.
-    #[serde(default)]
-    pub note_count: u32,
-    /// Whether the request is done at every target, but held in review because of an unaccepted
-    /// omission.
-    #[serde(default)]
-    pub held: bool,
-    #[serde(default)]
-    pub waiting_for: Option<WaitingFor>,
-    /// The purposes of an opt-out.
-    #[serde(default)]
-    pub purposes: Vec<OptOutPurpose>,
-    #[serde(default)]
-    pub source: Option<crate::model::OptOutSource>,
-    /// Any identity resolution, and then one step for each target that can carry out the request.
-    pub steps: Vec<StepView>,
-}
-
-impl RequestView {
-    /// Returns the legal deadline, including any extension.
-    #[must_use]
-    pub fn deadline(&self) -> Timestamp {
-        self.extended_to.unwrap_or(self.answer_by)
-    }
 }
 
 /// A filter for the gateway's request list.
@@ -436,7 +268,7 @@ pub struct FinishedStep {
     /// For a step that is not done, the evidence of unverified erasures, which the next claim
     /// receives. `None` keeps the stored evidence.
     pub unverified_evidence: Option<Evidence>,
-    /// The [digest](crate::workflow_file::Target::rules_digest) of the rules that the worker
+    /// The [digest](domicile_requests::workflow_file::Target::rules_digest) of the rules that the worker
     /// applied.
     pub rules_digest: Option<Arc<str>>,
 }

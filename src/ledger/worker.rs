@@ -23,15 +23,15 @@ use uuid::Uuid;
 use super::Ledger;
 use super::error::LedgerError;
 use super::json::{decode_error, decode_json, parse_variant};
-use super::operations::TargetCapabilities;
 use super::pool::Query;
 use super::requests::target_params;
 use super::types::{
     AttemptResult, BatchStats, ClaimedStep, FinishedStep, Lease, LedgerCounts, StepId,
 };
-use crate::model::{Evidence, FinalOutcome, Finding};
-use crate::workflow_file::{LostKeys, Target};
 use domicile_api::rights_workflow::AcceptedOmission;
+use domicile_requests::model::{Evidence, FinalOutcome, Finding};
+use domicile_requests::operations::TargetCapabilities;
+use domicile_requests::workflow_file::{LostKeys, Target};
 
 const CLAIM_QUERY: Query = Query {
     sql: "SELECT *, (SELECT worker.held_subjects_digest($1)) AS holds FROM worker.claim_erasures($1, $2, $3, $4, $5, $6)",
@@ -628,7 +628,7 @@ fn parse_flags(expected_len: usize, rows: &[Row]) -> Result<Vec<bool>, LedgerErr
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::Evidence;
+    use domicile_requests::model::Evidence;
 
     #[test]
     fn retries_step_without_evidence_or_legal_section() {

@@ -2,9 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use domicile_ledger::manual_tasks::TaskResult;
-use domicile_ledger::model::{Evidence, FinalOutcome, PrivacyRequestKind, RequestState};
-use domicile_ledger::{RequestView, StepView};
+use domicile_requests::model::{Evidence, FinalOutcome, PrivacyRequestKind, RequestState};
+use domicile_requests::view::{RequestView, StepView, TaskResult};
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Caveat {

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use anyhow::{Context as _, bail};
-use domicile_ledger::actions::Letter;
+use domicile_requests::actions::Letter;
 use domicile_shared::files::read_bounded;
 use jiff::civil::Date;
 use jiff::fmt::strtime;

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use domicile_ledger::RequestView;
-use domicile_ledger::actions::Letter;
-use domicile_ledger::model::{FinalOutcome, PrivacyRequestKind, RequestState};
+use domicile_requests::actions::Letter;
+use domicile_requests::model::{FinalOutcome, PrivacyRequestKind, RequestState};
+use domicile_requests::view::RequestView;
 use jiff::Timestamp;
 use jiff::civil::Date;
 

@@ -22,10 +22,10 @@ mod opt_outs;
 mod remedies;
 mod retained_data;
 
-use domicile_ledger::RequestView;
-use domicile_ledger::actions::{AuditEvent, Letter};
-use domicile_ledger::deadline_extension::extended_deadline;
-use domicile_ledger::model::PrivacyRequestKind;
+use domicile_requests::actions::{AuditEvent, Letter};
+use domicile_requests::deadline_extension::extended_deadline;
+use domicile_requests::model::PrivacyRequestKind;
+use domicile_requests::view::RequestView;
 use jiff::Timestamp;
 use jiff::civil::Date;
 

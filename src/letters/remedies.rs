@@ -3,8 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use domicile_ledger::RequestView;
-use domicile_ledger::model::PrivacyRequestKind;
+use domicile_requests::model::PrivacyRequestKind;
+use domicile_requests::view::RequestView;
 
 /// Most US state laws require an appeal process. The default letters offer one under every law.
 const APPEAL_PARAGRAPH: &str = "If you disagree with this decision, you can appeal it. To appeal, reply to this message with your \

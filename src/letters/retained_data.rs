@@ -2,10 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use domicile_ledger::exceptions::explain_exception;
-use domicile_ledger::manual_tasks::TaskResult;
-use domicile_ledger::model::{Evidence, FinalOutcome};
-use domicile_ledger::{RequestView, StepView};
+use domicile_requests::exceptions::explain_exception;
+use domicile_requests::model::{Evidence, FinalOutcome};
+use domicile_requests::view::{RequestView, StepView, TaskResult};
 
 use crate::REASON_PLACEHOLDER;
 use crate::caveats::retirement_reason;

@@ -13,8 +13,9 @@ use tokio::sync::Semaphore;
 use super::backoff::LEDGER_RETRY_DELAY;
 use domicile_connectors::{ExportWriter, FailureReason, TargetError};
 use domicile_ledger::encryption::ChunkKey;
-use domicile_ledger::export_format::{self, CHUNK_BYTES, FrameTag, MAX_RECORD_BYTES};
 use domicile_ledger::{ClaimedStep, Ledger, LedgerError, StoreChunkResult};
+use domicile_requests::export_format;
+use domicile_requests::export_format::{CHUNK_BYTES, FrameTag, MAX_RECORD_BYTES};
 
 /// Maximum number of files per target. The gateway keeps the list of files in memory when it builds
 /// the export ZIP.

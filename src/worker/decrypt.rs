@@ -7,7 +7,7 @@ use tracing::warn;
 use domicile_connectors::{FailureReason, TargetError};
 use domicile_ledger::ClaimedStep;
 use domicile_ledger::encryption::{CryptoError, Keyring};
-use domicile_ledger::model::{Identifiers, PrivacyRequestKind};
+use domicile_requests::model::{Identifiers, PrivacyRequestKind};
 
 /// Returns the identifiers of the step's data subject. Fails if the request is not of
 /// `expected_kind` or cannot be decrypted.

@@ -16,7 +16,7 @@
 
 use serde_json::{Map, Value};
 
-use domicile_ledger::model::Evidence;
+use domicile_requests::model::Evidence;
 
 /// Holds the evidence of the first and the last erasure.
 const ERASED_KEY: &str = "erased";

@@ -30,9 +30,9 @@ use domicile_connectors::guards::TargetVersion;
 use domicile_connectors::{Connector, FailureReason, Subject, TargetError};
 use domicile_ledger::encryption::Keyring;
 use domicile_ledger::log_fields::batch_span;
-use domicile_ledger::model::{FinalOutcome, PrivacyRequestKind};
-use domicile_ledger::workflow_file::Target;
 use domicile_ledger::{ClaimedStep, Ledger, LedgerError};
+use domicile_requests::model::{FinalOutcome, PrivacyRequestKind};
+use domicile_requests::workflow_file::Target;
 
 /// Minimum interval after an empty claim, regardless of notifications. Most notifications are for
 /// erasure requests.

@@ -10,9 +10,8 @@ use domicile_api::rights_targets::OptOutPurpose;
 use domicile_connectors::{
     Connector, ExportWriter, FailureReason, Presence, Residue, Subject, SubjectResults, TargetError,
 };
-use domicile_ledger::corrections::CorrectionValues;
-use domicile_ledger::model::{Evidence, Finding, Identifiers};
-use domicile_ledger::workflow_file::Resolution;
+use domicile_requests::model::{CorrectionValues, Evidence, Finding, Identifiers};
+use domicile_requests::workflow_file::Resolution;
 
 /// A connector that fails every call.
 pub struct FailingConnector(TargetError);

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use domicile_api::rights_targets::Resolution;
 use domicile_connectors::{FailureReason, TargetError};
-use domicile_ledger::model::Identifiers;
-use domicile_ledger::resolution::{AccountSearch, FoundAccounts, account_key, share_value};
+use domicile_requests::model::Identifiers;
+use domicile_requests::resolution::{AccountSearch, FoundAccounts, account_key, share_value};
 use tracing::warn;
 
 use super::breaker::MAX_LOGIN_RETRY_INTERVAL;

@@ -87,8 +87,8 @@ use domicile_connectors::{Connector, ConnectorLimits};
 use domicile_ledger::Ledger;
 use domicile_ledger::encryption::Keyring;
 use domicile_ledger::log_fields::target_span;
-use domicile_ledger::operations::{Operation, TargetCapabilities};
-use domicile_ledger::workflow_file::{self, Target, Workflow};
+use domicile_requests::operations::{Operation, TargetCapabilities};
+use domicile_requests::workflow_file::{Target, Workflow};
 use domicile_shared::http::serve_routes;
 use domicile_shared::log_format::set_process_field;
 
@@ -259,7 +259,7 @@ impl Worker {
     /// Reads the workflow configuration and the keyring. No step is claimed until both are
     /// available.
     fn load_config(&self) -> anyhow::Result<(Workflow, Keyring)> {
-        let workflow = workflow_file::read(&self.args.config)?;
+        let workflow = domicile_ledger::read_workflow(&self.args.config)?;
         let keys = match self.keys.get() {
             Some(keys) => keys.clone(),
             None => {

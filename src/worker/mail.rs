@@ -16,11 +16,11 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use domicile_ledger::encryption::Keyring;
-use domicile_ledger::notices::{NoticeFailure, NoticeState};
 use domicile_ledger::outbox::{ClaimedNotice, NoticeResult};
-use domicile_ledger::workflow_file::{Mail, Workflow};
 use domicile_ledger::{Ledger, LedgerError, retry_while_unavailable};
 use domicile_letters::{CustomTemplates, DEFAULT_LANGUAGE};
+use domicile_requests::notices::{NoticeFailure, NoticeState};
+use domicile_requests::workflow_file::{Mail, Workflow};
 use domicile_shared::backoff::Backoff;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};

@@ -21,8 +21,8 @@ use tracing::{debug, info, warn};
 
 use domicile_ledger::encryption::Keyring;
 use domicile_ledger::legal_holds::today;
-use domicile_ledger::workflow_file::{LostKeys, Workflow};
 use domicile_ledger::{Ledger, LedgerError};
+use domicile_requests::workflow_file::{LostKeys, Workflow};
 
 /// Average interval between purges. The first purge runs about a minute after startup.
 const PURGE_INTERVAL: Duration = Duration::from_secs(3_600);

@@ -25,10 +25,10 @@ use prometheus_client::registry::{Registry, Unit};
 
 use super::breaker::BreakerState;
 use domicile_connectors::FailureReason;
-use domicile_ledger::model::FinalOutcome;
-use domicile_ledger::notices::NoticeState;
 use domicile_ledger::outbox::NoticeResult;
-use domicile_ledger::workflow_file::Target;
+use domicile_requests::model::FinalOutcome;
+use domicile_requests::notices::NoticeState;
+use domicile_requests::workflow_file::Target;
 
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
 struct TaskLabels {
@@ -441,7 +441,7 @@ impl TargetMetrics<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use domicile_ledger::workflow_file::System;
+    use domicile_requests::workflow_file::System;
 
     #[test]
     fn exports_series_that_alerts_and_dashboards_use() {

@@ -15,13 +15,15 @@ use super::results::claimed_at;
 use super::step_outcome::{StepOutcome, failure_scope};
 use domicile_api::rights_targets::OptOutPurpose;
 use domicile_connectors::{Connector, FailureReason, Subject, SubjectResults, TargetError};
-use domicile_ledger::corrections::CorrectionValues;
 use domicile_ledger::encryption::Keyring;
-use domicile_ledger::erasure_journal::REQUEST_ID_NAME;
-use domicile_ledger::model::{Evidence, FinalOutcome, Identifiers, PrivacyRequestKind};
-use domicile_ledger::operations::{Operation, OperationStep, TargetCapabilities};
-use domicile_ledger::workflow_file::{Target, Workflow};
+use domicile_ledger::operations::OperationStep;
 use domicile_ledger::{ClaimedStep, Ledger};
+use domicile_requests::erasure_journal::REQUEST_ID_NAME;
+use domicile_requests::model::{
+    CorrectionValues, Evidence, FinalOutcome, Identifiers, PrivacyRequestKind,
+};
+use domicile_requests::operations::{Operation, TargetCapabilities};
+use domicile_requests::workflow_file::{Target, Workflow};
 
 /// How long a worker's configuration may lag behind that of the gateway that accepted a request.
 const MAX_CONFIG_LAG: SignedDuration = SignedDuration::from_mins(5);

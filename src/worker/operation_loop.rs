@@ -27,8 +27,9 @@ use super::step_outcome::{StepOutcome, estimate_database_time};
 use super::wakeups::WakeupReceiver;
 use domicile_connectors::FailureReason;
 use domicile_ledger::log_fields::batch_span;
-use domicile_ledger::operations::{Operation, OperationStep};
+use domicile_ledger::operations::OperationStep;
 use domicile_ledger::{AttemptResult, WorkNotifier};
+use domicile_requests::operations::Operation;
 
 /// The loop of one operation at one target.
 pub struct OperationLoop {

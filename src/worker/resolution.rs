@@ -6,10 +6,10 @@ use std::time::Duration;
 use domicile_api::rights_targets::{NoAccountAction, Resolution, TableErasure};
 use domicile_connectors::{AccountTable, Connector, FailureReason, SubjectResults, TargetError};
 use domicile_ledger::encryption::Keyring;
-use domicile_ledger::model::{Evidence, PrivacyRequestKind};
-use domicile_ledger::resolution::{AccountSearch, FoundAccounts};
-use domicile_ledger::workflow_file::{Target, Workflow};
 use domicile_ledger::{ClaimedStep, Ledger, retry_while_unavailable};
+use domicile_requests::model::{Evidence, PrivacyRequestKind};
+use domicile_requests::resolution::{AccountSearch, FoundAccounts};
+use domicile_requests::workflow_file::{Target, Workflow};
 
 /// A backstop. While the ledger is unavailable, the lease expires first and cancels the batch.
 const LEDGER_TIMEOUT: Duration = Duration::from_secs(60);

@@ -20,8 +20,8 @@ use super::metrics::TargetMetrics;
 use super::step_outcome::{StepOutcome, estimate_database_time};
 use domicile_connectors::TargetError;
 use domicile_ledger::log_fields::RequestIds;
-use domicile_ledger::model::Evidence;
 use domicile_ledger::{AttemptResult, BatchStats, ClaimedStep, FinishedStep, Ledger, LedgerError};
+use domicile_requests::model::Evidence;
 
 /// How long to retry while the ledger is unavailable. This exceeds the lease duration, because a
 /// result is accepted until another worker claims the step.

@@ -26,9 +26,9 @@ use super::metrics::Metrics;
 use super::step_outcome::failure_scope;
 use domicile_connectors::guards::TargetVersion;
 use domicile_connectors::{Connector, FailureReason, TargetError};
-use domicile_ledger::model::{Finding, Severity};
-use domicile_ledger::workflow_file::{Target, Workflow};
 use domicile_ledger::{Ledger, LedgerError, UPDATE_BATCH_SIZE};
+use domicile_requests::model::{Finding, Severity};
+use domicile_requests::workflow_file::{Target, Workflow};
 
 /// Approximate interval between checks. Unchanged findings are reported to the ledger again after
 /// this time.

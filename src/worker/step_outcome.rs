@@ -20,7 +20,7 @@ use std::time::Duration;
 use super::bisection::FailureScope;
 use super::evidence::merge_evidence;
 use domicile_connectors::{FailureReason, Residue, TargetError};
-use domicile_ledger::model::{Evidence, FinalOutcome};
+use domicile_requests::model::{Evidence, FinalOutcome};
 
 /// Classifies a failure by whether a single data subject in a batch can have caused it.
 #[must_use]

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use domicile_ledger::workflow_file::Target;
+use domicile_requests::workflow_file::Target;
 
 /// The difference between the running and the desired targets.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -43,7 +43,7 @@ pub fn diff_targets(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use domicile_ledger::workflow_file::System;
+    use domicile_requests::workflow_file::System;
     use proptest::prelude::*;
 
     fn arbitrary_target() -> impl Strategy<Value = Target> {

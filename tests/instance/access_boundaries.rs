@@ -9,8 +9,8 @@ use domicile::api::privacy_data_store::TableAccess;
 use domicile::backup::erasure_journal::{JournalBatch, JournalRow};
 use domicile::cli::psql::{PsqlArgs, pod_command};
 use domicile::erasure::{Connector, ConnectorLimits, Presence, Subject};
-use domicile::ledger::model::Identifiers;
-use domicile::ledger::workflow_file::{System, Target};
+use domicile::requests::model::Identifiers;
+use domicile::requests::workflow_file::{System, Target};
 use domicile::shared::postgres::StoreDatabase;
 
 use crate::backup::wait_for_archive;

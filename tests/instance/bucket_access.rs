@@ -4,7 +4,7 @@ use std::path::Path;
 
 use domicile::backup::bucket::BackupBucket;
 use domicile::backup::mounted_secret::{BackupDestination, BucketCredentials};
-use domicile::ledger::workflow_file::ObjectStore;
+use domicile::requests::workflow_file::ObjectStore;
 
 #[derive(Clone)]
 pub struct BucketAccess {

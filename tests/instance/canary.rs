@@ -6,7 +6,7 @@ use domicile::api::privacy_data_store::InstanceRole;
 use domicile::cli::report::postgres::DIAGNOSTICS_SQL;
 use domicile::cli::{blocked, slow};
 use domicile::erasure::{ExportWriter, Subject};
-use domicile::ledger::model::Identifiers;
+use domicile::requests::model::Identifiers;
 use domicile::shared::target_error::TargetError;
 use futures::future::BoxFuture;
 use serde_json::Value;

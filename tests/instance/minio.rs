@@ -8,7 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use domicile::api::secrets::files;
 use domicile::backup::mounted_secret::BucketCredentials;
 use domicile::cloud::http::{BufferedResponse, HttpClient};
-use domicile::ledger::workflow_file::ObjectStore;
+use domicile::requests::workflow_file::ObjectStore;
 use domicile_test_support::cloud_storage::CloudServices;
 use md5::{Digest as _, Md5};
 use nix::sys::signal::{Signal, kill};

@@ -15,9 +15,9 @@ use domicile::erasure::opt_out::{SqlOptOuts, apply_opt_outs};
 use domicile::erasure::{
     Connector as _, ConnectorLimits, PostgreSqlConnector, Presence, SocketAddress, Subject,
 };
-use domicile::ledger::model::Identifiers;
-use domicile::ledger::workflow_file::{System, Target};
 use domicile::operator::backup::store::source_journal;
+use domicile::requests::model::Identifiers;
+use domicile::requests::workflow_file::{System, Target};
 use domicile::shared::encryption::encrypt;
 use domicile::shared::lsn::parse_lsn;
 use domicile::shared::postgres::StoreDatabase;

@@ -22,8 +22,9 @@ mod submission;
 
 use std::time::Duration;
 
-use domicile::ledger::model::{FinalOutcome, Identifiers, PrivacyRequestKind, Submission};
-use domicile::ledger::{AttemptResult, RequestAction};
+use domicile::ledger::AttemptResult;
+use domicile::requests::actions::RequestAction;
+use domicile::requests::model::{FinalOutcome, Identifiers, PrivacyRequestKind, Submission};
 use jiff::Timestamp;
 use nix::sys::signal::Signal;
 use serde_json::json;

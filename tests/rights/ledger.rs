@@ -35,8 +35,8 @@ mod upgrades;
 
 use std::time::Duration;
 
-use domicile::ledger::model::{Evidence, FinalOutcome};
 use domicile::ledger::{AttemptResult, ClaimedStep, FinishedStep, Ledger};
+use domicile::requests::model::{Evidence, FinalOutcome};
 
 /// Longer than the test timeout, so that no lease expires by accident.
 const LEASE_DURATION: Duration = Duration::from_secs(600);

@@ -2,8 +2,8 @@
 
 use domicile::ledger::casework::Casework;
 use domicile::ledger::legal_holds::HoldPlacement;
-use domicile::ledger::model::PrivacyRequestKind;
-use domicile::ledger::workflow_file::Workflow;
+use domicile::requests::model::PrivacyRequestKind;
+use domicile::requests::workflow_file::Workflow;
 use jiff::SignedDuration;
 use redis::AsyncCommands as _;
 use serde_json::{Value, from_value, json};

@@ -3,8 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use domicile::ledger::model::{FinalOutcome, RequestState};
-use domicile::ledger::{ActionOutcome, RequestAction, RequestView, StepState};
+use domicile::ledger::ActionOutcome;
+use domicile::requests::actions::RequestAction;
+use domicile::requests::model::{FinalOutcome, RequestState};
+use domicile::requests::view::{RequestView, StepState};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 use uuid::Uuid;

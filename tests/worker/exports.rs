@@ -2,7 +2,7 @@
 
 use std::io::{Cursor, Read as _};
 
-use domicile::ledger::workflow_file::Workflow;
+use domicile::requests::workflow_file::Workflow;
 use serde_json::{Value, json};
 use tokio_postgres::Client;
 

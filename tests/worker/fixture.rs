@@ -223,7 +223,7 @@ impl WorkerFixture {
         let gateway_tls = root.join("gateway-tls");
         ca.write_tls_secret(&gateway_tls, &role(WORKFLOW, Role::Gateway));
         let (gateway, gateway_port) = gateway_process(&ca, &root);
-        let workflow: domicile::ledger::workflow_file::Workflow =
+        let workflow: domicile::requests::workflow_file::Workflow =
             serde_json::from_value(workflow_json).unwrap();
         let ledger_client = Ledger::new(
             &workflow.ledger,

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use domicile::api::PrivacyDataStore;
 use domicile::api::names::rights::{Role, role};
-use domicile::ledger::model::RequestState;
 use domicile::operator::workflow::clusters::publish;
+use domicile::requests::model::RequestState;
 use domicile_coordination::workflow::{
     self as records, DeclaredTarget, MergedWorkflow, RevisionBounds, WorkflowDeclaration,
 };

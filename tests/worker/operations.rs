@@ -1,7 +1,7 @@
 //! Tests the failure handling of the loop that executes opt-outs, corrections and resolutions.
 
 use domicile::api::rights_targets::OptOutPurpose;
-use domicile::ledger::model::{FinalOutcome, PrivacyRequestKind, RequestState};
+use domicile::requests::model::{FinalOutcome, PrivacyRequestKind, RequestState};
 use jiff::SignedDuration;
 use serde_json::json;
 

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use domicile::api::rights_workflow::Regime;
-use domicile::ledger::model::{Channel, Identifiers, PrivacyRequestKind, Submission};
-use domicile::ledger::workflow_file::Target;
 use domicile::ledger::{EncryptedSubmission, SubmitResult};
+use domicile::requests::model::{Channel, Identifiers, PrivacyRequestKind, Submission};
+use domicile::requests::workflow_file::Target;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::json;
 use tokio_postgres::Client;

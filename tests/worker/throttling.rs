@@ -1,7 +1,6 @@
 //! Tests that a worker yields to the other writers on the ledger's store, unless a deadline is near.
 
 use domicile::api::names::rights::{Role, role};
-use domicile::ledger::workflow_file;
 use domicile::shared::postgres::PgConnector;
 use jiff::SignedDuration;
 use uuid::Uuid;
@@ -23,7 +22,7 @@ async fn throttling_yields_to_other_writers_unless_deadline_is_near() {
     let fixture = WorkerFixture::new(1, &serde_json::json!([shop_target()])).await;
     let ledger = fixture.ledger_admin().await;
     ledger.batch_execute(SLOW_COMMITS_SQL).await.unwrap();
-    let workflow = workflow_file::read(&fixture.config_path).unwrap();
+    let workflow = domicile::ledger::read_workflow(&fixture.config_path).unwrap();
     let tls = fixture.dir.path().join("gateway-tls");
     let gateway = PgConnector::for_store(
         &workflow.ledger,

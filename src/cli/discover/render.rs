@@ -4,7 +4,7 @@ use super::manifests::DeclaredTarget;
 use crate::terminal_text::TerminalText;
 use crate::text_table::format_table;
 use domicile_erasure::dry_run::{Cause, DryRun, RowEffect};
-use domicile_ledger::model::{Finding, Severity};
+use domicile_requests::model::{Finding, Severity};
 
 pub fn has_drift(findings: &[Finding]) -> bool {
     findings.iter().any(|f| f.severity != Severity::Advice)

@@ -6,7 +6,7 @@
 //! releases may add keys. An unknown key gets a label that is derived from the key. Names of
 //! tables, topics and key patterns are shown unchanged.
 
-use domicile_ledger::evidence_labels::{
+use domicile_requests::evidence_labels::{
     format_inline, format_unix_time, has_fields, label, sorted_fields,
 };
 use serde_json::{Map, Value};

@@ -119,7 +119,7 @@ fn shows_target_failures_and_required_actions() {
 
 #[test]
 fn shows_grant_of_store_as_pending() {
-    let remedy = domicile_ledger::model::PENDING_GRANT;
+    let remedy = domicile_requests::model::PENDING_GRANT;
     let detail = format!("the worker's role cannot delete from customer: {remedy}");
     let failure = json!({ "reason": "refused", "detail": detail });
     let mut counts = legacy_counts();

@@ -14,7 +14,7 @@ use super::{RequestsSnapshot, format_duration, unhealthy_conditions};
 use crate::terminal_text::TerminalText;
 use domicile_api::names;
 use domicile_gateway::api_types::{HeldUp, RequestCounts, TargetCounts};
-use domicile_ledger::model::is_pending_grant;
+use domicile_requests::model::is_pending_grant;
 
 /// Renders the snapshot as text. Falls back to the workflow's status if no gateway responded.
 #[must_use]

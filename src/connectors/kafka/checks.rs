@@ -10,7 +10,7 @@ use super::topic_rule::TopicRule;
 use super::{KafkaConnector, release_client, validate_cleanup_policy};
 use crate::legacy_text;
 use domicile_erasure::connector::{DEFAULT_RESIDUE_DAYS, rule_error_to_finding};
-use domicile_ledger::model::{Finding, Severity};
+use domicile_requests::model::{Finding, Severity};
 use domicile_shared::target_error::TargetError;
 
 impl KafkaConnector {

@@ -20,7 +20,7 @@ use super::client::{KafkaClient, TopicMetadata};
 use super::reader::{KeyStates, scan_keys};
 use super::{KafkaConnector, SubjectKeys, keys_for_rule, release_client};
 use domicile_erasure::connector::{Presence, Subject, SubjectResults, residue_or_default};
-use domicile_ledger::model::Evidence;
+use domicile_requests::model::Evidence;
 use domicile_shared::target_error::TargetError;
 
 /// The evidence key for the number of tombstones written, by topic name.

@@ -17,7 +17,7 @@ use domicile_cloud::token::TokenSource;
 use domicile_erasure::credentials::{
     CredentialsVersion, read_aws_signer, read_secret, read_target_ca,
 };
-use domicile_ledger::workflow_file::KafkaCluster;
+use domicile_requests::workflow_file::KafkaCluster;
 use domicile_shared::target_error::TargetError;
 
 const MSK_CONNECT_ACTION: &str = "kafka-cluster:Connect";

@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use crate::templates::{IdentifierGuard, Template, expand_templates, spellings};
 use domicile_api::rights_targets::Topic;
-use domicile_ledger::model::Identifiers;
+use domicile_requests::model::Identifiers;
 use domicile_shared::target_error::TargetError;
 
 /// The rule that selects a data subject's records in one topic.

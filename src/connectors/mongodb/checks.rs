@@ -18,7 +18,7 @@ use super::queries::{SubjectQuery, erase_statements, only_filter_values};
 use crate::legacy_text;
 use domicile_api::rights_targets::CollectionErasure;
 use domicile_erasure::connector::rule_error_to_finding;
-use domicile_ledger::model::{Finding, Severity};
+use domicile_requests::model::{Finding, Severity};
 use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// Smaller collections are quick to scan, so no index is recommended for them.

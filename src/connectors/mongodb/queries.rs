@@ -14,7 +14,7 @@ use super::array_elements::{ElementSelector, FieldConditions, one_of};
 use super::values::{candidate_values, matches_any};
 use domicile_api::rights_targets::CollectionErasure;
 use domicile_erasure::identifiers::optional_values;
-use domicile_ledger::model::Identifiers;
+use domicile_requests::model::Identifiers;
 use domicile_shared::target_error::TargetError;
 
 /// The conditions by which one rule selects one data subject's documents.

@@ -19,7 +19,7 @@ use crate::shared_documents::{
 };
 use domicile_api::rights_targets::CollectionErasure;
 use domicile_erasure::connector::ConnectorLimits;
-use domicile_ledger::model::Finding;
+use domicile_requests::model::Finding;
 use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// The number of documents to sample from each end of a collection.

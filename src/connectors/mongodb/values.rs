@@ -11,7 +11,7 @@ use mongodb::bson::{Binary, Bson, Decimal128, Uuid, oid::ObjectId, uuid::UuidRep
 
 use crate::templates::spellings;
 use domicile_erasure::export_values::is_same_number;
-use domicile_ledger::identifier_variants::trim;
+use domicile_requests::identifier_variants::trim;
 
 /// The precision of Decimal128.
 const MAX_DECIMAL_DIGITS: usize = 34;

@@ -17,7 +17,7 @@ use domicile_api::rights_targets::TableErasure;
 use domicile_erasure::cascading_deletes::multi_party_warnings;
 use domicile_erasure::connector::{DEFAULT_RESIDUE_DAYS, rule_error_to_finding};
 use domicile_erasure::polymorphic_columns::{discriminator_column, missing_filter_finding};
-use domicile_ledger::model::{Finding, Severity};
+use domicile_requests::model::{Finding, Severity};
 use domicile_shared::target_error::TargetError;
 
 impl MySqlConnector {

@@ -10,7 +10,7 @@ use mysql_async::Value;
 use super::quote_identifier;
 use domicile_api::rights_targets::{Comparison, ComparisonMode};
 use domicile_erasure::identifier_formats::{normalize_numeric, parse_uuid, search_spellings};
-use domicile_ledger::identifier_variants::trim;
+use domicile_requests::identifier_variants::trim;
 
 /// Value lists are padded to one of these lengths, because each distinct length is another
 /// statement to prepare.

@@ -26,7 +26,7 @@ use domicile_erasure::connector::{Subject, SubjectResults};
 use domicile_erasure::guards::ErasureGuards;
 use domicile_erasure::joins::SHARED_ROWS_KEPT_KEY;
 use domicile_erasure::row_keys::put_keys;
-use domicile_ledger::model::{Evidence, Identifiers};
+use domicile_requests::model::{Evidence, Identifiers};
 use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// Maximum number of rows held in memory. A table with more matching rows is erased in several

@@ -31,7 +31,7 @@ use domicile_erasure::bisection::ConnectorError;
 use domicile_erasure::connector::Subject;
 use domicile_erasure::export::ExportWriter;
 use domicile_erasure::export_values::{self, CHUNK_SIZE};
-use domicile_ledger::model::Evidence;
+use domicile_requests::model::Evidence;
 use domicile_shared::target_error::TargetError;
 
 /// Longer values are not selected with their row, and are exported as files.

@@ -17,7 +17,7 @@ use domicile_erasure::guards::{
     ErasureGuards, HeldRows, TargetVersion, check_held_rows, retained_rows_error,
 };
 use domicile_erasure::row_keys::{keyed_rules, usable_keys};
-use domicile_ledger::model::Identifiers;
+use domicile_requests::model::Identifiers;
 
 const ACTION: &str = "check the rows that the erasure must not change";
 const MAX_KEYS_PER_QUERY: usize = 512;

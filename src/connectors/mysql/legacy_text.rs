@@ -3,7 +3,7 @@
 //!
 //! `spec.acceptedOmissions` can name an omission by its whole text. Changing a single character
 //! here would void such an acceptance and keep the target's requests open. New kinds of omissions
-//! need no entry. See [`domicile_ledger::model::Finding::legacy_detail`].
+//! need no entry. See [`domicile_requests::model::Finding::legacy_detail`].
 
 /// The server never purges its binary logs. `remedy` comes from
 /// [`super::binlog::BinlogRetention::Forever`], whose texts therefore must not change either.

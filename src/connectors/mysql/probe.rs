@@ -16,7 +16,7 @@ use super::shared_rows::Locking;
 use super::{MAX_BATCH_SIZE, MySqlConnector};
 use domicile_erasure::bisection::{BatchItem, ConnectorError, finalize_results};
 use domicile_erasure::connector::{Presence, Residue, Subject, SubjectResults, residue_or_default};
-use domicile_ledger::model::Evidence;
+use domicile_requests::model::Evidence;
 use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// The time after which a commit is on disk, whatever `innodb_flush_log_at_trx_commit` is.

@@ -23,7 +23,7 @@ use domicile_erasure::bisection::ConnectorError;
 use domicile_erasure::cascade_export::{self, CascadeExport};
 use domicile_erasure::coverage;
 use domicile_erasure::rule_graph::{ReadAccess, RuleGraph};
-use domicile_ledger::model::{Finding, Severity};
+use domicile_requests::model::{Finding, Severity};
 
 /// How long erasures reuse the foreign keys of unlisted tables. MariaDB opens every table of a
 /// database to list them.

@@ -14,7 +14,7 @@ use domicile_api::rights_targets::Resolution;
 use domicile_erasure::bisection::ConnectorError;
 use domicile_erasure::connector::{Subject, SubjectResults};
 use domicile_erasure::resolution::{AccountMatches, lookup_rules};
-use domicile_ledger::model::Identifiers;
+use domicile_requests::model::Identifiers;
 use domicile_shared::target_error::TargetError;
 
 impl MySqlConnector {

@@ -467,7 +467,7 @@ mod tests {
     use super::super::columns::ColumnMatcher;
     use super::*;
     use domicile_erasure::connector::Subject;
-    use domicile_ledger::model::Identifiers;
+    use domicile_requests::model::Identifiers;
 
     fn rule(table: &str, columns: &[&str], follows: &[(&[usize], &str)]) -> ResolvedRule {
         let text = ColumnType::Text {

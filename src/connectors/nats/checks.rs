@@ -10,7 +10,7 @@ use super::connection::NatsConnection;
 use super::stream::StreamInfo;
 use crate::legacy_text;
 use domicile_erasure::connector::DEFAULT_RESIDUE_DAYS;
-use domicile_ledger::model::{Finding, Severity};
+use domicile_requests::model::{Finding, Severity};
 use domicile_shared::target_error::{FailureReason, TargetError};
 
 impl NatsConnector {

@@ -14,7 +14,7 @@ use super::subjects::matches;
 use domicile_erasure::connector::Subject;
 use domicile_erasure::export::ExportWriter;
 use domicile_erasure::export_values::{CHUNK_SIZE, decode_payload, text_or_bytes};
-use domicile_ledger::model::Evidence;
+use domicile_requests::model::Evidence;
 use domicile_shared::target_error::{FailureReason, TargetError};
 
 impl NatsConnector {

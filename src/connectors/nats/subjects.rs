@@ -13,8 +13,8 @@ use std::collections::BTreeSet;
 use anyhow::ensure;
 
 use crate::templates::{IdentifierGuard, Template, expand_templates};
-use domicile_ledger::identifier_variants::trim;
-use domicile_ledger::model::Identifiers;
+use domicile_requests::identifier_variants::trim;
+use domicile_requests::model::Identifiers;
 use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// One data subject's NATS subject filters, each with the index of its rule. Filters may contain

@@ -17,7 +17,7 @@ use super::indices::ResolvedIndices;
 use crate::legacy_text;
 use domicile_api::rights_targets::IndexErasure;
 use domicile_erasure::connector::{DEFAULT_RESIDUE_DAYS, rule_error_to_finding};
-use domicile_ledger::model::{Finding, Severity};
+use domicile_requests::model::{Finding, Severity};
 use domicile_shared::target_error::TargetError;
 
 /// Maximum number of index names in a finding.

@@ -20,7 +20,7 @@ use crate::shared_documents::{
     find_shared_array, polymorphic_id_finding, relative_path, shared_array_finding,
 };
 use domicile_api::rights_targets::IndexErasure;
-use domicile_ledger::model::{Finding, Severity};
+use domicile_requests::model::{Finding, Severity};
 use domicile_shared::target_error::TargetError;
 
 /// Number of documents sampled from each end of the indices.

@@ -17,8 +17,8 @@ use crate::shared_documents::relative_path;
 use crate::templates::spellings;
 use domicile_api::rights_targets::IndexErasure;
 use domicile_erasure::identifiers::optional_values;
-use domicile_ledger::identifier_variants::trim;
-use domicile_ledger::model::Identifiers;
+use domicile_requests::identifier_variants::trim;
+use domicile_requests::model::Identifiers;
 use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// Half of the servers' default limit on clauses per query.

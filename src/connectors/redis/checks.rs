@@ -13,7 +13,7 @@ use super::residue_state::MAX_RECHECK_DELAY;
 use super::server_info::ServerInfo;
 use super::shards::Shard;
 use domicile_erasure::connector::DEFAULT_RESIDUE_DAYS;
-use domicile_ledger::model::{Finding, Severity};
+use domicile_requests::model::{Finding, Severity};
 use domicile_shared::target_error::TargetError;
 
 /// The commands that access requests need to read each value type, with the arguments that follow

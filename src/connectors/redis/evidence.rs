@@ -10,7 +10,7 @@ use super::residue_state::{
 };
 use super::server_info::ServerInfo;
 use domicile_erasure::connector::{Presence, Residue, residue_or_default};
-use domicile_ledger::model::Evidence;
+use domicile_requests::model::Evidence;
 use domicile_shared::target_error::{FailureReason, TargetError};
 
 const SHARDS_KEY: &str = "shards";

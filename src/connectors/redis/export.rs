@@ -19,7 +19,7 @@ use crate::templates::{KeyPattern, expand_templates};
 use domicile_erasure::connector::Subject;
 use domicile_erasure::export::ExportWriter;
 use domicile_erasure::export_values::{CHUNK_SIZE, file_reference, text_or_bytes};
-use domicile_ledger::model::Evidence;
+use domicile_requests::model::Evidence;
 use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// The collection name of exported records.

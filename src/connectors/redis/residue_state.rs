@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use super::server_info::ServerInfo;
-use domicile_ledger::model::Evidence;
+use domicile_requests::model::Evidence;
 
 /// Time after which an AOF write is on disk regardless of `appendfsync`. Linux delays writeback for
 /// at most half as long.

@@ -15,7 +15,7 @@ use domicile_buckets::{
     BucketError, BucketSettings, ObjectPath, ObjectStoreClient, ProviderTerms, Setting,
 };
 use domicile_erasure::connector::{DEFAULT_RESIDUE_DAYS, rule_error_to_finding};
-use domicile_ledger::model::{Finding, Severity};
+use domicile_requests::model::{Finding, Severity};
 use domicile_shared::target_error::TargetError;
 
 impl S3Connector {

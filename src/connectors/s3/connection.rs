@@ -10,7 +10,7 @@ use domicile_buckets::{BucketCredentials, ObjectStoreClient};
 use domicile_cloud::http::HttpClient;
 use domicile_erasure::connector::ConnectorLimits;
 use domicile_erasure::credentials::{read_secret, read_target_ca};
-use domicile_ledger::workflow_file::{ObjectStore, TargetLogin};
+use domicile_requests::workflow_file::{ObjectStore, TargetLogin};
 use domicile_shared::target_error::TargetError;
 use tokio::sync::Mutex;
 

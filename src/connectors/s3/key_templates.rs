@@ -10,7 +10,7 @@ use uuid::Uuid;
 
 use crate::templates::{identifier_combinations, prefix_overlap_warning};
 use domicile_buckets::ObjectPath;
-use domicile_ledger::model::Identifiers;
+use domicile_requests::model::Identifiers;
 use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// A template for a key prefix or a complete object key.

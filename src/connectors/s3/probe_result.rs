@@ -16,7 +16,7 @@ use super::probe::RetainedVersions;
 use super::replication::ReplicationStatus;
 use domicile_buckets::ProviderTerms;
 use domicile_erasure::connector::{Presence, Residue, residue_or_default};
-use domicile_ledger::model::Evidence;
+use domicile_requests::model::Evidence;
 use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// A retention period that ends within this many days is waited out, so that the erasure completes

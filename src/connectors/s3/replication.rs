@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::listing::{ListedVersion, MAX_CONCURRENT_REQUESTS};
 use domicile_buckets::ObjectStoreClient;
-use domicile_ledger::model::Evidence;
+use domicile_requests::model::Evidence;
 use domicile_shared::target_error::TargetError;
 
 /// Maximum number of versions per data subject whose status is read in one call. Each takes one
@@ -103,7 +103,7 @@ mod tests {
     use super::*;
     use domicile_buckets::{BucketCredentials, ObjectVersion, VersionEntry};
     use domicile_cloud::http::HttpClient;
-    use domicile_ledger::workflow_file::ObjectStore;
+    use domicile_requests::workflow_file::ObjectStore;
 
     /// Starts a mock versioned bucket in which an object's name determines its replication status.
     async fn mock_bucket() -> ObjectStoreClient {

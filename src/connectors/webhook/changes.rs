@@ -10,7 +10,7 @@ use super::client::Endpoint;
 use super::message::{RequestedChange, SubjectIdentifiers};
 use super::responses::ResponseEntry;
 use domicile_erasure::connector::{Subject, SubjectResults};
-use domicile_ledger::model::Evidence;
+use domicile_requests::model::Evidence;
 use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// One data subject's entry in a response.

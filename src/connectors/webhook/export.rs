@@ -14,7 +14,7 @@ use serde_json::{Map, Value, json};
 use super::responses::invalid_response;
 use domicile_cloud::http::StreamingResponse;
 use domicile_erasure::export::ExportWriter;
-use domicile_ledger::model::Evidence;
+use domicile_requests::model::Evidence;
 use domicile_shared::target_error::{FailureReason, TargetError};
 
 const MAX_LINE_BYTES: usize = 1 << 20;

@@ -10,7 +10,7 @@ use std::sync::{Mutex, PoisonError};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use domicile_ledger::model::Identifiers;
+use domicile_requests::model::Identifiers;
 use ring::{digest, hmac};
 use serde::Serialize;
 use uuid::Uuid;

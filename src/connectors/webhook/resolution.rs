@@ -12,7 +12,7 @@ use super::{MAX_SUBJECTS_PER_MESSAGE, WebhookConnector};
 use domicile_api::rights_targets::Resolution;
 use domicile_erasure::connector::{Subject, SubjectResults};
 use domicile_erasure::resolution::AccountMatches;
-use domicile_ledger::model::Identifiers;
+use domicile_requests::model::Identifiers;
 use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// One data subject's entry in a response.

@@ -8,7 +8,7 @@ use serde_json::{Map, Value};
 
 use super::selectors::{Cursor, WILDCARD, matches};
 use domicile_erasure::export_values::{is_opaque, parse_json_lossless};
-use domicile_ledger::export_omissions::withheld_marker;
+use domicile_requests::export_omissions::withheld_marker;
 
 /// Moves the cursors into the field `name`, and drops those that do not match it.
 fn descend<'a>(cursors: &[Cursor<'a>], name: &str) -> Vec<Cursor<'a>> {

@@ -14,7 +14,7 @@ use super::selectors::{Layout, Selector, WILDCARD};
 use domicile_api::table_name::split;
 use domicile_erasure::export::TableColumns;
 use domicile_erasure::secret_names::is_secret_name;
-use domicile_ledger::model::{Finding, Identifiers, Severity};
+use domicile_requests::model::{Finding, Identifiers, Severity};
 
 /// Bounds the size of the evidence and of the advice.
 const MAX_REPORTED: usize = 30;

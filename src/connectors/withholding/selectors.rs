@@ -12,8 +12,8 @@ use std::collections::BTreeSet;
 
 use domicile_api::table_name::{split, split_path};
 use domicile_erasure::export::TableColumns;
-use domicile_ledger::export_omissions::WITHHOLD_ALL;
-use domicile_ledger::workflow_file::System;
+use domicile_requests::export_omissions::WITHHOLD_ALL;
+use domicile_requests::workflow_file::System;
 use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// Matches any one name in an entry.

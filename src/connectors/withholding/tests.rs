@@ -2,7 +2,7 @@
 
 use super::*;
 use domicile_erasure::secret_names::is_secret_name;
-use domicile_ledger::model::Identifiers;
+use domicile_requests::model::Identifiers;
 
 fn strings(names: &[&str]) -> Vec<String> {
     names.iter().map(|name| (*name).to_owned()).collect()

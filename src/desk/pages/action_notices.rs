@@ -4,7 +4,7 @@
 use axum::http::StatusCode;
 use axum::response::Response;
 use domicile_ledger::LedgerError;
-use domicile_ledger::actions::AuditEvent;
+use domicile_requests::actions::AuditEvent;
 use jiff::Timestamp;
 use tracing::warn;
 use uuid::Uuid;

@@ -10,9 +10,8 @@ use axum::response::Response;
 use axum::{Extension, Form};
 use domicile_api::rights_targets::ManualTarget;
 use domicile_ledger::casework::{Casework, CaseworkError};
-use domicile_ledger::corrections::CorrectionValues;
 use domicile_ledger::desk::RequestDetails;
-use domicile_ledger::model::PrivacyRequestKind;
+use domicile_requests::model::PrivacyRequestKind;
 use tracing::warn;
 use uuid::Uuid;
 
@@ -135,7 +134,7 @@ pub(super) async fn update(
             ("assignee", assignee) => session.assign(id, Some(assignee)).await,
             ("note", text) => session.add_note(id, text).await,
             ("values", _) => {
-                let values = CorrectionValues::parse_lines(&value)?;
+                let values = domicile_ledger::corrections::parse_correction(&value)?;
                 session.enter_correction(id, &values).await?;
                 notifier.notify();
                 Ok(())

@@ -8,9 +8,9 @@
 use askama::Template;
 use axum::http::StatusCode;
 use axum::response::{Html, IntoResponse as _, Response};
-use domicile_ledger::RequestView;
 use domicile_ledger::desk::RequestDetails;
-use domicile_ledger::model::RequestState;
+use domicile_requests::model::RequestState;
+use domicile_requests::view::RequestView;
 use uuid::Uuid;
 
 use super::action_notices::{InvalidFormError, invalid_form};

@@ -6,8 +6,8 @@ use axum::extract::{Path, State};
 use axum::response::Response;
 use axum::{Extension, Form};
 use domicile_ledger::exceptions::Exception;
-use domicile_ledger::model::PrivacyRequestKind;
-use domicile_ledger::{RequestView, StepState};
+use domicile_requests::model::PrivacyRequestKind;
+use domicile_requests::view::{RequestView, StepState};
 
 use super::casework::change_request;
 use super::form_values::field_values;

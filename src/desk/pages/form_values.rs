@@ -57,7 +57,7 @@ pub(super) fn from_wire_name<T: DeserializeOwned>(name: &str) -> Option<T> {
 
 #[cfg(test)]
 mod tests {
-    use domicile_ledger::model::RequestState;
+    use domicile_requests::model::RequestState;
 
     use super::*;
 

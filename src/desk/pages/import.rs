@@ -32,7 +32,7 @@ use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use domicile_gateway::validate::MAX_RECEIPT_AGE;
 use domicile_ledger::encryption::Keyring;
-use domicile_ledger::workflow_file::Workflow;
+use domicile_requests::workflow_file::Workflow;
 use domicile_spreadsheet::grid::MAX_FILE_BYTES;
 use domicile_spreadsheet::settings::{Ambiguity, ImportSettings, WorkflowContext};
 use domicile_spreadsheet::{ParsedSpreadsheet, SpreadsheetError, parse_spreadsheet};

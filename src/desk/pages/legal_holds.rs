@@ -11,7 +11,7 @@ use axum::{Extension, Form};
 use domicile_gateway::api::legal_holds::parse_hold;
 use domicile_ledger::casework::{Casework, CaseworkError};
 use domicile_ledger::legal_holds::{HoldView, today};
-use domicile_ledger::model::Identifiers;
+use domicile_requests::model::Identifiers;
 use jiff::civil::Date;
 use serde::Deserialize;
 use serde_json::json;

@@ -10,7 +10,7 @@ use axum::extract::{Path, Query, State};
 use axum::http::{HeaderMap, header};
 use axum::response::Response;
 use domicile_ledger::desk::TaskKind;
-use domicile_ledger::model::Identifiers;
+use domicile_requests::model::Identifiers;
 use jiff::Timestamp;
 use serde::Deserialize;
 use uuid::Uuid;

@@ -13,7 +13,7 @@ use domicile_api::rights_targets::ManualTarget;
 use domicile_ledger::case_files::CaseFile;
 use domicile_ledger::casework::CaseworkError;
 use domicile_ledger::manual_tasks::TASK_NOT_COMPLETED;
-use domicile_ledger::model::PrivacyRequestKind;
+use domicile_requests::model::PrivacyRequestKind;
 use jiff::Timestamp;
 use serde::Deserialize;
 use uuid::Uuid;

@@ -6,9 +6,9 @@
 //! desk reads batches in those states and filters them by outcome.
 
 use domicile_ledger::desk::RequestRow;
-use domicile_ledger::model::{PrivacyRequestKind, RequestState};
 use domicile_ledger::standby_reads::{LedgerReader, ReadResult};
 use domicile_ledger::{Cursor, LedgerError};
+use domicile_requests::model::{PrivacyRequestKind, RequestState};
 
 use super::PAGE_SIZE;
 

@@ -2,11 +2,10 @@
 //! one privacy request at one target (a system from which data is erased or exported).
 
 use domicile_ledger::desk::PERSISTENT_FAILURE_THRESHOLD;
-use domicile_ledger::exceptions::RetainedTable;
-use domicile_ledger::manual_tasks::TaskResult;
-use domicile_ledger::model::{Acceptance, Evidence, FinalOutcome, Omission, is_pending_grant};
-use domicile_ledger::operations::{Operation, WaitingFor};
-use domicile_ledger::{StepState, StepView};
+use domicile_requests::exceptions::RetainedTable;
+use domicile_requests::model::{Acceptance, Evidence, FinalOutcome, Omission, is_pending_grant};
+use domicile_requests::operations::{Operation, WaitingFor};
+use domicile_requests::view::{StepState, StepView, TaskResult};
 use jiff::Timestamp;
 
 use crate::dates::DisplayTime;

@@ -14,10 +14,10 @@ use axum::http::HeaderMap;
 use axum::response::Response;
 use axum::{Extension, Form};
 use domicile_ledger::desk::RequestRow;
-use domicile_ledger::identifier_variants::{
+use domicile_ledger::{LedgerError, retry_while_unavailable};
+use domicile_requests::identifier_variants::{
     code_variants, normalize, phone_variants, text_variants, trim, trimmed_text_variants,
 };
-use domicile_ledger::{LedgerError, retry_while_unavailable};
 use serde::Deserialize;
 use tracing::warn;
 use uuid::Uuid;

@@ -88,7 +88,7 @@ impl BlockerRow {
         // The blocked requests may fall under different laws, so the deadline is shown in UTC.
         let due = blocker.nearest_deadline.map(|nearest| {
             let generic_context = DeadlineContext {
-                kind: domicile_ledger::model::PrivacyRequestKind::Deletion,
+                kind: domicile_requests::model::PrivacyRequestKind::Deletion,
                 regimes: &[],
                 received_at: now,
                 extended: false,

@@ -10,7 +10,7 @@ use super::schema::{Column, Schema, Table};
 use crate::rule_graph::{RuleGraph, TableRule};
 use crate::tenants::TenantSchemas;
 use domicile_api::rights_targets::TableErasure;
-use domicile_ledger::model::{Finding, Severity};
+use domicile_requests::model::{Finding, Severity};
 
 /// Adds omissions to the `findings` of a coverage scan, except for objects that the scan reported.
 /// Schema patterns in `rules` must have been expanded to `tenants`.

@@ -15,7 +15,7 @@ use tokio_postgres::types::{IsNull, ToSql, Type, to_sql_checked};
 use uuid::Uuid;
 
 use crate::identifier_formats::{normalize_numeric, parse_uuid};
-use domicile_ledger::identifier_variants::trim;
+use domicile_requests::identifier_variants::trim;
 
 /// A column type that can be matched with an identifier.
 #[derive(Clone, Debug, PartialEq, Eq)]

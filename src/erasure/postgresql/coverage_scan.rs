@@ -50,7 +50,7 @@ use crate::coverage;
 use crate::polymorphic_columns::normalize_name;
 use domicile_api::names::DECLARED_MARK;
 use domicile_api::privacy_data_store::MAX_TABLE_REWRITE_BYTES;
-use domicile_ledger::model::{Finding, Severity};
+use domicile_requests::model::{Finding, Severity};
 use domicile_shared::target_error::{FailureReason, TargetError};
 
 const ACTION: &str = "run the coverage scan";

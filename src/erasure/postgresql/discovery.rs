@@ -14,7 +14,7 @@ use crate::retention::{ForeignKeys, RetentionRules};
 use domicile_api::rights_targets::{OptOutRule, Resolution, RetainRule, TableErasure};
 use domicile_api::rights_workflow::AcceptedOmission;
 use domicile_api::{schema_pattern, table_name};
-use domicile_ledger::model::{Finding, Severity};
+use domicile_requests::model::{Finding, Severity};
 use domicile_shared::target_error::TargetError;
 
 const ACTION: &str = "read the table definitions";

@@ -30,7 +30,7 @@ use crate::connector::{Subject, SubjectResults};
 use crate::guards::ErasureGuards;
 use crate::joins::SHARED_ROWS_KEPT_KEY;
 use crate::row_keys::put_keys;
-use domicile_ledger::model::{Evidence, Identifiers};
+use domicile_requests::model::{Evidence, Identifiers};
 use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// The SQLSTATE for a row that a trigger modified before the statement reached it.

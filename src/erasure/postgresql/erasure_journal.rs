@@ -21,8 +21,8 @@ use super::{BatchItem, PostgreSqlConnector, statements};
 use crate::connector::Presence;
 use crate::guards::ErasureGuards;
 use crate::row_keys::{KeyedRule, rule_by_key};
-use domicile_ledger::erasure_journal::{ErasureJournalEntry, INSERT_ENTRY_SQL, REQUEST_ID_NAME};
-use domicile_ledger::model::{Evidence, Identifiers};
+use domicile_requests::erasure_journal::{ErasureJournalEntry, INSERT_ENTRY_SQL, REQUEST_ID_NAME};
+use domicile_requests::model::{Evidence, Identifiers};
 use domicile_shared::backoff::Backoff;
 use domicile_shared::target_error::{FailureReason, TargetError};
 

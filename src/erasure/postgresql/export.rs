@@ -29,7 +29,7 @@ use crate::connector::Subject;
 use crate::export::ExportWriter;
 use crate::export_values;
 use domicile_api::rights_targets::TableErasure;
-use domicile_ledger::model::{Evidence, Finding, Severity};
+use domicile_requests::model::{Evidence, Finding, Severity};
 use domicile_shared::target_error::{FailureReason, TargetError};
 
 impl PostgreSqlConnector {

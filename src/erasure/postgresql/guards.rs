@@ -16,7 +16,7 @@ use super::{
 };
 use crate::guards::{ErasureGuards, HeldRows, TargetVersion, check_held_rows, retained_rows_error};
 use crate::row_keys::{KeyedRule, keyed_rules, usable_keys};
-use domicile_ledger::model::Identifiers;
+use domicile_requests::model::Identifiers;
 
 const ACTION: &str = "check the rows that the erasure must not change";
 

@@ -9,7 +9,7 @@ use super::error::ConnectorError;
 use super::queries::qualified_table;
 use super::rules::ResolvedRule;
 use super::statements::quote_ident;
-use domicile_ledger::model::{Finding, Severity};
+use domicile_requests::model::{Finding, Severity};
 
 /// Tables with fewer rows are cheap to scan and are not checked.
 const LARGE_TABLE_ROWS: f32 = 10_000.0;

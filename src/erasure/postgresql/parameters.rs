@@ -115,7 +115,7 @@ mod tests {
     use super::super::comparison::ColumnComparison;
     use super::*;
     use crate::connector::Subject;
-    use domicile_ledger::model::Identifiers;
+    use domicile_requests::model::Identifiers;
 
     #[test]
     fn includes_every_value_and_spelling() {

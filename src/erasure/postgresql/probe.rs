@@ -26,7 +26,7 @@ use super::{
     server_timeout_ms, statements, with_timeout,
 };
 use crate::connector::{Presence, Residue, Subject, SubjectResults};
-use domicile_ledger::model::Evidence;
+use domicile_requests::model::Evidence;
 use domicile_shared::backoff::Backoff;
 use domicile_shared::lsn::parse_lsn;
 use domicile_shared::target_error::{FailureReason, TargetError};

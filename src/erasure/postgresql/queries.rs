@@ -17,7 +17,7 @@ use super::clear_columns::ClearedColumn;
 use super::rules::{MatchColumn, ResolvedRule};
 use super::statements::quote_ident;
 use super::table_joins::TableJoin;
-use domicile_ledger::resolution::MAX_ACCOUNTS;
+use domicile_requests::resolution::MAX_ACCOUNTS;
 
 /// The built-in equality operator, independent of the search path.
 const EQ: &str = "OPERATOR(pg_catalog.=)";

@@ -10,7 +10,7 @@ use super::{PostgreSqlConnector, begin_and_read_catalog, statements};
 use crate::connector::{Subject, SubjectResults};
 use crate::resolution::{AccountMatches, lookup_rules};
 use domicile_api::rights_targets::Resolution;
-use domicile_ledger::model::Identifiers;
+use domicile_requests::model::Identifiers;
 use domicile_shared::target_error::{FailureReason, TargetError};
 
 const ACTION: &str = "look up accounts for spec.resolve";

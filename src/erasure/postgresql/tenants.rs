@@ -18,7 +18,7 @@ use super::keys::KeyCache;
 use super::rules::{ResolvedRule, refused_error};
 use crate::tenants::{ExpandedRules, SchemaTables, check_join_patterns, expand_rules, has_pattern};
 use domicile_api::rights_targets::TableErasure;
-use domicile_ledger::model::Evidence;
+use domicile_requests::model::Evidence;
 use domicile_shared::target_error::{FailureReason, TargetError};
 
 const ACTION: &str = "list the tenant schemas";

@@ -23,11 +23,12 @@ use crate::limits::{MAX_BODY_BYTES, RequestLimiter};
 use crate::problem::{Problem, ProblemKind};
 use crate::strict_json::parse_body;
 use crate::validate::MAX_CLOCK_SKEW;
-use domicile_ledger::actions::Letter;
-use domicile_ledger::deadline_extension::extended_deadline;
+use domicile_ledger::ActionOutcome;
 use domicile_ledger::log_fields::record_request_id;
-use domicile_ledger::model::RequestState;
-use domicile_ledger::{ActionOutcome, RequestAction, RequestView};
+use domicile_requests::actions::{Letter, RequestAction};
+use domicile_requests::deadline_extension::extended_deadline;
+use domicile_requests::model::RequestState;
+use domicile_requests::view::RequestView;
 
 pub(super) type ActionResponse = Result<Json<api_types::Request>, Problem>;
 

@@ -19,9 +19,9 @@ use crate::archive_stream::stream_archive;
 use crate::auth::{Caller, Verb};
 use crate::limits::RequestLimiter;
 use crate::problem::{Problem, ProblemKind};
-use domicile_ledger::RequestAction;
 use domicile_ledger::log_fields::record_request_id;
-use domicile_ledger::model::{PrivacyRequestKind, RequestState};
+use domicile_requests::actions::RequestAction;
+use domicile_requests::model::{PrivacyRequestKind, RequestState};
 use domicile_rules::deadlines::receipt_date;
 
 /// Maximum number of concurrent archive downloads per gateway. Each takes a blocking thread and a

@@ -3,8 +3,8 @@
 
 use axum::Json;
 use axum::extract::{Request as HttpRequest, State};
-use domicile_ledger::RequestAction;
-use domicile_ledger::notices::parse_message_id;
+use domicile_requests::actions::RequestAction;
+use domicile_requests::notices::parse_message_id;
 use serde::Serialize;
 use utoipa::ToSchema;
 

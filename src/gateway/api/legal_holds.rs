@@ -5,7 +5,7 @@ use axum::extract::{Path, Request as HttpRequest, State};
 use axum::http::StatusCode;
 use domicile_ledger::casework::{Casework, CaseworkError};
 use domicile_ledger::legal_holds::{HOLD_BASES, HoldPlacement};
-use domicile_ledger::workflow_file::Workflow;
+use domicile_requests::workflow_file::Workflow;
 use jiff::civil::Date;
 use serde_json::Value;
 use uuid::Uuid;

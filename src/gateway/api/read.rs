@@ -23,8 +23,8 @@ use crate::backlog;
 use crate::limits::RequestLimiter;
 use crate::problem::{Problem, ProblemKind};
 use domicile_ledger::log_fields::record_request_id;
-use domicile_ledger::model::RequestState;
 use domicile_ledger::{Cursor, ListFilter};
+use domicile_requests::model::RequestState;
 
 /// How long request counts are cached. Counting a million requests is expensive.
 const COUNTS_CACHE_TTL: Duration = Duration::from_secs(5);

@@ -16,8 +16,7 @@ use crate::limits::MAX_BODY_BYTES;
 use crate::problem::{Fault, Problem, ProblemKind};
 use crate::strict_json::parse_body;
 use crate::validate::parse_wire_name;
-use domicile_ledger::RequestAction;
-use domicile_ledger::actions::{Refusal, RefusalReason, is_legal_citation};
+use domicile_requests::actions::{Refusal, RefusalReason, RequestAction, is_legal_citation};
 
 /// Refuse a request.
 ///

@@ -27,8 +27,8 @@ use crate::strict_json::FieldReader;
 use crate::validate::{self, SubmissionMode};
 use domicile_ledger::encryption::Keyring;
 use domicile_ledger::log_fields::record_request_id;
-use domicile_ledger::workflow_file::Workflow;
 use domicile_ledger::{EncryptedSubmission, SubmitResult, retry_while_unavailable};
+use domicile_requests::workflow_file::Workflow;
 
 /// Maximum number of requests in a bulk submission.
 pub const MAX_BULK_REQUESTS: usize = 1000;

@@ -1,6 +1,7 @@
 //! The JSON form of the omissions and failures that block a request or a target.
 
-use domicile_ledger::{RequestView, model};
+use domicile_requests::model;
+use domicile_requests::view::RequestView;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -106,8 +107,8 @@ pub fn omission_blocker(view: &RequestView) -> Option<HeldUp> {
     Some(HeldUp { reason, detail })
 }
 
-impl From<domicile_ledger::FailureSummary> for HeldUp {
-    fn from(failure: domicile_ledger::FailureSummary) -> Self {
+impl From<domicile_requests::view::FailureSummary> for HeldUp {
+    fn from(failure: domicile_requests::view::FailureSummary) -> Self {
         Self {
             reason: failure.reason,
             detail: failure.detail,

@@ -15,8 +15,8 @@ use utoipa::ToSchema;
 
 use super::{Acceptance, HeldUp};
 use crate::validate::wire_name;
-use domicile_ledger::model::Severity;
 use domicile_ledger::{ClosedCount, KindCount, LedgerCounts, RequestCount, RuleFinding, StepCount};
+use domicile_requests::model::Severity;
 
 /// Statistics on the workflow's requests.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
@@ -163,7 +163,7 @@ impl RuleFindingSummary {
             .accepted
             .as_ref()
             .map(|accepted| accepted.reason.as_str());
-        reason == Some(domicile_ledger::model::Acceptance::PENDING_REVIEW)
+        reason == Some(domicile_requests::model::Acceptance::PENDING_REVIEW)
     }
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use domicile_ledger::legal_holds::HoldView;
-use domicile_ledger::model::Identifiers;
+use domicile_requests::model::Identifiers;
 use jiff::Timestamp;
 use jiff::civil::Date;
 use serde::{Deserialize, Serialize};

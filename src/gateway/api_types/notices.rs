@@ -1,6 +1,6 @@
 //! Defines the JSON status of the letters that Domicile emails to a data subject.
 
-use domicile_ledger::notices::NoticeView;
+use domicile_requests::notices::NoticeView;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

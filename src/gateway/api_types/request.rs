@@ -1,9 +1,10 @@
 //! The JSON form of a privacy request.
 
-use domicile_ledger::RequestView;
-use domicile_ledger::model::{self, RequestState, Submission};
-use domicile_ledger::operations::{TargetCapabilities, WaitingFor};
-use domicile_ledger::workflow_file::Target;
+use domicile_requests::model;
+use domicile_requests::model::{RequestState, Submission};
+use domicile_requests::operations::{TargetCapabilities, WaitingFor};
+use domicile_requests::view::RequestView;
+use domicile_requests::workflow_file::Target;
 use domicile_rules::deadlines::RequestDeadlines;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};

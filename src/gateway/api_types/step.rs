@@ -1,7 +1,7 @@
 //! The JSON form of a step.
 
-use domicile_ledger::model::{Evidence, FinalOutcome};
-use domicile_ledger::{StepState, StepView};
+use domicile_requests::model::{Evidence, FinalOutcome};
+use domicile_requests::view::{StepState, StepView};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;

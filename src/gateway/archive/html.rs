@@ -7,7 +7,7 @@
 
 use std::io::{self, Write};
 
-use domicile_ledger::export_omissions::is_withheld_marker;
+use domicile_requests::export_omissions::is_withheld_marker;
 use domicile_shared::html::escape_html;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Map, Value};

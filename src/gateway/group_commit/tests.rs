@@ -9,7 +9,7 @@ use jiff::Timestamp;
 use uuid::Uuid;
 
 use domicile_api::rights_workflow::Regime;
-use domicile_ledger::model::{Channel, PrivacyRequestKind};
+use domicile_requests::model::{Channel, PrivacyRequestKind};
 
 fn submission(n: u128) -> EncryptedSubmission {
     EncryptedSubmission {

@@ -16,10 +16,10 @@ use super::SubmissionMode;
 use crate::problem::{Fault, ProblemKind};
 use crate::strict_json::{FieldReader, json_type_name};
 use domicile_api::rights_targets::OptOutPurpose;
-use domicile_ledger::combinations::check_combination_limit;
-use domicile_ledger::identifier_variants::trim;
-use domicile_ledger::model::{Identifiers, PrivacyRequestKind};
-use domicile_ledger::workflow_file::{Workflow, spec_kind};
+use domicile_requests::combinations::check_combination_limit;
+use domicile_requests::identifier_variants::trim;
+use domicile_requests::model::{Identifiers, PrivacyRequestKind};
+use domicile_requests::workflow_file::{Workflow, spec_kind};
 
 pub const MAX_VALUE_BYTES: usize = 512;
 pub const MAX_IDENTIFIERS: usize = 16;

@@ -4,11 +4,11 @@
 
 use std::collections::BTreeSet;
 
-use domicile_ledger::combinations::check_combination_limit;
-use domicile_ledger::identifier_scheme::IdentifierScheme;
-use domicile_ledger::model::Identifiers;
 use domicile_ledger::suppression::LookupKey;
-use domicile_ledger::workflow_file::Workflow;
+use domicile_requests::combinations::check_combination_limit;
+use domicile_requests::identifier_scheme::IdentifierScheme;
+use domicile_requests::model::Identifiers;
+use domicile_requests::workflow_file::Workflow;
 use domicile_shared::target_error::{FailureReason, TargetError};
 use serde_json::Value;
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use domicile_api::rights_targets::OptOutPurpose;
-use domicile_ledger::model::{OptOutSource, PrivacyRequestKind, SubmissionOptions};
+use domicile_requests::model::{OptOutSource, PrivacyRequestKind, SubmissionOptions};
 
 use crate::problem::{Fault, ProblemKind};
 use crate::strict_json::FieldReader;

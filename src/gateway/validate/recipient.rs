@@ -1,8 +1,8 @@
 //! Decides to which address Domicile emails the letters of a new request.
 
-use domicile_ledger::model::{Channel, Identifiers};
-use domicile_ledger::notices::Recipient;
-use domicile_ledger::workflow_file::Workflow;
+use domicile_requests::model::{Channel, Identifiers};
+use domicile_requests::notices::Recipient;
+use domicile_requests::workflow_file::Workflow;
 
 use crate::problem::{Fault, ProblemKind};
 use crate::strict_json::FieldReader;

@@ -2,7 +2,7 @@
 
 use super::identifiers::{MAX_VALUE_BYTES, MAX_VALUES_PER_IDENTIFIER};
 use super::*;
-use domicile_ledger::model::Identifiers;
+use domicile_requests::model::Identifiers;
 use proptest::prelude::*;
 use serde_json::json;
 

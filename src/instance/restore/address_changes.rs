@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use domicile_erasure::row_keys::is_key_name;
-use domicile_ledger::model::Identifiers;
+use domicile_requests::model::Identifiers;
 
 /// Whether the entry is an opt-out, and an identifier's name and value.
 type JournaledValue = (bool, String, String);

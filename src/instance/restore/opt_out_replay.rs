@@ -12,9 +12,9 @@ use super::recovery::RecoveredPostgres;
 use domicile_api::rights_targets::{IdentifierRequirements, OptOutPurpose, TableErasure};
 use domicile_erasure::opt_out::OptOutWriter;
 use domicile_erasure::{Presence, Subject};
-use domicile_ledger::erasure_journal::{ErasureJournalEntry, REQUEST_ID_NAME};
-use domicile_ledger::model::Identifiers;
 use domicile_ledger::suppression::listed_purposes;
+use domicile_requests::erasure_journal::{ErasureJournalEntry, REQUEST_ID_NAME};
+use domicile_requests::model::Identifiers;
 
 /// Removes the opt-outs that the restored ledgers show as lifted, so that no account is locked again.
 pub async fn without_lifted(

@@ -14,8 +14,8 @@ use domicile_erasure::Connector;
 use domicile_erasure::account_search::AccountTable;
 use domicile_erasure::resolution::lookup_rules;
 use domicile_erasure::row_keys::is_id_column;
-use domicile_ledger::model::Identifiers;
-use domicile_ledger::resolution::{AccountSearch, FoundAccounts, account_key};
+use domicile_requests::model::Identifiers;
+use domicile_requests::resolution::{AccountSearch, FoundAccounts, account_key};
 
 /// A table that maps addresses to keys, as a rule for each.
 struct AddressTable {

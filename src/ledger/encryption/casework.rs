@@ -7,9 +7,9 @@ use serde::de::DeserializeOwned;
 use uuid::Uuid;
 
 use super::{CryptoError, Keyring, RELOAD_INTERVAL, associated_data, decrypt, encrypt, pad};
-use crate::model::{Evidence, Identifiers};
-use crate::resolution::CANDIDATES_PURPOSE;
+use crate::account_lookups::CANDIDATES_PURPOSE;
 use crate::types::{ClaimedStep, KeyedHash};
+use domicile_requests::model::{Evidence, Identifiers};
 
 /// The field of the evidence that carries row keys, and the purpose of their ciphertext.
 const ROW_KEYS: &str = "keys";

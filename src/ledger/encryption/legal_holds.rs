@@ -7,7 +7,7 @@ use super::{
     CryptoError, Keyring, RELOAD_INTERVAL, WrappedKey, associated_data, encrypt, truncate_hash,
 };
 use crate::key_pins::KeyFingerprint;
-use crate::model::Identifiers;
+use domicile_requests::model::Identifiers;
 
 impl Keyring {
     /// Returns the same ID each time that a user repeats an idempotency key.

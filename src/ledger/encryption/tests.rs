@@ -3,8 +3,8 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::model::{Channel, PrivacyRequestKind};
 use domicile_api::rights_workflow::Regime;
+use domicile_requests::model::{Channel, PrivacyRequestKind};
 
 const TODAY: &str = "2026-11-29";
 

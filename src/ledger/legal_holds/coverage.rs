@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 
 use super::HoldPlacement;
 use crate::casework::CaseworkError;
-use crate::identifier_variants::{fold, normalize, phone_variants};
-use crate::model::Identifiers;
-use crate::workflow_file::Target;
+use domicile_requests::identifier_variants::{fold, normalize, phone_variants};
+use domicile_requests::model::Identifiers;
+use domicile_requests::workflow_file::Target;
 
 /// Checks that the hold has an identifier for each rule of its targets, and returns the names of the
 /// other targets.

@@ -10,12 +10,12 @@ use uuid::Uuid;
 use super::coverage::list_spellings;
 use crate::casework::{Casework, CaseworkError};
 use crate::encryption::{IDENTIFIERS_PURPOSE, Keyring, WrappedKey};
-use crate::identifier_variants::{fold, normalize};
 use crate::json::encode_bytea;
-use crate::model::Identifiers;
 use crate::pool::Query;
-use crate::workflow_file::Workflow;
 use crate::{Ledger, LedgerError};
+use domicile_requests::identifier_variants::{fold, normalize};
+use domicile_requests::model::Identifiers;
+use domicile_requests::workflow_file::Workflow;
 
 const HELD_SUBJECTS_QUERY: Query = Query {
     sql: "SELECT * FROM worker.held_subjects($1)",

@@ -14,7 +14,7 @@ use domicile_api::conditions::{CLUSTERS_AGREE, ConditionDraft, reasons};
 use domicile_api::rights_workflow::RightsWorkflowSpec;
 use domicile_coordination::ClusterView;
 use domicile_coordination::workflow::{self as records, MergedWorkflow};
-use domicile_ledger::workflow_file::Mail;
+use domicile_requests::workflow_file::Mail;
 
 /// The fields, besides the targets, that affect how a request is handled. Replicas, resources and
 /// credentials may differ between clusters.

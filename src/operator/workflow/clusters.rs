@@ -25,8 +25,8 @@ use domicile_coordination::keys::{KeySetId, KeyStatus};
 use domicile_coordination::workflow::{
     self as records, MergedWorkflow, RevisionBounds, WorkflowDeclaration,
 };
-use domicile_ledger::operations::TargetCapabilities;
-use domicile_ledger::workflow_file::Target;
+use domicile_requests::operations::TargetCapabilities;
+use domicile_requests::workflow_file::Target;
 
 /// The last known state of the other clusters.
 #[derive(Clone, Debug, Default)]

@@ -11,7 +11,7 @@
 use super::observe::ObservedState;
 use domicile_api::conditions::{self, ConditionDraft, reasons};
 use domicile_api::rights_workflow::AcceptedOmission;
-use domicile_ledger::model::{Finding, Severity};
+use domicile_requests::model::{Finding, Severity};
 
 /// The maximum number of findings in a condition message. `kubectl domicile requests` shows all.
 const MAX_LISTED_FINDINGS: usize = 8;

@@ -17,7 +17,7 @@ use super::step::Step;
 use crate::common::effective_policy::Problem;
 use domicile_api::conditions::reasons;
 use domicile_api::labels;
-use domicile_ledger::workflow_file::LedgerReplacement;
+use domicile_requests::workflow_file::LedgerReplacement;
 
 /// The value of the annotation [`labels::LEDGER`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

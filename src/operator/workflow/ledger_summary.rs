@@ -12,8 +12,9 @@ use jiff::civil::Date;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
 use domicile_api::rights_workflow::Backlog;
-use domicile_ledger::model::{Acceptance, Finding, Severity};
-use domicile_ledger::{FailureSummary, LedgerCounts, StepCount};
+use domicile_ledger::{LedgerCounts, StepCount};
+use domicile_requests::model::{Acceptance, Finding, Severity};
+use domicile_requests::view::FailureSummary;
 
 /// The number of consecutive failed reads after which the previous result is stale. Fewer are
 /// tolerated because a failover takes about a second.

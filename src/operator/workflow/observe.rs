@@ -45,7 +45,7 @@ use crate::topology::ReferenceCaches;
 use domicile_api::{PrivacyDataStore, Region, ResidencyPolicy, RightsWorkflow, labels, names};
 use domicile_coordination::ClusterView;
 use domicile_coordination::store_declaration::whole_store;
-use domicile_ledger::workflow_file;
+use domicile_requests::workflow_file;
 
 /// The key of the configuration file in the workflow's ConfigMap.
 pub const CONFIG_KEY: &str = "workflow.json";

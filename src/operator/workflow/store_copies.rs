@@ -7,7 +7,7 @@ use kube::ResourceExt;
 
 use super::observe::ObservedState;
 
-/// Returns the value of [`domicile_ledger::workflow_file::Workflow::resolve_copies`].
+/// Returns the value of [`domicile_requests::workflow_file::Workflow::resolve_copies`].
 #[must_use]
 pub fn resolve_copies(observed: &ObservedState) -> Vec<String> {
     let spec = &observed.workflow.spec;

@@ -20,7 +20,7 @@ use crate::store::primary;
 use domicile_api::conditions::{ConditionDraft, reasons};
 use domicile_api::{PrivacyDataStore, RightsWorkflow, conditions, labels};
 use domicile_coordination::workflow::{self as records, MergedTarget, MergedWorkflow};
-use domicile_ledger::model::{Severity, is_pending_grant};
+use domicile_requests::model::{Severity, is_pending_grant};
 
 /// An issue that keeps requests from completing.
 #[derive(Clone, Debug, PartialEq, Eq)]

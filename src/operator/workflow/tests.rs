@@ -35,7 +35,7 @@ use domicile_api::labels;
 use domicile_api::names::rights as names;
 use domicile_api::residency_policy::Data;
 use domicile_api::rights_workflow::{NoMatchAction, NobodyFound};
-use domicile_ledger::workflow_file;
+use domicile_requests::workflow_file;
 use domicile_rules::residency::{RegionMatch, ResidencyPermissions, locate_node};
 use fake_cluster::{FakeCluster, node, policy, spec, store, store_ca};
 

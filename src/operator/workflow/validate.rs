@@ -36,7 +36,7 @@ use domicile_api::schema_pattern::is_system_schema;
 use domicile_api::table_name::split_or;
 use domicile_api::{PrivacyDataStore, RightsWorkflowSpec};
 use domicile_coordination::store_declaration::merge_table_access;
-use domicile_ledger::workflow_file;
+use domicile_requests::workflow_file;
 use domicile_rules::residency::ResidencyPermissions;
 
 /// The part of a workflow's spec that the residency policy permits, and the problems with the rest.

@@ -10,7 +10,7 @@ use super::*;
 use crate::clock::BootInstant;
 use crate::metrics::Metrics;
 use domicile_connectors::{ExportWriter, Residue};
-use domicile_ledger::workflow_file::{System, Target};
+use domicile_requests::workflow_file::{System, Target};
 
 /// An in-memory target with injectable faults.
 #[derive(Default)]

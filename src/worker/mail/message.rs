@@ -2,10 +2,10 @@
 //!
 //! The validated recipient address is the only part of an email that the requester supplies.
 
-use domicile_ledger::actions::Letter;
-use domicile_ledger::notices::{NoticeFailure, format_message_id};
 use domicile_ledger::outbox::ClaimedNotice;
 use domicile_letters::{CustomTemplates, available_drafts};
+use domicile_requests::actions::Letter;
+use domicile_requests::notices::{NoticeFailure, format_message_id};
 use lettre::Message;
 use lettre::message::header::{HeaderName, HeaderValue};
 use lettre::message::{Mailbox, SinglePart};
@@ -66,7 +66,7 @@ impl Composer<'_> {
 
 #[cfg(test)]
 mod tests {
-    use domicile_ledger::notices::Recipient;
+    use domicile_requests::notices::Recipient;
     use serde_json::{Value, json};
 
     use super::*;

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow};
-use domicile_ledger::notices::NoticeFailure;
+use domicile_requests::notices::NoticeFailure;
 use domicile_shared::files::read_bounded;
 use domicile_shared::root_cas::extended_bundle;
 use lettre::Message;

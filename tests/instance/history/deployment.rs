@@ -10,7 +10,7 @@ use domicile::api::names::rights::{Role, database, role};
 use domicile::api::privacy_data_store::{DatabaseAccess, InstanceRole, TableAccess};
 use domicile::backup::bucket::BackupBucket;
 use domicile::backup::mounted_secret::{DESTINATION_FILE, SUSPENDED_FILE, SuspendedBackups};
-use domicile::ledger::workflow_file::{System, Workflow};
+use domicile::requests::workflow_file::{System, Workflow};
 use domicile_test_support::gateway_client::{GatewayClient, plain_http_get};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use domicile::connectors::{Connector, ConnectorLimits, build_connector};
-use domicile::ledger::model::Identifiers;
+use domicile::requests::model::Identifiers;
 use domicile_test_support::bench_results::BenchResult;
 
 use super::systems::{BATCH_SIZE, SystemKind};

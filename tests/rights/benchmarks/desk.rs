@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use domicile::api::names::rights::{Role, role};
-use domicile::ledger::model::{Identifiers, PrivacyRequestKind, Submission};
 use domicile::ledger::{EncryptedSubmission, Ledger};
+use domicile::requests::model::{Identifiers, PrivacyRequestKind, Submission};
 use domicile::rules::deadlines::compute_deadlines;
 use domicile::shared::postgres::tls_client_config;
 use domicile_test_support::bench_results::{BenchResult, format_table, percentile};

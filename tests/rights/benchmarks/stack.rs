@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use domicile::api::names::rights::{Role, role};
-use domicile::ledger::model::Identifiers;
+use domicile::requests::model::Identifiers;
 use domicile::worker;
 use serde_json::{Value, json};
 use tempfile::TempDir;

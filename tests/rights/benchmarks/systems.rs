@@ -17,8 +17,8 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use domicile::ledger::model::Identifiers;
-use domicile::ledger::workflow_file::Target;
+use domicile::requests::model::Identifiers;
+use domicile::requests::workflow_file::Target;
 use futures::future::LocalBoxFuture;
 use futures::{FutureExt as _, StreamExt as _, stream};
 

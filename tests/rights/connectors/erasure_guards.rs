@@ -4,7 +4,7 @@
 use domicile::connectors::{Connector, FailureReason, TargetError};
 use domicile::erasure::guards::{ErasureGuards, TargetVersion, is_target_change};
 use domicile::erasure::row_keys::take_keys;
-use domicile::ledger::model::{Evidence, Identifiers};
+use domicile::requests::model::{Evidence, Identifiers};
 use serde_json::{Value, json};
 
 use super::mysql::{self, MariaDbFixture};

@@ -3,7 +3,7 @@
 
 use domicile::api::rights_targets::TableErasure;
 use domicile::connectors::Connector;
-use domicile::ledger::model::{Finding, Identifiers, Severity};
+use domicile::requests::model::{Finding, Identifiers, Severity};
 use serde_json::{Value, json};
 
 use super::mysql::MariaDbFixture;

@@ -9,7 +9,7 @@ use base64::Engine as _;
 use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD};
 use bytes::{Buf as _, BufMut as _};
 use domicile::api::rights_targets::files;
-use domicile::ledger::workflow_file::{KafkaCluster, System};
+use domicile::requests::workflow_file::{KafkaCluster, System};
 use domicile_test_support::environment::is_rerun;
 use jiff::Timestamp;
 use kafka_protocol::ResponseError;

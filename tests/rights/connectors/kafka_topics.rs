@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use domicile::api::rights_targets::{SaslMechanism, Topic};
 use domicile::connectors::{Connector, ConnectorLimits, FailureReason, Presence};
-use domicile::ledger::model::{Evidence, Finding, Severity};
+use domicile::requests::model::{Evidence, Finding, Severity};
 use jiff::{SignedDuration, Timestamp};
 use kafka_protocol::protocol::StrBytes;
 use kafka_protocol::records::{Compression, Record};

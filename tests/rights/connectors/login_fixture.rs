@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use domicile::api::rights_targets::files;
 use domicile::connectors::{Connector, ConnectorLimits, FailureReason, build_connector};
-use domicile::ledger::workflow_file::{System, Target};
+use domicile::requests::workflow_file::{System, Target};
 use domicile::shared::root_cas::EXTRA_CA_VARIABLE;
 use domicile_test_support::environment::rerun_with_env;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};

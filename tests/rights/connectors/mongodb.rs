@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use domicile::api::rights_targets::CollectionErasure;
 use domicile::connectors::{Connector, ConnectorLimits, build_connector};
-use domicile::ledger::model::{Evidence, Identifiers};
-use domicile::ledger::workflow_file::{System, Target};
+use domicile::requests::model::{Evidence, Identifiers};
+use domicile::requests::workflow_file::{System, Target};
 use futures::TryStreamExt as _;
 use mongodb::bson::{Binary, Bson, Document, Uuid, doc, oid::ObjectId};
 use mongodb::{Client, Collection, Database};

@@ -3,7 +3,7 @@
 
 use domicile::api::rights_targets::CollectionErasure;
 use domicile::connectors::{Connector, Presence};
-use domicile::ledger::model::{Evidence, Identifiers, Severity};
+use domicile::requests::model::{Evidence, Identifiers, Severity};
 use futures::TryStreamExt as _;
 use mongodb::bson::{Document, doc};
 use serde_json::{Value, json};

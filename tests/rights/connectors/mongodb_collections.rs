@@ -3,7 +3,7 @@
 
 use domicile::api::rights_targets::CollectionErasure;
 use domicile::connectors::{FailureReason, Presence};
-use domicile::ledger::model::{Evidence, Finding, Identifiers, Severity};
+use domicile::requests::model::{Evidence, Finding, Identifiers, Severity};
 use mongodb::bson::{Binary, Bson, Decimal128, Uuid, doc, oid::ObjectId, uuid::UuidRepresentation};
 use mongodb::options::{Tls, TlsOptions};
 use mongodb::{Client, options::ClientOptions};

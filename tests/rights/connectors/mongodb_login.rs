@@ -1,7 +1,7 @@
 //! Tests client certificates and X.509 authentication against MongoDB.
 
 use domicile::api::rights_targets::files;
-use domicile::ledger::workflow_file::System;
+use domicile::requests::workflow_file::System;
 use domicile_test_support::environment::is_rerun;
 use mongodb::bson::doc;
 use serde_json::json;

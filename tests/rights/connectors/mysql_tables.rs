@@ -3,7 +3,7 @@
 
 use domicile::api::rights_targets::{Comparison, ComparisonMode, TableErasure};
 use domicile::connectors::{FailureReason, Presence};
-use domicile::ledger::model::{Identifiers, Severity};
+use domicile::requests::model::{Identifiers, Severity};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::json;
 

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use async_nats::{Client, ConnectOptions};
 use domicile::connectors::{Connector, ConnectorLimits, build_connector};
-use domicile::ledger::model::{Evidence, Identifiers};
-use domicile::ledger::workflow_file::{System, Target};
+use domicile::requests::model::{Evidence, Identifiers};
+use domicile::requests::workflow_file::{System, Target};
 use futures::StreamExt as _;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};

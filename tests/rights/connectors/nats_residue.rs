@@ -4,8 +4,8 @@
 use std::time::{Duration, Instant};
 
 use domicile::connectors::{FailureReason, Presence, Residue, build_connector};
-use domicile::ledger::model::{Evidence, Severity};
-use domicile::ledger::workflow_file::{System, Target};
+use domicile::requests::model::{Evidence, Severity};
+use domicile::requests::workflow_file::{System, Target};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use async_nats::Request;
 use domicile::connectors::{ConnectorLimits, FailureReason, Presence, build_connector};
-use domicile::ledger::model::Severity;
+use domicile::requests::model::Severity;
 use futures::future::join_all;
 use nix::sys::signal::Signal;
 use serde_json::json;

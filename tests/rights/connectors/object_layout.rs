@@ -1,7 +1,7 @@
 //! The bucket, key patterns and target that the tests of all object stores share.
 
-use domicile::ledger::model::Identifiers;
-use domicile::ledger::workflow_file::{ObjectStore, System, Target};
+use domicile::requests::model::Identifiers;
+use domicile::requests::workflow_file::{ObjectStore, System, Target};
 
 pub const BUCKET: &str = "people";
 pub const PREFIXES: [&str; 1] = ["uploads/{customerId}/"];

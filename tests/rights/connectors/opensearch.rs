@@ -12,8 +12,8 @@ use std::sync::{Arc, Mutex};
 
 use domicile::api::rights_targets::IndexErasure;
 use domicile::connectors::{Connector, ConnectorLimits, build_connector};
-use domicile::ledger::model::{Evidence, Identifiers};
-use domicile::ledger::workflow_file::{System, Target};
+use domicile::requests::model::{Evidence, Identifiers};
+use domicile::requests::workflow_file::{System, Target};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::{Value, json};

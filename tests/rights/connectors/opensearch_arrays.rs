@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use domicile::api::rights_targets::IndexErasure;
 use domicile::connectors::FailureReason;
-use domicile::ledger::model::{Identifiers, Severity};
+use domicile::requests::model::{Identifiers, Severity};
 use serde_json::{Value, json};
 
 use super::opensearch::{OpenSearchFixture, rule};

@@ -11,7 +11,7 @@
 use std::time::Duration;
 
 use domicile::connectors::{Connector, ConnectorLimits};
-use domicile::ledger::model::Identifiers;
+use domicile::requests::model::Identifiers;
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 use tracing::subscriber::{NoSubscriber, with_default};

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use domicile::connectors::{FailureReason, Presence};
-use domicile::ledger::model::{Finding, Identifiers, Severity};
+use domicile::requests::model::{Finding, Identifiers, Severity};
 use serde_json::{Value, json};
 
 use super::opensearch::{OpenSearchFixture, rule};

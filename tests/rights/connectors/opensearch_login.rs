@@ -9,7 +9,7 @@ use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use domicile::api::rights_targets::files;
 use domicile::cloud::http::HttpClient;
-use domicile::ledger::workflow_file::System;
+use domicile::requests::workflow_file::System;
 use domicile_test_support::environment::is_rerun;
 use reqwest::Url;
 use serde_json::json;

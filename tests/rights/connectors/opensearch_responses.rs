@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use domicile::connectors::{ConnectorLimits, FailureReason, Presence};
-use domicile::ledger::model::{Identifiers, Severity};
+use domicile::requests::model::{Identifiers, Severity};
 
 use super::opensearch_fake::{FakeOpenSearch, ResponseOverride};
 use super::suite::{

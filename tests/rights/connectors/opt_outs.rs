@@ -2,9 +2,8 @@
 
 use domicile::api::rights_targets::OptOutPurpose::{Advertising, Marketing, Profiling, Sale};
 use domicile::connectors::{Connector, FailureReason, SubjectResults};
-use domicile::ledger::corrections::CorrectionValues;
-use domicile::ledger::model::{Evidence, Severity};
-use domicile::ledger::workflow_file::{System, Target};
+use domicile::requests::model::{CorrectionValues, Evidence, Severity};
+use domicile::requests::workflow_file::{System, Target};
 use serde_json::{Value, from_value, json};
 
 use super::mysql::{self, MariaDbFixture};

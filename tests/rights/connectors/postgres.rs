@@ -11,8 +11,8 @@ use std::sync::Mutex;
 
 use domicile::api::rights_targets::TableErasure;
 use domicile::connectors::{Connector, ConnectorLimits, build_connector};
-use domicile::ledger::model::{Evidence, Identifiers};
-use domicile::ledger::workflow_file::{System, Target};
+use domicile::requests::model::{Evidence, Identifiers};
+use domicile::requests::workflow_file::{System, Target};
 use domicile::shared::postgres::{PgConnector, StoreDatabase};
 use nix::sys::signal::Signal;
 use serde_json::Value;

@@ -3,7 +3,7 @@
 
 use domicile::api::rights_targets::TableErasure;
 use domicile::connectors::Presence;
-use domicile::ledger::model::Identifiers;
+use domicile::requests::model::Identifiers;
 
 use super::postgres::{postgres_with_schema, row_counts, rule};
 use super::suite::{assert_absent, erase, erase_ok, identifiers, probe};

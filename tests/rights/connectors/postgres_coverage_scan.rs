@@ -3,7 +3,7 @@
 
 use domicile::api::rights_targets::TableErasure;
 use domicile::connectors::{Connector, Presence};
-use domicile::ledger::model::{Finding, Severity};
+use domicile::requests::model::{Finding, Severity};
 use serde_json::json;
 
 use super::postgres::{PostgresFixture, rule};

@@ -7,7 +7,7 @@ use domicile::api::rights_targets::TableErasure;
 use domicile::api::rights_workflow::{AcceptedBecause, AcceptedOmission};
 use domicile::erasure::discovery::{self, Draft, WorkflowSettings};
 use domicile::erasure::{Connector as _, ConnectorLimits, PostgreSqlConnector, Subject};
-use domicile::ledger::model::Severity;
+use domicile::requests::model::Severity;
 use kube::CustomResourceExt as _;
 use kube_cel::{Validator, compile_schema};
 use serde_json::Value;

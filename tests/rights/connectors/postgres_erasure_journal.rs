@@ -2,7 +2,7 @@
 //! can re-apply it, and the request stays open until the entry is archived.
 
 use domicile::connectors::Presence;
-use domicile::ledger::erasure_journal::ErasureJournalEntry;
+use domicile::requests::erasure_journal::ErasureJournalEntry;
 use domicile::shared::encryption::{KeyPair, Keyring};
 
 use super::postgres::{postgres_with_schema, rule, target};

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use domicile::api::rights_targets::TableErasure;
 use domicile::connectors::{ExportWriter, FailureReason, Subject, TargetError};
-use domicile::ledger::model::{Finding, Identifiers, Severity};
+use domicile::requests::model::{Finding, Identifiers, Severity};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use serde_json::{Value, json};

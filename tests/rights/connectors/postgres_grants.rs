@@ -4,7 +4,7 @@ use std::path::Path;
 
 use domicile::api::rights_targets::TableErasure;
 use domicile::connectors::{Connector, build_connector};
-use domicile::ledger::model::{PENDING_GRANT, is_pending_grant};
+use domicile::requests::model::{PENDING_GRANT, is_pending_grant};
 use serde_json::json;
 
 use super::postgres::{PostgresFixture, WORKER_ROLE, target};

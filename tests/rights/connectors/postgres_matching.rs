@@ -7,7 +7,7 @@
 
 use domicile::api::rights_targets::{Comparison, ComparisonMode, TableErasure};
 use domicile::connectors::{Connector, FailureReason};
-use domicile::ledger::model::{Evidence, Identifiers};
+use domicile::requests::model::{Evidence, Identifiers};
 
 use super::postgres::{PostgresFixture, postgres_with_schema, row_counts, rule};
 use super::suite::{TargetFixture, assert_absent, erase, erase_ok, identifiers};

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use domicile::api::rights_targets::TableErasure;
 use domicile::connectors::{ConnectorLimits, FailureReason, Presence};
-use domicile::ledger::model::{Identifiers, Severity};
+use domicile::requests::model::{Identifiers, Severity};
 
 use super::postgres::{PostgresFixture, postgres_with_schema, row_counts, rule, target};
 use super::suite::{

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use domicile::connectors::{Connector, ConnectorLimits, FailureReason, Presence};
-use domicile::ledger::model::{Identifiers, Severity};
+use domicile::requests::model::{Identifiers, Severity};
 use serde_json::{Value, json};
 
 use super::postgres::{PostgresFixture, WORKER_ROLE, postgres_with_schema, row_counts, target};

@@ -8,7 +8,7 @@ use domicile::connectors::{
     Connector, ConnectorLimits, FailureReason, Presence, TargetError, build_connector,
 };
 use domicile::erasure::connector::PING_AFTER_IDLE;
-use domicile::ledger::model::{Evidence, Identifiers};
+use domicile::requests::model::{Evidence, Identifiers};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 

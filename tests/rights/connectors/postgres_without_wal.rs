@@ -4,8 +4,8 @@ use std::path::Path;
 
 use domicile::api::rights_targets::OptOutPurpose;
 use domicile::connectors::{Connector, FailureReason, Presence, build_connector};
-use domicile::ledger::model::{Identifiers, Severity};
-use domicile::ledger::workflow_file::System;
+use domicile::requests::model::{Identifiers, Severity};
+use domicile::requests::workflow_file::System;
 use serde_json::json;
 
 use super::postgres::{PostgresFixture, postgres_with_schema, rule, target};

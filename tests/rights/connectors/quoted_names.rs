@@ -3,7 +3,7 @@
 
 use domicile::api::rights_targets::{Comparison, ComparisonMode, TableErasure};
 use domicile::connectors::Connector;
-use domicile::ledger::model::{Identifiers, Severity};
+use domicile::requests::model::{Identifiers, Severity};
 use serde_json::json;
 
 use super::mysql::MariaDbFixture;

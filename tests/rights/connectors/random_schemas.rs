@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use domicile::api::rights_targets::TableErasure;
 use domicile::erasure::dry_run::DryRun;
 use domicile::erasure::{PostgreSqlConnector, Subject};
-use domicile::ledger::model::{Evidence, Finding, Severity};
+use domicile::requests::model::{Evidence, Finding, Severity};
 use domicile::shared::postgres::PgConnector;
 use serde_json::{Value, json};
 use tokio_postgres::Client;

@@ -7,8 +7,8 @@ use std::process::{Child, Command, Stdio};
 use std::sync::Mutex;
 
 use domicile::connectors::{Connector, ConnectorLimits, build_connector};
-use domicile::ledger::model::{Evidence, Identifiers};
-use domicile::ledger::workflow_file::{System, Target};
+use domicile::requests::model::{Evidence, Identifiers};
+use domicile::requests::workflow_file::{System, Target};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use redis::AsyncCommands as _;

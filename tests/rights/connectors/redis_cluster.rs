@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use domicile::connectors::{Connector, ConnectorLimits};
-use domicile::ledger::model::{Evidence, Identifiers};
+use domicile::requests::model::{Evidence, Identifiers};
 use futures::future::join_all;
 use redis::Value;
 

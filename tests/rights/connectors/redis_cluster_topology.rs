@@ -4,7 +4,7 @@
 use std::sync::{Arc, Mutex};
 
 use domicile::connectors::{Connector, FailureReason, Presence, TargetError};
-use domicile::ledger::model::Severity;
+use domicile::requests::model::Severity;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use domicile::connectors::{Connector, ConnectorLimits, FailureReason, Presence, build_connector};
-use domicile::ledger::model::Severity;
+use domicile::requests::model::Severity;
 
 use super::redis::{KEY_TEMPLATES, RedisFixture, RedisServer, all_keys, target, write_url};
 use super::suite::{

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use domicile::api::rights_targets;
 use domicile::connectors::{Connector, Presence, build_connector};
-use domicile::ledger::model::{Evidence, Identifiers};
+use domicile::requests::model::{Evidence, Identifiers};
 use jiff::{SignedDuration, Timestamp};
 use nix::sys::signal::Signal;
 use serde_json::json;

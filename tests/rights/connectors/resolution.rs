@@ -3,9 +3,9 @@
 use domicile::api::rights_targets::{Resolution, TableErasure};
 use domicile::connectors::{Connector, FailureReason};
 use domicile::erasure::account_search::AccountTable;
-use domicile::ledger::model::Identifiers;
-use domicile::ledger::resolution::AccountSearch;
-use domicile::ledger::workflow_file::System;
+use domicile::requests::model::Identifiers;
+use domicile::requests::resolution::AccountSearch;
+use domicile::requests::workflow_file::System;
 use serde_json::{Value, from_value, json};
 
 use super::mysql::MariaDbFixture;

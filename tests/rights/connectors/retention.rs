@@ -1,8 +1,8 @@
 //! Tests `retain` rules on PostgreSQL and MariaDB.
 
 use domicile::connectors::Connector;
-use domicile::ledger::model::Severity;
-use domicile::ledger::workflow_file::{System, Target};
+use domicile::requests::model::Severity;
+use domicile::requests::workflow_file::{System, Target};
 use serde_json::{Value, from_value, json};
 
 use super::mysql::{self, MariaDbFixture};

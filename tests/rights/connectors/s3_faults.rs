@@ -8,7 +8,7 @@ use axum::Router;
 use axum::extract::{Query, State};
 use axum::http::StatusCode;
 use domicile::connectors::{Connector, FailureReason, Presence, build_connector};
-use domicile::ledger::model::Severity;
+use domicile::requests::model::Severity;
 use tempfile::TempDir;
 use tokio::net::TcpListener;
 

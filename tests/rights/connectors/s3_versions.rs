@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use domicile::connectors::{Connector, FailureReason, Presence, TargetError};
-use domicile::ledger::model::{Identifiers, Severity};
-use domicile::ledger::workflow_file::{System, Target};
+use domicile::requests::model::{Identifiers, Severity};
+use domicile::requests::workflow_file::{System, Target};
 use jiff::{SignedDuration, Timestamp};
 use rusty_s3::Method;
 

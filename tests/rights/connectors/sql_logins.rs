@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use domicile::api::rights_targets::{TableErasure, files};
 use domicile::connectors::{Connector, FailureReason, build_connector};
-use domicile::ledger::workflow_file::Target;
+use domicile::requests::workflow_file::Target;
 use serde_json::json;
 use tempfile::TempDir;
 use tokio_postgres::config::Host;

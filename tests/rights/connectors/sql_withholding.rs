@@ -1,7 +1,7 @@
 //! Tests `withhold` and the detection of secrets against the catalogs of PostgreSQL and MariaDB.
 
 use domicile::connectors::{Connector, FailureReason};
-use domicile::ledger::model::{Evidence, Severity};
+use domicile::requests::model::{Evidence, Severity};
 use serde_json::json;
 
 use super::postgres::rule;

@@ -5,8 +5,8 @@ use std::path::Path;
 
 use axum::http::Method;
 use domicile::connectors::{Connector, FailureReason, Presence, TargetError, build_connector};
-use domicile::ledger::model::Severity;
-use domicile::ledger::workflow_file::Target;
+use domicile::requests::model::Severity;
+use domicile::requests::workflow_file::Target;
 use domicile_test_support::cloud_storage::{AZURE_CLIENT_ID, Cloud, SERVICE_ACCOUNT};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::json;

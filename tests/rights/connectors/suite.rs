@@ -18,7 +18,7 @@ use domicile::connectors::{
     Connector, ConnectorLimits, ExportWriter, FailureReason, Presence, Subject, SubjectResults,
     TargetError,
 };
-use domicile::ledger::model::{Evidence, Identifiers};
+use domicile::requests::model::{Evidence, Identifiers};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 

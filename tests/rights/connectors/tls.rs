@@ -10,7 +10,7 @@ use domicile::api::rights_targets::{
     CollectionErasure, IndexErasure, TableErasure, Topic, TopicErasure, files,
 };
 use domicile::connectors::{ConnectorLimits, FailureReason, TargetError, build_connector};
-use domicile::ledger::workflow_file::{KafkaCluster, ObjectStore, Service, System, Target};
+use domicile::requests::workflow_file::{KafkaCluster, ObjectStore, Service, System, Target};
 use futures::future::join_all;
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, KeyPair};
 use rustls::ServerConfig;

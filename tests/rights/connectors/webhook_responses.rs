@@ -11,8 +11,8 @@ use axum::http::{HeaderMap, StatusCode};
 use domicile::connectors::{
     Connector, ConnectorLimits, ExportWriter, FailureReason, Presence, Subject, TargetError,
 };
-use domicile::ledger::model::{Identifiers, Severity};
-use domicile::ledger::workflow_file::System;
+use domicile::requests::model::{Identifiers, Severity};
+use domicile::requests::workflow_file::System;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use jiff::{SignedDuration, Timestamp};
@@ -104,7 +104,7 @@ impl FakeService {
     /// Returns a connector to this service after applying `configure` to the target.
     fn connector_with(
         &self,
-        configure: impl FnOnce(&mut domicile::ledger::workflow_file::Target),
+        configure: impl FnOnce(&mut domicile::requests::workflow_file::Target),
     ) -> Box<dyn Connector> {
         let mut target = target(&self.url);
         if let System::Webhook(service) = &mut target.system {

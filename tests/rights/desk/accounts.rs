@@ -4,13 +4,14 @@ use std::time::Duration;
 
 use domicile::api::names::rights::Role;
 use domicile::api::rights_targets::{OptOutPurpose, Resolution};
-use domicile::ledger::model::{
+use domicile::ledger::{ActionOutcome, AttemptResult};
+use domicile::requests::actions::RequestAction;
+use domicile::requests::model::{
     FinalOutcome, Identifiers, PrivacyRequestKind, RequestState, Submission,
 };
-use domicile::ledger::operations::Operation;
-use domicile::ledger::resolution::FoundAccounts;
-use domicile::ledger::workflow_file::Target;
-use domicile::ledger::{ActionOutcome, AttemptResult, RequestAction};
+use domicile::requests::operations::Operation;
+use domicile::requests::resolution::FoundAccounts;
+use domicile::requests::workflow_file::Target;
 use serde_json::{from_value, json};
 use uuid::Uuid;
 

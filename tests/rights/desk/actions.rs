@@ -2,11 +2,13 @@
 
 use std::sync::Arc;
 
-use domicile::ledger::export_format::{self, FrameTag};
-use domicile::ledger::model::{
+use domicile::ledger::ActionOutcome;
+use domicile::requests::actions::RequestAction;
+use domicile::requests::export_format;
+use domicile::requests::export_format::FrameTag;
+use domicile::requests::model::{
     Identifiers, PrivacyRequestKind, RequestState, SubjectMessage, Submission,
 };
-use domicile::ledger::{ActionOutcome, RequestAction};
 
 use super::canary_submission;
 use super::fixture::{CANARY, DeskFixture, PageResponse, new_desk, read_only_user, team_lead};

@@ -3,9 +3,8 @@
 use domicile::api::names::rights::Role;
 use domicile::cli::attest::{VerifyArgs, verify};
 use domicile::desk::user::{Permissions, User};
-use domicile::ledger::RequestAction;
-use domicile::ledger::actions::{Refusal, RefusalReason};
-use domicile::ledger::model::{PrivacyRequestKind, Submission};
+use domicile::requests::actions::{Refusal, RefusalReason, RequestAction};
+use domicile::requests::model::{PrivacyRequestKind, Submission};
 
 use super::canary_submission;
 use super::fixture::{CANARY, DeskFixture, auditor, read_only_user, team_lead};

@@ -3,7 +3,7 @@
 
 use axum::body::Body;
 use axum::http::Request;
-use domicile::ledger::model::{Channel, RequestState};
+use domicile::requests::model::{Channel, RequestState};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use regex::Regex;

@@ -3,7 +3,7 @@
 use axum::body::Body;
 use axum::http::Request;
 use domicile::api::rights_workflow::Regime;
-use domicile::ledger::model::{PrivacyRequestKind, RequestState};
+use domicile::requests::model::{PrivacyRequestKind, RequestState};
 use uuid::Uuid;
 
 use super::canary_submission;

@@ -2,9 +2,8 @@
 //! synthetic year.
 
 use domicile::api::rights_workflow::Regime;
-use domicile::ledger::RequestAction;
-use domicile::ledger::actions::{Refusal, RefusalReason};
-use domicile::ledger::model::{PrivacyRequestKind, RequestState, Submission};
+use domicile::requests::actions::{Refusal, RefusalReason, RequestAction};
+use domicile::requests::model::{PrivacyRequestKind, RequestState, Submission};
 use uuid::Uuid;
 
 use super::canary_submission;

@@ -1,10 +1,9 @@
 //! Tests how the desk shows emailed letters, and which of them become tasks.
 
-use domicile::ledger::RequestAction;
-use domicile::ledger::actions::Letter;
-use domicile::ledger::model::PrivacyRequestKind;
-use domicile::ledger::notices::{NoticeFailure, NoticeState, Recipient};
 use domicile::ledger::outbox::NoticeResult;
+use domicile::requests::actions::{Letter, RequestAction};
+use domicile::requests::model::PrivacyRequestKind;
+use domicile::requests::notices::{NoticeFailure, NoticeState, Recipient};
 
 use super::canary_submission;
 use super::fixture::{DeskFixture, team_lead};

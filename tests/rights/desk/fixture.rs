@@ -13,7 +13,7 @@ use domicile::api::rights_workflow::Regime;
 use domicile::desk::pages;
 use domicile::desk::state::Desk;
 use domicile::desk::user::{Authenticator, Permissions, User};
-use domicile::ledger::workflow_file::{Resolution, Target, Workflow};
+use domicile::requests::workflow_file::{Resolution, Target, Workflow};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use serde_json::json;

@@ -3,7 +3,7 @@
 use domicile::api::rights_workflow::Regime;
 use domicile::ledger::AttemptResult;
 use domicile::ledger::legal_holds::today;
-use domicile::ledger::model::{FinalOutcome, PrivacyRequestKind, RequestState};
+use domicile::requests::model::{FinalOutcome, PrivacyRequestKind, RequestState};
 use jiff::ToSpan as _;
 use serde_json::json;
 

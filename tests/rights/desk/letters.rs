@@ -1,6 +1,6 @@
 //! Tests the letters to data subjects and their templates.
 
-use domicile::ledger::model::PrivacyRequestKind;
+use domicile::requests::model::PrivacyRequestKind;
 
 use super::actions::redirect_location;
 use super::canary_submission;

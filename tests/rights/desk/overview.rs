@@ -1,8 +1,8 @@
 //! Tests the overview page and the query behind it.
 
-use domicile::ledger::RequestAction;
 use domicile::ledger::desk::Overview;
-use domicile::ledger::model::{PrivacyRequestKind, Submission};
+use domicile::requests::actions::RequestAction;
+use domicile::requests::model::{PrivacyRequestKind, Submission};
 use jiff::SignedDuration;
 use uuid::Uuid;
 

@@ -1,8 +1,7 @@
 //! Tests refusing a request at the desk and finding refused requests later.
 
-use domicile::ledger::RequestAction;
-use domicile::ledger::actions::{Refusal, RefusalReason};
-use domicile::ledger::model::{PrivacyRequestKind, Submission};
+use domicile::requests::actions::{Refusal, RefusalReason, RequestAction};
+use domicile::requests::model::{PrivacyRequestKind, Submission};
 use uuid::Uuid;
 
 use super::canary_submission;

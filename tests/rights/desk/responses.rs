@@ -4,9 +4,9 @@
 use std::time::Duration;
 
 use domicile::api::rights_workflow::Regime;
-use domicile::ledger::actions::Letter;
-use domicile::ledger::model::{Identifiers, PrivacyRequestKind, RequestState, Submission};
-use domicile::ledger::{AttemptResult, RequestAction};
+use domicile::ledger::AttemptResult;
+use domicile::requests::actions::{Letter, RequestAction};
+use domicile::requests::model::{Identifiers, PrivacyRequestKind, RequestState, Submission};
 use domicile::rules::deadlines::{compute_deadlines, rules, year_at};
 use jiff::{SignedDuration, Timestamp, ToSpan as _, Zoned};
 use uuid::Uuid;

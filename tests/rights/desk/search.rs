@@ -1,7 +1,7 @@
 //! Tests opening a request by the reference that a letter or a list shows.
 
-use domicile::ledger::RequestAction;
-use domicile::ledger::model::{PrivacyRequestKind, Submission};
+use domicile::requests::actions::RequestAction;
+use domicile::requests::model::{PrivacyRequestKind, Submission};
 use uuid::Uuid;
 
 use super::canary_submission;

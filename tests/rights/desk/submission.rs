@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use domicile::api::rights_desk::RequestKind;
-use domicile::ledger::model::{Channel, PrivacyRequestKind, RequestState};
+use domicile::requests::model::{Channel, PrivacyRequestKind, RequestState};
 use jiff::{ToSpan as _, Zoned};
 
 use super::fixture::{

@@ -1,6 +1,6 @@
 //! Tests manual tasks, corrections, assignees and notes through the API. They share one server.
 
-use domicile::ledger::workflow_file::LedgerReplacement;
+use domicile::requests::workflow_file::LedgerReplacement;
 use std::io::{Cursor, Read as _};
 
 use axum::body::Body;

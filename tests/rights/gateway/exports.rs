@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use domicile::ledger::Ledger;
 use domicile::ledger::encryption::Keyring;
-use domicile::ledger::export_format::{self, CHUNK_BYTES, FrameTag};
-use domicile::ledger::model::Evidence;
+use domicile::requests::export_format;
+use domicile::requests::export_format::{CHUNK_BYTES, FrameTag};
+use domicile::requests::model::Evidence;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 

@@ -1,6 +1,6 @@
 //! Tests extensions that are recorded after the initial response period.
 
-use domicile::ledger::actions::Letter;
+use domicile::requests::actions::Letter;
 use jiff::{Timestamp, ToSpan as _};
 use serde_json::json;
 

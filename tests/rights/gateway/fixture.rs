@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use domicile::api::names::rights::{Role, database, role};
 use domicile::gateway::{self, ListenAddresses};
-use domicile::ledger::workflow_file::{Target, Workflow};
 use domicile::ledger::{Ledger, migrate, roles};
+use domicile::requests::workflow_file::{Target, Workflow};
 use domicile::shared::postgres::StoreDatabase;
 use jiff::{Timestamp, ToSpan as _, tz::TimeZone};
 use serde_json::json;

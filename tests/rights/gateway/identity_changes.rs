@@ -6,8 +6,8 @@ use std::time::Duration;
 use domicile::api::names::rights::Role;
 use domicile::ledger::Ledger;
 use domicile::ledger::encryption::Keyring;
-use domicile::ledger::model::{Identifiers, Submission};
-use domicile::ledger::workflow_file::{LedgerReplacement, Workflow};
+use domicile::requests::model::{Identifiers, Submission};
+use domicile::requests::workflow_file::{LedgerReplacement, Workflow};
 use jiff::Timestamp;
 use serde_json::{Value, from_value, json};
 

@@ -2,8 +2,8 @@
 
 use domicile::ledger::encryption::Keyring;
 use domicile::ledger::legal_holds::today;
-use domicile::ledger::workflow_file::Target;
 use domicile::ledger::{ClaimedStep, Ledger};
+use domicile::requests::workflow_file::Target;
 
 use super::*;
 use crate::gateway_client::{GatewayClient, post_request};

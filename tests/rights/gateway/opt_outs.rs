@@ -5,7 +5,7 @@ mod standby;
 mod tenants;
 
 use domicile::ledger::AttemptResult;
-use domicile::ledger::model::{Evidence, FinalOutcome};
+use domicile::requests::model::{Evidence, FinalOutcome};
 use jiff::Timestamp;
 use serde_json::{Value, from_value, json};
 

@@ -4,9 +4,9 @@
 use std::time::Duration;
 
 use domicile::api::rights_workflow::AcceptedOmission;
-use domicile::ledger::model::{Evidence, FinalOutcome, Finding, Severity};
-use domicile::ledger::workflow_file::Workflow;
 use domicile::ledger::{AttemptResult, FinishedStep, Ledger};
+use domicile::requests::model::{Evidence, FinalOutcome, Finding, Severity};
+use domicile::requests::workflow_file::Workflow;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 

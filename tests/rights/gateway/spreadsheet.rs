@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use domicile::api::rights_workflow::RightsWorkflow;
 use domicile::cli::bulk_import::import_context;
 use domicile::cli::bulk_import::submission::{self, GatewayResponse, SubmitOptions};
-use domicile::ledger::model::PrivacyRequestKind;
+use domicile::requests::model::PrivacyRequestKind;
 use domicile::spreadsheet::settings::{ImportSettings, WorkflowContext};
 use domicile::spreadsheet::{ParsedSpreadsheet, parse_spreadsheet, results};
 use tokio::sync::Mutex;

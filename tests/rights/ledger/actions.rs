@@ -2,10 +2,11 @@
 //! each is written to the audit log.
 
 use domicile::api::names::rights::Role;
-use domicile::ledger::actions::{ConditionalOutcome, Refusal, RefusalReason, RequestVersion};
+use domicile::ledger::actions::{ConditionalOutcome, RequestVersion};
 use domicile::ledger::data_access::SubjectAccess;
-use domicile::ledger::model::{PrivacyRequestKind, RequestState, Submission};
-use domicile::ledger::{ActionOutcome, LedgerError, RequestAction};
+use domicile::ledger::{ActionOutcome, LedgerError};
+use domicile::requests::actions::{Refusal, RefusalReason, RequestAction};
+use domicile::requests::model::{PrivacyRequestKind, RequestState, Submission};
 use serde_json::{Value, json};
 use uuid::Uuid;
 

@@ -1,8 +1,9 @@
 //! Tests the SQL functions that the previous release calls after a rollback. Its clients reject any
 //! enum value that they do not know.
 
-use domicile::ledger::model::RequestState;
-use domicile::ledger::{ActionOutcome, RequestAction};
+use domicile::ledger::ActionOutcome;
+use domicile::requests::actions::RequestAction;
+use domicile::requests::model::RequestState;
 use serde_json::{Value, json};
 
 use super::REGION;

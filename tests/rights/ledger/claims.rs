@@ -5,9 +5,9 @@ use std::collections::HashSet;
 use std::time::Duration;
 
 use domicile::api::names::rights::Role;
-use domicile::ledger::model::Evidence;
-use domicile::ledger::model::FinalOutcome;
-use domicile::ledger::{ActionOutcome, AttemptResult, ClaimedStep, Lease, RequestAction};
+use domicile::ledger::{ActionOutcome, AttemptResult, ClaimedStep, Lease};
+use domicile::requests::actions::RequestAction;
+use domicile::requests::model::{Evidence, FinalOutcome};
 use uuid::Uuid;
 
 use super::fixture::*;

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use domicile::api::names::rights::Role;
-use domicile::ledger::actions::{Refusal, RefusalReason};
 use domicile::ledger::key_pins::{are_keys_pinned, pin_keys};
-use domicile::ledger::{Ledger, LedgerError, RequestAction, key_fingerprint};
+use domicile::ledger::{Ledger, LedgerError, key_fingerprint};
+use domicile::requests::actions::{Refusal, RefusalReason, RequestAction};
 use domicile_coordination::schema::DATABASE;
 use serde_json::json;
 

@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use domicile::api::names::rights::Role;
 use domicile::ledger::demand::DemandClient;
-use domicile::ledger::model::Submission;
-use domicile::ledger::workflow_file::Target;
-use domicile::ledger::{AttemptResult, BatchStats, RequestAction};
+use domicile::ledger::{AttemptResult, BatchStats};
+use domicile::requests::actions::RequestAction;
+use domicile::requests::model::Submission;
+use domicile::requests::workflow_file::Target;
 use domicile::rules::scaling::{BacklogError, BacklogSample, StepDuration, TargetQueue};
 use jiff::SignedDuration;
 use uuid::Uuid;

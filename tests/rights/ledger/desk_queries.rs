@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use domicile::ledger::AttemptResult;
 use domicile::ledger::desk::{OpenFilter, RequestRow, TaskKind};
-use domicile::ledger::model::{Finding, PrivacyRequestKind, RequestState, Severity, Submission};
-use domicile::ledger::{AttemptResult, RequestAction};
+use domicile::requests::actions::RequestAction;
+use domicile::requests::model::{Finding, PrivacyRequestKind, RequestState, Severity, Submission};
 use nix::sys::signal::Signal;
 use uuid::Uuid;
 

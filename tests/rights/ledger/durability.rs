@@ -5,8 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use domicile::api::names::rights::Role;
-use domicile::ledger::model::RequestState;
-use domicile::ledger::{ActionOutcome, LedgerError, RequestAction, SubmitResult};
+use domicile::ledger::{ActionOutcome, LedgerError, SubmitResult};
+use domicile::requests::actions::RequestAction;
+use domicile::requests::model::RequestState;
 use uuid::Uuid;
 
 use super::fixture::*;

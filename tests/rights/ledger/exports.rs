@@ -1,11 +1,10 @@
 //! Tests exports for access requests (claiming, completeness, delivery and expiry) and the request
 //! kinds that staff complete manually.
 
-use domicile::ledger::model::{Finding, PrivacyRequestKind, RequestState, Severity, Submission};
-use domicile::ledger::workflow_file::Target;
-use domicile::ledger::{
-    ActionOutcome, ClaimedStep, Ledger, LedgerError, RequestAction, StepId, StoreChunkResult,
-};
+use domicile::ledger::{ActionOutcome, ClaimedStep, Ledger, LedgerError, StepId, StoreChunkResult};
+use domicile::requests::actions::RequestAction;
+use domicile::requests::model::{Finding, PrivacyRequestKind, RequestState, Severity, Submission};
+use domicile::requests::workflow_file::Target;
 use serde_json::{Value, json};
 use uuid::Uuid;
 

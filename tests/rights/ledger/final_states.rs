@@ -3,9 +3,11 @@
 
 use std::time::Duration;
 
-use domicile::ledger::model::{FinalOutcome, Finding, RequestState, Severity};
-use domicile::ledger::workflow_file::LostKeys;
-use domicile::ledger::{ActionOutcome, AttemptResult, RequestAction, StepState};
+use domicile::ledger::{ActionOutcome, AttemptResult};
+use domicile::requests::actions::RequestAction;
+use domicile::requests::model::{FinalOutcome, Finding, RequestState, Severity};
+use domicile::requests::view::StepState;
+use domicile::requests::workflow_file::LostKeys;
 use jiff::tz::TimeZone;
 
 use super::fixture::*;

@@ -2,9 +2,10 @@
 
 use domicile::api::names::rights::Role;
 use domicile::ledger::encryption::Keyring;
-use domicile::ledger::model::{Evidence, FinalOutcome, RequestState, Submission};
-use domicile::ledger::workflow_file::Target;
-use domicile::ledger::{AttemptResult, FinishedStep, Ledger, LedgerCounts, RequestView};
+use domicile::ledger::{AttemptResult, FinishedStep, Ledger, LedgerCounts};
+use domicile::requests::model::{Evidence, FinalOutcome, RequestState, Submission};
+use domicile::requests::view::RequestView;
+use domicile::requests::workflow_file::Target;
 use uuid::Uuid;
 
 use super::fixture::*;

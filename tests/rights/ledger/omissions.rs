@@ -2,11 +2,12 @@
 //! each request's evidence names it.
 
 use domicile::api::rights_workflow::{AcceptedBecause, AcceptedOmission};
-use domicile::ledger::model::{
+use domicile::ledger::{ActionOutcome, AttemptResult, FinishedStep};
+use domicile::requests::actions::RequestAction;
+use domicile::requests::model::{
     Acceptance, FinalOutcome, Finding, Omission, RequestState, Severity,
 };
-use domicile::ledger::workflow_file::{System, Target};
-use domicile::ledger::{ActionOutcome, AttemptResult, FinishedStep, RequestAction};
+use domicile::requests::workflow_file::{System, Target};
 use uuid::Uuid;
 
 use super::ledger_fixture::*;

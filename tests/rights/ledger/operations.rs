@@ -1,10 +1,13 @@
 //! Tests which steps a request gets for each operation, when they start, and how the request ends.
 
 use domicile::api::rights_targets::OptOutPurpose;
-use domicile::ledger::model::{FinalOutcome, PrivacyRequestKind, RequestState, Submission};
-use domicile::ledger::operations::{Operation, OperationStep, WaitingFor};
-use domicile::ledger::workflow_file::{System, Target};
-use domicile::ledger::{ActionOutcome, AttemptResult, FinishedStep, RequestAction, StepState};
+use domicile::ledger::operations::OperationStep;
+use domicile::ledger::{ActionOutcome, AttemptResult, FinishedStep};
+use domicile::requests::actions::RequestAction;
+use domicile::requests::model::{FinalOutcome, PrivacyRequestKind, RequestState, Submission};
+use domicile::requests::operations::{Operation, WaitingFor};
+use domicile::requests::view::StepState;
+use domicile::requests::workflow_file::{System, Target};
 use serde_json::{Value, json};
 use uuid::Uuid;
 

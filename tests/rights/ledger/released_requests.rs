@@ -4,16 +4,16 @@ use std::collections::BTreeSet;
 
 use domicile::api::names::rights::{Role, database, role};
 use domicile::api::rights_targets::OptOutPurpose;
-use domicile::ledger::actions::{Letter, Refusal, RefusalReason};
 use domicile::ledger::casework::Casework;
 use domicile::ledger::encryption::Keyring;
 use domicile::ledger::legal_holds::{HoldPlacement, today};
-use domicile::ledger::model::{Identifiers, PrivacyRequestKind, RequestState, Submission};
-use domicile::ledger::notices::{NoticeState, Recipient};
 use domicile::ledger::outbox::NoticeResult;
 use domicile::ledger::suppression::{Consent, OptInOutcome, SuppressionReader};
-use domicile::ledger::workflow_file::Workflow;
-use domicile::ledger::{ActionOutcome, RequestAction, SubmitResult};
+use domicile::ledger::{ActionOutcome, SubmitResult};
+use domicile::requests::actions::{Letter, Refusal, RefusalReason, RequestAction};
+use domicile::requests::model::{Identifiers, PrivacyRequestKind, RequestState, Submission};
+use domicile::requests::notices::{NoticeState, Recipient};
+use domicile::requests::workflow_file::Workflow;
 use jiff::civil::Date;
 use uuid::Uuid;
 

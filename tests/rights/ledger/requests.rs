@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use domicile::api::names::rights::Role;
-use domicile::ledger::model::{Evidence, FinalOutcome, RequestState};
 use domicile::ledger::{
-    ActionOutcome, AttemptResult, Cursor, LedgerError, ListFilter, RequestAction, StepState,
-    SubmitResult,
+    ActionOutcome, AttemptResult, Cursor, LedgerError, ListFilter, SubmitResult,
 };
+use domicile::requests::actions::RequestAction;
+use domicile::requests::model::{Evidence, FinalOutcome, RequestState};
+use domicile::requests::view::StepState;
 use uuid::Uuid;
 
 use super::fixture::*;

@@ -3,14 +3,16 @@
 
 use domicile::api::names::rights::Role;
 use domicile::api::rights_workflow::Regime;
-use domicile::ledger::actions::{Letter, Refusal, RefusalReason};
 use domicile::ledger::compliance_metrics::{Disposition, ReportingYear, current_year};
 use domicile::ledger::data_access::{EncryptedSubject, SubjectAccess};
 use domicile::ledger::desk::TaskKind;
 use domicile::ledger::encryption::Keyring;
-use domicile::ledger::model::{Channel, Identifiers, PrivacyRequestKind, RequestState, Submission};
-use domicile::ledger::workflow_file::LostKeys;
-use domicile::ledger::{ActionOutcome, AttemptResult, RequestAction};
+use domicile::ledger::{ActionOutcome, AttemptResult};
+use domicile::requests::actions::{Letter, Refusal, RefusalReason, RequestAction};
+use domicile::requests::model::{
+    Channel, Identifiers, PrivacyRequestKind, RequestState, Submission,
+};
+use domicile::requests::workflow_file::LostKeys;
 use jiff::Timestamp;
 use jiff::civil::Date;
 use jiff::tz::TimeZone;

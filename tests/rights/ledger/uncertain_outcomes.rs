@@ -1,11 +1,11 @@
 //! Tests that the ledger reports no erasure and no missing match that it cannot be sure of: after a
 //! rule change, after a failover that lost a claim, or when a step cannot run.
 
-use domicile::ledger::model::{Evidence, FinalOutcome, RequestState};
-use domicile::ledger::workflow_file::{System, Target};
-use domicile::ledger::{
-    ActionOutcome, AttemptResult, ClaimedStep, FinishedStep, RequestAction, StepState,
-};
+use domicile::ledger::{ActionOutcome, AttemptResult, ClaimedStep, FinishedStep};
+use domicile::requests::actions::RequestAction;
+use domicile::requests::model::{Evidence, FinalOutcome, RequestState};
+use domicile::requests::view::StepState;
+use domicile::requests::workflow_file::{System, Target};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 use std::time::Duration;

@@ -3,8 +3,9 @@
 
 use domicile::api::names::rights::{Role, database};
 use domicile::ledger::migrate::SCHEMA_VERSION;
-use domicile::ledger::model::{FinalOutcome, RequestState};
-use domicile::ledger::{ActionOutcome, AttemptResult, RequestAction};
+use domicile::ledger::{ActionOutcome, AttemptResult};
+use domicile::requests::actions::RequestAction;
+use domicile::requests::model::{FinalOutcome, RequestState};
 use serde_json::json;
 use tokio_postgres::Client;
 

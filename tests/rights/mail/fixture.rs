@@ -2,7 +2,7 @@
 //! region has no targets, so requests stay open until a test closes them.
 
 use domicile::api::names::rights::{Role, role};
-use domicile::ledger::workflow_file::{Mail, Workflow};
+use domicile::requests::workflow_file::{Mail, Workflow};
 use domicile::shared::files;
 use domicile::worker;
 use tokio_postgres::Client;

@@ -5,7 +5,7 @@
 //! Only the samples contain data subjects' identifiers. This module performs no I/O.
 
 use domicile_api::rights_workflow::Regime;
-use domicile_ledger::model::Channel;
+use domicile_requests::model::Channel;
 use domicile_rules::deadlines::rules;
 use domicile_spreadsheet::ParsedSpreadsheet;
 use domicile_spreadsheet::columns::{Column, ColumnRole};

@@ -21,8 +21,8 @@ use domicile_gateway::preparation::{
 use domicile_gateway::problem::Problem;
 use domicile_gateway::validate::SubmissionMode;
 use domicile_ledger::encryption::Keyring;
-use domicile_ledger::model::PrivacyRequestKind;
 use domicile_ledger::{EncryptedSubmission, LedgerError, MAX_SUBMISSIONS_PER_BATCH, SubmitResult};
+use domicile_requests::model::PrivacyRequestKind;
 use domicile_spreadsheet::ParsedSpreadsheet;
 use domicile_spreadsheet::requests::ImportedRequest;
 use domicile_spreadsheet::results::{self, RowOutcome, SubmissionOutcomes};

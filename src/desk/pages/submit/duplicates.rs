@@ -3,8 +3,8 @@
 //! it.
 
 use domicile_ledger::LedgerError;
-use domicile_ledger::identifier_variants::normalize;
-use domicile_ledger::model::Submission;
+use domicile_requests::identifier_variants::normalize;
+use domicile_requests::model::Submission;
 use tracing::warn;
 use uuid::Uuid;
 

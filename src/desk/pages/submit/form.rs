@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use domicile_api::rights_workflow::Regime;
 use domicile_gateway::problem::{Fault, ProblemKind};
-use domicile_ledger::RequestView;
-use domicile_ledger::model::PrivacyRequestKind;
-use domicile_ledger::workflow_file::Workflow;
+use domicile_requests::model::PrivacyRequestKind;
+use domicile_requests::view::RequestView;
+use domicile_requests::workflow_file::Workflow;
 use domicile_rules::deadlines::receipt_date;
 use domicile_spreadsheet::column_names::IdentifierFormat;
 use domicile_spreadsheet::dates::ReceiptTime;

@@ -17,7 +17,7 @@ use crate::connector::{Presence, SubjectResults};
 use crate::guards::TargetVersion;
 use crate::postgresql::error::{self, ConnectorError};
 use crate::postgresql::{ConnectionSource, PostgreSqlConnector};
-use domicile_ledger::model::Finding;
+use domicile_requests::model::Finding;
 use domicile_shared::target_error::TargetError;
 
 /// The evidence key for tables that are too large to be rewritten after an erasure.

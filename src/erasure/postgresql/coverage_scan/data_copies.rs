@@ -14,7 +14,7 @@ use super::snapshot::{CatalogSnapshot, TableWithIdentifier};
 use crate::legacy_text;
 use crate::polymorphic_columns::{discriminator_column, normalize_name};
 use domicile_api::rights_targets::TableErasure;
-use domicile_ledger::model::Severity;
+use domicile_requests::model::Severity;
 
 /// A table with fewer columns may have the same columns as another by coincidence.
 const MIN_LOOK_ALIKE_COLUMNS: i64 = 3;

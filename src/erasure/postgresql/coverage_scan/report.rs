@@ -12,7 +12,7 @@ use super::snapshot::ListedTable;
 use crate::legacy_text;
 use crate::tenants::TenantSchemas;
 use domicile_api::rights_targets::TableErasure;
-use domicile_ledger::model::{Finding, Severity};
+use domicile_requests::model::{Finding, Severity};
 
 /// The maximum number of findings of one kind in a report; the rest are only counted. Workers store
 /// the findings in the ledger (the database of privacy requests) every minute.

@@ -8,7 +8,7 @@ use super::snapshot::{CatalogSnapshot, ListedColumn, UnmatchedFilter};
 use crate::cascading_deletes::multi_party_warnings;
 use crate::polymorphic_columns::{discriminator_column, missing_filter_finding};
 use domicile_api::rights_targets::TableErasure;
-use domicile_ledger::model::Severity;
+use domicile_requests::model::Severity;
 
 /// Adds the findings about the rules' scope to `report`.
 pub fn check(snapshot: &CatalogSnapshot, rules: &[TableErasure], report: &mut ReportBuilder) {

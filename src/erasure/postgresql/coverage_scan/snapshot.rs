@@ -8,7 +8,7 @@ use serde::Deserialize;
 
 use super::function_source::{FunctionDefinition, ReferencedTable};
 use crate::tenants::TenantSchemas;
-use domicile_ledger::model::Finding;
+use domicile_requests::model::Finding;
 
 /// All inputs from which the scan derives its findings.
 #[derive(Clone, Debug, Default)]

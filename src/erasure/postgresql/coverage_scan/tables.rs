@@ -14,7 +14,7 @@ use crate::rule_graph::{
     can_find_by, clears_only_matched_columns, columns_to_clear, matches_column,
 };
 use domicile_api::rights_targets::TableErasure;
-use domicile_ledger::model::Severity;
+use domicile_requests::model::Severity;
 
 /// Tables with fewer rows are cheap to scan and need no index.
 pub const LARGE_TABLE_ROWS: f64 = 10_000.0;

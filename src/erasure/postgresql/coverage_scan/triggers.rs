@@ -12,7 +12,7 @@ use super::snapshot::{CatalogSnapshot, Trigger};
 use crate::legacy_text;
 use crate::postgresql::finding_kinds as kinds;
 use crate::postgresql::statements::quote_ident;
-use domicile_ledger::model::Severity;
+use domicile_requests::model::Severity;
 
 /// The trigger function of the `lo` extension, which removes the large object that a column refers
 /// to.

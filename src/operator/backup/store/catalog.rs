@@ -20,7 +20,7 @@ use domicile_backup::layout::{
 use domicile_backup::mounted_secret::BackupDestination;
 use domicile_backup::retention::PrunePlan;
 use domicile_backup::wal_summary::WalSummary;
-use domicile_ledger::workflow_file::ObjectStore;
+use domicile_requests::workflow_file::ObjectStore;
 use domicile_shared::target_error::{FailureReason, TargetError};
 use jiff::Timestamp;
 use serde::de::DeserializeOwned;

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use domicile_api::conditions::reasons;
 use domicile_api::{PrivacyDataStore, RightsWorkflow, labels, names};
-use domicile_ledger::workflow_file::Workflow;
+use domicile_requests::workflow_file::Workflow;
 use k8s_openapi::api::core::v1::{ConfigMap, Pod};
 use kube::api::ListParams;
 use kube::{Api, ResourceExt};

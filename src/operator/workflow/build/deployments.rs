@@ -25,7 +25,7 @@ use domicile_api::rights_targets::{Target, TargetLogin, files};
 use domicile_api::rights_workflow::WorkerPool;
 use domicile_api::{RightsWorkflow, labels};
 use domicile_cloud::environment::SERVICE_ACCOUNT_VARIABLE;
-use domicile_ledger::workflow_file::V2_KEY;
+use domicile_requests::workflow_file::V2_KEY;
 
 /// The name of the HTTPS port of the gateway and the desk.
 pub const HTTPS_PORT_NAME: &str = "https";

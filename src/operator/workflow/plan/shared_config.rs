@@ -17,7 +17,8 @@ use domicile_api::rights_targets::Target;
 use domicile_coordination::workflow::{
     self as records, DeclaredTarget, MergedWorkflow, RevisionBounds, WorkflowDeclaration,
 };
-use domicile_ledger::workflow_file::{self, System, Workflow};
+use domicile_requests::workflow_file;
+use domicile_requests::workflow_file::{System, Workflow};
 
 /// Workers delete no closed requests while the retention period is negative.
 const RETENTION_UNKNOWN: i32 = -1;

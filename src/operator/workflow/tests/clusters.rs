@@ -20,7 +20,7 @@ use domicile_api::{PrivacyDataStore, labels};
 use domicile_coordination::ClusterView;
 use domicile_coordination::store_declaration::{self, StoreDeclaration};
 use domicile_coordination::workflow as records;
-use domicile_ledger::workflow_file::System;
+use domicile_requests::workflow_file::System;
 use domicile_rules::scaling::{BacklogSample, DueSteps, TargetQueue};
 
 const NAMES: [&str; 3] = ["west", "east", "central"];

@@ -10,7 +10,7 @@ use super::cluster_with_requests;
 use super::fake_cluster::FakeCluster;
 use domicile_api::conditions::{READY, REVIEWED, RULES_COMPLETE, STALLED, TARGETS_READY, reasons};
 use domicile_ledger::LedgerCounts;
-use domicile_ledger::model::{Finding, Severity};
+use domicile_requests::model::{Finding, Severity};
 
 fn add_finding(cluster: &mut FakeCluster, target: &str, severity: Severity, detail: &str) {
     let finding = Finding::new(severity, detail);

@@ -12,8 +12,8 @@ use super::sample_cluster;
 use crate::drills::shadow_workflow::build_shadow_workflow;
 use domicile_api::RightsWorkflow;
 use domicile_api::names::rights as names;
-use domicile_ledger::workflow_file;
-use domicile_ledger::workflow_file::System;
+use domicile_requests::workflow_file;
+use domicile_requests::workflow_file::System;
 
 const RUN_NAME: &str = "drill-0badf00d";
 

@@ -8,7 +8,7 @@ use super::fake_cluster::FakeCluster;
 use super::settled_cluster;
 use domicile_api::conditions::{READY, STALLED, TARGETS_READY, reasons};
 use domicile_api::privacy_data_store::{InstanceRole, RightsTrouble};
-use domicile_ledger::model::PENDING_GRANT;
+use domicile_requests::model::PENDING_GRANT;
 
 fn set_secret_keys(cluster: &mut FakeCluster, keys: Option<&[&str]>) {
     let keys = keys.map(|names| names.iter().map(|k| (*k).to_owned()).collect());

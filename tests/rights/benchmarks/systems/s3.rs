@@ -8,8 +8,9 @@ use std::time::{Duration, Instant};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use domicile::ledger::model::Identifiers;
-use domicile::ledger::workflow_file::{self, Target};
+use domicile::requests::model::Identifiers;
+use domicile::requests::workflow_file;
+use domicile::requests::workflow_file::Target;
 use futures::FutureExt as _;
 use futures::future::LocalBoxFuture;
 use md5::{Digest as _, Md5};

@@ -4,8 +4,8 @@
 use std::path::Path;
 use std::time::Duration;
 
-use domicile::ledger::model::Identifiers;
-use domicile::ledger::workflow_file::Target;
+use domicile::requests::model::Identifiers;
+use domicile::requests::workflow_file::Target;
 use futures::FutureExt as _;
 use futures::future::LocalBoxFuture;
 use serde_json::json;

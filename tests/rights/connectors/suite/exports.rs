@@ -1,7 +1,7 @@
 //! Conformance tests for [`Connector::export`].
 
 use domicile::connectors::{Connector, ExportWriter, FailureReason, Subject, TargetError};
-use domicile::ledger::model::{Evidence, Identifiers};
+use domicile::requests::model::{Evidence, Identifiers};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use serde_json::Value;

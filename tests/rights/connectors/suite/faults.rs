@@ -5,7 +5,7 @@ use std::cell::Cell;
 use std::time::Instant;
 
 use domicile::connectors::{Connector, Presence, SubjectResults, TargetError};
-use domicile::ledger::model::{Evidence, Identifiers};
+use domicile::requests::model::{Evidence, Identifiers};
 
 use super::{TargetFixture, erase, erase_ok, is_absent, probe, test_subject};
 use crate::servers::wait_until;

@@ -1,8 +1,8 @@
 //! Conformance tests for `withhold`.
 
 use domicile::connectors::FailureReason;
-use domicile::ledger::model::{Evidence, Severity};
-use domicile::ledger::workflow_file::Target;
+use domicile::requests::model::{Evidence, Severity};
+use domicile::requests::workflow_file::Target;
 
 use super::{ExportItem, TEST_LIMITS, TargetFixture, export, export_ok, test_subject};
 

@@ -1,6 +1,6 @@
 //! Tests the selection of accounts in Chromium.
 
-use domicile::ledger::model::{PrivacyRequestKind, RequestState};
+use domicile::requests::model::{PrivacyRequestKind, RequestState};
 
 use super::{BrowserFixture, files_containing};
 use crate::desk::accounts::submit_with_shared_address;

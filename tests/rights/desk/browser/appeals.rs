@@ -1,8 +1,7 @@
 //! Tests the pages of an appeal in Chromium.
 
-use domicile::ledger::RequestAction;
-use domicile::ledger::actions::{Refusal, RefusalReason};
-use domicile::ledger::model::PrivacyRequestKind;
+use domicile::requests::actions::{Refusal, RefusalReason, RequestAction};
+use domicile::requests::model::PrivacyRequestKind;
 
 use super::scenario::sample_targets;
 use super::{BrowserFixture, files_containing};

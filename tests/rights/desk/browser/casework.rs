@@ -1,7 +1,7 @@
 //! Tests the pages for manual tasks, corrections, assignees and notes in Chromium.
 
 use domicile::api::rights_workflow::Regime;
-use domicile::ledger::model::{PrivacyRequestKind, RequestState};
+use domicile::requests::model::{PrivacyRequestKind, RequestState};
 
 use super::scenario::DeskServer;
 use super::{BrowserFixture, files_containing};

@@ -1,6 +1,6 @@
 //! Tests the pages for legal holds and the form for exceptions in Chromium.
 
-use domicile::ledger::model::PrivacyRequestKind;
+use domicile::requests::model::PrivacyRequestKind;
 
 use super::{BrowserFixture, files_containing};
 use crate::desk::canary_submission;

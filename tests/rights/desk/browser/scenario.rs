@@ -7,13 +7,15 @@ use std::time::Duration;
 use domicile::desk::http_security::{AllowedHosts, with_security_layer};
 use domicile::desk::pages;
 use domicile::desk::state::Desk;
-use domicile::ledger::export_format::{self, FrameTag};
-use domicile::ledger::model::{
+use domicile::ledger::AttemptResult;
+use domicile::requests::actions::RequestAction;
+use domicile::requests::export_format;
+use domicile::requests::export_format::FrameTag;
+use domicile::requests::model::{
     FinalOutcome, Identifiers, PrivacyRequestKind, SubjectMessage, Submission,
 };
-use domicile::ledger::notices::Recipient;
-use domicile::ledger::workflow_file::Target;
-use domicile::ledger::{AttemptResult, RequestAction};
+use domicile::requests::notices::Recipient;
+use domicile::requests::workflow_file::Target;
 use domicile::rules::deadlines::compute_deadlines;
 use jiff::{Timestamp, ToSpan as _};
 use serde_json::json;

@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use domicile::api::names::rights::Role;
 use domicile::api::rights_workflow::Regime;
-use domicile::ledger::actions::{Letter, Refusal, RefusalReason};
-use domicile::ledger::model::{
+use domicile::ledger::AttemptResult;
+use domicile::requests::actions::{Letter, Refusal, RefusalReason, RequestAction};
+use domicile::requests::model::{
     Channel, Evidence, FinalOutcome, Identifiers, PrivacyRequestKind, SubjectMessage, Submission,
 };
-use domicile::ledger::{AttemptResult, RequestAction};
 use domicile::rules::deadlines::compute_deadlines;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};

@@ -7,7 +7,7 @@ use domicile::desk::http_security::{AllowedHosts, with_security_layer};
 use domicile::desk::pages;
 use domicile::desk::sign_in::{SignIn, SignInConfig};
 use domicile::gateway::auth::review_client::ReviewScope;
-use domicile::ledger::model::{RequestState, Submission};
+use domicile::requests::model::{RequestState, Submission};
 use domicile_test_support::identity_provider::{ApiServer, IdentityProvider};
 use serde_json::json;
 use tokio::net::TcpListener;

@@ -4,7 +4,7 @@
 //! The journeys run on a wide screen, and on a narrow screen without scripts. They operate a page's
 //! controls only through key presses.
 
-use domicile::ledger::model::RequestState;
+use domicile::requests::model::RequestState;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use nix::sys::signal::Signal;

@@ -10,7 +10,7 @@ use super::super::snapshot::{
     UnlistedParent,
 };
 use super::*;
-use domicile_ledger::model::{Finding, Severity};
+use domicile_requests::model::{Finding, Severity};
 
 /// Returns a catalog with only the table `people`, whose OID is 1.
 fn catalog() -> CatalogSnapshot {

@@ -4,7 +4,7 @@
 use super::super::report::format_names;
 use super::super::snapshot::{IncomingKey, ListedTable, UniqueIndex};
 use super::*;
-use domicile_ledger::model::{Finding, Severity};
+use domicile_requests::model::{Finding, Severity};
 
 fn rule(table: &str, clear: &[&str], clear_with: &[(&str, &str)]) -> TableErasure {
     let to_entry =

@@ -9,9 +9,7 @@
 //! The file contains no secrets. Credentials are mounted as separate files.
 
 use std::collections::BTreeMap;
-use std::path::Path;
 
-use anyhow::Context as _;
 use jiff::Timestamp;
 use jiff::civil::Date;
 use serde::{Deserialize, Serialize};
@@ -173,6 +171,21 @@ struct WorkflowFile {
 }
 
 impl Workflow {
+    /// Returns the names and settings of the manual targets.
+    pub fn manual_targets(&self) -> impl Iterator<Item = (&str, &ManualTarget)> {
+        let targets = self.targets.iter();
+        targets.filter_map(|target| match &target.system {
+            System::Manual(manual) => Some((target.name.as_str(), manual)),
+            _ => None,
+        })
+    }
+
+    #[must_use]
+    pub fn manual_target(&self, name: &str) -> Option<&ManualTarget> {
+        self.manual_targets()
+            .find_map(|(target, manual)| (target == name).then_some(manual))
+    }
+
     /// Returns whether erasures are suspended, because the ledger may lack legal holds.
     #[must_use]
     pub fn lacks_holds(&self) -> bool {
@@ -315,18 +328,6 @@ impl Target {
         let digest = Sha256::digest(rules.to_string());
         hex::encode(&digest[..16])
     }
-}
-
-/// Reads and parses `workflow.json`.
-pub fn read(path: &Path) -> anyhow::Result<Workflow> {
-    let text = std::fs::read_to_string(path)
-        .with_context(|| format!("failed to read {}", path.display()))?;
-    Workflow::from_json(&text).with_context(|| {
-        format!(
-            "failed to parse the workflow configuration in {}",
-            path.display()
-        )
-    })
 }
 
 #[cfg(test)]

@@ -1,12 +1,6 @@
-//! Defines the domain types that the API gateway, the ledger database and the workers share:
-//! privacy requests, step outcomes, evidence and findings.
+//! Submissions, request states, step outcomes and findings.
 //!
-//! A step is the work for one request at one target (a system that holds personal data), and a
-//! connector is the driver for a type of target. A target's rules select a data subject's data in
-//! it. An omission is data that no rule covers: it keeps requests from closing until an
-//! administrator adds a rule or accepts the omission.
-//!
-//! This module does no I/O. To keep identifiers out of logs, [`Identifiers`] has a redacting
+//! To keep identifiers out of logs, [`Identifiers`] has a redacting
 //! `Debug` and no `Display`.
 
 use jiff::Timestamp;
@@ -123,7 +117,7 @@ impl Identifiers {
     }
 
     /// Moves the values of each former name in `renames` to its current name.
-    pub(crate) fn rename(&mut self, renames: &BTreeMap<String, String>) {
+    pub fn rename(&mut self, renames: &BTreeMap<String, String>) {
         for (former, current) in renames {
             for suffix in ["", SHARED_SUFFIX] {
                 let Some(values) = self.0.remove(&format!("{former}{suffix}")) else {
@@ -306,6 +300,18 @@ pub struct SubjectMessage(pub String);
 impl fmt::Debug for SubjectMessage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Message(..)")
+    }
+}
+
+/// The new value of each field. An empty value clears the field.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct CorrectionValues(pub BTreeMap<String, String>);
+
+/// Omits the names too, because users type them.
+impl fmt::Debug for CorrectionValues {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("CorrectionValues(..)")
     }
 }
 

@@ -13,7 +13,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::model::{Evidence, FinalOutcome, PrivacyRequestKind};
-use crate::types::{RequestView, StepView};
+use crate::view::{RequestView, StepView};
 
 /// The `withhold` entry that covers all data of a target.
 pub const WITHHOLD_ALL: &str = "*";

@@ -20,44 +20,44 @@ use domicile_api::rights_targets::NoAccountAction;
 const MAX_UNCONFIRMED_AGE: Duration = Duration::from_secs(24 * 3600);
 
 /// A request's latest lookup, with the results of the earlier ones.
-pub(super) struct Lookup<'a> {
-    pub(super) resolution: &'a Resolution,
-    pub(super) targets: &'a [Target],
-    pub(super) kind: PrivacyRequestKind,
+pub struct Lookup<'a> {
+    pub resolution: &'a Resolution,
+    pub targets: &'a [Target],
+    pub kind: PrivacyRequestKind,
     /// Whether the request is an opt-out with the purpose `processing`.
-    pub(super) restricts_processing: bool,
-    pub(super) submitted: Identifiers,
-    pub(super) found: &'a FoundAccounts,
+    pub restricts_processing: bool,
+    pub submitted: Identifiers,
+    pub found: &'a FoundAccounts,
     /// `None` in the first lookup.
-    pub(super) earlier_candidates: Option<Vec<Identifiers>>,
+    pub earlier_candidates: Option<Vec<Identifiers>>,
     /// See [`ResolutionSummary::earlier_deletion`].
-    pub(super) earlier_deletion: Option<Uuid>,
+    pub earlier_deletion: Option<Uuid>,
     /// 1-based positions in `earlier_candidates`.
-    pub(super) selection: Option<Vec<i32>>,
+    pub selection: Option<Vec<i32>>,
     /// Whether any request has found the address to be shared. After that request's erasure, the
     /// only remaining match is the other person's account.
-    pub(super) was_shared: bool,
+    pub was_shared: bool,
     /// Whether the submitted identifiers led to different accounts in an earlier lookup.
-    pub(super) was_contradictory: bool,
+    pub was_contradictory: bool,
     /// Whether `earlier_candidates` come from another server, which may have issued their IDs again.
-    pub(super) resolver_changed: bool,
-    pub(super) age: Duration,
+    pub resolver_changed: bool,
+    pub age: Duration,
 }
 
-pub(super) struct Decision {
+pub struct Decision {
     /// The identifiers that the targets receive.
-    pub(super) identifiers: Identifiers,
-    pub(super) candidates: Vec<Identifiers>,
-    pub(super) selection: Option<Vec<i32>>,
+    pub identifiers: Identifiers,
+    pub candidates: Vec<Identifiers>,
+    pub selection: Option<Vec<i32>>,
     /// Whether the address also matches an account that the request does not apply to.
-    pub(super) is_shared: bool,
+    pub is_shared: bool,
     /// The targets that use none of `identifiers`.
-    pub(super) unresolved_targets: Vec<String>,
-    pub(super) summary: ResolutionSummary,
+    pub unresolved_targets: Vec<String>,
+    pub summary: ResolutionSummary,
 }
 
 impl Lookup<'_> {
-    pub(super) fn decide(&self) -> Decision {
+    pub fn decide(&self) -> Decision {
         let (candidates, contradictory, selection) = self.find_candidates();
         let can_combine = self.can_combine(&candidates);
         let earlier_deletion = self

@@ -4,12 +4,8 @@
 //! This module defines the result, as stored in the evidence of the resolve step.
 //!
 //! - `decision`: decides which accounts and identifiers a request applies to, without I/O
-//! - `storage`: records that decision in the ledger
-//! - `selection`: records the choice of staff among several accounts
 
-mod decision;
-mod selection;
-mod storage;
+pub mod decision;
 
 use std::ops::Not;
 
@@ -20,13 +16,11 @@ use uuid::Uuid;
 
 use crate::identifier_variants::normalize;
 use crate::model::Identifiers;
-use crate::types::{RequestView, StepView};
+use crate::view::{RequestView, StepView};
 use crate::workflow_file::Workflow;
 
 /// The number of accounts at which a lookup stops.
 pub const MAX_ACCOUNTS: usize = 50;
-/// Binds the ciphertext of the candidate accounts to its use.
-pub(crate) const CANDIDATES_PURPOSE: &str = "candidates";
 
 /// The result of a request's resolution. It contains no personal data.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

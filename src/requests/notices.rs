@@ -33,7 +33,7 @@ pub struct Recipient(String);
 
 impl Recipient {
     /// The identifier name under which the address is encrypted.
-    pub(crate) const IDENTIFIER: &'static str = "contact";
+    pub const IDENTIFIER: &'static str = "contact";
 
     /// Accepts one plain ASCII address, and does not normalize it. Rejects display names, quoting,
     /// IP addresses, and the `%` and `!` with which a sender can make a relay forward mail elsewhere.

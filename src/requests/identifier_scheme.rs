@@ -15,9 +15,9 @@ use crate::workflow_file::{System, Workflow};
 #[derive(Clone, Debug, Default)]
 pub struct IdentifierScheme {
     /// The current name of each renamed identifier, by its former name.
-    pub(crate) renames: BTreeMap<String, String>,
+    pub renames: BTreeMap<String, String>,
     /// The current and the former names.
-    pub(crate) known_names: Vec<String>,
+    pub known_names: Vec<String>,
     /// The comparisons that ignore punctuation, by identifier.
     comparisons: BTreeMap<String, Comparison>,
     /// The sorted names of each set of identifiers by which a rule selects one data subject.
@@ -135,11 +135,7 @@ impl IdentifierScheme {
     }
 
     /// Returns the normalized form of a value, followed by any canonical one.
-    pub(crate) fn search_forms(
-        &self,
-        name: &str,
-        value: &str,
-    ) -> impl Iterator<Item = String> + use<> {
+    pub fn search_forms(&self, name: &str, value: &str) -> impl Iterator<Item = String> + use<> {
         std::iter::once(normalize(value)).chain(self.canonical(name, value))
     }
 }

@@ -13,7 +13,7 @@ use jiff::Timestamp;
 use serde::Deserialize as _;
 use serde::de::value::{Error, StrDeserializer};
 
-use crate::types::RequestView;
+use crate::view::RequestView;
 
 /// The reason why a request's deadline cannot be extended.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

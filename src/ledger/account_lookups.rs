@@ -9,15 +9,18 @@ use tokio_postgres::Row;
 use tokio_postgres::types::Type;
 use uuid::Uuid;
 
-use super::decision::Lookup;
-use super::{AccountSearch, CANDIDATES_PURPOSE, FoundAccounts, account_key};
 use crate::encryption::{CryptoError, IDENTIFIERS_PURPOSE, Keyring, WrappedKey, hold_forms};
 use crate::json::encode_bytea;
-use crate::model::{Evidence, Identifiers};
 use crate::pool::Query;
 use crate::types::KeyedHash;
-use crate::workflow_file::{Resolution, Target};
 use crate::{ClaimedStep, Ledger, LedgerError};
+use domicile_requests::model::{Evidence, Identifiers};
+use domicile_requests::resolution::decision::Lookup;
+use domicile_requests::resolution::{AccountSearch, FoundAccounts, account_key};
+use domicile_requests::workflow_file::{Resolution, Target};
+
+/// Binds the ciphertext of the candidate accounts to its use.
+pub(crate) const CANDIDATES_PURPOSE: &str = "candidates";
 
 const HISTORY_QUERY: Query = Query {
     sql: "SELECT * FROM worker.resolution_state($1)",

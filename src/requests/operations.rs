@@ -1,0 +1,106 @@
+//! The operations that a step can perform, and the targets that support each.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use domicile_api::rights_desk::RequestKind;
+use domicile_api::rights_targets::OptOutPurpose;
+use serde::{Deserialize, Serialize};
+
+use crate::workflow_file::Target;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Operation {
+    Erase,
+    Export,
+    /// Looks up the identifiers that the request's other steps need.
+    Resolve,
+    OptOut,
+    Correct,
+}
+
+impl Operation {
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Erase => "erase",
+            Self::Export => "export",
+            Self::Resolve => "resolve",
+            Self::OptOut => "opt-out",
+            Self::Correct => "correct",
+        }
+    }
+}
+
+/// The reason why some or all steps of an open request do not start.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum WaitingFor {
+    Resolution,
+    Approval,
+    /// A legal hold covers at least one erasure.
+    Hold,
+    /// Staff must decide whether an exception extends to a target that was added or renamed since.
+    Exception,
+}
+
+/// The work that a target can do, as the ledger receives it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct TargetCapabilities {
+    pub operations: Vec<Operation>,
+    /// The opt-out purposes that the target carries out.
+    pub purposes: BTreeSet<OptOutPurpose>,
+}
+
+impl TargetCapabilities {
+    /// `resolve_target` is the name in `spec.resolve.target`.
+    #[must_use]
+    pub fn new(target: &Target, resolve_target: Option<&str>) -> Self {
+        let handles = |kind| target.system.handles(kind);
+        let operations = [
+            handles(RequestKind::Deletion).then_some(Operation::Erase),
+            handles(RequestKind::Access).then_some(Operation::Export),
+            (resolve_target == Some(target.name.as_str())).then_some(Operation::Resolve),
+            handles(RequestKind::OptOut).then_some(Operation::OptOut),
+            handles(RequestKind::Correction).then_some(Operation::Correct),
+        ];
+        let purposes = match target.system.opt_out_rules() {
+            // Webhooks and manual targets have no rules, and receive every opt-out.
+            [] if handles(RequestKind::OptOut) => OptOutPurpose::ALL.into(),
+            rules => rules.iter().flat_map(|r| &r.purposes).copied().collect(),
+        };
+        Self {
+            operations: operations.into_iter().flatten().collect(),
+            purposes,
+        }
+    }
+
+    #[must_use]
+    pub fn by_name<'a>(
+        targets: &'a [Target],
+        resolve_target: Option<&str>,
+    ) -> BTreeMap<&'a str, Self> {
+        let entry = |target: &'a Target| (target.name.as_str(), Self::new(target, resolve_target));
+        targets.iter().map(entry).collect()
+    }
+
+    /// Returns whether an opt-out with these purposes gets a step at the target. No purposes means
+    /// the default ones.
+    #[must_use]
+    pub fn carries_out(&self, purposes: &[OptOutPurpose]) -> bool {
+        let purposes = if purposes.is_empty() {
+            &OptOutPurpose::DEFAULT[..]
+        } else {
+            purposes
+        };
+        purposes
+            .iter()
+            .any(|purpose| self.purposes.contains(purpose))
+    }
+
+    /// Returns whether these are the capabilities that the ledger assumes by default.
+    #[must_use]
+    pub fn is_basic(&self) -> bool {
+        self.operations == [Operation::Erase, Operation::Export]
+    }
+}
