@@ -8,6 +8,7 @@
 //! grant administrator access.
 
 use std::collections::BTreeMap;
+use std::fmt;
 
 use kube::KubeSchema;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
@@ -88,7 +89,9 @@ pub struct DeskSpec {
 }
 
 /// Kind of privacy request.
-#[derive(JsonSchema, Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(
+    JsonSchema, Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize,
+)]
 #[serde(rename_all = "kebab-case")]
 pub enum RequestKind {
     /// Erasure of the data subject's personal data.
@@ -99,6 +102,29 @@ pub enum RequestKind {
     Correction,
     /// Opt-out from the sale, sharing or use of the data subject's personal data.
     OptOut,
+}
+
+impl RequestKind {
+    /// Returns whether staff must fulfill the request by hand, because Domicile cannot know which
+    /// data is correct or what is sold.
+    #[must_use]
+    pub fn is_manual(self) -> bool {
+        match self {
+            Self::Deletion | Self::Access => false,
+            Self::Correction | Self::OptOut => true,
+        }
+    }
+}
+
+impl fmt::Display for RequestKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Deletion => "deletion",
+            Self::Access => "access",
+            Self::Correction => "correction",
+            Self::OptOut => "opt-out",
+        })
+    }
 }
 
 fn identifier_labels_schema(_: &mut SchemaGenerator) -> Schema {

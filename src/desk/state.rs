@@ -10,7 +10,6 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use domicile_api::names::rights::{Role, role};
-use domicile_api::rights_desk::RequestKind;
 use domicile_api::rights_workflow::Regime;
 use domicile_gateway::api::archive::MAX_CONCURRENT_DOWNLOADS;
 use domicile_ledger::desk::{TaskKind, TaskList};
@@ -134,7 +133,7 @@ impl Desk {
 
     /// Sets the request types that their submitter may not approve.
     #[must_use]
-    pub fn with_two_person_approval(mut self, kinds: &[RequestKind]) -> Self {
+    pub fn with_two_person_approval(mut self, kinds: &[PrivacyRequestKind]) -> Self {
         // The desk's own spec stays current while an invalid workflow keeps its previous
         // `workflow.json`.
         self.workflow.second_person = kinds.to_vec();

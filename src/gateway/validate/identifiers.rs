@@ -19,7 +19,7 @@ use domicile_api::rights_targets::OptOutPurpose;
 use domicile_ledger::combinations::check_combination_limit;
 use domicile_ledger::identifier_variants::trim;
 use domicile_ledger::model::{Identifiers, PrivacyRequestKind};
-use domicile_ledger::workflow_file::{Workflow, spec_kind};
+use domicile_ledger::workflow_file::Workflow;
 
 pub const MAX_VALUE_BYTES: usize = 512;
 pub const MAX_IDENTIFIERS: usize = 16;
@@ -233,7 +233,7 @@ fn check_required_identifiers(
         }
         let requirements = target
             .system
-            .requirements_for(spec_kind(kind), purposes)
+            .requirements_for(kind, purposes)
             .with_resolution(resolution);
         if let Some(missing) = requirements.missing(|name| supplied.has(name)) {
             let detail = format!(

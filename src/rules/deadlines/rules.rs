@@ -4,48 +4,11 @@
 //! The data of each law is in [`super::regimes`], and the date arithmetic is in
 //! [`mod@super::compute_deadlines`].
 
-use serde::{Deserialize, Serialize};
 use std::fmt;
 
 use super::calendar::{BusinessCalendar, FirstDay};
+pub use domicile_api::rights_desk::RequestKind as PrivacyRequestKind;
 use domicile_api::rights_workflow::Regime;
-
-/// The kind of a privacy request. Defined here because the laws distinguish between these rights.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum PrivacyRequestKind {
-    /// Erasure of the data subject's data.
-    Deletion,
-    /// A data subject access request (DSAR).
-    Access,
-    /// Rectification of the data subject's data.
-    Correction,
-    /// Opt-out of sale or sharing. Under laws with no concept of sale, an objection to processing.
-    OptOut,
-}
-
-impl PrivacyRequestKind {
-    /// Returns whether staff must fulfill the request by hand, because Domicile cannot know which
-    /// data is correct or what is sold.
-    #[must_use]
-    pub fn is_manual(self) -> bool {
-        match self {
-            Self::Deletion | Self::Access => false,
-            Self::Correction | Self::OptOut => true,
-        }
-    }
-}
-
-impl fmt::Display for PrivacyRequestKind {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Deletion => "deletion",
-            Self::Access => "access",
-            Self::Correction => "correction",
-            Self::OptOut => "opt-out",
-        })
-    }
-}
 
 #[derive(Clone, Copy, Debug)]
 pub enum PeriodUnit {
