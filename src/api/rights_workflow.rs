@@ -346,6 +346,15 @@ pub enum Regime {
     /// Taiwan's PDPA: 30 days, or 15 days for access requests, extendable once by the same period.
     #[serde(rename = "tw-pdpa")]
     TwPdpa,
+    /// Alabama Personal Data Protection Act: 45 days, extendable once by 45 days.
+    #[serde(rename = "us-al")]
+    UsAl,
+    /// Louisiana Data Privacy Act: 45 days, extendable once by 45 days.
+    #[serde(rename = "us-la")]
+    UsLa,
+    /// Oklahoma Consumer Data Privacy Act: 45 days, extendable once by 45 days.
+    #[serde(rename = "us-ok")]
+    UsOk,
 }
 
 /// Handling of requests that match no data in any target.

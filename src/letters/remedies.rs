@@ -62,6 +62,7 @@ fn complaint_page(regime: &str) -> Option<String> {
         "us-ky" => {
             "Kentucky: https://www.ag.ky.gov/Resources/Consumer-Resources/Consumers/Pages/Consumer-Complaints.aspx"
         }
+        "us-la" => "Louisiana: https://www.ag.state.la.us/Page/ConsumerDispute",
         "us-mn" => "Minnesota: https://www.ag.state.mn.us/Office/Complaint.asp",
         "us-mt" => "Montana: https://dojmt.gov/office-of-consumer-protection/consumer-complaints/",
         "us-ne" => "Nebraska: https://protectthegoodlife.nebraska.gov/data-privacy-homepage",
@@ -70,6 +71,9 @@ fn complaint_page(regime: &str) -> Option<String> {
         }
         "us-nj" => "New Jersey: https://www.njconsumeraffairs.gov/Pages/Consumer-Complaints.aspx",
         "us-nv-health" => "Nevada: https://ag.nv.gov/Complaints/File_Complaint/",
+        "us-ok" => {
+            "Oklahoma: https://oklahoma.gov/oag/complaints-tiplines/complaints/consumer.html"
+        }
         "us-or" => "Oregon: https://justice.oregon.gov/consumercomplaints/",
         "us-ri" => "Rhode Island: https://riag.ri.gov/forms/consumer-complaint",
         "us-tn" => {
@@ -83,7 +87,7 @@ fn complaint_page(regime: &str) -> Option<String> {
         }
         "us-wa-health" => "Washington: https://www.atg.wa.gov/file-complaint",
         "us-md" => &format!("Maryland: {PAGE_PLACEHOLDER}"),
-        "us-ca-ccpa" | "us-ca-delete-act" | "us-ut" => return None,
+        "us-al" | "us-ca-ccpa" | "us-ca-delete-act" | "us-ut" => return None,
         state if state.starts_with("us-") => PAGE_PLACEHOLDER,
         _ => return None,
     };
@@ -131,6 +135,26 @@ fn regulator(regime: &str) -> &'static str {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use domicile_rules::deadlines::regimes::ALL_REGIMES;
+
+    #[test]
+    fn every_state_with_an_appeal_process_has_its_own_page() {
+        let without_appeals = ["us-al", "us-ca-ccpa", "us-ca-delete-act", "us-ut"];
+        for law in ALL_REGIMES.iter().filter(|law| law.id.starts_with("us-")) {
+            let page = complaint_page(law.id);
+            assert_eq!(
+                page.is_none(),
+                without_appeals.contains(&law.id),
+                "{}",
+                law.id
+            );
+            let state = law.jurisdiction.trim_end_matches(" (health data)");
+            assert!(
+                page.is_none_or(|page| page.starts_with(&format!("- {state}: "))),
+                "{state}"
+            );
+        }
+    }
 
     #[test]
     fn regulator_depends_on_laws_of_request() {

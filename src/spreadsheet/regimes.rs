@@ -10,7 +10,7 @@ use domicile_rules::deadlines::{RegimeRules, rules};
 use crate::column_names::normalize;
 
 /// Common abbreviations, and the IDs of the regimes that each may refer to.
-const ABBREVIATIONS: [(&str, &[&str]); 25] = [
+const ABBREVIATIONS: [(&str, &[&str]); 28] = [
     ("gdpr", &["eu-gdpr", "uk-gdpr"]),
     ("dsgvo", &["eu-gdpr"]),
     ("rgpd", &["eu-gdpr"]),
@@ -32,6 +32,9 @@ const ABBREVIATIONS: [(&str, &[&str]); 25] = [
     ("ucpa", &["us-ut"]),
     ("tdpsa", &["us-tx"]),
     ("ocpa", &["us-or"]),
+    ("apdpa", &["us-al"]),
+    ("ldpa", &["us-la"]),
+    ("okcdpa", &["us-ok"]),
     ("fadp", &["ch-fadp"]),
     ("kvkk", &["tr-kvkk"]),
     ("gb", &["uk-gdpr"]),
@@ -41,13 +44,15 @@ const ABBREVIATIONS: [(&str, &[&str]); 25] = [
 /// Codes with two meanings. The workflow's regimes cannot disambiguate them, because a spreadsheet
 /// may name other jurisdictions. `VA` is deliberately omitted: it is read as Virginia, not as
 /// Vatican City.
-const AMBIGUOUS_CODES: [(&str, &str); 14] = [
+const AMBIGUOUS_CODES: [(&str, &str); 16] = [
+    ("al", "Alabama or Albania"),
     ("ar", "Arkansas or Argentina"),
     ("ca", "California or Canada"),
     ("co", "Colorado or Colombia"),
     ("de", "Delaware or Germany"),
     ("in", "Indiana or India"),
     ("ky", "Kentucky or the Cayman Islands"),
+    ("la", "Louisiana, Los Angeles or Laos"),
     ("md", "Maryland or Moldova"),
     ("mn", "Minnesota or Mongolia"),
     ("mt", "Montana or Malta"),
@@ -175,6 +180,10 @@ mod tests {
                 .contains("eu-gdpr, uk-gdpr")
         );
         assert!(parse_regimes("us", &configured).is_err());
+        let states = [Regime::UsAl, Regime::UsLa, Regime::UsOk];
+        for text in ["Alabama, Louisiana, OK", "APDPA, LDPA, OKCDPA"] {
+            assert_eq!(parse_regimes(text, &states), Ok(states.to_vec()), "{text}");
+        }
     }
 
     #[test]
@@ -184,6 +193,8 @@ mod tests {
             ("DE", Regime::EuGdpr, "Delaware or Germany"),
             ("CA", Regime::UsCaCcpa, "California or Canada"),
             ("ca", Regime::CaPipeda, "California or Canada"),
+            ("AL", Regime::UsAl, "Albania"),
+            ("LA", Regime::UsLa, "Los Angeles"),
             ("No", Regime::EuGdpr, "Norway or the word"),
         ] {
             let error = parse_regimes(code, &[regime]).unwrap_err().to_string();

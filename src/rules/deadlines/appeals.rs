@@ -12,7 +12,7 @@ use domicile_api::rights_workflow::Regime;
 
 /// Each law that requires an appeal process: the days to decide, the days by which that period can
 /// be extended, and the citation.
-const APPEAL_LIMITS: [(Regime, u16, u16, &str); 20] = [
+const APPEAL_LIMITS: [(Regime, u16, u16, &str); 22] = [
     (Regime::UsCo, 45, 60, "C.R.S. 6-1-1306(3)"),
     (Regime::UsCt, 60, 0, "Conn. Gen. Stat. 42-518(d)"),
     (Regime::UsDe, 60, 0, "6 Del. C. 12D-104(d)"),
@@ -20,6 +20,7 @@ const APPEAL_LIMITS: [(Regime, u16, u16, &str); 20] = [
     (Regime::UsIa, 60, 0, "Iowa Code 715D.3"),
     (Regime::UsIn, 60, 0, "Ind. Code 24-15-3-1(d)"),
     (Regime::UsKy, 60, 0, "KRS 367.3615(4)"),
+    (Regime::UsLa, 60, 0, "La. R.S. 51:1780.3(C)(3)"),
     (Regime::UsMd, 60, 0, "Md. Code, Com. Law 14-4705"),
     (Regime::UsMn, 45, 60, "Minn. Stat. 325M.14 subd. 5"),
     (Regime::UsMt, 60, 0, "Mont. Code 30-14-2808(5)"),
@@ -27,6 +28,7 @@ const APPEAL_LIMITS: [(Regime, u16, u16, &str); 20] = [
     (Regime::UsNh, 60, 0, "RSA 507-H:4, IV"),
     (Regime::UsNj, 45, 0, "N.J.S.A. 56:8-166.7(f)"),
     (Regime::UsNvHealth, 45, 0, "NRS 603A.520"),
+    (Regime::UsOk, 60, 0, "75A O.S. 303(B)"),
     (Regime::UsOr, 45, 0, "ORS 646A.576(6)"),
     (Regime::UsRi, 60, 0, "R.I. Gen. Laws 6-48.1-6(b)(6)"),
     (Regime::UsTn, 60, 0, "Tenn. Code 47-18-3304(c)"),
@@ -81,6 +83,14 @@ mod tests {
                 &[Regime::UsVa, Regime::UsCo],
                 "2026-07-17T05:59:59Z",
                 Some("2026-08-01T03:59:59Z"),
+            ),
+            (&[Regime::UsLa], "2026-08-01T04:59:59Z", None),
+            (&[Regime::UsOk], "2026-08-01T04:59:59Z", None),
+            // Alabama has no appeal process, so the limits of a request apply.
+            (
+                &[Regime::UsAl],
+                "2026-07-17T04:59:59Z",
+                Some("2026-08-31T04:59:59Z"),
             ),
             // Nevada's 30 days for a deletion do not apply to its appeal.
             (&[Regime::UsNvHealth], "2026-07-17T05:59:59Z", None),

@@ -63,11 +63,14 @@ pub fn rules(regime: Regime) -> &'static RegimeRules {
         Regime::ThPdpa => &asia_pacific::TH_PDPA,
         Regime::TrKvkk => &europe::TR_KVKK,
         Regime::TwPdpa => &asia_pacific::TW_PDPA,
+        Regime::UsAl => &us_states::US_AL,
+        Regime::UsLa => &us_states::US_LA,
+        Regime::UsOk => &us_states::US_OK,
     }
 }
 
 /// All regimes, in the order of the `Regime` enum.
-pub static ALL_REGIMES: [&RegimeRules; 38] = [
+pub static ALL_REGIMES: [&RegimeRules; 41] = [
     &california::US_CA_CCPA,
     &california::US_CA_DELETE_ACT,
     &europe::EU_GDPR,
@@ -106,6 +109,9 @@ pub static ALL_REGIMES: [&RegimeRules; 38] = [
     &asia_pacific::TH_PDPA,
     &europe::TR_KVKK,
     &asia_pacific::TW_PDPA,
+    &us_states::US_AL,
+    &us_states::US_LA,
+    &us_states::US_OK,
 ];
 
 const ALL_KINDS: &[PrivacyRequestKind] = &[

@@ -372,3 +372,59 @@ pub static US_WA_HEALTH: RegimeRules = RegimeRules {
         zones: single_zone("America/Los_Angeles"),
     })
 };
+
+pub static US_AL: RegimeRules = RegimeRules {
+    caveats: Some(
+        "The law (House Bill 351) takes effect on 1 May 2027. Domicile also applies its periods to earlier requests. Domicile's authors \
+         read the provisions on the response deadline, its extension, identity verification and deletion as quoted from the act in the \
+         OpenAgreements practice guide. The effective date and the absence of an appeal process are based on secondary sources. Four \
+         values are assumed: the first day of the period, the time zone, the stricter verification rule for opt-outs, and that \"the \
+         consumer's personal data\" includes data from any source.",
+    ),
+    ..virginia_model(StateLaw {
+        regime: Regime::UsAl,
+        id: "us-al",
+        jurisdiction: "Alabama",
+        title: "Alabama Personal Data Protection Act",
+        response_citation: "Ala. Act 2026-552 s. 5(d)(1)",
+        verification: verification_except_opt_outs("Ala. Act 2026-552 s. 5(a)"),
+        deletion_citation: "Ala. Act 2026-552 s. 5(a)(3)",
+        zones: single_zone("America/Chicago"),
+    })
+};
+
+pub static US_LA: RegimeRules = RegimeRules {
+    caveats: Some(
+        "The law (Act 502 of 2026) has applied since 1 January 2027. Domicile's authors read the provisions on the response deadline, \
+         its first day, its extension, identity verification, deletion and the appeal deadline as quoted from the act in the \
+         OpenAgreements practice guide. The effective date is based on secondary sources. The time zone is assumed.",
+    ),
+    ..virginia_model(StateLaw {
+        regime: Regime::UsLa,
+        id: "us-la",
+        jurisdiction: "Louisiana",
+        title: "Louisiana Data Privacy Act",
+        response_citation: "La. R.S. 51:1780.3(B)(2)",
+        verification: verification_allowed("La. R.S. 51:1780.3(A)(2)"),
+        deletion_citation: "La. R.S. 51:1780.3(A)(2)(c)",
+        zones: single_zone("America/Chicago"),
+    })
+};
+
+pub static US_OK: RegimeRules = RegimeRules {
+    caveats: Some(
+        "The law (Senate Bill 546) has applied since 1 January 2027. Domicile's authors read the provisions on the response deadline, \
+         its first day, its extension, identity verification, deletion and the appeal deadline as quoted from the act in the \
+         OpenAgreements practice guide. The effective date and the title are based on secondary sources. The time zone is assumed.",
+    ),
+    ..virginia_model(StateLaw {
+        regime: Regime::UsOk,
+        id: "us-ok",
+        jurisdiction: "Oklahoma",
+        title: "Oklahoma Consumer Data Privacy Act",
+        response_citation: "75A O.S. 302(B)",
+        verification: verification_allowed("75A O.S. 301(B)"),
+        deletion_citation: "75A O.S. 301(B)(3)",
+        zones: single_zone("America/Chicago"),
+    })
+};
