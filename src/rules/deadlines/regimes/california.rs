@@ -45,19 +45,21 @@ pub static US_CA_CCPA: RegimeRules = RegimeRules {
         citation: "11 CCR 7060(b), 7062; verification does not pause the response period: 7021(b)",
     },
     deletion: DeletionRule {
-        scope: DeletionScope::CollectedFromSubject,
-        citation: "Civ. Code 1798.105(a); 11 CCR 7022(b)",
+        scope: DeletionScope::AllAboutSubject,
+        citation: "Civ. Code 1798.105, as amended by SB 923 of 2026; 11 CCR 7022(b)",
     },
     zones: single_zone("America/Los_Angeles"),
     counting_rule: "11 CCR 7021(b): the 45 days begin on the day of receipt. For other periods, Civ. Code 10 and Gov. Code 6800 exclude the \
          first day",
     caveats: Some(
-        "Under 11 CCR 7021(b), the period \"will begin on the day that the business receives the request\", but Civ. Code 10 excludes the \
-         first day of a period. It is unsettled whether the day of receipt counts. Domicile counts it, which makes the deadline one day \
-         earlier. The CCPA regulations do not define business days. Domicile excludes a holiday only if it is both a federal and a \
-         California holiday. It also excludes Saturdays, although Civ. Code 7 and 9, read on their own, would count Saturdays as business \
-         days. Domicile's authors did not check the original text of three sources: 11 CCR 7022 as in force since 2026; the subsections of \
-         11 CCR 7026 and 7027; and Civ. Code 10.",
+        "Under 11 CCR 7021(b), the period \"will begin on the day that the business receives the request\", but Civ. Code 10 excludes \
+         the first day of a period. It is unsettled whether the day of receipt counts. Domicile counts it, which makes the deadline one \
+         day earlier. The CCPA regulations do not define business days. Domicile excludes a holiday only if it is both a federal and a \
+         California holiday. It also excludes Saturdays, although Civ. Code 7 and 9, read on their own, would count Saturdays as \
+         business days. Domicile's authors did not check the original text of three sources: 11 CCR 7022 as in force since 2026; the \
+         subsections of 11 CCR 7026 and 7027; and Civ. Code 10. Since 1 January 2027, Senate Bill 923 has extended deletion to data \
+         from any source, so your erasure rules must also cover purchased data. The amendment's content and date are based on secondary \
+         sources, and the section that it amends is assumed.",
     ),
 };
 

@@ -45,6 +45,16 @@ fn matches_independently_computed_examples() {
     }
 }
 
+#[test]
+fn ccpa_deletion_covers_data_from_any_source() {
+    let received = at("2027-01-01T00:00[America/Los_Angeles]");
+    let c = compute_deadlines(&[Regime::UsCaCcpa], PrivacyRequestKind::Deletion, received).unwrap();
+    assert_eq!(
+        c.deletion,
+        Some((DeletionScope::AllAboutSubject, Regime::UsCaCcpa))
+    );
+}
+
 /// Catches a regime that is in the CRD but is missing here or has a different ID.
 #[test]
 fn regimes_match_crd_enum() {
