@@ -10,6 +10,10 @@ use domicile_ledger::model::PrivacyRequestKind;
 const APPEAL_PARAGRAPH: &str = "If you disagree with this decision, you can appeal it. To appeal, reply to this message with your \
     reference number and tell us why you disagree. A different member of our team will review your appeal.";
 
+/// The right under section 164A of the Data Protection Act 2018.
+const UK_CONTROLLER_COMPLAINT: &str = "Under UK law, you have the right to complain to us about how we handle your personal data. \
+    To do so, reply to this message.";
+
 /// Marks where the user must add a complaint page that [`complaint_page`] lacks.
 pub(super) const PAGE_PLACEHOLDER: &str = "[add the attorney general's complaint page]";
 
@@ -94,11 +98,18 @@ fn complaint_page(regime: &str) -> Option<String> {
     Some(format!("- {page}"))
 }
 
-/// Returns the sentence about complaints under the laws of a request.
-///
+/// Returns the text about complaints under the laws of a request.
+pub(super) fn complaint_sentence(regimes: &[String]) -> String {
+    let external = describe_external_remedies(regimes);
+    match regimes.iter().any(|id| id == "uk-gdpr") {
+        true => format!("{UK_CONTROLLER_COMPLAINT} {external}"),
+        false => external,
+    }
+}
+
 /// A request has several laws if the data subject's residence is unknown. The sentence then names
 /// no single regulator.
-pub(super) fn complaint_sentence(regimes: &[String]) -> String {
+fn describe_external_remedies(regimes: &[String]) -> String {
     let regulators: BTreeSet<&str> = regimes.iter().map(|id| regulator(id)).collect();
     let recipient = match Vec::from_iter(regulators).as_slice() {
         [only] => *only,
@@ -153,6 +164,18 @@ mod tests {
                 page.is_none_or(|page| page.starts_with(&format!("- {state}: "))),
                 "{state}"
             );
+        }
+    }
+
+    #[test]
+    fn states_right_to_complain_to_controller_if_uk_law_applies() {
+        for (regimes, expected) in [
+            ("uk-gdpr", true),
+            ("us-va uk-gdpr", true),
+            ("eu-gdpr", false),
+        ] {
+            let text = complaint_sentence(&Vec::from_iter(regimes.split(' ').map(str::to_owned)));
+            assert_eq!(text.contains("right to complain to us"), expected, "{text}");
         }
     }
 

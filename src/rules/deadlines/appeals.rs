@@ -6,8 +6,8 @@ use jiff::Timestamp;
 use super::compute_deadlines::{
     DeadlineError, RequestDeadlines, applicable_rules, earliest_deadlines,
 };
-use super::regimes::{days, extendable_to_days};
-use super::rules::{PrivacyRequestKind, RegimeRules};
+use super::regimes::{ALL_KINDS, days, extendable_to_days, from_receipt};
+use super::rules::{AcknowledgmentLimit, PeriodUnit, PrivacyRequestKind, RegimeRules};
 use domicile_api::rights_workflow::Regime;
 
 /// Each law that requires an appeal process: the days to decide, the days by which that period can
@@ -37,9 +37,22 @@ const APPEAL_LIMITS: [(Regime, u16, u16, &str); 22] = [
     (Regime::UsWaHealth, 45, 0, "RCW 19.373.040(1)(h)"),
 ];
 
+/// In the UK, an appeal is a complaint to the controller.
+const UK_COMPLAINT_ACKNOWLEDGMENT: AcknowledgmentLimit = AcknowledgmentLimit {
+    kinds: ALL_KINDS,
+    period: from_receipt(30, PeriodUnit::CalendarDays),
+    citation: "Data Protection Act 2018 s. 164A(3)",
+};
+
 /// Returns a law's rules with the time limits of an appeal. Under a law without an appeal process,
 /// an appeal can be read as a renewed request, so that request's limits apply.
 fn appeal_rules(law: &RegimeRules) -> RegimeRules {
+    if law.regime == Regime::UkGdpr {
+        return RegimeRules {
+            acknowledgment: Some(UK_COMPLAINT_ACKNOWLEDGMENT),
+            ..*law
+        };
+    }
     let limit = APPEAL_LIMITS.iter().find(|limit| limit.0 == law.regime);
     limit.map_or(*law, |&(_, period, extension, citation)| RegimeRules {
         response: days(period, citation),
@@ -106,6 +119,24 @@ mod tests {
             compute_appeal_deadlines(&[Regime::EuGdpr], kind, received),
             compute_deadlines(&[Regime::EuGdpr], kind, received)
         );
+    }
+
+    #[test]
+    fn uk_appeal_of_any_kind_is_acknowledged_within_30_days() {
+        for (received, due) in [
+            ("2027-01-04T12:00:00Z", "2027-02-02T23:59:59Z"),
+            // The month to decide ends before the 30 days.
+            ("2027-02-01T12:00:00Z", "2027-02-28T23:59:59Z"),
+        ] {
+            let received = received.parse().unwrap();
+            for &kind in ALL_KINDS {
+                let appeal = compute_appeal_deadlines(&[Regime::UkGdpr], kind, received).unwrap();
+                let request = compute_deadlines(&[Regime::UkGdpr], kind, received).unwrap();
+                assert_eq!(appeal.acknowledge_by.unwrap().to_string(), due);
+                assert_eq!(appeal.answer_by, request.answer_by);
+                assert_eq!(request.acknowledge_by, None);
+            }
+        }
     }
 
     #[test]

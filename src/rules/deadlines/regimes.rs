@@ -114,7 +114,7 @@ pub static ALL_REGIMES: [&RegimeRules; 41] = [
     &us_states::US_OK,
 ];
 
-const ALL_KINDS: &[PrivacyRequestKind] = &[
+pub(super) const ALL_KINDS: &[PrivacyRequestKind] = &[
     PrivacyRequestKind::Deletion,
     PrivacyRequestKind::Access,
     PrivacyRequestKind::Correction,
@@ -131,7 +131,7 @@ const fn after_receipt(amount: u16, unit: PeriodUnit) -> Period {
 }
 
 /// Returns a period whose first day is the day on which the request was received.
-const fn from_receipt(amount: u16, unit: PeriodUnit) -> Period {
+pub(super) const fn from_receipt(amount: u16, unit: PeriodUnit) -> Period {
     Period {
         amount,
         unit,

@@ -65,6 +65,14 @@ pub struct KindOverride {
     pub extension: Option<ExtensionLimit>,
 }
 
+/// The time limit for acknowledging receipt, and the kinds of request that it applies to.
+#[derive(Clone, Copy, Debug)]
+pub struct AcknowledgmentLimit {
+    pub kinds: &'static [PrivacyRequestKind],
+    pub period: Period,
+    pub citation: &'static str,
+}
+
 /// Whether a data subject may be asked to prove their identity before a request is fulfilled.
 /// Ordered from strictest to most permissive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -144,8 +152,7 @@ pub struct RegimeRules {
     pub extension: Option<ExtensionLimit>,
     /// Time limits for specific kinds of request. Each kind appears at most once.
     pub overrides: &'static [KindOverride],
-    /// The time limit for acknowledging receipt. Does not apply to opt-outs.
-    pub acknowledgment: Option<TimeLimit>,
+    pub acknowledgment: Option<AcknowledgmentLimit>,
     pub verification: VerificationRule,
     pub deletion: DeletionRule,
     pub zones: TimeZones,
@@ -177,12 +184,8 @@ impl RegimeRules {
 
     /// Returns the time limit for acknowledging a request of this kind, if there is one.
     #[must_use]
-    pub fn acknowledgment_limit(&self, kind: PrivacyRequestKind) -> Option<TimeLimit> {
-        match kind {
-            PrivacyRequestKind::OptOut => None,
-            PrivacyRequestKind::Deletion
-            | PrivacyRequestKind::Access
-            | PrivacyRequestKind::Correction => self.acknowledgment,
-        }
+    pub fn acknowledgment_limit(&self, kind: PrivacyRequestKind) -> Option<AcknowledgmentLimit> {
+        self.acknowledgment
+            .filter(|limit| limit.kinds.contains(&kind))
     }
 }

@@ -7,8 +7,8 @@
 
 use super::super::calendar::CALIFORNIA_BUSINESS;
 use super::super::rules::{
-    DeletionRule, DeletionScope, ExtensionLimit, KindOverride, PeriodUnit, PrivacyRequestKind,
-    RegimeRules, TimeLimit, Verification, VerificationRule,
+    AcknowledgmentLimit, DeletionRule, DeletionScope, ExtensionLimit, KindOverride, PeriodUnit,
+    PrivacyRequestKind, RegimeRules, TimeLimit, Verification, VerificationRule,
 };
 use super::{ALL_KINDS, after_receipt, days, from_receipt, single_zone};
 use domicile_api::rights_workflow::Regime;
@@ -35,7 +35,12 @@ pub static US_CA_CCPA: RegimeRules = RegimeRules {
         },
         extension: None,
     }],
-    acknowledgment: Some(TimeLimit {
+    acknowledgment: Some(AcknowledgmentLimit {
+        kinds: &[
+            PrivacyRequestKind::Deletion,
+            PrivacyRequestKind::Access,
+            PrivacyRequestKind::Correction,
+        ],
         period: after_receipt(10, PeriodUnit::BusinessDays(&CALIFORNIA_BUSINESS)),
         citation: "11 CCR 7021(a)",
     }),

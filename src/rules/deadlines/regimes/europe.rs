@@ -77,10 +77,14 @@ pub static UK_GDPR: RegimeRules = RegimeRules {
     counting_rule: "UK GDPR Art. 12A: the month begins with receipt of the request",
     caveats: Some(
         "The Information Commissioner's Office (ICO) counts to the same date of the following month (3 September to 3 October). Since 5 \
-         February 2026, UK GDPR Art. 12A has defined the period as \"beginning with\" receipt, which can be read as including the day of \
-         receipt. Domicile includes that day, which makes the deadline one day earlier. Domicile's authors did not check the text of Art. \
-         12A itself, only the similar wording in section 54 of the Data Protection Act 2018. By law, the period is suspended while the \
-         controller waits for proof of identity, a fee or clarification, but Domicile does not suspend it.",
+         February 2026, UK GDPR Art. 12A has defined the period as \"beginning with\" receipt, which can be read as including the day \
+         of receipt. Domicile includes that day, which makes the deadline one day earlier. Domicile's authors did not check the text of \
+         Art. 12A itself, only the similar wording in section 54 of the Data Protection Act 2018. By law, the period is suspended while \
+         the controller waits for proof of identity, a fee or clarification, but Domicile does not suspend it. A data subject may \
+         complain to the controller, which must acknowledge the complaint within 30 days \"beginning when the complaint is received\" \
+         (Data Protection Act 2018 s. 164A). Domicile applies that deadline to appeals, and assumes that the day of receipt counts. The \
+         authors read s. 164A in the official text of the Data (Use and Access) Act 2025 s. 103. Its start on 19 June 2026 is based on \
+         ICO guidance, and the duty to state this right in responses is based on secondary sources.",
     ),
 };
 
