@@ -325,7 +325,7 @@ pub enum Regime {
     /// Switzerland's Federal Act on Data Protection: 30 days.
     #[serde(rename = "ch-fadp")]
     ChFadp,
-    /// Chile's Ley 21.719: 30 days, extendable once by 30 days.
+    /// Chile's Ley 21.719: 30 days, extendable once by 30 days. For requests received before 2027-10-15: 2 business days, no extension.
     #[serde(rename = "cl-ley21719")]
     ClLey21719,
     /// Colombia's Ley 1581: 15 business days, extendable once by 8; for access requests, 10 business days, extendable once by 5.

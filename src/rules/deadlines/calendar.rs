@@ -314,3 +314,10 @@ pub static WEEKDAYS: BusinessCalendar = BusinessCalendar {
     weekend: WEEKEND,
     holidays: &[],
 };
+
+/// For a law under which Saturday may be a business day.
+pub static MONDAY_TO_SATURDAY: BusinessCalendar = BusinessCalendar {
+    name: "Monday to Saturday, holidays included",
+    weekend: &[Weekday::Sunday],
+    holidays: &[],
+};

@@ -259,23 +259,24 @@ pub fn extend_deadline(
 }
 
 /// The deadlines under a single regime.
-struct RegimeDeadlines<'a> {
-    rules: &'a RegimeRules,
+struct RegimeDeadlines {
+    rules: RegimeRules,
     acknowledge: Option<Timestamp>,
     response: Timestamp,
     /// The extended deadline. Equals `response` if the regime allows no extension.
     extended: Timestamp,
 }
 
-impl<'a> RegimeDeadlines<'a> {
+impl RegimeDeadlines {
     fn compute(
-        rules: &'a RegimeRules,
+        rules: &RegimeRules,
         kind: PrivacyRequestKind,
         received: Timestamp,
     ) -> Result<Self, DeadlineError> {
         let received_on = bundled_time_zone(rules.zones.received_in)?
             .to_datetime(received)
             .date();
+        let rules = rules.in_force_on(received_on);
         let ends_in = bundled_time_zone(rules.zones.ends_in)?;
         let period_end = |period: Period| {
             last_day(received_on, period)

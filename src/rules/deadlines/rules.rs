@@ -4,6 +4,7 @@
 //! The data of each law is in [`super::regimes`], and the date arithmetic is in
 //! [`mod@super::compute_deadlines`].
 
+use jiff::civil::Date;
 use std::fmt;
 
 use super::calendar::{BusinessCalendar, FirstDay};
@@ -63,6 +64,14 @@ pub struct KindOverride {
     pub kinds: &'static [PrivacyRequestKind],
     pub response: TimeLimit,
     pub extension: Option<ExtensionLimit>,
+}
+
+/// The response limit that applies until a law takes effect. It covers every kind of request, and
+/// cannot be extended.
+#[derive(Clone, Copy, Debug)]
+pub struct InterimLimit {
+    pub received_before: Date,
+    pub response: TimeLimit,
 }
 
 /// The time limit for acknowledging receipt, and the kinds of request that it applies to.
@@ -152,6 +161,7 @@ pub struct RegimeRules {
     pub extension: Option<ExtensionLimit>,
     /// Time limits for specific kinds of request. Each kind appears at most once.
     pub overrides: &'static [KindOverride],
+    pub interim: Option<InterimLimit>,
     pub acknowledgment: Option<AcknowledgmentLimit>,
     pub verification: VerificationRule,
     pub deletion: DeletionRule,
@@ -163,6 +173,19 @@ pub struct RegimeRules {
 }
 
 impl RegimeRules {
+    /// Returns the rules for a request with this date of receipt.
+    pub(super) fn in_force_on(&self, received_on: Date) -> Self {
+        match self.interim {
+            Some(interim) if received_on < interim.received_before => Self {
+                response: interim.response,
+                extension: None,
+                overrides: &[],
+                ..*self
+            },
+            _ => *self,
+        }
+    }
+
     /// Returns the time limit for responding to a request of this kind.
     #[must_use]
     pub fn response_limit(&self, kind: PrivacyRequestKind) -> TimeLimit {

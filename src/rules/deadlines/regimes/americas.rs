@@ -3,10 +3,12 @@
 //! Each static describes one law (a "regime"), from which the deadlines of privacy requests are
 //! computed.
 
-use super::super::calendar::WEEKDAYS;
+use jiff::civil::date;
+
+use super::super::calendar::{MONDAY_TO_SATURDAY, WEEKDAYS};
 use super::super::rules::{
-    DeletionRule, DeletionScope, ExtensionLimit, KindOverride, PeriodUnit, PrivacyRequestKind,
-    RegimeRules, TimeLimit,
+    DeletionRule, DeletionScope, ExtensionLimit, InterimLimit, KindOverride, PeriodUnit,
+    PrivacyRequestKind, RegimeRules, TimeLimit,
 };
 use super::{
     ALL_KINDS, after_receipt, days, extendable_to_days, from_receipt, single_zone,
@@ -23,6 +25,7 @@ pub static BR_LGPD: RegimeRules = RegimeRules {
     response: days(15, "Lei 13.709/2018 Art. 19(II)"),
     extension: None,
     overrides: &[],
+    interim: None,
     acknowledgment: None,
     verification: verification_allowed("Lei 13.709/2018 Art. 18 § 3"),
     deletion: DeletionRule {
@@ -58,6 +61,7 @@ pub static AR_LEY25326: RegimeRules = RegimeRules {
         response: days(10, "Ley 25.326 Art. 14(2)"),
         extension: None,
     }],
+    interim: None,
     acknowledgment: None,
     verification: verification_allowed("Ley 25.326 Art. 14(1)"),
     deletion: DeletionRule {
@@ -81,6 +85,7 @@ pub static CA_PIPEDA: RegimeRules = RegimeRules {
     response: days(30, "PIPEDA s. 8(3)"),
     extension: extendable_to_days(60, "PIPEDA s. 8(4)(a)"),
     overrides: &[],
+    interim: None,
     acknowledgment: None,
     verification: verification_allowed("PIPEDA Schedule 1, 4.9.2"),
     deletion: DeletionRule {
@@ -107,6 +112,7 @@ pub static CA_QC: RegimeRules = RegimeRules {
     response: days(30, "CQLR P-39.1 s. 32"),
     extension: None,
     overrides: &[],
+    interim: None,
     acknowledgment: None,
     verification: verification_allowed("CQLR P-39.1 s. 30"),
     deletion: DeletionRule {
@@ -132,6 +138,13 @@ pub static CL_LEY21719: RegimeRules = RegimeRules {
     response: days(30, "Ley 19.628 Art. 11, as amended by Ley 21.719"),
     extension: extendable_to_days(60, "Ley 19.628 Art. 11, as amended by Ley 21.719"),
     overrides: &[],
+    interim: Some(InterimLimit {
+        received_before: date(2027, 10, 15),
+        response: TimeLimit {
+            period: after_receipt(2, PeriodUnit::BusinessDays(&MONDAY_TO_SATURDAY)),
+            citation: "Ley 19.628 Art. 16, before its amendment",
+        },
+    }),
     acknowledgment: None,
     verification: verification_allowed("Ley 19.628 Art. 11, as amended by Ley 21.719"),
     deletion: DeletionRule {
@@ -142,8 +155,13 @@ pub static CL_LEY21719: RegimeRules = RegimeRules {
     zones: zone_range("Pacific/Easter", "America/Punta_Arenas"),
     counting_rule: "Ley 19.628 Art. 11: calendar days following the day of receipt",
     caveats: Some(
-        "The law took effect on 1 December 2026. A request to block data temporarily must be answered within two business days; Domicile \
-         does not track that deadline. Domicile's authors read the cited provisions only as quoted in secondary sources.",
+        "Ley 21.719 was due to take effect on 1 December 2026. According to secondary sources, Congress postponed it to 15 October 2027 \
+         (Boletín 18.623-07). Domicile's authors could not confirm that the postponement was published in the Diario Oficial. Domicile \
+         assumes that it was, which gives the earlier deadline: under the unamended law, a data subject who has no response after two \
+         business days can go to court. Domicile also assumes that this period starts on the day after receipt, includes Saturdays, \
+         covers every request type and cannot be extended. Under the amended law, a request to block data temporarily must be answered \
+         within two business days; Domicile does not track that deadline. Domicile's authors read the cited provisions only as quoted \
+         in secondary sources.",
     ),
 };
 
@@ -172,6 +190,7 @@ pub static CO_LEY1581: RegimeRules = RegimeRules {
             citation: "Ley 1581 de 2012 Art. 14",
         }),
     }],
+    interim: None,
     acknowledgment: None,
     verification: verification_allowed("Decreto 1377 de 2013 Art. 20"),
     deletion: DeletionRule {

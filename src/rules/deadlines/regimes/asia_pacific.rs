@@ -26,6 +26,7 @@ pub static KR_PIPA: RegimeRules = RegimeRules {
     ),
     extension: None,
     overrides: &[],
+    interim: None,
     acknowledgment: None,
     verification: verification_allowed("PIPA Enforcement Decree Art. 46"),
     deletion: DeletionRule {
@@ -57,6 +58,7 @@ pub static NZ_PRIVACY: RegimeRules = RegimeRules {
     },
     extension: None,
     overrides: &[],
+    interim: None,
     acknowledgment: None,
     verification: verification_allowed("Privacy Act 2020 s. 57"),
     deletion: DeletionRule {
@@ -81,6 +83,7 @@ pub static SA_PDPL: RegimeRules = RegimeRules {
     response: days(30, "PDPL Implementing Regulation Art. 3(1)(a)"),
     extension: extendable_to_days(60, "PDPL Implementing Regulation Art. 3(1)(a)"),
     overrides: &[],
+    interim: None,
     acknowledgment: None,
     verification: verification_allowed("PDPL Implementing Regulation Art. 3(1)(c)"),
     deletion: DeletionRule {
@@ -103,6 +106,7 @@ pub static TH_PDPA: RegimeRules = RegimeRules {
     response: days(30, "PDPA B.E. 2562 s. 30"),
     extension: None,
     overrides: &[],
+    interim: None,
     acknowledgment: None,
     verification: verification_allowed("PDPA B.E. 2562 s. 30"),
     deletion: DeletionRule {
@@ -131,6 +135,7 @@ pub static TW_PDPA: RegimeRules = RegimeRules {
         response: days(15, "PDPA Art. 13(1)"),
         extension: extendable_to_days(30, "PDPA Art. 13(1)"),
     }],
+    interim: None,
     acknowledgment: None,
     verification: verification_allowed(
         "PDPA Art. 3, 10, 11: the rights belong to the data subject",

@@ -35,6 +35,7 @@ pub static US_CA_CCPA: RegimeRules = RegimeRules {
         },
         extension: None,
     }],
+    interim: None,
     acknowledgment: Some(AcknowledgmentLimit {
         kinds: &[
             PrivacyRequestKind::Deletion,
@@ -77,6 +78,7 @@ pub static US_CA_DELETE_ACT: RegimeRules = RegimeRules {
     response: days(30, "Civ. Code 1798.99.86(c), as amended by AB 883 of 2026"),
     extension: None,
     overrides: &[],
+    interim: None,
     acknowledgment: None,
     verification: VerificationRule {
         requests: Verification::Never,

@@ -27,6 +27,7 @@ pub static EU_GDPR: RegimeRules = RegimeRules {
         citation: "Regulation (EU) 2016/679 Art. 12(3)",
     }),
     overrides: &[],
+    interim: None,
     acknowledgment: None,
     verification: VerificationRule {
         requests: Verification::OnReasonableDoubt,
@@ -63,6 +64,7 @@ pub static UK_GDPR: RegimeRules = RegimeRules {
         citation: "UK GDPR Art. 12A",
     }),
     overrides: &[],
+    interim: None,
     acknowledgment: None,
     verification: VerificationRule {
         requests: Verification::OnReasonableDoubt,
@@ -97,6 +99,7 @@ pub static CH_FADP: RegimeRules = RegimeRules {
     response: days(30, "FADP Art. 25(7)"),
     extension: None,
     overrides: &[],
+    interim: None,
     acknowledgment: None,
     verification: verification_allowed("Data Protection Ordinance Art. 16(5)"),
     deletion: DeletionRule {
@@ -122,6 +125,7 @@ pub static TR_KVKK: RegimeRules = RegimeRules {
     response: days(30, "Law 6698 Art. 13(2)"),
     extension: None,
     overrides: &[],
+    interim: None,
     acknowledgment: None,
     verification: verification_allowed(
         "Communiqué of 10 March 2018 on applications to the data controller",

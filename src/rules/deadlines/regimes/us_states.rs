@@ -36,6 +36,7 @@ const fn virginia_model(state: StateLaw) -> RegimeRules {
         response: days(45, state.response_citation),
         extension: extendable_to_days(90, state.response_citation),
         overrides: &[],
+        interim: None,
         acknowledgment: None,
         verification: state.verification,
         deletion: DeletionRule {
@@ -67,6 +68,7 @@ pub static US_VA: RegimeRules = RegimeRules {
     response: days(45, "Va. Code 59.1-577(B)(1)"),
     extension: extendable_to_days(90, "Va. Code 59.1-577(B)(1)"),
     overrides: &[],
+    interim: None,
     acknowledgment: None,
     verification: verification_allowed("Va. Code 59.1-577(A), (B)(4)"),
     deletion: DeletionRule {
@@ -90,6 +92,7 @@ pub static US_CO: RegimeRules = RegimeRules {
     response: days(45, "C.R.S. 6-1-1306(2)(a)"),
     extension: extendable_to_days(90, "C.R.S. 6-1-1306(2)(a)"),
     overrides: &[],
+    interim: None,
     acknowledgment: None,
     verification: VerificationRule {
         requests: Verification::Allowed,

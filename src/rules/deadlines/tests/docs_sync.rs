@@ -40,7 +40,7 @@ fn format_extension(extension: Option<ExtensionLimit>) -> String {
     extension.map_or("no extension".to_owned(), |e| e.total.to_string())
 }
 
-/// Formats the per-kind overrides and the acknowledgment deadline.
+/// Formats the per-kind overrides, the interim limit and the acknowledgment deadline.
 fn format_other_deadlines(r: &RegimeRules) -> String {
     let overrides = r.overrides.iter().map(|a| {
         let extended = a
@@ -56,7 +56,17 @@ fn format_other_deadlines(r: &RegimeRules) -> String {
     let acknowledge = r
         .acknowledgment
         .map(|a| format!("acknowledgment: {}", a.period));
-    overrides.chain(acknowledge).collect::<Vec<_>>().join("; ")
+    let interim = r.interim.map(|i| {
+        format!(
+            "**received before {}: {}, no extension**",
+            i.received_before, i.response.period
+        )
+    });
+    overrides
+        .chain(interim)
+        .chain(acknowledge)
+        .collect::<Vec<_>>()
+        .join("; ")
 }
 
 fn deadlines_table(us_states: bool) -> String {
@@ -167,6 +177,10 @@ fn format_section(r: &RegimeRules) -> String {
             kind_override.response,
             kind_override.extension,
         ));
+    }
+    if let Some(interim) = r.interim {
+        let requests = format!("any request received before {}", interim.received_before);
+        rows.extend(time_limit_rows(&requests, interim.response, None));
     }
     let row =
         |item: &str, rule: String, source: &str| vec![item.to_owned(), rule, source.to_owned()];

@@ -55,6 +55,26 @@ fn ccpa_deletion_covers_data_from_any_source() {
     );
 }
 
+/// A request that an earlier version stored with 30 days must not gain another 30.
+#[test]
+fn chilean_interim_limit_rules_out_extension_with_any_other_regime() {
+    let received = at("2026-12-28T12:00[America/Santiago]");
+    for other in all_regimes() {
+        for kind in KINDS {
+            let mut c = compute_deadlines(&[other, Regime::ClLey21719], kind, received).unwrap();
+            assert_eq!(c.answer_by, at("2026-12-30T23:59:59[America/Punta_Arenas]"));
+            c.answer_by = at("2027-01-27T23:59:59[America/Punta_Arenas]");
+            assert_eq!(
+                extend_deadline(&c, received, received),
+                Err(ExtensionError::NotExtendable {
+                    regime: "cl-ley21719",
+                    answer_by: c.answer_by
+                })
+            );
+        }
+    }
+}
+
 /// Catches a regime that is in the CRD but is missing here or has a different ID.
 #[test]
 fn regimes_match_crd_enum() {

@@ -7,7 +7,9 @@ use proptest::prelude::*;
 use proptest::sample::select;
 use std::collections::BTreeSet;
 
-use super::super::calendar::{BusinessCalendar, CALIFORNIA_BUSINESS, FirstDay, WEEKDAYS};
+use super::super::calendar::{
+    BusinessCalendar, CALIFORNIA_BUSINESS, FirstDay, MONDAY_TO_SATURDAY, WEEKDAYS,
+};
 use super::super::compute_deadlines::last_day;
 use super::super::rules::{Period, PeriodUnit, Verification};
 use super::super::{
@@ -116,7 +118,8 @@ fn shared_holidays(year: i16) -> BTreeSet<Date> {
 
 /// Reference implementation for California, and for calendars without holidays.
 fn is_business_day(day: Date, calendar: &BusinessCalendar) -> bool {
-    !matches!(day.weekday(), Weekday::Saturday | Weekday::Sunday)
+    day.weekday() != Weekday::Sunday
+        && (day.weekday() != Weekday::Saturday || calendar.name == MONDAY_TO_SATURDAY.name)
         && (calendar.holidays.is_empty() || !shared_holidays(day.year()).contains(&day))
 }
 
@@ -229,6 +232,7 @@ proptest! {
         let Ok(c) = compute_deadlines(&[regime], kind, received) else { return Ok(()) };
         let ends_in = bundled_zone(rules.zones.ends_in);
         let received_on = bundled_zone(rules.zones.received_in).to_datetime(received).date();
+        let rules = rules.in_force_on(received_on);
 
         let mut ends = vec![(c.answer_by, rules.response_limit(kind).period)];
         ends.extend(c.acknowledge_by.zip(rules.acknowledgment_limit(kind).map(|a| a.period)));
@@ -316,7 +320,8 @@ proptest! {
                 prop_assert!(c.extension.is_none());
                 prop_assert_eq!(answer_by, c.answer_by);
                 let named = regimes.iter().map(|r| rules(*r)).find(|r| r.id == regime).unwrap();
-                prop_assert!(named.extension_limit(kind).is_none());
+                let received_on = bundled_zone(named.zones.received_in).to_datetime(received).date();
+                prop_assert!(named.in_force_on(received_on).extension_limit(kind).is_none());
             }
             Err(error) => {
                 let twice = matches!(error, ExtensionError::AlreadyExtended { .. });
