@@ -10,6 +10,10 @@ use domicile_requests::view::RequestView;
 const APPEAL_PARAGRAPH: &str = "If you disagree with this decision, you can appeal it. To appeal, reply to this message with your \
     reference number and tell us why you disagree. A different member of our team will review your appeal.";
 
+/// The right under section 164A of the Data Protection Act 2018.
+const UK_CONTROLLER_COMPLAINT: &str = "Under UK law, you have the right to complain to us about how we handle your personal data. \
+    To do so, reply to this message.";
+
 /// Marks where the user must add a complaint page that [`complaint_page`] lacks.
 pub(super) const PAGE_PLACEHOLDER: &str = "[add the attorney general's complaint page]";
 
@@ -62,6 +66,7 @@ fn complaint_page(regime: &str) -> Option<String> {
         "us-ky" => {
             "Kentucky: https://www.ag.ky.gov/Resources/Consumer-Resources/Consumers/Pages/Consumer-Complaints.aspx"
         }
+        "us-la" => "Louisiana: https://www.ag.state.la.us/Page/ConsumerDispute",
         "us-mn" => "Minnesota: https://www.ag.state.mn.us/Office/Complaint.asp",
         "us-mt" => "Montana: https://dojmt.gov/office-of-consumer-protection/consumer-complaints/",
         "us-ne" => "Nebraska: https://protectthegoodlife.nebraska.gov/data-privacy-homepage",
@@ -70,6 +75,9 @@ fn complaint_page(regime: &str) -> Option<String> {
         }
         "us-nj" => "New Jersey: https://www.njconsumeraffairs.gov/Pages/Consumer-Complaints.aspx",
         "us-nv-health" => "Nevada: https://ag.nv.gov/Complaints/File_Complaint/",
+        "us-ok" => {
+            "Oklahoma: https://oklahoma.gov/oag/complaints-tiplines/complaints/consumer.html"
+        }
         "us-or" => "Oregon: https://justice.oregon.gov/consumercomplaints/",
         "us-ri" => "Rhode Island: https://riag.ri.gov/forms/consumer-complaint",
         "us-tn" => {
@@ -83,18 +91,25 @@ fn complaint_page(regime: &str) -> Option<String> {
         }
         "us-wa-health" => "Washington: https://www.atg.wa.gov/file-complaint",
         "us-md" => &format!("Maryland: {PAGE_PLACEHOLDER}"),
-        "us-ca-ccpa" | "us-ca-delete-act" | "us-ut" => return None,
+        "us-al" | "us-ca-ccpa" | "us-ca-delete-act" | "us-ut" => return None,
         state if state.starts_with("us-") => PAGE_PLACEHOLDER,
         _ => return None,
     };
     Some(format!("- {page}"))
 }
 
-/// Returns the sentence about complaints under the laws of a request.
-///
+/// Returns the text about complaints under the laws of a request.
+pub(super) fn complaint_sentence(regimes: &[String]) -> String {
+    let external = describe_external_remedies(regimes);
+    match regimes.iter().any(|id| id == "uk-gdpr") {
+        true => format!("{UK_CONTROLLER_COMPLAINT} {external}"),
+        false => external,
+    }
+}
+
 /// A request has several laws if the data subject's residence is unknown. The sentence then names
 /// no single regulator.
-pub(super) fn complaint_sentence(regimes: &[String]) -> String {
+fn describe_external_remedies(regimes: &[String]) -> String {
     let regulators: BTreeSet<&str> = regimes.iter().map(|id| regulator(id)).collect();
     let recipient = match Vec::from_iter(regulators).as_slice() {
         [only] => *only,
@@ -131,6 +146,38 @@ fn regulator(regime: &str) -> &'static str {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use domicile_rules::deadlines::regimes::ALL_REGIMES;
+
+    #[test]
+    fn every_state_with_an_appeal_process_has_its_own_page() {
+        let without_appeals = ["us-al", "us-ca-ccpa", "us-ca-delete-act", "us-ut"];
+        for law in ALL_REGIMES.iter().filter(|law| law.id.starts_with("us-")) {
+            let page = complaint_page(law.id);
+            assert_eq!(
+                page.is_none(),
+                without_appeals.contains(&law.id),
+                "{}",
+                law.id
+            );
+            let state = law.jurisdiction.trim_end_matches(" (health data)");
+            assert!(
+                page.is_none_or(|page| page.starts_with(&format!("- {state}: "))),
+                "{state}"
+            );
+        }
+    }
+
+    #[test]
+    fn states_right_to_complain_to_controller_if_uk_law_applies() {
+        for (regimes, expected) in [
+            ("uk-gdpr", true),
+            ("us-va uk-gdpr", true),
+            ("eu-gdpr", false),
+        ] {
+            let text = complaint_sentence(&Vec::from_iter(regimes.split(' ').map(str::to_owned)));
+            assert_eq!(text.contains("right to complain to us"), expected, "{text}");
+        }
+    }
 
     #[test]
     fn regulator_depends_on_laws_of_request() {

@@ -129,17 +129,6 @@ impl From<&MailSpec> for Mail {
     }
 }
 
-/// Converts the kind of a request to the type that manifests use.
-#[must_use]
-pub fn spec_kind(kind: PrivacyRequestKind) -> RequestKind {
-    match kind {
-        PrivacyRequestKind::Deletion => RequestKind::Deletion,
-        PrivacyRequestKind::Access => RequestKind::Access,
-        PrivacyRequestKind::Correction => RequestKind::Correction,
-        PrivacyRequestKind::OptOut => RequestKind::OptOut,
-    }
-}
-
 /// A loss of keys that an administrator has accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LostKeys {
@@ -200,7 +189,7 @@ impl Workflow {
         kind: PrivacyRequestKind,
         regimes: &[Regime],
     ) -> bool {
-        let listed = self.second_person.contains(&spec_kind(kind));
+        let listed = self.second_person.contains(&kind);
         let regimes = if regimes.is_empty() {
             &self.regimes
         } else {

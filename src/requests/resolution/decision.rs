@@ -12,7 +12,7 @@ use uuid::Uuid;
 use super::{FoundAccounts, MAX_ACCOUNTS, ResolutionSummary, account_key, share_value};
 use crate::identifier_variants::{fold, normalize};
 use crate::model::{Identifiers, PrivacyRequestKind};
-use crate::workflow_file::{Resolution, System, Target, spec_kind};
+use crate::workflow_file::{Resolution, System, Target};
 use domicile_api::rights_targets::NoAccountAction;
 
 /// After this time since submission, the address may have a new owner, so staff must confirm even a
@@ -223,7 +223,7 @@ impl Lookup<'_> {
     /// Returns the identifier names of each of the target's rules for this kind of request.
     fn rules_of(&self, target: &Target) -> Vec<Vec<String>> {
         let opt_out = target.system.opt_out_rules();
-        if !target.system.handles(spec_kind(self.kind)) {
+        if !target.system.handles(self.kind) {
             Vec::new()
         } else if self.kind == PrivacyRequestKind::OptOut && !opt_out.is_empty() {
             opt_out

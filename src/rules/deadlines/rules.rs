@@ -4,48 +4,12 @@
 //! The data of each law is in [`super::regimes`], and the date arithmetic is in
 //! [`mod@super::compute_deadlines`].
 
-use serde::{Deserialize, Serialize};
+use jiff::civil::Date;
 use std::fmt;
 
 use super::calendar::{BusinessCalendar, FirstDay};
+pub use domicile_api::rights_desk::RequestKind as PrivacyRequestKind;
 use domicile_api::rights_workflow::Regime;
-
-/// The kind of a privacy request. Defined here because the laws distinguish between these rights.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum PrivacyRequestKind {
-    /// Erasure of the data subject's data.
-    Deletion,
-    /// A data subject access request (DSAR).
-    Access,
-    /// Rectification of the data subject's data.
-    Correction,
-    /// Opt-out of sale or sharing. Under laws with no concept of sale, an objection to processing.
-    OptOut,
-}
-
-impl PrivacyRequestKind {
-    /// Returns whether staff must fulfill the request by hand, because Domicile cannot know which
-    /// data is correct or what is sold.
-    #[must_use]
-    pub fn is_manual(self) -> bool {
-        match self {
-            Self::Deletion | Self::Access => false,
-            Self::Correction | Self::OptOut => true,
-        }
-    }
-}
-
-impl fmt::Display for PrivacyRequestKind {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Deletion => "deletion",
-            Self::Access => "access",
-            Self::Correction => "correction",
-            Self::OptOut => "opt-out",
-        })
-    }
-}
 
 #[derive(Clone, Copy, Debug)]
 pub enum PeriodUnit {
@@ -100,6 +64,22 @@ pub struct KindOverride {
     pub kinds: &'static [PrivacyRequestKind],
     pub response: TimeLimit,
     pub extension: Option<ExtensionLimit>,
+}
+
+/// The response limit that applies until a law takes effect. It covers every kind of request, and
+/// cannot be extended.
+#[derive(Clone, Copy, Debug)]
+pub struct InterimLimit {
+    pub received_before: Date,
+    pub response: TimeLimit,
+}
+
+/// The time limit for acknowledging receipt, and the kinds of request that it applies to.
+#[derive(Clone, Copy, Debug)]
+pub struct AcknowledgmentLimit {
+    pub kinds: &'static [PrivacyRequestKind],
+    pub period: Period,
+    pub citation: &'static str,
 }
 
 /// Whether a data subject may be asked to prove their identity before a request is fulfilled.
@@ -181,8 +161,8 @@ pub struct RegimeRules {
     pub extension: Option<ExtensionLimit>,
     /// Time limits for specific kinds of request. Each kind appears at most once.
     pub overrides: &'static [KindOverride],
-    /// The time limit for acknowledging receipt. Does not apply to opt-outs.
-    pub acknowledgment: Option<TimeLimit>,
+    pub interim: Option<InterimLimit>,
+    pub acknowledgment: Option<AcknowledgmentLimit>,
     pub verification: VerificationRule,
     pub deletion: DeletionRule,
     pub zones: TimeZones,
@@ -193,6 +173,19 @@ pub struct RegimeRules {
 }
 
 impl RegimeRules {
+    /// Returns the rules for a request with this date of receipt.
+    pub(super) fn in_force_on(&self, received_on: Date) -> Self {
+        match self.interim {
+            Some(interim) if received_on < interim.received_before => Self {
+                response: interim.response,
+                extension: None,
+                overrides: &[],
+                ..*self
+            },
+            _ => *self,
+        }
+    }
+
     /// Returns the time limit for responding to a request of this kind.
     #[must_use]
     pub fn response_limit(&self, kind: PrivacyRequestKind) -> TimeLimit {
@@ -214,12 +207,8 @@ impl RegimeRules {
 
     /// Returns the time limit for acknowledging a request of this kind, if there is one.
     #[must_use]
-    pub fn acknowledgment_limit(&self, kind: PrivacyRequestKind) -> Option<TimeLimit> {
-        match kind {
-            PrivacyRequestKind::OptOut => None,
-            PrivacyRequestKind::Deletion
-            | PrivacyRequestKind::Access
-            | PrivacyRequestKind::Correction => self.acknowledgment,
-        }
+    pub fn acknowledgment_limit(&self, kind: PrivacyRequestKind) -> Option<AcknowledgmentLimit> {
+        self.acknowledgment
+            .filter(|limit| limit.kinds.contains(&kind))
     }
 }
