@@ -105,6 +105,9 @@ pub enum RequestKind {
 }
 
 impl RequestKind {
+    /// Every kind.
+    pub const ALL: [Self; 4] = [Self::Deletion, Self::Access, Self::Correction, Self::OptOut];
+
     /// Returns whether staff must fulfill the request by hand, because Domicile cannot know which
     /// data is correct or what is sold.
     #[must_use]

@@ -3,7 +3,7 @@
 //! for one privacy request at one target, a system that holds personal data. SQLSTATEs that start
 //! with `DR` are defined by the ledger.
 //!
-//! This module only encodes actions and decodes their outcomes. `functions/acts.sql` decides
+//! This module only encodes actions and decodes their outcomes. `functions/actions.sql` decides
 //! whether an action is allowed, and writes the audit entry in the same transaction.
 
 use std::time::Duration;
@@ -39,7 +39,7 @@ const CONDITIONAL_ACTION_QUERY: Query = Query {
 };
 
 const BULK_ACTION_QUERY: Query = Query {
-    sql: "SELECT desk.act_on_several($1, $2, $3, $4)",
+    sql: "SELECT desk.act_in_bulk($1, $2, $3, $4)",
     types: &[Type::UUID_ARRAY, Type::TEXT, Type::JSONB, Type::TEXT],
     timeout: Duration::from_secs(10),
 };

@@ -31,7 +31,6 @@ impl Ledger {
         let hashes: Vec<&[u8]> = appeal
             .search_hashes
             .iter()
-            .take(appeal.hashes.len())
             .map(|h| &h[..])
             .chain(exact)
             .collect();

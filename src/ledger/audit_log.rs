@@ -4,7 +4,7 @@
 //! Gateways and the desk (web console) read the entries, each with its own database role. The
 //! operator uses the role `observer`.
 //!
-//! `functions/record.sql` computes the hashes, and the `domicile_rules` crate verifies them. The
+//! `functions/audit_log.sql` computes the hashes, and the `domicile_rules` crate verifies them. The
 //! operator's queries never return the content of an entry.
 
 use std::time::Duration;
@@ -130,8 +130,8 @@ pub async fn store_signature(
 /// a superuser connection to the ledger's database. Does nothing if the ledger predates the audit
 /// log.
 pub async fn log_restore(client: &Client) -> anyhow::Result<()> {
-    let sql = "DO $$ BEGIN IF to_regprocedure('ledger.write_down(uuid, text, jsonb)') IS NOT NULL \
-         THEN PERFORM ledger.write_down(NULL, NULL, '{\"act\": \"restored\"}'); END IF; END $$";
+    let sql = "DO $$ BEGIN IF to_regprocedure('ledger.append_audit_entry(uuid, text, jsonb)') IS NOT NULL \
+         THEN PERFORM ledger.append_audit_entry(NULL, NULL, '{\"act\": \"restored\"}'); END IF; END $$";
     client
         .batch_execute(sql)
         .await

@@ -2,7 +2,7 @@
 //! register, for statutory reports and auditors. The register lists a year's requests with their
 //! outcomes. A regime is a privacy law, and a target is a system that was searched.
 //!
-//! The results contain no personal data of data subjects. `functions/figures.sql` determines each
+//! The results contain no personal data of data subjects. `functions/reports.sql` determines each
 //! request's disposition, that is, its outcome.
 
 use std::ops::Range;
@@ -26,7 +26,7 @@ use domicile_requests::model::{Channel, PrivacyRequestKind};
 
 /// Has a long timeout because it reads every request of the year.
 const METRICS_QUERY: Query = Query {
-    sql: "SELECT desk.figures($1, $2, $3)",
+    sql: "SELECT desk.compliance_metrics($1, $2, $3)",
     types: &[
         Type::TEXT_ARRAY,
         Type::TIMESTAMPTZ_ARRAY,
@@ -142,7 +142,7 @@ pub enum LimitScope {
     Combined,
 }
 
-/// A row of `desk.figures`. Its `late` refers to the earliest deadline among all laws that apply to
+/// A row of `desk.compliance_metrics`. Its `late` refers to the earliest deadline among all laws that apply to
 /// the requests, and not to the row's own law.
 #[derive(Deserialize)]
 struct TallyRow {

@@ -24,14 +24,14 @@ use super::types::{ExportArchive, KeyedHash};
 /// Logs one access to a data subject's identifiers. Returns the ticket, -1 if the user is
 /// rate-limited, or NULL if there is no such data.
 const LOG_ACCESS_QUERY: Query = Query {
-    sql: "SELECT desk.look($1, $2)",
+    sql: "SELECT desk.log_identifier_access($1, $2)",
     types: &[Type::UUID, Type::TEXT],
     timeout: Duration::from_secs(5),
 };
 /// Exchanges a ticket for the data. `sealed` holds the encrypted identifiers.
 const READ_SUBJECT_QUERY: Query = Query {
-    sql: "SELECT p.epoch, p.wrapped_key, p.sealed, p.message, c.correction, coalesce(c.notes, '{}'), c.candidates \
-          FROM desk.person($1) p LEFT JOIN staff.case_files(ARRAY[$1]) c ON true",
+    sql: "SELECT p.epoch, p.wrapped_key, p.ciphertext, p.message, c.correction, coalesce(c.notes, '{}'), c.candidates \
+          FROM desk.read_identifiers($1) p LEFT JOIN staff.case_files(ARRAY[$1]) c ON true",
     types: &[Type::INT8],
     timeout: Duration::from_secs(3),
 };
@@ -42,22 +42,22 @@ const SEARCH_QUERY: Query = Query {
     timeout: Duration::from_secs(5),
 };
 const SEARCH_RESULTS_QUERY: Query = Query {
-    sql: "SELECT desk.found($1, $2)",
+    sql: "SELECT desk.search_results($1, $2)",
     types: &[Type::INT8, Type::TEXT],
     timeout: Duration::from_secs(3),
 };
 const RATE_LIMITED_USERS_QUERY: Query = Query {
-    sql: "SELECT desk.stopped()",
+    sql: "SELECT desk.rate_limited_users()",
     types: &[],
     timeout: Duration::from_secs(3),
 };
 const RESET_LIMIT_QUERY: Query = Query {
-    sql: "SELECT desk.permit($1, $2)",
+    sql: "SELECT desk.reset_rate_limit($1, $2)",
     types: &[Type::TEXT, Type::TEXT],
     timeout: Duration::from_secs(5),
 };
 const LOG_DOWNLOAD_QUERY: Query = Query {
-    sql: "SELECT desk.fetch($1, $2)",
+    sql: "SELECT desk.log_download($1, $2)",
     types: &[Type::UUID, Type::TEXT],
     timeout: Duration::from_secs(5),
 };
@@ -68,7 +68,7 @@ const ARCHIVE_QUERY: Query = Query {
 };
 /// Reads chunks of an export. The column `sealed` is a chunk's ciphertext.
 const READ_CHUNKS_QUERY: Query = Query {
-    sql: "SELECT number, sealed FROM desk.pieces($1, $2, $3, $4)",
+    sql: "SELECT number, ciphertext FROM desk.export_chunks($1, $2, $3, $4)",
     types: &[Type::UUID, Type::INT4, Type::INT4, Type::INT4],
     timeout: Duration::from_secs(5),
 };

@@ -2,7 +2,7 @@
 //! overview and request details. A step is the work for one privacy request at one target, a system
 //! that holds personal data. An omission is data in a target that its erasure rules do not cover.
 //!
-//! The results contain no personal data of data subjects. `functions/desk.sql` decides which tasks
+//! The results contain no personal data of data subjects. `functions/tasks.sql` decides which tasks
 //! exist.
 
 use std::collections::BTreeMap;
@@ -28,7 +28,7 @@ use domicile_requests::view::RequestView;
 /// The cap on each count in the task list. A count that equals it is a lower bound.
 pub const TASK_COUNT_LIMIT: u32 = 1_000;
 /// The number of failures after which a step needs attention. With fewer, it may still recover on
-/// its own. Must match `functions/desk.sql`.
+/// its own. Must match `functions/tasks.sql`.
 pub const PERSISTENT_FAILURE_THRESHOLD: u32 = 5;
 /// The cap on each count in the [`Overview`], so that its cost does not grow with the ledger.
 pub const OVERVIEW_LIMIT: u32 = 10_000;
@@ -56,7 +56,7 @@ const LIST_TASKS_QUERY: Query = Query {
 };
 const LIST_OPEN_QUERY: Query = Query {
     sql: select_with_lsn!(
-        "desk.open($1, $2, coalesce($3, 'infinity'), coalesce($4, '-infinity'), $5, $6)"
+        "desk.list_open($1, $2, coalesce($3, 'infinity'), coalesce($4, '-infinity'), $5, $6)"
     ),
     types: &[
         Type::TEXT_ARRAY,
@@ -84,7 +84,7 @@ const LIST_ASSIGNED_QUERY: Query = Query {
     ..LIST_OPEN_QUERY
 };
 const LIST_CLOSED_QUERY: Query = Query {
-    sql: select_with_lsn!("desk.ended($1, $2, coalesce($3, 'infinity'), $4, $5)"),
+    sql: select_with_lsn!("desk.list_closed($1, $2, coalesce($3, 'infinity'), $4, $5)"),
     types: &[
         Type::TEXT_ARRAY,
         Type::TEXT,

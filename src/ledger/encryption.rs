@@ -283,10 +283,8 @@ impl Keyring {
             ciphertext: encrypted.ciphertext,
             message: message.transpose()?,
             hashes: identifiers().map(hash).collect(),
-            search_hashes: identifiers()
-                .map(search_hash)
-                .chain(folded_hashes)
-                .collect(),
+            search_hashes: identifiers().map(search_hash).collect(),
+            folded_hashes: Vec::from_iter(folded_hashes),
         })
     }
 

@@ -26,19 +26,17 @@ use domicile_requests::model::Evidence;
 pub const CHUNKS_PER_READ: u32 = 4;
 
 const CLAIM_EXPORT_QUERY: Query = Query {
-    sql: "SELECT * FROM worker.claim_export($1, $2, $3, $4)",
+    sql: "SELECT * FROM worker.claim_steps($1, $2, 'export', $3, 1, $4, NULL)",
     types: &[Type::TEXT, Type::TEXT, Type::TEXT, Type::FLOAT8],
     timeout: Duration::from_secs(5),
 };
-/// `worker.keep` stores one chunk.
 const STORE_CHUNK_QUERY: Query = Query {
-    sql: "SELECT worker.keep($1, $2, $3, $4, $5)",
+    sql: "SELECT worker.store_export_chunk($1, $2, $3, $4, $5)",
     types: &[Type::UUID, Type::INT4, Type::UUID, Type::INT4, Type::BYTEA],
     timeout: Duration::from_secs(5),
 };
-/// `worker.deliver` marks the step as done. It sends nothing to the data subject.
 const COMPLETE_EXPORT_QUERY: Query = Query {
-    sql: "SELECT worker.deliver($1, $2, $3, $4, $5, $6)",
+    sql: "SELECT worker.complete_export($1, $2, $3, $4, $5, $6)",
     types: &[
         Type::UUID,
         Type::INT4,
@@ -50,7 +48,7 @@ const COMPLETE_EXPORT_QUERY: Query = Query {
     timeout: Duration::from_secs(5),
 };
 const EXPIRE_EXPORTS_QUERY: Query = Query {
-    sql: "SELECT worker.expire($1)",
+    sql: "SELECT worker.expire_exports($1)",
     types: &[Type::INT4],
     timeout: Duration::from_secs(20),
 };
@@ -60,7 +58,7 @@ const ARCHIVE_QUERY: Query = Query {
     timeout: Duration::from_secs(3),
 };
 const READ_CHUNKS_QUERY: Query = Query {
-    sql: "SELECT number, sealed FROM gateway.pieces($1, $2, $3, $4)",
+    sql: "SELECT number, ciphertext FROM gateway.export_chunks($1, $2, $3, $4)",
     types: &[Type::UUID, Type::INT4, Type::INT4, Type::INT4],
     timeout: Duration::from_secs(5),
 };

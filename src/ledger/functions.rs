@@ -7,43 +7,52 @@
 use tokio_postgres::{Error, Transaction};
 
 /// Functions that table definitions reference. They are created before the migrations run.
-pub(super) const TABLE_FUNCTIONS_SQL: &str = include_str!("functions/of_tables.sql");
+pub(super) const TABLE_FUNCTIONS_SQL: &str = include_str!("functions/table_support.sql");
 
-/// All other functions. They may reference any table, and each other in any order.
-const FUNCTION_FILES: [&str; 23] = [
-    include_str!("functions/shared.sql"),
-    include_str!("functions/steps.sql"),
-    include_str!("functions/endings.sql"),
-    include_str!("functions/omissions.sql"),
-    include_str!("functions/acts.sql"),
-    include_str!("functions/responses.sql"),
-    include_str!("functions/record.sql"),
-    include_str!("functions/gateway.sql"),
-    include_str!("functions/desk.sql"),
-    include_str!("functions/filed_at_desk.sql"),
-    include_str!("functions/figures.sql"),
-    include_str!("functions/worker.sql"),
-    include_str!("functions/observer.sql"),
-    include_str!("functions/clusters.sql"),
-    include_str!("functions/operations.sql"),
-    include_str!("functions/resolution.sql"),
-    include_str!("functions/legal_holds.sql"),
-    include_str!("functions/target_changes.sql"),
-    include_str!("functions/suppression.sql"),
-    include_str!("functions/staff_work.sql"),
-    include_str!("functions/outbox.sql"),
+/// All other functions. They may reference any table, and each other in any order. Only the
+/// wrappers in the last file need the others to exist.
+const FUNCTION_FILES: &[&str] = &[
+    include_str!("functions/actions.sql"),
     include_str!("functions/appeals.sql"),
-    include_str!("functions/former.sql"),
+    include_str!("functions/audit_log.sql"),
+    include_str!("functions/casework.sql"),
+    include_str!("functions/closing.sql"),
+    include_str!("functions/clusters.sql"),
+    include_str!("functions/counts.sql"),
+    include_str!("functions/data_access.sql"),
+    include_str!("functions/exceptions.sql"),
+    include_str!("functions/exports.sql"),
+    include_str!("functions/hold_keys.sql"),
+    include_str!("functions/leases.sql"),
+    include_str!("functions/legal_holds.sql"),
+    include_str!("functions/manual_targets.sql"),
+    include_str!("functions/omissions.sql"),
+    include_str!("functions/outbox.sql"),
+    include_str!("functions/queues.sql"),
+    include_str!("functions/reports.sql"),
+    include_str!("functions/request_kinds.sql"),
+    include_str!("functions/resolution.sql"),
+    include_str!("functions/responses.sql"),
+    include_str!("functions/scaling.sql"),
+    include_str!("functions/scheduling.sql"),
+    include_str!("functions/shared.sql"),
+    include_str!("functions/submission.sql"),
+    include_str!("functions/suppression.sql"),
+    include_str!("functions/targets.sql"),
+    include_str!("functions/tasks.sql"),
+    include_str!("functions/views.sql"),
+    include_str!("functions/compatibility.sql"),
 ];
 
 /// Builds the statements that drop the installed functions. Keeps those on which a table depends,
 /// and those in which clients are waiting: `shared.version` and the migration's gate functions.
 const DROP_FUNCTIONS_SQL: &str = "\
-    SELECT coalesce(string_agg(format('DROP FUNCTION %s;', p.oid::regprocedure), ''), '') \
+    SELECT coalesce('DROP FUNCTION ' || string_agg(p.oid::regprocedure::text, ', ') || ';', '') \
     FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace \
     WHERE n.nspname IN ('ledger', 'gateway', 'worker', 'observer', 'desk', 'staff', 'shared') \
         AND (n.nspname, p.proname) <> ('shared', 'version') AND p.proname !~ '__gate$' AND NOT EXISTS ( \
-            SELECT FROM pg_depend d WHERE d.refclassid = 'pg_proc'::regclass AND d.refobjid = p.oid AND d.deptype = 'n')";
+            SELECT FROM pg_depend d WHERE d.refclassid = 'pg_proc'::regclass AND d.refobjid = p.oid AND d.deptype = 'n' \
+                AND d.classid <> d.refclassid)";
 
 /// Replaces the installed functions with those of this release.
 pub(super) async fn replace_all(transaction: &Transaction<'_>) -> Result<(), Error> {
@@ -64,10 +73,10 @@ mod tests {
     use crate::migrate::SCHEMA_VERSION;
 
     /// The current schema version and the digest of its functions.
-    const VERSION_AND_DIGEST: (i32, &str) = (42, "986ec463d961b72b");
+    const VERSION_AND_DIGEST: (i32, &str) = (43, "5c3474ba25fce87f");
 
     fn lines() -> impl Iterator<Item = &'static str> {
-        let files = std::iter::once(TABLE_FUNCTIONS_SQL).chain(FUNCTION_FILES);
+        let files = std::iter::once(TABLE_FUNCTIONS_SQL).chain(FUNCTION_FILES.iter().copied());
         files.flat_map(str::lines)
     }
 
@@ -82,6 +91,18 @@ mod tests {
             assert!(names.insert(name), "{name} is defined twice");
         }
         assert!(names.contains("worker.conclude"));
+    }
+
+    #[test]
+    fn only_one_function_lists_request_kinds() {
+        for line in lines() {
+            let kinds = ["'deletion'", "'access'", "'correction'", "'opt-out'"];
+            let is_list = |a| kinds.iter().any(|b| line.contains(&format!("{a}, {b}")));
+            assert!(
+                !kinds.iter().any(is_list),
+                "add a property to ledger.request_kinds: {line}"
+            );
+        }
     }
 
     #[test]

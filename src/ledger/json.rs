@@ -20,6 +20,12 @@ pub(crate) fn encode_bytea(bytes: impl AsRef<[u8]>) -> String {
     format!("\\x{}", hex::encode(bytes))
 }
 
+/// Truncates a time to PostgreSQL's precision. The server would round the last instant of a day up to
+/// the next day.
+pub(crate) fn encode_time(time: jiff::Timestamp) -> String {
+    format!("{time:.6}")
+}
+
 /// Parses a unit enum variant from its serde name.
 pub(crate) fn parse_variant<T: DeserializeOwned>(name: String) -> Result<T, LedgerError> {
     decode_json(serde_json::Value::String(name))

@@ -27,276 +27,62 @@ use super::functions;
 use super::json::decode_error;
 use domicile_api::names::rights::{Role, owner, role};
 
-/// A migration from the previous schema version to `version`.
-struct Migration {
-    version: i32,
-    /// A label that is stored in `ledger.schema_version`.
-    name: &'static str,
-    /// The oldest [`SCHEMA_VERSION`] with which a client can still use this schema.
-    compatible_since: i32,
-    /// The changes to tables and data, or empty if only functions changed. May call only the
-    /// functions in [`functions::TABLE_FUNCTIONS_SQL`], because the others are installed after the
-    /// last migration. Clients wait while it runs.
-    sql: &'static str,
-}
+/// A schema version, its label in `ledger.schema_version`, and its changes to tables and data, which
+/// are empty if only functions changed. Clients wait while they run. They may call only the functions
+/// in [`functions::TABLE_FUNCTIONS_SQL`], because the others are installed after the last migration.
+type Migration = (i32, &'static str, &'static str);
 
+#[rustfmt::skip]
 const MIGRATIONS: &[Migration] = &[
-    Migration {
-        version: 1,
-        name: "requests",
-        compatible_since: 1,
-        sql: include_str!("migrations/0001_requests.sql"),
-    },
-    Migration {
-        version: 2,
-        name: "gateway",
-        compatible_since: 2,
-        sql: "",
-    },
-    Migration {
-        version: 3,
-        name: "worker",
-        compatible_since: 3,
-        sql: "",
-    },
-    Migration {
-        version: 4,
-        name: "observer",
-        compatible_since: 4,
-        sql: "",
-    },
-    Migration {
-        version: 5,
-        name: "vacuum",
-        compatible_since: 4,
-        sql: include_str!("migrations/0005_vacuum.sql"),
-    },
-    Migration {
-        version: 6,
-        name: "reasons",
-        compatible_since: 4,
-        sql: include_str!("migrations/0006_reasons.sql"),
-    },
-    Migration {
-        version: 7,
-        name: "endings",
-        compatible_since: 4,
-        sql: include_str!("migrations/0007_endings.sql"),
-    },
-    Migration {
-        version: 8,
-        name: "demand",
-        compatible_since: 4,
-        sql: include_str!("migrations/0008_demand.sql"),
-    },
-    Migration {
-        version: 9,
-        name: "kinds",
-        compatible_since: 4,
-        sql: include_str!("migrations/0009_kinds.sql"),
-    },
-    Migration {
-        version: 10,
-        name: "targets",
-        compatible_since: 4,
-        sql: "",
-    },
-    Migration {
-        version: 11,
-        name: "archives",
-        compatible_since: 4,
-        sql: "",
-    },
-    Migration {
-        version: 12,
-        name: "omissions",
-        compatible_since: 4,
-        sql: include_str!("migrations/0012_omissions.sql"),
-    },
-    Migration {
-        version: 13,
-        name: "desk",
-        compatible_since: 4,
-        sql: include_str!("migrations/0013_desk.sql"),
-    },
-    Migration {
-        version: 14,
-        name: "room",
-        compatible_since: 4,
-        sql: "",
-    },
-    Migration {
-        version: 15,
-        name: "record",
-        compatible_since: 4,
-        sql: include_str!("migrations/0015_record.sql"),
-    },
-    Migration {
-        version: 16,
-        name: "filed-at-desk",
-        compatible_since: 4,
-        sql: "",
-    },
-    Migration {
-        version: 17,
-        name: "second-person",
-        compatible_since: 4,
-        sql: "",
-    },
-    Migration {
-        version: 18,
-        name: "figures",
-        compatible_since: 4,
-        sql: include_str!("migrations/0018_figures.sql"),
-    },
-    Migration {
-        version: 19,
-        name: "chain",
-        compatible_since: 4,
-        sql: include_str!("migrations/0019_chain.sql"),
-    },
-    Migration {
-        version: 20,
-        name: "bounds",
-        compatible_since: 4,
-        sql: include_str!("migrations/0020_bounds.sql"),
-    },
-    Migration {
-        version: 21,
-        name: "mentions",
-        compatible_since: 4,
-        sql: include_str!("migrations/0021_mentions.sql"),
-    },
-    Migration {
-        version: 22,
-        name: "looks",
-        compatible_since: 4,
-        sql: "",
-    },
-    Migration {
-        version: 23,
-        name: "deferred findings",
-        compatible_since: 4,
-        sql: include_str!("migrations/0023_deferred_findings.sql"),
-    },
-    Migration {
-        version: 24,
-        name: "staff",
-        compatible_since: 4,
-        sql: "",
-    },
-    Migration {
-        version: 25,
-        name: "responses",
-        compatible_since: 4,
-        sql: include_str!("migrations/0025_responses.sql"),
-    },
-    Migration {
-        version: 26,
-        name: "legacy omission texts",
-        compatible_since: 4,
-        sql: "",
-    },
-    Migration {
-        version: 27,
-        name: "deadline index",
-        compatible_since: 4,
-        sql: "",
-    },
-    Migration {
-        version: 28,
-        name: "clusters",
-        compatible_since: 4,
-        sql: include_str!("migrations/0028_clusters.sql"),
-    },
-    Migration {
-        version: 29,
-        name: "operations",
-        compatible_since: 4,
-        sql: include_str!("migrations/0029_operations.sql"),
-    },
-    Migration {
-        version: 30,
-        name: "resolution",
-        compatible_since: 4,
-        sql: include_str!("migrations/0030_resolution.sql"),
-    },
-    Migration {
-        version: 31,
-        name: "legal_holds",
-        compatible_since: 4,
-        sql: include_str!("migrations/0031_legal_holds.sql"),
-    },
-    Migration {
-        version: 32,
-        name: "suppression",
-        compatible_since: 4,
-        sql: include_str!("migrations/0032_suppression.sql"),
-    },
-    Migration {
-        version: 33,
-        name: "staff_work",
-        compatible_since: 4,
-        sql: include_str!("migrations/0033_staff_work.sql"),
-    },
-    Migration {
-        version: 34,
-        name: "outbox",
-        compatible_since: 4,
-        sql: include_str!("migrations/0034_outbox.sql"),
-    },
-    Migration {
-        version: 35,
-        name: "appeals",
-        compatible_since: 4,
-        sql: include_str!("migrations/0035_appeals.sql"),
-    },
-    Migration {
-        version: 36,
-        name: "partial_erasures",
-        compatible_since: 4,
-        sql: include_str!("migrations/0036_partial_erasures.sql"),
-    },
-    Migration {
-        version: 37,
-        name: "earlier_partial_erasures",
-        compatible_since: 4,
-        sql: "",
-    },
-    Migration {
-        version: 38,
-        name: "refused_opt_ins",
-        compatible_since: 4,
-        sql: "",
-    },
-    Migration {
-        version: 39,
-        name: "subject_identity",
-        compatible_since: 4,
-        sql: include_str!("migrations/0039_subject_identity.sql"),
-    },
-    Migration {
-        version: 40,
-        name: "hold_lookups",
-        compatible_since: 4,
-        sql: include_str!("migrations/0040_hold_lookups.sql"),
-    },
-    Migration {
-        version: 41,
-        name: "unresolved_holds",
-        compatible_since: 4,
-        sql: include_str!("migrations/0041_unresolved_holds.sql"),
-    },
-    Migration {
-        version: 42,
-        name: "load_of_ledger_login",
-        compatible_since: 4,
-        sql: "",
-    },
+    (1, "requests", include_str!("migrations/0001_requests.sql")),
+    (2, "gateway", ""),
+    (3, "worker", ""),
+    (4, "observer", ""),
+    (5, "vacuum", include_str!("migrations/0005_vacuum.sql")),
+    (6, "reasons", include_str!("migrations/0006_reasons.sql")),
+    (7, "endings", include_str!("migrations/0007_endings.sql")),
+    (8, "demand", include_str!("migrations/0008_demand.sql")),
+    (9, "kinds", include_str!("migrations/0009_kinds.sql")),
+    (10, "targets", ""),
+    (11, "archives", ""),
+    (12, "omissions", include_str!("migrations/0012_omissions.sql")),
+    (13, "desk", include_str!("migrations/0013_desk.sql")),
+    (14, "room", ""),
+    (15, "record", include_str!("migrations/0015_record.sql")),
+    (16, "filed-at-desk", ""),
+    (17, "second-person", ""),
+    (18, "figures", include_str!("migrations/0018_figures.sql")),
+    (19, "chain", include_str!("migrations/0019_chain.sql")),
+    (20, "bounds", include_str!("migrations/0020_bounds.sql")),
+    (21, "mentions", include_str!("migrations/0021_mentions.sql")),
+    (22, "looks", ""),
+    (23, "deferred findings", include_str!("migrations/0023_deferred_findings.sql")),
+    (24, "staff", ""),
+    (25, "responses", include_str!("migrations/0025_responses.sql")),
+    (26, "legacy omission texts", ""),
+    (27, "deadline index", ""),
+    (28, "clusters", include_str!("migrations/0028_clusters.sql")),
+    (29, "operations", include_str!("migrations/0029_operations.sql")),
+    (30, "resolution", include_str!("migrations/0030_resolution.sql")),
+    (31, "legal_holds", include_str!("migrations/0031_legal_holds.sql")),
+    (32, "suppression", include_str!("migrations/0032_suppression.sql")),
+    (33, "staff_work", include_str!("migrations/0033_staff_work.sql")),
+    (34, "outbox", include_str!("migrations/0034_outbox.sql")),
+    (35, "appeals", include_str!("migrations/0035_appeals.sql")),
+    (36, "partial_erasures", include_str!("migrations/0036_partial_erasures.sql")),
+    (37, "earlier_partial_erasures", ""),
+    (38, "refused_opt_ins", ""),
+    (39, "subject_identity", include_str!("migrations/0039_subject_identity.sql")),
+    (40, "hold_lookups", include_str!("migrations/0040_hold_lookups.sql")),
+    (41, "unresolved_holds", include_str!("migrations/0041_unresolved_holds.sql")),
+    (42, "load_of_ledger_login", ""),
+    (43, "standard_names", include_str!("migrations/0043_standard_names.sql")),
 ];
 
 /// The schema version that this release installs. The release cannot use an older schema.
-pub const SCHEMA_VERSION: i32 = 42;
+pub const SCHEMA_VERSION: i32 = MIGRATIONS[MIGRATIONS.len() - 1].0;
+/// The oldest [`SCHEMA_VERSION`] with which a client can still use this schema.
+const COMPATIBLE_SINCE: i32 = 5;
 
 /// The advisory lock that serializes migrations. The value is arbitrary, but must be the same in
 /// all releases.
@@ -440,13 +226,10 @@ async fn change_schema(
     execute(&transaction, functions::TABLE_FUNCTIONS_SQL)
         .await
         .context("failed to create the SQL functions that the ledger's table definitions use")?;
-    for migration in MIGRATIONS.iter().filter(|m| m.version > from_version) {
-        apply(&transaction, migration).await.with_context(|| {
-            format!(
-                "failed to apply migration {} ({})",
-                migration.version, migration.name
-            )
-        })?;
+    for migration @ (version, name, _) in MIGRATIONS.iter().filter(|m| m.0 > from_version) {
+        apply(&transaction, migration)
+            .await
+            .with_context(|| format!("failed to apply migration {version} ({name})"))?;
     }
     functions::replace_all(&transaction)
         .await
@@ -458,13 +241,16 @@ async fn change_schema(
     transaction.commit().await.map_err(|e| redact_error(&e))
 }
 
-async fn apply(transaction: &Transaction<'_>, migration: &Migration) -> anyhow::Result<()> {
-    execute(transaction, migration.sql).await?;
+async fn apply(
+    transaction: &Transaction<'_>,
+    (version, name, sql): &Migration,
+) -> anyhow::Result<()> {
+    execute(transaction, sql).await?;
     transaction
         .execute(
             "WITH unfinished AS (INSERT INTO ledger.unfinished_migration VALUES ($1) ON CONFLICT DO NOTHING) \
              INSERT INTO ledger.schema_version (version, name, compatible_since) VALUES ($1, $2, $3)",
-            &[&migration.version, &migration.name, &migration.compatible_since],
+            &[version, name, &COMPATIBLE_SINCE.min(*version)],
         )
         .await
         .map_err(|e| redact_error(&e))?;
@@ -601,22 +387,14 @@ mod tests {
 
     #[test]
     fn migration_versions_are_consecutive() {
-        for (i, migration) in MIGRATIONS.iter().enumerate() {
-            assert_eq!(migration.version, i32::try_from(i).unwrap() + 1);
-            assert!(migration.compatible_since <= migration.version);
-        }
-        assert_eq!(MIGRATIONS.last().map(|m| m.version), Some(SCHEMA_VERSION));
+        assert!(MIGRATIONS.iter().map(|m| m.0).eq(1..=SCHEMA_VERSION));
     }
 
     #[test]
     fn migrations_do_not_define_functions() {
-        for migration in MIGRATIONS {
+        for (_, name, sql) in MIGRATIONS {
             for statement in ["CREATE FUNCTION", "REPLACE FUNCTION", "DROP FUNCTION"] {
-                assert!(
-                    !migration.sql.contains(statement),
-                    "{}: {statement}",
-                    migration.name
-                );
+                assert!(!sql.contains(statement), "{name}: {statement}");
             }
         }
     }

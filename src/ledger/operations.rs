@@ -13,7 +13,7 @@ use domicile_api::rights_targets::OptOutPurpose;
 use domicile_requests::operations::Operation;
 
 const CLAIM_QUERY: Query = Query {
-    sql: "SELECT * FROM worker.claim_operation($1, $2, $3, $4, $5, $6)",
+    sql: "SELECT * FROM worker.claim_steps($1, $2, $3, $4, $5, $6, NULL)",
     types: &[
         Type::TEXT,
         Type::TEXT,

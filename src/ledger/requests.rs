@@ -2,7 +2,7 @@
 //! (cancels) the steps that wait for a target that was removed from the configuration. A step is
 //! the work for one privacy request at one target, a system that holds personal data.
 //!
-//! This module only encodes parameters and decodes rows. The logic is in `functions/gateway.sql`,
+//! This module only encodes parameters and decodes rows. The logic is in `functions/views.sql`,
 //! where it runs in one transaction.
 
 use std::time::Duration;
@@ -47,7 +47,7 @@ const LIST_OPEN_QUERY: Query = Query {
     timeout: Duration::from_secs(5),
 };
 const LIST_CLOSED_QUERY: Query = Query {
-    sql: "SELECT * FROM gateway.list_ended($1, coalesce($2, '-infinity'), $3, $4)",
+    sql: "SELECT * FROM gateway.list_closed($1, coalesce($2, '-infinity'), $3, $4)",
     types: &[Type::TEXT, Type::TIMESTAMPTZ, Type::UUID, Type::INT4],
     timeout: Duration::from_secs(5),
 };
@@ -152,7 +152,7 @@ pub(super) fn target_params(targets: &[Target]) -> (Vec<&str>, Vec<String>) {
         .unzip()
 }
 
-/// Decodes a row of `gateway.list_ended` (closed requests) if `is_closed`, and otherwise of
+/// Decodes a row of `gateway.list_closed` (closed requests) if `is_closed`, and otherwise of
 /// `gateway.list_open`.
 pub(super) fn parse_summary(row: &Row, is_closed: bool) -> Result<RequestSummary, LedgerError> {
     let count = |column: &str| -> Result<u32, LedgerError> {

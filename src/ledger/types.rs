@@ -65,9 +65,10 @@ pub struct EncryptedSubmission {
     /// The name and keyed hash of each identifier value.
     pub hashes: Vec<(String, KeyedHash)>,
     /// For each identifier value, the first 16 bytes of the keyed hash of its normalized form. The
-    /// desk searches by these. The hashes of any [folded](domicile_requests::identifier_variants::fold) forms
-    /// follow, for legal holds.
+    /// desk searches by these.
     pub search_hashes: Vec<[u8; 16]>,
+    /// The same for any [folded](domicile_requests::identifier_variants::fold) forms, for legal holds.
+    pub folded_hashes: Vec<[u8; 16]>,
     /// The serialized [options](domicile_requests::model::SubmissionOptions).
     pub options: serde_json::Map<String, serde_json::Value>,
 }
@@ -208,7 +209,7 @@ impl RequestSummary {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct StepId {
     pub request: Uuid,
-    /// The ID of the work queue (`ledger.lane`) for the target and its regions. Positive only for
+    /// The ID of the work queue (`ledger.queue`) for the target and its regions. Positive only for
     /// erasures.
     pub queue: i32,
 }

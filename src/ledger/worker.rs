@@ -7,14 +7,10 @@
 //! in it. A finding is a problem with those rules, such as an omission (data that no rule covers).
 //!
 //! A step is never marked as done without evidence (the record of what was erased and verified).
-//!
-//! Each `…_QUERY` constant calls SQL functions in `functions/*.sql`, which hold the logic. Their
-//! names must stay the same across releases, and often differ from those of the methods here.
 
 use std::borrow::Borrow;
 use std::time::Duration;
 
-use jiff::Timestamp;
 use sha2::{Digest as _, Sha256};
 use tokio_postgres::Row;
 use tokio_postgres::types::{Json, ToSql, Type};
@@ -22,7 +18,7 @@ use uuid::Uuid;
 
 use super::Ledger;
 use super::error::LedgerError;
-use super::json::{decode_error, decode_json, parse_variant};
+use super::json::{decode_error, decode_json, encode_time, parse_variant};
 use super::pool::Query;
 use super::requests::target_params;
 use super::types::{
@@ -34,7 +30,7 @@ use domicile_requests::operations::TargetCapabilities;
 use domicile_requests::workflow_file::{LostKeys, Target};
 
 const CLAIM_QUERY: Query = Query {
-    sql: "SELECT *, (SELECT worker.held_subjects_digest($1)) AS holds FROM worker.claim_erasures($1, $2, $3, $4, $5, $6)",
+    sql: "SELECT *, (SELECT worker.held_subjects_digest($1)) AS holds FROM worker.claim_steps($1, $2, 'erase', $3, $4, $5, $6)",
     types: &[
         Type::TEXT,
         Type::TEXT,
@@ -63,32 +59,19 @@ const RENEW_LEASES_QUERY: Query = Query {
 };
 /// Records the results of a batch of steps.
 const FINISH_STEPS_QUERY: Query = Query {
-    sql: "SELECT worker.conclude($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12)",
-    types: &[
-        Type::UUID_ARRAY,
-        Type::INT4_ARRAY,
-        Type::UUID_ARRAY,
-        Type::TEXT_ARRAY,
-        Type::FLOAT8_ARRAY,
-        Type::TEXT_ARRAY,
-        Type::TEXT_ARRAY,
-        Type::TEXT_ARRAY,
-        Type::TIMESTAMPTZ_ARRAY,
-        Type::TEXT_ARRAY,
-        Type::JSONB_ARRAY,
-        Type::TEXT_ARRAY,
-    ],
+    sql: "SELECT worker.finish_steps(ARRAY(SELECT jsonb_populate_recordset(NULL::worker.step_result, $1)))",
+    types: &[Type::JSONB],
     timeout: Duration::from_secs(5),
 };
 /// Records or clears a failure of a whole target.
 const TARGET_HEALTH_QUERY: Query = Query {
-    sql: "SELECT worker.tell($1, $2, $3, $4, $5)",
+    sql: "SELECT worker.report_target_health($1, $2, $3, $4, $5)",
     types: &[Type::TEXT, Type::TEXT, Type::TEXT, Type::TEXT, Type::FLOAT8],
     timeout: Duration::from_secs(3),
 };
 /// Records how long steps take.
 const BATCH_STATS_QUERY: Query = Query {
-    sql: "SELECT worker.pace($1, $2, $3, $4, $5, $6)",
+    sql: "SELECT worker.report_batch_stats($1, $2, $3, $4, $5, $6)",
     types: &[
         Type::TEXT,
         Type::TEXT,
@@ -101,7 +84,7 @@ const BATCH_STATS_QUERY: Query = Query {
 };
 /// Stores the workflow's list of targets.
 const PUBLISH_TARGETS_QUERY: Query = Query {
-    sql: "SELECT worker.adopt_operations($1, $5) FROM worker.adopt($1, $2, $3, $4)",
+    sql: "SELECT worker.publish_operations($1, $5) FROM worker.publish_targets($1, $2, $3, $4)",
     types: &[
         Type::INT8,
         Type::TEXT_ARRAY,
@@ -112,36 +95,36 @@ const PUBLISH_TARGETS_QUERY: Query = Query {
     timeout: Duration::from_secs(5),
 };
 const PUBLISH_ACCEPTANCES_QUERY: Query = Query {
-    sql: "SELECT worker.accept($1, $2)",
+    sql: "SELECT worker.publish_acceptances($1, $2)",
     types: &[Type::INT8, Type::JSONB],
     timeout: Duration::from_secs(5),
 };
 /// Stores the findings for a target.
 const REPORT_FINDINGS_QUERY: Query = Query {
-    sql: "SELECT worker.survey($1, $2, $3, $4)",
+    sql: "SELECT worker.report_findings($1, $2, $3, $4)",
     types: &[Type::TEXT, Type::TEXT, Type::TEXT, Type::JSONB],
     timeout: Duration::from_secs(5),
 };
 const RESUME_HELD_QUERY: Query = Query {
-    sql: "SELECT worker.resume($1)",
+    sql: "SELECT worker.resume_blocked_requests($1)",
     types: &[Type::INT4],
     timeout: Duration::from_secs(20),
 };
 /// Makes failed steps due immediately.
 const RETRY_FAILED_QUERY: Query = Query {
-    sql: "SELECT worker.hurry($1, $2)",
+    sql: "SELECT worker.retry_failed_steps($1, $2)",
     types: &[Type::TEXT, Type::INT4],
     timeout: Duration::from_secs(5),
 };
 /// Closes requests whose encryption key is lost.
 const CLOSE_UNREADABLE_QUERY: Query = Query {
-    sql: "SELECT worker.give_up($1, $2, $3)",
+    sql: "SELECT worker.close_unreadable_requests($1, $2, $3)",
     types: &[Type::DATE, Type::TIMESTAMPTZ, Type::INT4],
     timeout: Duration::from_secs(20),
 };
 /// Deletes closed requests after their retention period.
 const PURGE_QUERY: Query = Query {
-    sql: "SELECT worker.forget($1, $2)",
+    sql: "SELECT worker.purge_closed_requests($1, $2)",
     types: &[Type::INT4, Type::INT4],
     timeout: Duration::from_secs(20),
 };
@@ -166,7 +149,7 @@ impl Ledger {
     /// Claims up to `limit` erasure steps of a target for a worker in `region`, earliest deadline
     /// first. Includes steps whose lease has expired.
     ///
-    /// The commit does not wait for the quorum. The SQL function `ledger.claim` explains why that
+    /// The commit does not wait for the quorum. The SQL function `worker.claim_steps` explains why that
     /// is safe.
     pub async fn claim_erasures(
         &self,
@@ -262,42 +245,14 @@ impl Ledger {
         if results.is_empty() {
             return Ok(Vec::new());
         }
-        let finished = || results.iter().map(F::borrow);
-        let requests: Vec<Uuid> = finished().map(|r| r.step.request).collect();
-        let queues: Vec<i32> = finished().map(|r| r.step.queue).collect();
-        let leases: Vec<Uuid> = finished().map(|r| r.lease.0).collect();
-        let encoded: Vec<StepResultParams<'_>> =
-            finished().map(StepResultParams::from_step).collect();
-        let result_codes: Vec<&str> = encoded.iter().map(|s| s.code).collect();
-        let seconds: Vec<f64> = encoded.iter().map(|s| s.seconds).collect();
-        let reasons: Vec<Option<&str>> = encoded.iter().map(|s| s.reason).collect();
-        let details: Vec<Option<&str>> = encoded.iter().map(|s| s.detail).collect();
-        let outcomes: Vec<Option<&str>> = encoded.iter().map(|s| s.outcome).collect();
-        let untils: Vec<Option<Timestamp>> = encoded.iter().map(|s| s.until).collect();
-        let sections: Vec<Option<&str>> = encoded.iter().map(|s| s.section).collect();
-        let evidences: Vec<Option<Json<&Evidence>>> =
-            encoded.iter().map(|s| s.evidence.map(Json)).collect();
-        let rules_digests: Vec<Option<&str>> =
-            finished().map(|r| r.rules_digest.as_deref()).collect();
+        let encoded = Vec::from_iter(
+            results
+                .iter()
+                .map(|r| StepResultParams::from_step(r.borrow())),
+        );
         let rows = self
             .pool
-            .query(
-                &FINISH_STEPS_QUERY,
-                &[
-                    &requests,
-                    &queues,
-                    &leases,
-                    &result_codes,
-                    &seconds,
-                    &reasons,
-                    &details,
-                    &outcomes,
-                    &untils,
-                    &sections,
-                    &evidences,
-                    &rules_digests,
-                ],
-            )
+            .query(&FINISH_STEPS_QUERY, &[&Json(encoded)])
             .await?;
         parse_flags(results.len(), &rows)
     }
@@ -462,16 +417,21 @@ pub(super) fn update_batch_size() -> i32 {
     i32::try_from(UPDATE_BATCH_SIZE).unwrap_or(i32::MAX)
 }
 
-/// A step result, encoded as parameters of `FINISH_STEPS_QUERY`.
+/// A value of the SQL type `worker.step_result`.
+#[derive(Debug, serde::Serialize)]
 struct StepResultParams<'a> {
-    code: &'static str,
+    request: Uuid,
+    queue: i32,
+    lease: Uuid,
+    rules_digest: Option<&'a str>,
+    status: &'static str,
     /// The delay until the step is retried or verified again.
-    seconds: f64,
+    delay_seconds: f64,
     reason: Option<&'static str>,
     detail: Option<&'a str>,
     outcome: Option<&'static str>,
     /// For the outcome `bounded`, the time by which remaining copies of the erased data are gone.
-    until: Option<Timestamp>,
+    until: Option<String>,
     /// For the outcome `excepted`, the section of the law under which the data is retained.
     section: Option<&'a str>,
     evidence: Option<&'a Evidence>,
@@ -480,9 +440,13 @@ struct StepResultParams<'a> {
 impl<'a> StepResultParams<'a> {
     fn from_step(finished: &'a FinishedStep) -> Self {
         let unverified_evidence = finished.unverified_evidence.as_ref();
-        let base = |code| Self {
-            code,
-            seconds: 0.0,
+        let base = |status| Self {
+            request: finished.step.request,
+            queue: finished.step.queue,
+            lease: finished.lease.0,
+            rules_digest: finished.rules_digest.as_deref(),
+            status,
+            delay_seconds: 0.0,
             reason: None,
             detail: None,
             outcome: None,
@@ -493,7 +457,7 @@ impl<'a> StepResultParams<'a> {
         match &finished.result {
             // The ledger would reject empty evidence, and with it the whole batch.
             AttemptResult::Done(_, evidence) if evidence.0.is_empty() => Self {
-                seconds: INVALID_RESULT_RETRY_SECS,
+                delay_seconds: INVALID_RESULT_RETRY_SECS,
                 reason: Some("no-evidence"),
                 detail: Some("the connector returned no evidence; this is a bug in Domicile"),
                 ..base("retry")
@@ -508,13 +472,13 @@ impl<'a> StepResultParams<'a> {
                     },
                     FinalOutcome::Bounded { until } => Self {
                         outcome: Some("bounded"),
-                        until: Some(*until),
+                        until: Some(encode_time(*until)),
                         evidence,
                         ..base("done")
                     },
                     // The ledger also rejects a legal exception without a section.
                     FinalOutcome::Excepted { section } if section.is_empty() => Self {
-                        seconds: INVALID_RESULT_RETRY_SECS,
+                        delay_seconds: INVALID_RESULT_RETRY_SECS,
                         reason: Some("no-section"),
                         detail: Some(
                             "the connector reported a legal exception without citing a section of the law; this is a bug in Domicile",
@@ -543,14 +507,14 @@ impl<'a> StepResultParams<'a> {
                     | FinalOutcome::Exported
                     | FinalOutcome::Applied
                     | FinalOutcome::Attested => Self {
-                        seconds: INVALID_RESULT_RETRY_SECS,
+                        delay_seconds: INVALID_RESULT_RETRY_SECS,
                         reason: Some("no-erasure"),
                         ..base("retry")
                     },
                 }
             }
             AttemptResult::Settle { after, erasure } => Self {
-                seconds: after.as_secs_f64(),
+                delay_seconds: after.as_secs_f64(),
                 evidence: Some(erasure),
                 ..base("settle")
             },
@@ -559,7 +523,7 @@ impl<'a> StepResultParams<'a> {
                 reason,
                 detail,
             } => Self {
-                seconds: after.as_secs_f64(),
+                delay_seconds: after.as_secs_f64(),
                 reason: Some(sanitize_reason(reason)),
                 detail: Some(detail).filter(|d| !d.is_empty()).map(String::as_str),
                 ..base("retry")
@@ -591,13 +555,13 @@ pub(super) fn parse_claimed_step(row: &Row) -> Result<ClaimedStep, LedgerError> 
     Ok(ClaimedStep {
         step: StepId {
             request: row.try_get("request")?,
-            queue: row.try_get("lane")?,
+            queue: row.try_get("queue")?,
         },
         lease: Lease(row.try_get("lease")?),
         leased_until: row.try_get("until")?,
         kind: parse_variant(row.try_get("kind")?)?,
         received_at: row.try_get("received_at")?,
-        submitted_at: row.try_get("filed_at")?,
+        submitted_at: row.try_get("submitted_at")?,
         deadline: row.try_get("deadline")?,
         attempts: count("attempts")?,
         failures: count("failures")?,
@@ -608,7 +572,7 @@ pub(super) fn parse_claimed_step(row: &Row) -> Result<ClaimedStep, LedgerError> 
         },
         key_epoch: row.try_get("epoch")?,
         wrapped_key: row.try_get("wrapped_key")?,
-        ciphertext: row.try_get("sealed")?,
+        ciphertext: row.try_get("ciphertext")?,
     })
 }
 
@@ -644,7 +608,7 @@ mod tests {
                 unverified_evidence: None,
                 rules_digest: None,
             };
-            StepResultParams::from_step(&finished).code
+            StepResultParams::from_step(&finished).status
         };
         let without_evidence = AttemptResult::Done(FinalOutcome::Absent, Evidence::default());
         assert_eq!(result_code(without_evidence), "retry");

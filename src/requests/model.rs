@@ -481,7 +481,7 @@ impl Finding {
     }
 }
 
-/// The length to which omission names are truncated. Must match `ledger.name_of`.
+/// The length to which omission names are truncated. Must match `ledger.omission_name`.
 const MAX_OMISSION_NAME_CHARS: usize = 500;
 
 fn truncate_name(text: &str) -> &str {

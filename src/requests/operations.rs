@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::workflow_file::Target;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Operation {
     Erase,
@@ -20,6 +20,17 @@ pub enum Operation {
 }
 
 impl Operation {
+    /// Returns the operation that carries out a request of this kind.
+    #[must_use]
+    pub fn of(kind: RequestKind) -> Self {
+        match kind {
+            RequestKind::Deletion => Self::Erase,
+            RequestKind::Access => Self::Export,
+            RequestKind::Correction => Self::Correct,
+            RequestKind::OptOut => Self::OptOut,
+        }
+    }
+
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -57,20 +68,23 @@ impl TargetCapabilities {
     #[must_use]
     pub fn new(target: &Target, resolve_target: Option<&str>) -> Self {
         let handles = |kind| target.system.handles(kind);
-        let operations = [
-            handles(RequestKind::Deletion).then_some(Operation::Erase),
-            handles(RequestKind::Access).then_some(Operation::Export),
-            (resolve_target == Some(target.name.as_str())).then_some(Operation::Resolve),
-            handles(RequestKind::OptOut).then_some(Operation::OptOut),
-            handles(RequestKind::Correction).then_some(Operation::Correct),
-        ];
+        let mut operations = Vec::from_iter(
+            RequestKind::ALL
+                .into_iter()
+                .filter(|kind| handles(*kind))
+                .map(Operation::of),
+        );
+        operations
+            .extend((resolve_target == Some(target.name.as_str())).then_some(Operation::Resolve));
+        // Operators of different releases must publish equal lists.
+        operations.sort();
         let purposes = match target.system.opt_out_rules() {
             // Webhooks and manual targets have no rules, and receive every opt-out.
             [] if handles(RequestKind::OptOut) => OptOutPurpose::ALL.into(),
             rules => rules.iter().flat_map(|r| &r.purposes).copied().collect(),
         };
         Self {
-            operations: operations.into_iter().flatten().collect(),
+            operations,
             purposes,
         }
     }
@@ -96,11 +110,5 @@ impl TargetCapabilities {
         purposes
             .iter()
             .any(|purpose| self.purposes.contains(purpose))
-    }
-
-    /// Returns whether these are the capabilities that the ledger assumes by default.
-    #[must_use]
-    pub fn is_basic(&self) -> bool {
-        self.operations == [Operation::Erase, Operation::Export]
     }
 }

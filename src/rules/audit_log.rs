@@ -37,7 +37,7 @@ const MAX_LOST_CHECKPOINTS: usize = 20;
 /// its text.
 ///
 /// Equivalent to `printf '%s %s %s' "$PREVIOUS" "$AT" "$DIGEST" |
-/// sha256sum`. Must match the ledger's `functions/record.sql`.
+/// sha256sum`. Must match the ledger's `functions/audit_log.sql`.
 #[must_use]
 pub fn entry_hash(previous_hash: &str, at: &str, digest: &str) -> String {
     hex::encode(Sha256::digest(format!("{previous_hash} {at} {digest}")))

@@ -323,7 +323,8 @@ pub async fn assert_restore_replays_erasures(
         let lookup = store.sql_in("rights-consumers", lookup_sql).await;
         assert_eq!(lookup.as_deref(), Ok(expected));
     }
-    let audit_sql = "SELECT count(*) FROM ledger.record WHERE entry::jsonb ->> 'act' = 'restored'";
+    let audit_sql =
+        "SELECT count(*) FROM ledger.audit_entry WHERE entry::jsonb ->> 'act' = 'restored'";
     assert_eq!(
         restored
             .sql_in("rights-consumers", audit_sql)

@@ -84,7 +84,7 @@ async fn shadow_workflow_is_isolated_in_drill_database() {
     assert_eq!(psql(&shadow_worker, &erase).await.as_deref(), Ok("2"));
     let replayed = "SELECT standbys FROM domicile.replayed(pg_current_wal_lsn())";
     assert_eq!(psql(&shadow_worker, replayed).await.as_deref(), Ok("0"));
-    let resumed = psql(&shadow_worker, "SELECT worker.resume(1)").await;
+    let resumed = psql(&shadow_worker, "SELECT worker.resume_blocked_requests(1)").await;
     assert_eq!(resumed.as_deref(), Ok("0"));
     let journal_recipient = psql(&shadow_worker, "SHOW domicile.sealed_for").await;
     assert_eq!(journal_recipient.as_deref(), Ok(""));

@@ -148,7 +148,7 @@ async fn workflow_roles_have_only_requested_privileges() {
     assert_eq!(counts.unwrap(), "true");
     for (role_name, sql) in [
         (&observer, "SELECT * FROM ledger.request"),
-        (&gateway, "SELECT worker.forget(1, 10)"),
+        (&gateway, "SELECT worker.purge_closed_requests(1, 10)"),
         (&gateway, "SELECT * FROM ledger.request"),
     ] {
         let client = conninfo(&fixture, &node, &ledger, role_name, Some(role_name));

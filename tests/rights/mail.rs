@@ -134,7 +134,7 @@ async fn letters_reach_only_their_recipient() {
         let notices = &read(client, &denied).await["notices"];
         assert_eq!([&notices[0]["state"], &notices[1]["state"], &notices[1]["failure"]], ["canceled", "failed", "bounced"]);
 
-        let audit_log = superuser.query_one("SELECT string_agg(entry, '') FROM ledger.record", &[]).await;
+        let audit_log = superuser.query_one("SELECT string_agg(entry, '') FROM ledger.audit_entry", &[]).await;
         let audit_log: String = audit_log.unwrap().get(0);
         assert_eq!(audit_log.matches("accepted by relay").count(), expected.len());
         assert_eq!(audit_log.matches("\"bounce\"").count(), 2);

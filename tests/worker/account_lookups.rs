@@ -15,10 +15,10 @@ use crate::servers::wait_until;
 use crate::subjects::{TestSubject, seed_data};
 
 const STEPS_SQL: &str = "SELECT string_agg(concat_ws(' ', l.target, s.state), ', ' ORDER BY s.request, l.target) \
-    FROM ledger.step s JOIN ledger.lane l ON l.id = s.lane WHERE l.target IN ('cache', 'vendor')";
+    FROM ledger.step s JOIN ledger.queue l ON l.id = s.queue WHERE l.target IN ('cache', 'vendor')";
 const TASKS_SQL: &str =
     "SELECT jsonb_array_length(staff.tasks('vendor', NULL, gen_random_uuid(), 9))";
-const PENDING_SQL: &str = "SELECT count(*) FROM ledger.step s JOIN ledger.lane l ON l.id = s.lane WHERE s.state <> 'done' AND NOT l.manual";
+const PENDING_SQL: &str = "SELECT count(*) FROM ledger.step s JOIN ledger.queue l ON l.id = s.queue WHERE s.state <> 'done' AND NOT l.manual";
 const FINISH_RESTORE_SQL: &str = "ALTER DATABASE restoring RENAME TO restored";
 
 /// The customers `canary-1` to `canary-3` in a shop, and a copy that is not available yet.
@@ -152,7 +152,7 @@ async fn no_target_erases_before_a_hold_with_a_mistyped_id_has_found_its_account
     setup.ledger.batch_execute(age_hold).await.unwrap();
     setup
         .wait_for(
-            "SELECT max(trouble) FROM ledger.lane WHERE target = 'cache'",
+            "SELECT max(failure) FROM ledger.queue WHERE target = 'cache'",
             "hold-unresolved",
         )
         .await;
@@ -356,7 +356,7 @@ async fn hold_with_a_removed_identifier_suspends_erasures() {
     setup
         .submit_deletion(json!({"email": customer(1).email}))
         .await;
-    let refused = "SELECT count(DISTINCT target) FROM ledger.lane WHERE detail LIKE '%identifier userId%spec.formerIdentifiers%'";
+    let refused = "SELECT count(DISTINCT target) FROM ledger.queue WHERE detail LIKE '%identifier userId%spec.formerIdentifiers%'";
     setup.wait_for(refused, "3").await;
     let customers = select(&setup.shop, "SELECT count(*) FROM customers").await;
     assert_eq!(customers, "3");

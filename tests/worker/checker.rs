@@ -20,12 +20,12 @@ use crate::subjects::TestSubject;
 const STEP_HISTORY_SQL: &str = "
     CREATE SCHEMA checker;
     CREATE TABLE checker.history (n bigint GENERATED ALWAYS AS IDENTITY, at timestamptz, caller text,
-        request uuid, lane integer, old_state text, state text, old_worker text, worker text,
+        request uuid, queue integer, old_state text, state text, old_worker text, worker text,
         old_lease uuid, lease uuid, old_due timestamptz, due timestamptz);
     CREATE FUNCTION checker.write() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER AS $$ BEGIN
-        INSERT INTO checker.history (at, caller, request, lane, old_state, state, old_worker, worker, old_lease, lease,
+        INSERT INTO checker.history (at, caller, request, queue, old_state, state, old_worker, worker, old_lease, lease,
                                      old_due, due)
-        VALUES (clock_timestamp(), current_setting('application_name'), NEW.request, NEW.lane, OLD.state, NEW.state,
+        VALUES (clock_timestamp(), current_setting('application_name'), NEW.request, NEW.queue, OLD.state, NEW.state,
                 OLD.worker, NEW.worker, OLD.lease, NEW.lease, OLD.due_at, NEW.due_at);
         RETURN NULL;
     END $$;
@@ -273,7 +273,7 @@ async fn assert_leases_respected(
     let mut leases: BTreeMap<(Uuid, String), Vec<(Timestamp, Timestamp)>> = BTreeMap::new();
     let rows = ledger
         .query(
-            "SELECT h.request, h.worker, h.at, h.due FROM checker.history h JOIN ledger.lane l ON l.id = h.lane
+            "SELECT h.request, h.worker, h.at, h.due FROM checker.history h JOIN ledger.queue l ON l.id = h.queue
              WHERE h.state = 'leased' AND l.target = 'shop'",
             &[],
         )

@@ -44,7 +44,7 @@ impl WorkerFixture {
 /// Gives the ledger a newer revision than any worker has, as after the API server is restored from
 /// a backup. That revision must eventually be replaced.
 async fn store_abandoned_revision(fixture: &WorkerFixture) {
-    let sql = "UPDATE ledger.revision SET revision = 9, said_at = now() - interval '6 minutes'";
+    let sql = "UPDATE ledger.revision SET revision = 9, reported_at = now() - interval '6 minutes'";
     let ledger = fixture.ledger_admin().await;
     assert_eq!(ledger.execute(sql, &[]).await.unwrap(), 1);
 }
@@ -252,7 +252,7 @@ async fn keeps_only_contact_address_when_workflow_has_desk() {
     fixture.workers[0].process.start();
     let ledger = fixture.ledger_admin().await;
     wait_until("the contact address is re-encrypted", async || {
-        let sql = "SELECT epoch, wrapped_key, sealed FROM ledger.contact";
+        let sql = "SELECT epoch, wrapped_key, ciphertext FROM ledger.contact";
         let row = ledger.query_one(sql, &[]).await.unwrap();
         let stored = fixture
             .keyring

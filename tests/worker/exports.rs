@@ -206,7 +206,7 @@ async fn block_chunk(ledger: &Client, chunk: i32) {
             "SELECT pg_advisory_lock(1);
              CREATE FUNCTION public.wait() RETURNS trigger LANGUAGE plpgsql AS
                  'BEGIN PERFORM pg_advisory_xact_lock(1); RETURN NEW; END';
-             CREATE TRIGGER wait BEFORE INSERT ON ledger.piece FOR EACH ROW WHEN (NEW.number = {chunk})
+             CREATE TRIGGER wait BEFORE INSERT ON ledger.export_chunk FOR EACH ROW WHEN (NEW.number = {chunk})
                  EXECUTE FUNCTION public.wait()"
         ))
         .await

@@ -87,7 +87,7 @@ async fn step_states(fixture: &WorkerFixture, id: Uuid) -> Vec<(String, String, 
         .ledger_admin()
         .await
         .query(
-            "SELECT l.target, s.state, s.failures FROM ledger.step s JOIN ledger.lane l ON l.id = s.lane
+            "SELECT l.target, s.state, s.failures FROM ledger.step s JOIN ledger.queue l ON l.id = s.queue
              WHERE s.request = $1 ORDER BY 1",
             &[&id],
         )
@@ -209,7 +209,7 @@ async fn unreachable_target_does_not_block_others_and_recovers_promptly() {
     let requests = submit_to_ledger(&fixture, &parse_targets(&target_specs), &subjects).await;
     let ledger = fixture.ledger_admin().await;
     let count_done = async |target: &'static str| -> i64 {
-        let sql = "SELECT count(*) FROM ledger.step s JOIN ledger.lane l ON l.id = s.lane
+        let sql = "SELECT count(*) FROM ledger.step s JOIN ledger.queue l ON l.id = s.queue
                    WHERE l.target = $1 AND s.state = 'done'";
         ledger.query_one(sql, &[&target]).await.unwrap().get(0)
     };
@@ -240,8 +240,8 @@ async fn unreachable_target_does_not_block_others_and_recovers_promptly() {
         failures, 0,
         "an unreachable target must not count as a step failure"
     );
-    let select_error = "SELECT trouble || ': ' || detail FROM ledger.lane
-               WHERE target = 'nowhere' AND troubled_until > now()";
+    let select_error = "SELECT failure || ': ' || detail FROM ledger.queue
+               WHERE target = 'nowhere' AND failure_expires_at > now()";
     wait_until("the ledger records why the steps are waiting", async || {
         let rows = ledger.query(select_error, &[]).await.unwrap();
         rows.first()

@@ -99,7 +99,7 @@ async fn request_waits_for_the_target_of_an_unreachable_cluster() {
     ] {
         assert_eq!(publish(&operator, merged).await.unwrap(), stored.revision);
         assert_eq!(required().await, ["cache", "shop"]);
-        let age = "UPDATE ledger.revision SET said_at = now() - interval '6 minutes'";
+        let age = "UPDATE ledger.revision SET reported_at = now() - interval '6 minutes'";
         admin.batch_execute(age).await.unwrap();
     }
 

@@ -77,7 +77,7 @@ async fn opt_outs_outlast_failing_target_rejected_subject_and_removed_rule() {
     let add_column = "ALTER TABLE customers ADD login text, ADD do_not_sell boolean CHECK (NOT do_not_sell OR id <> 'canary-rejected'); \
         GRANT UPDATE (do_not_sell) ON customers TO eraser_a";
     shop.batch_execute(add_column).await.unwrap();
-    let age_requests = "UPDATE ledger.request SET filed_at = now() - interval '6 minutes'";
+    let age_requests = "UPDATE ledger.request SET submitted_at = now() - interval '6 minutes'";
     admin.batch_execute(age_requests).await.unwrap();
     wait_until("the lookup passes the check", async || {
         !is_lookup_reported().await

@@ -88,7 +88,8 @@ async fn run_scale_in(shutdowns: usize) {
     checker::assert_executed_once(&fixture, &requests).await;
     // The workers must have reported their batch durations, from which the autoscaler computes the
     // number of workers.
-    let sql = "SELECT longest FROM ledger.pace WHERE target = 'shop' AND spent > 0 AND fresh > 0";
+    let sql =
+        "SELECT longest FROM ledger.service_time WHERE target = 'shop' AND spent > 0 AND fresh > 0";
     let ledger = fixture.ledger_admin().await;
     let mut report = None;
     wait_until("the batch durations are reported", async || {

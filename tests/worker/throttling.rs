@@ -12,7 +12,7 @@ use crate::subjects::TestSubject;
 /// Counts the worker's load samples, and delays nine out of ten. The others set the baseline.
 const SLOW_COMMITS_SQL: &str = "
     CREATE SEQUENCE public.samples; GRANT ALL ON public.samples TO PUBLIC;
-    CREATE OR REPLACE FUNCTION ledger.durably() RETURNS void LANGUAGE sql AS $$
+    CREATE OR REPLACE FUNCTION ledger.require_quorum_commit() RETURNS void LANGUAGE sql AS $$
         SELECT pg_sleep(CASE WHEN current_query() NOT LIKE '%sample_load%' THEN 0
                              WHEN nextval('public.samples') % 10 = 1 THEN 0 ELSE 0.2 END) $$";
 

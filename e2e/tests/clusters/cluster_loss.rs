@@ -210,7 +210,7 @@ async fn exports_verify(fixture: &Fixture) -> Result<()> {
     );
     testbed.kubectl(&Vec::from_iter(grant.split(' '))).await?;
     let entries = fixture
-        .query_ledger(1, "SELECT count(*) FROM ledger.record")
+        .query_ledger(1, "SELECT count(*) FROM ledger.audit_entry")
         .await?;
     let entries: u64 = entries.parse()?;
     ensure!(entries > 0, "the submissions at the desks were not logged");

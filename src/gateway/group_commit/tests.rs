@@ -33,6 +33,7 @@ fn submission(n: u128) -> EncryptedSubmission {
         message: None,
         hashes: Vec::new(),
         search_hashes: Vec::new(),
+        folded_hashes: Vec::new(),
     }
 }
 

@@ -4,7 +4,7 @@
 -- Returns whether a request had at least one of the identifiers with these search hashes.
 CREATE OR REPLACE FUNCTION staff.has_any_identifier(request_id uuid, search_hashes bytea[]) RETURNS boolean
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
-    SELECT EXISTS (SELECT FROM ledger.mention m WHERE m.request = request_id AND m.person = ANY (search_hashes))
+    SELECT EXISTS (SELECT FROM ledger.subject_index m WHERE m.request = request_id AND m.search_hash = ANY (search_hashes))
 $$;
 
 -- Marks a new request as an appeal.
@@ -14,10 +14,10 @@ LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     VALUES (request_id, original_id, array_remove(ARRAY(
         SELECT c.decision ->> 'by' FROM ledger.closed c WHERE c.id = original_id
         UNION
-        SELECT c.entry ->> 'by' FROM ledger.changes(original_id, 0) c WHERE c.entry ->> 'act' = 'except'), NULL));
-    SELECT ledger.write_down(original_id, c.entry ->> 'by',
+        SELECT c.entry ->> 'by' FROM ledger.request_changes(original_id, 0) c WHERE c.entry ->> 'act' = 'except'), NULL));
+    SELECT ledger.append_audit_entry(original_id, c.entry ->> 'by',
         jsonb_build_object('act', 'appeal', 'details', jsonb_build_object('appeal', request_id)))
-    FROM ledger.changes(request_id, 0) c WHERE c.entry ->> 'act' = 'file'
+    FROM ledger.request_changes(request_id, 0) c WHERE c.entry ->> 'act' = 'file'
 $$;
 
 -- Returns whether an action would let a user decide the appeal against their own decision. They may

@@ -22,7 +22,7 @@ CREATE OR REPLACE FUNCTION observer.pin_keys(fingerprints jsonb) RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     PERFORM ledger.require_operator();
-    PERFORM ledger.durably();
+    PERFORM ledger.require_quorum_commit();
     INSERT INTO ledger.key_pin (name, fingerprint)
     SELECT f.key, decode(f.value, 'hex') FROM jsonb_each_text(fingerprints) f ORDER BY 1
     ON CONFLICT (name) DO UPDATE SET fingerprint = excluded.fingerprint;
@@ -58,50 +58,4 @@ $$;
 CREATE OR REPLACE FUNCTION ledger.is_multi_cluster() RETURNS boolean
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT EXISTS (SELECT FROM pg_database d WHERE d.datname = 'domicile-coordination')
-$$;
-
--- Publishes the configuration that the operators have merged from all clusters' manifests, and
--- returns the stored revision. Workers then cannot publish theirs until the store has one cluster
--- again. Unless `revision` is newer than the last merged one, nothing is written. With
--- `keep_others`, no target is removed.
-CREATE OR REPLACE FUNCTION observer.adopt(
-    revision bigint, names text[], target_regions text[], digests text[], accepted jsonb, has_desk boolean, keep_others boolean)
-RETURNS bigint
-LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
-#variable_conflict use_column
-DECLARE stored bigint := (SELECT r.revision FROM ledger.revision r WHERE r.coordinated);
-BEGIN
-    PERFORM ledger.require_operator();
-    IF NOT ledger.is_multi_cluster() THEN
-        -- The caller's cluster was removed, so its targets are stale.
-        RAISE EXCEPTION 'the store has only one cluster' USING ERRCODE = 'DR010';
-    ELSIF stored >= adopt.revision THEN
-        RETURN stored;
-    END IF;
-    -- The workers' functions act only while the flag is clear. The row stays locked meanwhile.
-    INSERT INTO ledger.revision AS r (revision) VALUES (adopt.revision)
-    ON CONFLICT (one) DO UPDATE SET revision = excluded.revision, coordinated = false
-    WHERE NOT r.coordinated OR r.revision < excluded.revision;
-    IF FOUND THEN
-        SELECT names || array_agg(t.name), target_regions || array_agg(array_to_string(t.regions, ',')), digests || array_agg(t.rules)
-        INTO names, target_regions, digests FROM ledger.target t WHERE keep_others AND t.name <> ALL (names);
-        -- A cluster that has yet to declare the workflow may have a desk, or accept other omissions.
-        IF has_desk OR NOT keep_others THEN
-            PERFORM worker.track_responses(adopt.revision, has_desk);
-        END IF;
-        PERFORM worker.adopt(adopt.revision, names, target_regions, digests);
-        IF NOT keep_others THEN
-            PERFORM worker.accept(adopt.revision, accepted);
-        END IF;
-        UPDATE ledger.revision SET coordinated = true;
-    END IF;
-    RETURN (SELECT r.revision FROM ledger.revision r);
-END
-$$;
-
--- Returns the rules digest of each target, by name. It identifies the version in effect when the
--- coordination database has no record of the target.
-CREATE OR REPLACE FUNCTION observer.rules_digests() RETURNS jsonb
-LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
-    SELECT coalesce(jsonb_object_agg(t.name, t.rules), '{}') FROM ledger.target t WHERE t.rules IS NOT NULL
 $$;

@@ -1,7 +1,7 @@
 -- Legal holds, which suspend the erasure of a data subject, and exceptions, which waive one
 -- request's erasure at a target.
 --
--- ledger.claim enforces holds, however a step became ready. It shares an advisory lock that placing
+-- worker.claim_steps enforces holds, however a step became ready. It shares an advisory lock that placing
 -- and releasing take exclusively, so a claim either precedes a hold, which then reports it, or sees
 -- the hold. Parking a step earlier only keeps it out of the queue and shows why it waits.
 --
@@ -22,7 +22,7 @@ BEGIN
     RETURN ARRAY(
         SELECT x.id FROM (
             SELECT h.id, h.released_at, h.excluded_targets FROM ledger.legal_hold h
-            WHERE h.hashes && (ARRAY(SELECT m.person FROM ledger.mention m WHERE m.request = request_id)
+            WHERE h.hashes && (ARRAY(SELECT m.search_hash FROM ledger.subject_index m WHERE m.request = request_id)
                                || (SELECT r.folded_hashes FROM ledger.request r WHERE r.id = request_id))
             -- OFFSET 0 leaves the planner only the index on the hashes.
             OFFSET 0) x
@@ -86,10 +86,10 @@ $$;
 CREATE OR REPLACE FUNCTION ledger.index_folded_hashes(request_id uuid, hold_ids uuid[]) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET enable_seqscan = off AS $$
 BEGIN
-    INSERT INTO ledger.mention (request, person)
+    INSERT INTO ledger.subject_index (request, search_hash)
     SELECT r.id, unnest(r.folded_hashes) FROM ledger.request r WHERE r.id = request_id
     INTERSECT SELECT request_id, unnest(h.hashes) FROM ledger.legal_hold h WHERE h.id = ANY (hold_ids)
-    EXCEPT SELECT m.request, m.person FROM ledger.mention m WHERE m.request = request_id;
+    EXCEPT SELECT m.request, m.search_hash FROM ledger.subject_index m WHERE m.request = request_id;
 END
 $$;
 
@@ -97,7 +97,7 @@ $$;
 CREATE OR REPLACE FUNCTION ledger.matching_requests(hashes bytea[]) RETURNS uuid[]
 LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off AS $$
 BEGIN
-    RETURN ARRAY(SELECT DISTINCT x.request FROM (SELECT m.request FROM ledger.mention m WHERE m.person = ANY (hashes) OFFSET 0) x);
+    RETURN ARRAY(SELECT DISTINCT x.request FROM (SELECT m.request FROM ledger.subject_index m WHERE m.search_hash = ANY (hashes) OFFSET 0) x);
 END
 $$;
 
@@ -122,15 +122,15 @@ LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET enable_seqscan = off 
 DECLARE step record;
 BEGIN
     FOR step IN
-        SELECT s.ctid, s.request, l.manual, ledger.covering_holds(s.request, l.target) AS hold_ids
-        FROM ledger.step s JOIN ledger.lane l ON l.id = ANY (ARRAY[s.lane]) WHERE s.ctid = ANY (steps)
+        SELECT s.ctid, s.request, q.manual, ledger.covering_holds(s.request, q.target) AS hold_ids
+        FROM ledger.step s JOIN ledger.queue q ON q.id = ANY (ARRAY[s.queue]) WHERE s.ctid = ANY (steps)
     LOOP
         CONTINUE WHEN step.hold_ids = '{}';
         PERFORM ledger.index_folded_hashes(step.request, step.hold_ids);
         -- Record now that a failover may have lost a claim, because resuming resets the timeline.
         UPDATE ledger.step s
         SET state = 'parked', due_at = NULL, failures = 0, last_failure = NULL, detail = NULL,
-            erasure = ledger.known(s, ledger.timeline(), NOT step.manual)
+            erasure = ledger.pending_evidence(s, ledger.timeline(), NOT step.manual)
         WHERE s.ctid = step.ctid;
         steps := array_remove(steps, step.ctid);
     END LOOP;
@@ -146,9 +146,9 @@ BEGIN
         RETURN ledger.park_held_steps(steps);
     END IF;
     -- A short wait for a lookup is no failure of the target.
-    UPDATE ledger.lane l SET trouble = cause ->> 'reason', detail = cause ->> 'detail', troubled_until = now() + interval '20 seconds'
+    UPDATE ledger.queue q SET failure = cause ->> 'reason', detail = cause ->> 'detail', failure_expires_at = now() + interval '20 seconds'
     FROM ledger.hold_suspension(target_name, '1 minute') cause
-    WHERE cause IS NOT NULL AND l.target = target_name AND l.id > 0 AND coalesce(l.troubled_until < now() + interval '10 seconds', true);
+    WHERE cause IS NOT NULL AND q.target = target_name AND q.operation = 'erase' AND coalesce(q.failure_expires_at < now() + interval '10 seconds', true);
     RETURN '{}';
 END
 $$;
@@ -164,13 +164,13 @@ BEGIN
     RETURN (
         SELECT coalesce(jsonb_agg(to_jsonb(x) ORDER BY x.request DESC, x.target), '[]')
         FROM (SELECT id FROM unnest(ledger.matching_requests(h.hashes)) id ORDER BY id DESC LIMIT 100) m CROSS JOIN LATERAL (
-            SELECT s.request, l.target, CASE
+            SELECT s.request, q.target, CASE
                 WHEN s.outcome IN ('excepted', 'retired') THEN CASE WHEN s.evidence ? 'erased' THEN 'started' ELSE 'retained' END
                 WHEN s.state = 'done' THEN 'finished'
-                WHEN s.state = 'leased' OR s.settling OR s.erasure IS NOT NULL OR l.manual AND (
-                    SELECT r.state = 'open' AND r.filed_at < h.placed_at FROM ledger.request r WHERE r.id = m.id) THEN 'started'
+                WHEN s.state = 'leased' OR s.settling OR s.erasure IS NOT NULL OR q.manual AND (
+                    SELECT r.state = 'open' AND r.submitted_at < h.placed_at FROM ledger.request r WHERE r.id = m.id) THEN 'started'
                 ELSE 'pending' END AS status
-            FROM ledger.step s JOIN ledger.lane l ON l.id = ANY (ARRAY[s.lane]) WHERE s.request = m.id AND l.operation = 'erase'
+            FROM ledger.step s JOIN ledger.queue q ON q.id = ANY (ARRAY[s.queue]) WHERE s.request = m.id AND q.operation = 'erase'
             UNION ALL
             SELECT c.id, s ->> 'target', CASE
                 WHEN c.state = 'withdrawn' OR s #>> '{outcome,outcome}' IN ('excepted', 'retired')
@@ -222,7 +222,7 @@ BEGIN
     -- A settling step keeps its delay. The claim parks it afterward.
     PERFORM ledger.park_held_steps(ARRAY(
         SELECT s.ctid FROM ledger.step s
-        WHERE s.request = ANY (request_ids) AND s.lane > 0 AND s.state IN ('ready', 'waiting') AND NOT s.settling));
+        WHERE s.request = ANY (request_ids) AND ledger.is_erasure_queue(s.queue) AND s.state IN ('ready', 'waiting') AND NOT s.settling));
 END
 $$;
 
@@ -231,7 +231,7 @@ CREATE OR REPLACE FUNCTION staff.place_hold(fields jsonb, actor text) RETURNS te
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off AS $$
 DECLARE h ledger.legal_hold := jsonb_populate_record(NULL::ledger.legal_hold, fields);
 BEGIN
-    PERFORM ledger.durably();
+    PERFORM ledger.require_quorum_commit();
     PERFORM pg_advisory_xact_lock(hashtext('ledger.legal_hold'));
     SELECT clock_timestamp(), now(), actor, NULL INTO h.placed_at, h.wrapped_at, h.placed_by, h.released_at;
     INSERT INTO ledger.legal_hold SELECT h.* ON CONFLICT DO NOTHING;
@@ -240,7 +240,7 @@ BEGIN
                 FROM ledger.legal_hold o WHERE o.id = h.id);
     END IF;
     PERFORM ledger.park_matching_requests(h);
-    PERFORM ledger.write_down(NULL, actor, jsonb_build_object('act', 'place-hold', 'details', jsonb_build_object(
+    PERFORM ledger.append_audit_entry(NULL, actor, jsonb_build_object('act', 'place-hold', 'details', jsonb_build_object(
         'hold', h.id, 'basis', h.basis, 'reviewBy', h.review_by, 'excludedTargets', nullif(array_to_string(h.excluded_targets, ', '), ''))));
     RETURN 'changed';
 END
@@ -250,13 +250,13 @@ $$;
 CREATE OR REPLACE FUNCTION staff.review_hold(hold_id uuid, actor text, next_review date) RETURNS text
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    PERFORM ledger.durably();
+    PERFORM ledger.require_quorum_commit();
     UPDATE ledger.legal_hold h SET review_by = next_review WHERE h.id = hold_id AND h.released_at IS NULL AND h.review_by <> next_review;
     IF NOT FOUND THEN
         RETURN coalesce((SELECT CASE WHEN h.released_at IS NULL THEN 'already' ELSE 'hold-released' END
                          FROM ledger.legal_hold h WHERE h.id = hold_id), 'unknown');
     END IF;
-    PERFORM ledger.write_down(NULL, actor, jsonb_build_object(
+    PERFORM ledger.append_audit_entry(NULL, actor, jsonb_build_object(
         'act', 'review-hold', 'details', jsonb_build_object('hold', hold_id, 'reviewBy', next_review)));
     RETURN 'changed';
 END
@@ -269,7 +269,7 @@ DECLARE
     h ledger.legal_hold;
     request_ids uuid[];
 BEGIN
-    PERFORM ledger.durably();
+    PERFORM ledger.require_quorum_commit();
     PERFORM pg_advisory_xact_lock(hashtext('ledger.legal_hold'));
     -- Waits for the callers of ledger.lock_covering_holds.
     SELECT * INTO h FROM ledger.legal_hold o WHERE o.id = hold_id FOR UPDATE;
@@ -283,9 +283,9 @@ BEGIN
     PERFORM ledger.recheck_resolutions(request_ids);
     PERFORM ledger.advance_requests(request_ids);
     UPDATE ledger.step s SET due_at = now() WHERE s.ctid = ANY (ARRAY(
-        SELECT w.ctid FROM ledger.lane l JOIN ledger.step w ON w.lane = l.id
-        WHERE l.id > 0 AND w.state = 'waiting' AND ledger.awaits_held_rows(w) FOR UPDATE OF w SKIP LOCKED));
-    PERFORM ledger.write_down(NULL, actor, jsonb_build_object('act', 'release-hold', 'details', jsonb_build_object('hold', hold_id)));
+        SELECT w.ctid FROM ledger.queue q JOIN ledger.step w ON w.queue = q.id
+        WHERE q.operation = 'erase' AND w.state = 'waiting' AND ledger.awaits_held_rows(w) FOR UPDATE OF w SKIP LOCKED));
+    PERFORM ledger.append_audit_entry(NULL, actor, jsonb_build_object('act', 'release-hold', 'details', jsonb_build_object('hold', hold_id)));
     RETURN 'changed';
 END
 $$;
@@ -326,7 +326,7 @@ $$;
 -- Returns the encrypted identifiers of the open deletions that match a hold, and have found an account.
 CREATE OR REPLACE FUNCTION worker.held_deletions(hold_id uuid) RETURNS TABLE (id uuid, epoch date, wrapped_key bytea, identifiers bytea)
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off AS $$
-    SELECT r.id, r.epoch, r.wrapped_key, r.sealed
+    SELECT r.id, r.epoch, r.wrapped_key, r.ciphertext
     FROM ledger.legal_hold h CROSS JOIN unnest(ledger.matching_requests(h.hashes)) m (id)
     CROSS JOIN LATERAL (SELECT * FROM ledger.request q WHERE q.id = m.id OFFSET 0) r
     WHERE h.id = hold_id AND r.kind = 'deletion' AND r.selected_accounts <> '{}' LIMIT 50
@@ -338,7 +338,7 @@ CREATE OR REPLACE FUNCTION worker.resolve_holds(results jsonb) RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off AS $$
 DECLARE result record;
 BEGIN
-    PERFORM ledger.durably();
+    PERFORM ledger.require_quorum_commit();
     PERFORM pg_advisory_xact_lock(hashtext('ledger.legal_hold')) WHERE results @? '$[*].hashes[*]';
     FOR result IN
         SELECT * FROM jsonb_to_recordset(results) AS g (id uuid, old_spellings bytea, spellings bytea, hashes bytea[], key_fingerprint bytea) ORDER BY id
@@ -347,7 +347,7 @@ BEGIN
         WHERE h.id = result.id AND h.spellings = result.old_spellings AND h.key_fingerprint = result.key_fingerprint;
         IF FOUND AND result.spellings IS NOT NULL THEN
             PERFORM ledger.park_matching_requests(h) FROM ledger.legal_hold h WHERE h.id = result.id;
-            PERFORM ledger.write_down(NULL, NULL, jsonb_build_object('act', 'extend-hold', 'details', jsonb_build_object('hold', result.id)));
+            PERFORM ledger.append_audit_entry(NULL, NULL, jsonb_build_object('act', 'extend-hold', 'details', jsonb_build_object('hold', result.id)));
         END IF;
     END LOOP;
 END
@@ -366,125 +366,25 @@ END
 $$;
 
 -- Logs a user's access to a hold's identifiers. Returns a ticket for staff.hold_identifiers, -1 if the
--- user is rate-limited, or null if they no longer exist. See desk.look.
+-- user is rate-limited, or null if they no longer exist. See desk.log_identifier_access.
 CREATE OR REPLACE FUNCTION staff.log_hold_access(hold_id uuid, actor text) RETURNS bigint
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    PERFORM ledger.durably();
+    PERFORM ledger.require_quorum_commit();
     IF NOT EXISTS (SELECT FROM ledger.legal_hold h WHERE h.id = hold_id AND h.spellings IS NOT NULL) THEN
         RETURN NULL;
-    ELSIF ledger.has_seen_many(actor) THEN
+    ELSIF ledger.is_rate_limited(actor) THEN
         RETURN -1;
     END IF;
-    RETURN ledger.write_down(NULL, actor, jsonb_build_object('act', 'look', 'details', jsonb_build_object('hold', hold_id)));
+    RETURN ledger.append_audit_entry(NULL, actor, jsonb_build_object('act', 'look', 'details', jsonb_build_object('hold', hold_id)));
 END
 $$;
 
--- Exchanges a ticket under the conditions of ledger.admitted.
+-- Exchanges a ticket under the conditions of ledger.ticket_request.
 CREATE OR REPLACE FUNCTION staff.hold_identifiers(ticket bigint) RETURNS TABLE (id uuid, epoch date, wrapped_key bytea, spellings bytea)
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT h.id, h.epoch, h.wrapped_key, h.spellings
-    FROM ledger.record e JOIN ledger.legal_hold h ON h.id = (e.entry::jsonb #>> '{details,hold}')::uuid
+    FROM ledger.audit_entry e JOIN ledger.legal_hold h ON h.id = (e.entry::jsonb #>> '{details,hold}')::uuid
     WHERE e.id = ticket AND e.entry::jsonb ->> 'act' = 'look' AND e.at > clock_timestamp() - interval '1 minute'
         AND e.transaction IS DISTINCT FROM pg_current_xact_id_if_assigned() AND h.spellings IS NOT NULL
-$$;
-
--- Returns the keys of active holds, and of their open deletion requests, that an earlier day's key
--- wraps, in ID order. A hold is also returned, with its spellings, if it needs hashes under the key
--- `fingerprint`.
-CREATE OR REPLACE FUNCTION worker.outdated_hold_keys(fingerprint bytea, today date, after_id uuid, max_rows integer)
-RETURNS TABLE (id uuid, epoch date, wrapped_key bytea, spellings bytea)
-LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off AS $$
-    SELECT * FROM (
-        SELECT h.id, h.epoch, h.wrapped_key, CASE WHEN h.key_fingerprint <> fingerprint
-            AND fingerprint = (SELECT s.key_fingerprint FROM ledger.suppression_state s) THEN h.spellings END AS spellings
-        FROM ledger.legal_hold h WHERE h.released_at IS NULL
-        UNION ALL
-        SELECT r.id, r.epoch, r.wrapped_key, NULL
-        FROM unnest(ledger.matching_requests(ARRAY(SELECT unnest(h.hashes) FROM ledger.legal_hold h WHERE h.released_at IS NULL))) m (id)
-        CROSS JOIN LATERAL (SELECT * FROM ledger.request q WHERE q.id = m.id OFFSET 0) r WHERE r.kind = 'deletion') x
-    WHERE x.id > after_id AND (x.epoch < today OR x.spellings IS NOT NULL) ORDER BY x.id LIMIT max_rows
-$$;
-
--- Stores the rewrapped key of a hold or a request, and any new hashes of a hold. The old hashes
--- stay, because earlier requests have them. Waits for the quorum, because the operator destroys a
--- day's key once no row refers to it.
-CREATE OR REPLACE FUNCTION worker.replace_hold_key(
-    owner_id uuid, old_key bytea, new_epoch date, new_key bytea, new_hashes bytea[], fingerprint bytea) RETURNS void
-LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
-BEGIN
-    PERFORM ledger.durably();
-    UPDATE ledger.legal_hold h
-    SET epoch = new_epoch, wrapped_key = new_key, wrapped_at = now(), hashes = h.hashes || new_hashes,
-        key_fingerprint = CASE WHEN new_hashes IS NULL THEN h.key_fingerprint ELSE fingerprint END
-    WHERE h.id = owner_id AND h.wrapped_key = old_key;
-    UPDATE ledger.request r SET epoch = new_epoch, wrapped_key = new_key, rewrapped_at = now()
-    WHERE r.id = owner_id AND r.wrapped_key = old_key;
-END
-$$;
-
--- Ends a deletion request's steps at these targets without erasing, either all of them or none.
--- A target that appears later may be one of them under a new name, so it waits for staff.confirm_targets.
-CREATE OR REPLACE FUNCTION staff.record_exception(request_id uuid, actor text, target_names text[], provision text, reason text, has_desk boolean)
-RETURNS text
-LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off AS $$
-DECLARE
-    rejection text := ledger.lock_open_request(request_id);
-    queues integer[] := ARRAY(SELECT l.id FROM ledger.lane l WHERE l.target = ANY (target_names) AND l.id > 0);
-    action jsonb := jsonb_build_object('act', 'except', 'details', jsonb_build_object(
-        'targets', array_to_string(target_names, ', '), 'section', provision, 'reason', reason));
-BEGIN
-    IF EXISTS (SELECT FROM ledger.changes(request_id, 0) c WHERE c.entry @> action) THEN
-        RETURN 'already';
-    ELSIF rejection IS NOT NULL OR ledger.reviews_own_decision(request_id, actor, action) THEN
-        RETURN coalesce(rejection, 'own-decision');
-    END IF;
-    PERFORM ledger.catch_up(ARRAY[r.id]) FROM ledger.request r WHERE r.id = request_id AND r.state IN ('awaiting-approval', 'open');
-    -- Locking the steps rules out a concurrent claim.
-    PERFORM FROM ledger.step s WHERE s.request = request_id ORDER BY s.lane FOR UPDATE;
-    IF NOT target_names <@ ARRAY(
-        SELECT l.target FROM ledger.step s JOIN ledger.lane l ON l.id = s.lane
-        WHERE s.request = request_id AND s.lane = ANY (queues) AND s.state NOT IN ('done', 'leased')
-            AND s.erasure -> 'found' IS DISTINCT FROM 'true') THEN
-        RETURN 'no-pending-erasure';
-    END IF;
-    -- The evidence of an attempt with an unknown result stays.
-    UPDATE ledger.step s
-    SET state = 'done', outcome = 'excepted', section = provision, due_at = NULL, settling = false, erasure = NULL, finished_at = now(),
-        evidence = (coalesce(ledger.erasure_evidence(s), '{}') - 'found')
-                   || jsonb_build_object('exception', reason, 'exceptedBy', actor)
-    WHERE s.request = request_id AND s.lane = ANY (queues) AND s.state NOT IN ('done', 'leased');
-    UPDATE ledger.request r
-    SET confirmed_targets = ARRAY(SELECT l.target FROM ledger.step s JOIN ledger.lane l ON l.id = s.lane WHERE s.request = request_id)
-    WHERE r.id = request_id AND r.confirmed_targets IS NULL;
-    PERFORM ledger.write_down(request_id, actor, action);
-    -- As in desk.act.
-    INSERT INTO ledger.response_tracking SELECT WHERE has_desk ON CONFLICT DO NOTHING;
-    PERFORM ledger.end_whole(ARRAY[request_id]);
-    RETURN 'changed';
-END
-$$;
-
--- Records that a request's exceptions do not extend to the targets at which it has gained a step since.
-CREATE OR REPLACE FUNCTION staff.confirm_targets(request_id uuid, actor text) RETURNS text
-LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off AS $$
-DECLARE
-    rejection text := ledger.lock_open_request(request_id);
-    target_names text[] := ARRAY(
-        SELECT l.target FROM ledger.request r JOIN ledger.step s ON s.request = r.id JOIN ledger.lane l ON l.id = s.lane
-        WHERE r.id = request_id AND s.state = 'parked' AND l.target <> ALL (r.confirmed_targets) ORDER BY 1);
-BEGIN
-    IF target_names = '{}' THEN
-        RETURN CASE WHEN EXISTS (SELECT FROM ledger.changes(request_id, 0) c WHERE c.entry ->> 'act' = 'confirm-targets') THEN 'already'
-                    ELSE coalesce(rejection, 'no-new-targets') END;
-    ELSIF ledger.reviews_own_decision(request_id, actor, '{"act": "except"}') THEN
-        RETURN 'own-decision';
-    END IF;
-    UPDATE ledger.request r SET confirmed_targets = r.confirmed_targets || target_names WHERE r.id = request_id;
-    PERFORM ledger.write_down(request_id, actor, jsonb_build_object(
-        'act', 'confirm-targets', 'details', jsonb_build_object('targets', array_to_string(target_names, ', '))));
-    PERFORM ledger.recheck_resolutions(ARRAY[request_id]);
-    PERFORM ledger.advance_requests(ARRAY[request_id]);
-    RETURN 'changed';
-END
 $$;

@@ -2,73 +2,73 @@
 
 -- Returns the name by which an omission is accepted. Workers of earlier releases report no name, so
 -- the finding's text is used instead.
-CREATE OR REPLACE FUNCTION ledger.name_of(finding jsonb) RETURNS text
+CREATE OR REPLACE FUNCTION ledger.omission_name(finding jsonb) RETURNS text
 LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT left(coalesce(finding ->> 'about', finding ->> 'detail'), 500)
 $$;
 
 -- Rebuilds ledger.omission from the workers' findings and the acceptances.
-CREATE OR REPLACE FUNCTION ledger.list_omissions() RETURNS void
+CREATE OR REPLACE FUNCTION ledger.rebuild_omissions() RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE changed boolean;
 BEGIN
     -- Serialize rebuilds, so that each sees the findings of the others.
     LOCK TABLE ledger.omission IN SHARE ROW EXCLUSIVE MODE;
-    WITH left_out AS (
-        SELECT DISTINCT ON (f.target, x.name) f.target, x.name, x.one ->> 'detail' AS detail,
-               coalesce(a.why, CASE WHEN x.one @> '{"deferrable": true}' AND t.rules = t.rules_before_upgrade THEN
+    WITH reported AS (
+        SELECT DISTINCT ON (f.target, x.name) f.target, x.name, x.item ->> 'detail' AS detail,
+               coalesce(a.justification, CASE WHEN x.item @> '{"deferrable": true}' AND t.rules = t.rules_before_upgrade THEN
                    '{"reason": "PendingReview", "because": "found by an upgrade of Domicile, and not reviewed yet"}'::jsonb END) AS accepted
         FROM ledger.finding f
         LEFT JOIN ledger.target t ON t.name = f.target
-        CROSS JOIN LATERAL (SELECT one, ledger.name_of(one) AS name FROM jsonb_array_elements(f.findings) AS j (one)) x
+        CROSS JOIN LATERAL (SELECT item, ledger.omission_name(item) AS name FROM jsonb_array_elements(f.findings) AS j (item)) x
         -- An acceptance can quote the finding's name, its current text, or the text that earlier
         -- releases gave it.
         LEFT JOIN ledger.acceptance a ON a.target = f.target
-            AND a.omission IN (x.name, left(x.one ->> 'detail', 500), x.one ->> 'legacyDetail')
-        WHERE x.one ->> 'weight' = 'leaves-out' AND NOT ledger.is_retired(f.target)
-        ORDER BY f.target, x.name, a.why IS NULL, x.one ? 'deferrable', x.one ->> 'detail', a.omission),
-    gone AS (
+            AND a.omission IN (x.name, left(x.item ->> 'detail', 500), x.item ->> 'legacyDetail')
+        WHERE x.item ->> 'weight' = 'leaves-out' AND NOT ledger.is_retired_target(f.target)
+        ORDER BY f.target, x.name, a.justification IS NULL, x.item ? 'deferrable', x.item ->> 'detail', a.omission),
+    deleted AS (
         DELETE FROM ledger.omission o
-        WHERE NOT EXISTS (SELECT FROM left_out l WHERE l.target = o.target AND l.name = o.name) RETURNING 1),
-    come AS (
-        INSERT INTO ledger.omission AS o (target, name, detail, accepted) SELECT * FROM left_out
+        WHERE NOT EXISTS (SELECT FROM reported l WHERE l.target = o.target AND l.name = o.name) RETURNING 1),
+    upserted AS (
+        INSERT INTO ledger.omission AS o (target, name, detail, accepted) SELECT * FROM reported
         ON CONFLICT (target, name) DO UPDATE SET detail = excluded.detail, accepted = excluded.accepted
         WHERE (o.detail, o.accepted) IS DISTINCT FROM (excluded.detail, excluded.accepted) RETURNING 1)
-    SELECT EXISTS (SELECT FROM gone) OR EXISTS (SELECT FROM come) INTO changed;
+    SELECT EXISTS (SELECT FROM deleted) OR EXISTS (SELECT FROM upserted) INTO changed;
     IF changed THEN
-        PERFORM ledger.durably();
+        PERFORM ledger.require_quorum_commit();
     END IF;
 END
 $$;
 
 -- Returns whether erasures at a target must wait, because they would remove the only link to rows
--- that the rules omit. If so, reports that as the reason why the target's steps are held up. The
+-- that the rules omit. If so, reports that as the reason why the target's steps are blocked. The
 -- wait extends to two minutes after a change of the rules, since a worker may use the former rules
 -- for that long, unless the caller's `digest` is that of the new ones.
-CREATE OR REPLACE FUNCTION ledger.block_erasures(wanted text, digest text) RETURNS boolean
+CREATE OR REPLACE FUNCTION ledger.block_erasures(target_name text, digest text) RETURNS boolean
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-DECLARE why text;
+DECLARE explanation text;
 BEGIN
     SELECT 'erasures are on hold until the rules cover ' || o.name || ' or the omission is accepted, because an erasure would remove '
            || 'the only link to those rows; see the workflow''s RulesComplete condition'
-    INTO why FROM ledger.omission o
-    WHERE o.target = wanted AND o.accepted IS NULL AND EXISTS (
-        SELECT FROM ledger.finding f CROSS JOIN LATERAL jsonb_array_elements(f.findings) AS j (one)
-        WHERE f.target = wanted AND j.one ? 'blocksErasure' AND ledger.name_of(j.one) = o.name)
+    INTO explanation FROM ledger.omission o
+    WHERE o.target = target_name AND o.accepted IS NULL AND EXISTS (
+        SELECT FROM ledger.finding f CROSS JOIN LATERAL jsonb_array_elements(f.findings) AS j (item)
+        WHERE f.target = target_name AND j.item ? 'blocksErasure' AND ledger.omission_name(j.item) = o.name)
     ORDER BY o.name LIMIT 1;
-    IF why IS NULL THEN
+    IF explanation IS NULL THEN
         SELECT 'erasures resume within two minutes, once all workers use the changed rules'
-        INTO why FROM ledger.target t JOIN ledger.lane l ON l.target = t.name
-        WHERE t.name = wanted AND (t.rules = digest) IS NOT TRUE AND t.ruled_at > now() - interval '2 minutes'
-          AND l.trouble = 'rules-leave-out' AND l.troubled_until > t.ruled_at
+        INTO explanation FROM ledger.target t JOIN ledger.queue q ON q.target = t.name
+        WHERE t.name = target_name AND (t.rules = digest) IS NOT TRUE AND t.rules_changed_at > now() - interval '2 minutes'
+          AND q.failure = 'rules-leave-out' AND q.failure_expires_at > t.rules_changed_at
         LIMIT 1;
     END IF;
-    IF why IS NULL THEN
+    IF explanation IS NULL THEN
         RETURN false;
     END IF;
     -- Workers poll every second. Rewriting the row each time would be needless WAL.
-    UPDATE ledger.lane l SET trouble = 'rules-leave-out', detail = left(why, 500), troubled_until = now() + interval '20 seconds'
-    WHERE l.target = wanted AND l.id > 0 AND coalesce(l.troubled_until < now() + interval '10 seconds', true);
+    UPDATE ledger.queue q SET failure = 'rules-leave-out', detail = left(explanation, 500), failure_expires_at = now() + interval '20 seconds'
+    WHERE q.target = target_name AND q.operation = 'erase' AND coalesce(q.failure_expires_at < now() + interval '10 seconds', true);
     RETURN true;
 END
 $$;
@@ -77,12 +77,105 @@ $$;
 -- acceptances to each finished erasure or export.
 CREATE OR REPLACE FUNCTION ledger.with_omissions(steps jsonb) RETURNS jsonb
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT coalesce(jsonb_agg(s.one || CASE WHEN s.one ->> 'state' = 'done' AND NOT s.one ? 'operation' AND o.listed IS NOT NULL
+    SELECT coalesce(jsonb_agg(s.item || CASE WHEN s.item ->> 'state' = 'done' AND NOT s.item ? 'operation' AND o.listed IS NOT NULL
                                             THEN jsonb_build_object('omissions', o.listed) ELSE '{}' END ORDER BY s.n), '[]')
-    FROM jsonb_array_elements(steps) WITH ORDINALITY AS s (one, n)
+    FROM jsonb_array_elements(steps) WITH ORDINALITY AS s (item, n)
     CROSS JOIN LATERAL (
         -- An accepted omission is listed in every request, but without the advice on fixing it.
         SELECT jsonb_agg(jsonb_strip_nulls(jsonb_build_object(
             'about', o.name, 'accepted', o.accepted, 'detail', CASE WHEN o.accepted IS NULL THEN o.detail END)) ORDER BY o.name)
-        FROM ledger.omission o WHERE o.target = s.one ->> 'target') AS o (listed)
+        FROM ledger.omission o WHERE o.target = s.item ->> 'target') AS o (listed)
+$$;
+
+-- Stores the findings of a worker's coverage scan of a target. `digest` identifies the scanned
+-- rules, and is null if the worker knows no revision of the workflow. Returns false if the workflow
+-- has different rules.
+--
+-- A scan with a blocking finding may be incomplete, so the omissions from earlier scans are kept.
+CREATE OR REPLACE FUNCTION worker.report_findings(target_name text, region text, digest text, new_findings jsonb) RETURNS boolean
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_column
+BEGIN
+    PERFORM set_config('synchronous_commit', 'local', true);
+    IF digest IS NOT NULL AND NOT EXISTS (SELECT FROM ledger.target t WHERE t.name = target_name AND t.rules = digest) THEN
+        RETURN false;
+    END IF;
+    INSERT INTO ledger.finding AS f (target, region, findings) VALUES (target_name, report_findings.region, new_findings)
+    ON CONFLICT (target, region) DO UPDATE
+    SET scanned_at = now(),
+        findings = excluded.findings || CASE WHEN excluded.findings @> '[{"weight": "fails"}]' THEN (
+            SELECT coalesce(jsonb_agg(old.item ORDER BY old.n), '[]')
+            FROM jsonb_array_elements(f.findings) WITH ORDINALITY AS old (item, n)
+            WHERE old.item ->> 'weight' = 'leaves-out'
+              AND NOT EXISTS (SELECT FROM jsonb_array_elements(excluded.findings) AS new (item)
+                              WHERE ledger.omission_name(new.item) = ledger.omission_name(old.item)))
+            ELSE '[]' END;
+    RETURN true;
+END
+$$;
+
+-- Publishes the workflow's accepted omissions. Ignored unless `revision` is the stored revision.
+-- Each element has a `target`, an `omission` and the justification.
+CREATE OR REPLACE FUNCTION worker.publish_acceptances(revision bigint, accepted jsonb) RETURNS void
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_column
+DECLARE changed boolean;
+BEGIN
+    PERFORM FROM ledger.revision r WHERE r.revision = publish_acceptances.revision AND NOT r.coordinated FOR SHARE;
+    IF NOT FOUND THEN
+        RETURN;
+    END IF;
+    WITH published AS (
+        SELECT DISTINCT ON (1, 2) item ->> 'target' AS target, left(item ->> 'omission', 500) AS omission,
+               item - ARRAY['target', 'omission'] AS justification
+        FROM jsonb_array_elements(publish_acceptances.accepted) WITH ORDINALITY AS j (item, n) ORDER BY 1, 2, n),
+    deleted AS (
+        DELETE FROM ledger.acceptance a
+        WHERE NOT EXISTS (SELECT FROM published s WHERE s.target = a.target AND s.omission = a.omission) RETURNING 1),
+    upserted AS (
+        INSERT INTO ledger.acceptance AS a (target, omission, justification) SELECT * FROM published
+        ON CONFLICT (target, omission) DO UPDATE SET justification = excluded.justification WHERE a.justification <> excluded.justification RETURNING 1)
+    SELECT EXISTS (SELECT FROM deleted) OR EXISTS (SELECT FROM upserted) INTO changed;
+    IF changed THEN
+        PERFORM ledger.rebuild_omissions();
+    END IF;
+END
+$$;
+
+-- Resumes up to `max_rows` blocked requests once no unaccepted omission remains. They close, or are
+-- executed again at targets whose rules have changed. Returns their number. Call it again until
+-- that is 0.
+CREATE OR REPLACE FUNCTION worker.resume_blocked_requests(max_rows integer) RETURNS integer
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+DECLARE request_ids uuid[];
+BEGIN
+    IF NOT EXISTS (SELECT FROM ledger.request r WHERE r.blocked_by_omission)
+        OR EXISTS (SELECT FROM ledger.omission o WHERE o.accepted IS NULL) THEN
+        RETURN 0;
+    END IF;
+    PERFORM ledger.require_quorum_commit();
+    SELECT array_agg(x.id) INTO request_ids
+    FROM (SELECT r.id FROM ledger.request r WHERE r.blocked_by_omission LIMIT max_rows FOR UPDATE SKIP LOCKED) x;
+    IF request_ids IS NULL THEN
+        RETURN 0;
+    END IF;
+    PERFORM ledger.complete_requests(request_ids);
+    RETURN cardinality(request_ids);
+END
+$$;
+
+-- Supplements observer.census. Its findings, which include acceptances, replace those of the
+-- census. Also counts the requests that are blocked by unaccepted omissions.
+CREATE OR REPLACE FUNCTION observer.omissions() RETURNS jsonb
+LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+    SELECT jsonb_build_object(
+        'held', (SELECT count(*) FROM ledger.request r WHERE r.blocked_by_omission),
+        'findings', coalesce((SELECT jsonb_agg(jsonb_build_object('target', f.target, 'region', f.region) || x.item
+                                               || CASE WHEN o.accepted IS NULL THEN '{}'
+                                                       ELSE jsonb_build_object('accepted', o.accepted) END
+                                               ORDER BY f.target, f.region)
+            FROM ledger.finding f CROSS JOIN LATERAL jsonb_array_elements(f.findings) AS x (item)
+            LEFT JOIN ledger.omission o
+                ON x.item ->> 'weight' = 'leaves-out' AND o.target = f.target AND o.name = ledger.omission_name(x.item)
+            WHERE NOT ledger.is_retired_target(f.target)), '[]'))
 $$;

@@ -42,7 +42,7 @@ END
 $$;
 
 -- Replaces the unsent letters of closing requests with their final responses, and keeps the
--- recipients as contact addresses, with or without a desk. ledger.end_requests calls this while the
+-- recipients as contact addresses, with or without a desk. ledger.close_requests calls this while the
 -- requests are in both ledger.request and ledger.closed.
 CREATE OR REPLACE FUNCTION ledger.queue_responses(request_ids uuid[], final_state text) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp
@@ -59,9 +59,9 @@ BEGIN
     -- The ciphertext holds only the address and is normally deleted within seconds, so re-encryption
     -- can wait.
     WITH kept AS (
-        INSERT INTO ledger.contact (request, due_at, expires_at, epoch, wrapped_key, sealed, encrypted_at, rotate_at, mailed)
+        INSERT INTO ledger.contact (request, due_at, expires_at, epoch, wrapped_key, ciphertext, encrypted_at, rotate_at, mailed)
         SELECT r.id, least(r.deadline, now() + ledger.contact_retention()), now() + ledger.contact_retention(),
-               r.epoch, r.wrapped_key, r.recipient, coalesce(r.rewrapped_at, r.filed_at), now() + interval '1 hour', true
+               r.epoch, r.wrapped_key, r.recipient, coalesce(r.rewrapped_at, r.submitted_at), now() + interval '1 hour', true
         FROM ledger.request r WHERE r.id = ANY (owed) RETURNING request, due_at)
     INSERT INTO ledger.notice (request, letter, deadline) SELECT k.request, 'answer', k.due_at FROM kept k;
 END
@@ -103,10 +103,10 @@ BEGIN
     FROM claimed n LEFT JOIN LATERAL (
         SELECT r.epoch, r.wrapped_key, r.recipient FROM ledger.request r WHERE r.id = n.request
         UNION ALL
-        SELECT c.epoch, c.wrapped_key, c.sealed FROM ledger.contact c WHERE c.request = n.request AND c.expires_at > now()
+        SELECT c.epoch, c.wrapped_key, c.ciphertext FROM ledger.contact c WHERE c.request = n.request AND c.expires_at > now()
         LIMIT 1) a ON true;
     IF FOUND THEN
-        PERFORM ledger.durably();
+        PERFORM ledger.require_quorum_commit();
     END IF;
 END
 $$;
@@ -122,7 +122,7 @@ DECLARE
     updated ledger.notice;
     letter_name text;
 BEGIN
-    PERFORM ledger.durably();
+    PERFORM ledger.require_quorum_commit();
     PERFORM FROM ledger.request WHERE id = ANY (request_ids) ORDER BY id FOR UPDATE;
     PERFORM FROM ledger.closed WHERE id = ANY (request_ids) ORDER BY id FOR UPDATE;
     FOR result IN SELECT * FROM jsonb_populate_recordset(NULL::ledger.notice, results) LOOP
@@ -138,15 +138,15 @@ BEGIN
                                  WHERE c.id = updated.request AND updated.letter = 'answer' AND c.decision ->> 'outcome' = 'refused'),
                                 updated.letter);
         IF updated.state <> 'accepted' THEN
-            PERFORM ledger.write_down(updated.request, 'Domicile', jsonb_build_object('act', 'email-failed', 'details', jsonb_build_object(
+            PERFORM ledger.append_audit_entry(updated.request, 'Domicile', jsonb_build_object('act', 'email-failed', 'details', jsonb_build_object(
                 'letter', letter_name, 'reason', updated.failure, 'replyCode', updated.reply_code)));
             CONTINUE;
         END IF;
         PERFORM ledger.record_letter(updated.request, letter_name);
-        PERFORM ledger.write_down(updated.request, 'Domicile', jsonb_build_object('act', 'letter', 'details', jsonb_build_object(
+        PERFORM ledger.append_audit_entry(updated.request, 'Domicile', jsonb_build_object('act', 'letter', 'details', jsonb_build_object(
             'letter', letter_name, 'email', 'accepted by relay')));
         IF updated.letter = 'extension' AND now() <= updated.deadline THEN
-            PERFORM ledger.act(updated.request, 'Domicile', jsonb_build_object('act', 'extend', 'details', jsonb_build_object(
+            PERFORM ledger.apply_action(updated.request, 'Domicile', jsonb_build_object('act', 'extend', 'details', jsonb_build_object(
                 'to', updated.extended_to, 'reason', updated.extension_reason)));
         END IF;
     END LOOP;
@@ -205,7 +205,7 @@ BEGIN
 END
 $$;
 
--- Returns the failed and delayed letters as tasks, like ledger.work. They use the existing kinds,
+-- Returns the failed and delayed letters as tasks, like ledger.list_tasks. They use the existing kinds,
 -- because desks of earlier releases reject an unknown one. A request has one task for all its letters.
 CREATE OR REPLACE FUNCTION ledger.unsent_letters(kinds text[], after_time timestamptz, after_id uuid, max_rows integer)
 RETURNS TABLE (kind text, request uuid, deadline timestamptz)

@@ -16,14 +16,14 @@ $$;
 CREATE OR REPLACE FUNCTION ledger.repeat_lookup(request_id uuid) RETURNS boolean
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET jit = off
 SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off SET enable_mergejoin = off AS $$
-DECLARE resolver_lane integer := (SELECT min(t.lane) FROM ledger.target t WHERE 'resolve' = ANY (t.operations));
+DECLARE resolver_queue integer := (SELECT min(t.queue) FROM ledger.target t WHERE 'resolve' = ANY (t.operations));
 BEGIN
     UPDATE ledger.step s
-    SET lane = CASE WHEN resolver_lane IS NULL THEN s.lane ELSE ledger.operation_lane(resolver_lane, 'resolve') END,
+    SET queue = CASE WHEN resolver_queue IS NULL THEN s.queue ELSE ledger.operation_queue(resolver_queue, 'resolve') END,
         state = 'ready', outcome = NULL, evidence = NULL, finished_at = NULL, rules = NULL, deadline = r.deadline
-    FROM ledger.request r, ledger.lane l
-    WHERE r.id = request_id AND s.request = request_id AND l.id = s.lane AND l.operation = 'resolve' AND s.outcome = 'applied'
-        AND (resolver_lane IS NOT NULL OR NOT ledger.is_retired_lane(l) OR s.evidence ? 'awaitsSelection');
+    FROM ledger.request r, ledger.queue q
+    WHERE r.id = request_id AND s.request = request_id AND q.id = s.queue AND q.operation = 'resolve' AND s.outcome = 'applied'
+        AND (resolver_queue IS NOT NULL OR NOT ledger.is_retired_queue(q) OR s.evidence ? 'awaitsSelection');
     RETURN FOUND;
 END
 $$;
@@ -35,7 +35,7 @@ LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET enable_seqscan = off 
 BEGIN
     PERFORM ledger.repeat_lookup(s.request) FROM ledger.step s
     WHERE s.request = ANY (request_ids) AND s.evidence ->> 'reason' = 'unresolved'
-        AND s.rules <> (SELECT t.rules FROM ledger.lane l JOIN ledger.target t ON t.name = l.target WHERE l.id = s.lane);
+        AND s.rules <> (SELECT t.rules FROM ledger.queue q JOIN ledger.target t ON t.name = q.target WHERE q.id = s.queue);
 END
 $$;
 
@@ -57,7 +57,7 @@ $$;
 CREATE OR REPLACE FUNCTION ledger.repeat_stale_lookups(steps tid[], target_name text) RETURNS tid[]
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
 DECLARE
-    oldest timestamptz := greatest(now() - interval '1 hour', (SELECT t.ruled_at FROM ledger.target t WHERE t.name = target_name));
+    oldest timestamptz := greatest(now() - interval '1 hour', (SELECT t.rules_changed_at FROM ledger.target t WHERE t.name = target_name));
     stale record;
 BEGIN
     FOR stale IN
@@ -65,7 +65,7 @@ BEGIN
         WHERE s.ctid = ANY (steps) AND NOT s.settling AND EXISTS (
             SELECT FROM ledger.step p WHERE p.request = s.request AND p.outcome = 'applied' AND p.finished_at < greatest(oldest,
                 CASE s.last_failure WHEN 'legal-hold' THEN (SELECT max(h.released_at) FROM ledger.legal_hold h) END)
-                AND (SELECT l.operation FROM ledger.lane l WHERE l.id = p.lane) = 'resolve' OFFSET 0)
+                AND (SELECT q.operation FROM ledger.queue q WHERE q.id = p.queue) = 'resolve' OFFSET 0)
     LOOP
         CONTINUE WHEN (SELECT 'processing' <> ALL (coalesce(r.purposes, '{}')) AND r.kind = 'opt-out' FROM ledger.request r WHERE r.id = stale.request);
         steps := array_remove(steps, stale.ctid);
@@ -73,9 +73,9 @@ BEGIN
         PERFORM FROM ledger.request r WHERE r.id = stale.request FOR UPDATE SKIP LOCKED;
         IF FOUND AND ledger.repeat_lookup(stale.request) THEN
             -- The other targets' claims no longer see a lookup that they could find stale.
-            UPDATE ledger.step s SET state = 'parked', due_at = NULL, erasure = ledger.known(s, ledger.timeline(), true)
+            UPDATE ledger.step s SET state = 'parked', due_at = NULL, erasure = ledger.pending_evidence(s, ledger.timeline(), true)
             WHERE s.request = stale.request AND (s.ctid = stale.ctid OR s.state IN ('ready', 'waiting') AND NOT s.settling)
-                AND (SELECT l.operation FROM ledger.lane l WHERE l.id = s.lane) <> 'resolve';
+                AND (SELECT q.operation FROM ledger.queue q WHERE q.id = s.queue) <> 'resolve';
         END IF;
     END LOOP;
     RETURN steps;
@@ -89,10 +89,10 @@ RETURNS TABLE (id uuid, submitted bytea, candidates bytea, selected_accounts int
                restricts_processing boolean, contradicted boolean, resolver_changed boolean)
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp
 SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off SET enable_mergejoin = off AS $$
-    SELECT r.id, coalesce(r.submitted_identifiers, r.sealed), r.candidates, r.selected_accounts,
-           ARRAY(SELECT m.person FROM ledger.mention m
-                 WHERE m.request = r.id AND EXISTS (SELECT FROM ledger.mention o WHERE o.person = m.person AND o.shared)),
-           extract(epoch FROM now() - r.filed_at)::bigint, coalesce('processing' = ANY (r.purposes), false),
+    SELECT r.id, coalesce(r.submitted_identifiers, r.ciphertext), r.candidates, r.selected_accounts,
+           ARRAY(SELECT m.search_hash FROM ledger.subject_index m
+                 WHERE m.request = r.id AND EXISTS (SELECT FROM ledger.subject_index o WHERE o.search_hash = m.search_hash AND o.shared)),
+           extract(epoch FROM now() - r.submitted_at)::bigint, coalesce('processing' = ANY (r.purposes), false),
            coalesce(r.contradicted, false), r.resolver_changed
     FROM ledger.request r WHERE r.id = ANY (request_ids)
 $$;
@@ -113,7 +113,7 @@ BEGIN
         -- Start with the rarest identifier, because a tenant ID can match most requests.
         FROM unnest(array_remove(ledger.matching_requests((
             SELECT p.hashes FROM parts p
-            ORDER BY cardinality(ARRAY(SELECT 1 FROM ledger.mention m WHERE m.person = ANY (p.hashes) LIMIT 100)) LIMIT 1)), request_id)) o (id)
+            ORDER BY cardinality(ARRAY(SELECT 1 FROM ledger.subject_index m WHERE m.search_hash = ANY (p.hashes) LIMIT 100)) LIMIT 1)), request_id)) o (id)
         CROSS JOIN LATERAL (
             SELECT e.name, e.hash, e.closed_at FROM ledger.partial_erasure e WHERE e.request = o.id
             UNION ALL
@@ -122,7 +122,7 @@ BEGIN
             WHERE r.kind = 'deletion' AND r.state <> 'awaiting-approval'
             OFFSET 0) x
         WHERE x.name = ANY (yielded_names) AND x.hash <> ALL (account_hashes)
-            AND ARRAY(SELECT m.person FROM ledger.mention m WHERE m.request = o.id) && ALL (SELECT p.hashes FROM parts p)
+            AND ARRAY(SELECT m.search_hash FROM ledger.subject_index m WHERE m.request = o.id) && ALL (SELECT p.hashes FROM parts p)
             -- A later deletion may have erased the rest.
             AND NOT EXISTS (SELECT FROM ledger.erased e WHERE e.hash = x.hash AND e.erased_at > x.closed_at
                                 AND NOT EXISTS (SELECT FROM ledger.partial_erasure l WHERE l.request = e.request))
@@ -131,7 +131,7 @@ END
 $$;
 
 -- Completes the resolve steps whose lease is still held, and ignores the others. Each element of
--- `results` has the fields of the record below.
+-- `results` has the fields of the record below, in which `lane` is the queue.
 --
 -- The other steps become visible as ready only once the quorum has this commit. That order matters,
 -- because an erasure destroys the mapping from the address to the account.
@@ -142,7 +142,7 @@ DECLARE
     result record;
     resolved_ids uuid[] := '{}';
 BEGIN
-    PERFORM ledger.durably();
+    PERFORM ledger.require_quorum_commit();
     PERFORM FROM ledger.request r WHERE r.id = ANY (ARRAY(SELECT (e ->> 'request')::uuid FROM jsonb_array_elements(results) e))
     ORDER BY r.id FOR UPDATE;
     FOR result IN
@@ -156,50 +156,50 @@ BEGIN
             evidence = result.evidence || CASE WHEN result.evidence ? 'awaitsSelection' AND r.state <> 'awaiting-approval'
                                                THEN '{"approved": true}'::jsonb ELSE '{}' END
         FROM ledger.request r
-        WHERE r.id = result.request AND s.request = result.request AND s.lane = result.lane AND s.lease = result.lease;
+        WHERE r.id = result.request AND s.request = result.request AND s.queue = result.lane AND s.lease = result.lease;
         CONTINUE WHEN NOT FOUND;
         resolved_ids := resolved_ids || result.request;
         -- `subject` and `content` stay, so that a repeated submission is still recognized.
         UPDATE ledger.request r
-        SET submitted_identifiers = coalesce(r.submitted_identifiers, r.sealed), sealed = result.identifiers, names = result.names,
+        SET submitted_identifiers = coalesce(r.submitted_identifiers, r.ciphertext), ciphertext = result.identifiers, names = result.names,
             folded_hashes = nullif(ARRAY(SELECT unnest(r.folded_hashes || result.folded_hashes) EXCEPT SELECT unnest(result.replaced_hashes)), '{}'),
             hashes = result.hashes, candidates = result.candidates, selected_accounts = result.selected_accounts,
             contradicted = result.contradicted, resolver_changed = false,
             state = CASE WHEN result.evidence ? 'awaitsSelection' THEN 'awaiting-approval' ELSE r.state END
         WHERE r.id = result.request;
-        INSERT INTO ledger.mention (request, person)
+        INSERT INTO ledger.subject_index (request, search_hash)
         SELECT result.request, unnest(result.search_hashes)
-        EXCEPT SELECT m.request, m.person FROM ledger.mention m WHERE m.request = result.request;
-        UPDATE ledger.mention m SET shared = true WHERE m.request = result.request AND m.person = ANY (result.shared_hashes);
+        EXCEPT SELECT m.request, m.search_hash FROM ledger.subject_index m WHERE m.request = result.request;
+        UPDATE ledger.subject_index m SET shared = true WHERE m.request = result.request AND m.search_hash = ANY (result.shared_hashes);
         IF result.replaced_hashes <> '{}' THEN
             -- An opt-out keeps them, because they are in the suppression list already.
-            DELETE FROM ledger.mention m USING ledger.request r
-            WHERE r.id = result.request AND r.kind <> 'opt-out' AND m.request = result.request AND m.person = ANY (result.replaced_hashes);
+            DELETE FROM ledger.subject_index m USING ledger.request r
+            WHERE r.id = result.request AND r.kind <> 'opt-out' AND m.request = result.request AND m.search_hash = ANY (result.replaced_hashes);
         END IF;
         -- If an account has appeared since a lookup without a match, the earlier results are void.
         UPDATE ledger.step s
         SET state = 'parked', outcome = NULL, until = NULL, evidence = NULL, finished_at = NULL, rules = NULL,
             lease = NULL, worker = NULL, due_at = NULL, settling = false, erasure = ledger.erasure_evidence(s)
-        WHERE s.request = result.request AND s.lane <> result.lane AND s.state <> 'parked'
+        WHERE s.request = result.request AND s.queue <> result.lane AND s.state <> 'parked'
             AND (s.evidence ->> 'reason' = 'unresolved'
                  OR result.evidence ? 'awaitsSelection' AND coalesce(s.outcome, '') NOT IN ('retired', 'excepted'));
     END LOOP;
 
-    PERFORM ledger.catch_up(resolved_ids);
+    PERFORM ledger.add_missing_steps(resolved_ids);
     UPDATE ledger.step s
     SET state = 'done', outcome = 'retired', due_at = NULL, settling = false, erasure = NULL, finished_at = now(),
-        rules = (SELECT t.rules FROM ledger.target t WHERE t.name = l.target),
+        rules = (SELECT t.rules FROM ledger.target t WHERE t.name = q.target),
         evidence = coalesce(ledger.erasure_evidence(s), '{}') || '{"reason": "unresolved"}'
-    FROM jsonb_to_recordset(results) AS g (request uuid, unresolved_targets text[]), ledger.lane l
+    FROM jsonb_to_recordset(results) AS g (request uuid, unresolved_targets text[]), ledger.queue q
     WHERE g.request = ANY (resolved_ids) AND s.request = g.request AND s.state IN ('parked', 'ready', 'waiting')
-        AND l.id = s.lane AND l.target = ANY (g.unresolved_targets);
+        AND q.id = s.queue AND q.target = ANY (g.unresolved_targets);
     PERFORM ledger.suppress(resolved_ids);
     PERFORM ledger.advance_requests(resolved_ids);
 END
 $$;
 
 -- Records which of the candidates belong to the data subject, and approves the request if that is
--- still needed. `positions` is sorted and has no duplicates. Returns one of the results of ledger.act,
+-- still needed. `positions` is sorted and has no duplicates. Returns one of the results of ledger.apply_action,
 -- or `out-of-range` or `only-one`.
 CREATE OR REPLACE FUNCTION staff.select_accounts(request_id uuid, actor text, positions integer[]) RETURNS text
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
@@ -208,14 +208,14 @@ DECLARE
     lookup jsonb;
     outcome text;
 BEGIN
-    PERFORM ledger.durably();
+    PERFORM ledger.require_quorum_commit();
     PERFORM FROM ledger.request r WHERE r.id = request_id FOR UPDATE;
     IF NOT FOUND AND NOT EXISTS (SELECT FROM ledger.closed c WHERE c.id = request_id) THEN
         RETURN 'unknown';
     END IF;
     lookup := ledger.pending_selection(request_id);
     IF lookup IS NULL THEN
-        RETURN CASE WHEN EXISTS (SELECT FROM ledger.changes(request_id, 0) c WHERE c.entry -> 'details' = action -> 'details')
+        RETURN CASE WHEN EXISTS (SELECT FROM ledger.request_changes(request_id, 0) c WHERE c.entry -> 'details' = action -> 'details')
                     THEN 'already' ELSE 'too-late' END;
     ELSIF (1 <= ALL (positions) AND (lookup ->> 'accounts')::integer >= ALL (positions)) IS NOT TRUE THEN
         RETURN 'out-of-range';
@@ -224,9 +224,9 @@ BEGIN
     END IF;
     UPDATE ledger.request r SET selected_accounts = positions WHERE r.id = request_id;
     -- The approval queues the resolve step again, which applies the selection.
-    outcome := CASE WHEN lookup ? 'approved' THEN ledger.approve(request_id) ELSE ledger.act(request_id, actor, '{"act": "approve"}') END;
+    outcome := CASE WHEN lookup ? 'approved' THEN ledger.approve(request_id) ELSE ledger.apply_action(request_id, actor, '{"act": "approve"}') END;
     IF outcome = 'changed' THEN
-        PERFORM ledger.write_down(request_id, actor, action);
+        PERFORM ledger.append_audit_entry(request_id, actor, action);
     ELSE
         UPDATE ledger.request r SET selected_accounts = NULL WHERE r.id = request_id;
     END IF;

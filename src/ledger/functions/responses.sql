@@ -9,17 +9,17 @@ $$;
 
 -- Records that a letter was sent. A receipt acknowledges an open request. A refusal or an answer is
 -- the final response to a closed request, and deletes its contact address.
-CREATE OR REPLACE FUNCTION ledger.record_letter(wanted uuid, letter text) RETURNS text
+CREATE OR REPLACE FUNCTION ledger.record_letter(request_id uuid, letter text) RETURNS text
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    PERFORM FROM ledger.request WHERE id = wanted FOR UPDATE;
+    PERFORM FROM ledger.request WHERE id = request_id FOR UPDATE;
     IF FOUND THEN
-        UPDATE ledger.request SET acknowledged_at = now() WHERE id = wanted AND letter = 'receipt' AND acknowledged_at IS NULL;
-    ELSIF NOT EXISTS (SELECT FROM ledger.closed WHERE id = wanted) THEN
+        UPDATE ledger.request SET acknowledged_at = now() WHERE id = request_id AND letter = 'receipt' AND acknowledged_at IS NULL;
+    ELSIF NOT EXISTS (SELECT FROM ledger.closed WHERE id = request_id) THEN
         RETURN 'unknown';
     ELSIF letter IN ('refusal', 'answer') THEN
-        UPDATE ledger.closed SET responded_at = now() WHERE id = wanted AND responded_at IS NULL;
-        DELETE FROM ledger.contact WHERE request = wanted;
+        UPDATE ledger.closed SET responded_at = now() WHERE id = request_id AND responded_at IS NULL;
+        DELETE FROM ledger.contact WHERE request = request_id;
     END IF;
     RETURN 'changed';
 END
@@ -27,24 +27,16 @@ $$;
 
 -- Returns when the audit log first recorded the extension notice as sent, or null if it has not. A
 -- notice that bounced afterward does not count.
-CREATE OR REPLACE FUNCTION ledger.extension_notice_time(wanted uuid) RETURNS timestamptz
+CREATE OR REPLACE FUNCTION ledger.extension_notice_time(request_id uuid) RETURNS timestamptz
 LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off AS $$
 BEGIN
     RETURN (
         WITH event AS (
-            SELECT r.id, r.at, r.entry::jsonb ->> 'act' AS act FROM ledger.record r
-            WHERE r.request = wanted AND r.entry::jsonb #>> '{details,letter}' = 'extension')
+            SELECT r.id, r.at, r.entry::jsonb ->> 'act' AS act FROM ledger.audit_entry r
+            WHERE r.request = request_id AND r.entry::jsonb #>> '{details,letter}' = 'extension')
         SELECT min(e.at) FROM event e
         WHERE e.act = 'letter' AND NOT EXISTS (SELECT FROM event b WHERE b.act = 'bounce' AND b.id > e.id));
 END
-$$;
-
--- Like gateway.act, in a workflow with a desk. Enables response tracking for the same reason as
--- desk.act.
-CREATE OR REPLACE FUNCTION gateway.act_tracked(wanted uuid, who text, deed jsonb) RETURNS text
-LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
-    INSERT INTO ledger.response_tracking DEFAULT VALUES ON CONFLICT DO NOTHING;
-    SELECT ledger.act(wanted, who, deed)
 $$;
 
 -- Sets whether the workflow has a desk. Ignored if the ledger knows a later revision of the
@@ -66,7 +58,7 @@ $$;
 -- Deletes expired contacts, and returns those that are due for re-encryption together with the
 -- ledger's date. A returned contact is not due again for ten minutes, so workers do not duplicate
 -- work and an unreadable contact does not block the others.
-CREATE OR REPLACE FUNCTION worker.claim_contacts(most integer)
+CREATE OR REPLACE FUNCTION worker.claim_contacts(max_rows integer)
 RETURNS TABLE (request uuid, epoch date, wrapped_key bytea, sealed bytea, today date)
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
 SET enable_seqscan = off SET enable_bitmapscan = off AS $$
@@ -74,27 +66,27 @@ SET enable_seqscan = off SET enable_bitmapscan = off AS $$
 DECLARE due uuid[];
 BEGIN
     PERFORM set_config('synchronous_commit', 'local', true);
-    due := ARRAY(SELECT c.request FROM ledger.contact c WHERE c.rotate_at <= now() ORDER BY c.rotate_at LIMIT most FOR UPDATE SKIP LOCKED);
+    due := ARRAY(SELECT c.request FROM ledger.contact c WHERE c.rotate_at <= now() ORDER BY c.rotate_at LIMIT max_rows FOR UPDATE SKIP LOCKED);
     DELETE FROM ledger.contact c WHERE c.request = ANY (due) AND c.expires_at <= now();
     RETURN QUERY
     UPDATE ledger.contact c SET rotate_at = now() + interval '10 minutes' WHERE c.request = ANY (due)
-    RETURNING c.request, c.epoch, c.wrapped_key, c.sealed, (now() AT TIME ZONE 'UTC')::date;
+    RETURNING c.request, c.epoch, c.wrapped_key, c.ciphertext, (now() AT TIME ZONE 'UTC')::date;
 END
 $$;
 
 -- Stores re-encrypted contacts. Waits for the quorum, because the operator destroys the previous
 -- day's key once no row refers to it.
-CREATE OR REPLACE FUNCTION worker.replace_contacts(requests uuid[], epochs date[], wrapped_keys bytea[], sealeds bytea[]) RETURNS void
+CREATE OR REPLACE FUNCTION worker.replace_contacts(requests uuid[], epochs date[], wrapped_keys bytea[], ciphertexts bytea[]) RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
 SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off SET enable_mergejoin = off AS $$
 BEGIN
-    PERFORM ledger.durably();
+    PERFORM ledger.require_quorum_commit();
     UPDATE ledger.contact c
-    SET epoch = g.epoch, wrapped_key = g.wrapped_key, sealed = g.sealed, encrypted_at = now(),
+    SET epoch = g.epoch, wrapped_key = g.wrapped_key, ciphertext = g.ciphertext, encrypted_at = now(),
         -- A worker that lacks today's key uses yesterday's. The claim's delay then prevents a busy
         -- loop.
         rotate_at = least(greatest((g.epoch + 1)::timestamp AT TIME ZONE 'UTC', c.rotate_at), c.expires_at)
-    FROM unnest(requests, epochs, wrapped_keys, sealeds) AS g (request, epoch, wrapped_key, sealed)
+    FROM unnest(requests, epochs, wrapped_keys, ciphertexts) AS g (request, epoch, wrapped_key, ciphertext)
     WHERE c.request = g.request;
 END
 $$;

@@ -9,7 +9,7 @@ $$;
 -- Makes the current transaction's commit wait for the quorum, so that its result is durable when
 -- the caller receives it. This overrides the session's synchronous_commit, and also covers a
 -- transaction that only read another's possibly unreplicated write.
-CREATE OR REPLACE FUNCTION ledger.durably() RETURNS void
+CREATE OR REPLACE FUNCTION ledger.require_quorum_commit() RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     IF current_setting('synchronous_commit') NOT IN ('on', 'remote_apply') THEN
@@ -20,9 +20,12 @@ BEGIN
 END
 $$;
 
--- Returns when an export expires: a week after the deadline, or a week after it became ready if
--- that was later. By then, staff have been alerted that the request is overdue.
-CREATE OR REPLACE FUNCTION ledger.fetch_by(r ledger.request) RETURNS timestamptz
-LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT CASE WHEN r.state = 'ready' THEN greatest(r.ready_at, r.deadline) + interval '7 days' END
+-- Locks an open request for a durable change and returns null, or else returns closed or unknown.
+CREATE OR REPLACE FUNCTION ledger.lock_open_request(request_id uuid) RETURNS text
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    PERFORM ledger.require_quorum_commit();
+    PERFORM FROM ledger.request WHERE id = request_id FOR UPDATE;
+    RETURN CASE WHEN FOUND THEN NULL WHEN EXISTS (SELECT FROM ledger.closed WHERE id = request_id) THEN 'closed' ELSE 'unknown' END;
+END
 $$;

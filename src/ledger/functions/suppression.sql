@@ -18,14 +18,14 @@ LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET jit = off
 SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off SET enable_mergejoin = off AS $$
 BEGIN
     INSERT INTO ledger.suppression AS s (hash, request, since, names, shared, purposes)
-    SELECT m.person, r.id, r.received_at, ARRAY(SELECT DISTINCT replace(n, ' (shared)', '') FROM unnest(r.names) n ORDER BY 1),
+    SELECT m.search_hash, r.id, r.received_at, ARRAY(SELECT DISTINCT replace(n, ' (shared)', '') FROM unnest(r.names) n ORDER BY 1),
            (SELECT count(*) > 0 FROM ledger.step p WHERE p.request = r.id AND p.evidence @@ '$.accounts > 1'),
            CASE WHEN 'processing' = ANY (r.purposes) AND (m.shared OR ledger.has_pending_step(r.id, 'resolve'))
                 THEN array_remove(r.purposes, 'processing') ELSE r.purposes END
     -- OFFSET 0 keeps the planner from choosing an index on the kind or the state.
     FROM (SELECT q.id, q.state, q.received_at, q.names, ledger.purposes_of(q.kind, q.purposes) AS purposes
           FROM ledger.request q WHERE q.id = ANY (request_ids) OFFSET 0) r
-    CROSS JOIN LATERAL (SELECT n.person, bool_or(n.shared) AS shared FROM ledger.mention n WHERE n.request = r.id GROUP BY 1) m
+    CROSS JOIN LATERAL (SELECT n.search_hash, bool_or(n.shared) AS shared FROM ledger.subject_index n WHERE n.request = r.id GROUP BY 1) m
     WHERE r.purposes IS NOT NULL AND (r.state <> 'awaiting-approval'
         OR 'processing' <> ALL (r.purposes) AND (SELECT count(*) = 0 FROM ledger.appeal a WHERE a.request = r.id))
     ON CONFLICT (hash, request) DO UPDATE SET shared = s.shared OR excluded.shared, purposes = excluded.purposes, names = excluded.names
@@ -39,13 +39,13 @@ CREATE OR REPLACE FUNCTION ledger.suppress_retained(request_ids uuid[]) RETURNS 
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET enable_bitmapscan = off AS $$
 DECLARE
     retaining uuid[] := ARRAY(SELECT s.request FROM ledger.step s
-                              WHERE s.request = ANY (request_ids) AND sign(s.lane) = 1 AND (s.outcome = 'excepted' OR s.evidence ? 'retained'));
+                              WHERE s.request = ANY (request_ids) AND ledger.is_erasure_queue(s.queue) IS TRUE AND (s.outcome = 'excepted' OR s.evidence ? 'retained'));
 BEGIN
     IF retaining <> '{}' THEN
         INSERT INTO ledger.suppression (hash, request, since, names, purposes)
-        SELECT m.person, m.request, now(), (SELECT r.names FROM ledger.request r WHERE r.id = m.request),
+        SELECT m.search_hash, m.request, now(), (SELECT r.names FROM ledger.request r WHERE r.id = m.request),
                CASE WHEN m.shared THEN '{}' ELSE '{sale,advertising,profiling,sensitive,marketing,processing}'::text[] END
-        FROM ledger.mention m WHERE m.request = ANY (retaining)
+        FROM ledger.subject_index m WHERE m.request = ANY (retaining)
         ON CONFLICT DO NOTHING;
     END IF;
 END
@@ -56,8 +56,8 @@ $$;
 CREATE OR REPLACE FUNCTION ledger.preserve_erasures(request_ids uuid[]) RETURNS void
 LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     INSERT INTO ledger.suppression (hash, request, since, erased, purposes)
-    SELECT m.person, c.id, c.closed_at, NOT bool_or(m.shared), '{}'::text[]
-    FROM ledger.closed c JOIN ledger.mention m ON m.request = c.id
+    SELECT m.search_hash, c.id, c.closed_at, NOT bool_or(m.shared), '{}'::text[]
+    FROM ledger.closed c JOIN ledger.subject_index m ON m.request = c.id
     WHERE c.id = ANY (request_ids) AND c.kind = 'deletion' AND c.state IN ('closed', 'nobody-found')
     GROUP BY 1, 2, 3
     ON CONFLICT (hash, request) DO UPDATE SET erased = excluded.erased
@@ -117,19 +117,19 @@ BEGIN
     WHILE rarest IS NULL LOOP
         SELECT p INTO rarest FROM unnest(parts) p
         WHERE NOT EXISTS (SELECT FROM ledger.suppression s WHERE s.hash = substring(p FOR 16)
-                          UNION ALL SELECT FROM ledger.mention m WHERE m.person = substring(p FOR 16)
+                          UNION ALL SELECT FROM ledger.subject_index m WHERE m.search_hash = substring(p FOR 16)
                           UNION ALL SELECT FROM ledger.erased e WHERE e.hash = p OFFSET max_rows);
         max_rows := max_rows * 4;
     END LOOP;
     SELECT ARRAY(SELECT s.request FROM ledger.suppression s WHERE s.hash = substring(rarest FOR 16)),
-           ARRAY(SELECT m.request FROM ledger.mention m WHERE m.person = substring(rarest FOR 16)),
+           ARRAY(SELECT m.request FROM ledger.subject_index m WHERE m.search_hash = substring(rarest FOR 16)),
            ARRAY(SELECT e.request FROM ledger.erased e WHERE e.hash = rarest) INTO listed, mentioned, erased_ids;
     -- OFFSET 0 keeps the planner from reading all entries of the other parts.
     FOREACH part IN ARRAY array_remove(parts, rarest) LOOP
         SELECT ARRAY(SELECT r FROM unnest(listed) r WHERE EXISTS (
                    SELECT FROM ledger.suppression s WHERE s.hash = substring(part FOR 16) AND s.request = r OFFSET 0)),
-               ARRAY(SELECT m.request FROM (SELECT n.request, n.person FROM ledger.mention n WHERE n.request = ANY (mentioned) OFFSET 0) m
-                     WHERE m.person = substring(part FOR 16)),
+               ARRAY(SELECT m.request FROM (SELECT n.request, n.search_hash FROM ledger.subject_index n WHERE n.request = ANY (mentioned) OFFSET 0) m
+                     WHERE m.search_hash = substring(part FOR 16)),
                ARRAY(SELECT r FROM unnest(erased_ids) r WHERE EXISTS (
                    SELECT FROM ledger.erased e
                    WHERE e.hash = part AND e.name = (SELECT n.name FROM ledger.erased n WHERE n.hash = part LIMIT 1) AND e.request = r OFFSET 0))
@@ -145,7 +145,7 @@ BEGIN
         UNION ALL
         SELECT m.request, NULL, '{}', (SELECT CASE WHEN c.kind = 'deletion' AND c.state IN ('closed', 'nobody-found') THEN c.closed_at END
                                        FROM ledger.closed c WHERE c.id = ANY (ARRAY[m.request]))
-        FROM (SELECT * FROM ledger.mention n WHERE n.request = ANY (mentioned) OFFSET 0) m WHERE m.person = ANY (parts) AND NOT m.shared
+        FROM (SELECT * FROM ledger.subject_index n WHERE n.request = ANY (mentioned) OFFSET 0) m WHERE m.search_hash = ANY (parts) AND NOT m.shared
         UNION ALL
         SELECT e.request, NULL, '{}', e.erased_at FROM ledger.erased e WHERE e.hash = rarest AND e.request = ANY (erased_ids);
 END
@@ -168,7 +168,7 @@ DECLARE
     latest timestamptz;
     refusal text;
 BEGIN
-    PERFORM ledger.durably();
+    PERFORM ledger.require_quorum_commit();
     SELECT coalesce(array_agg(DISTINCT s.request ORDER BY s.request), '{}'), max(s.since) INTO request_ids, latest
     FROM (SELECT n.request, n.since, n.purposes FROM unnest(lookup_keys, overridden_by) AS k (hash, overriding)
           JOIN ledger.suppression n ON n.hash = ANY (ARRAY[substring(k.hash FOR 16)])
@@ -184,15 +184,15 @@ BEGIN
     END IF;
     -- A refusal reveals that the data subject has opted out. The entry changes no request.
     IF refusal IS NOT NULL THEN
-        PERFORM ledger.write_down(NULL, actor, jsonb_build_object('act', 'opt-in-refused', 'details',
+        PERFORM ledger.append_audit_entry(NULL, actor, jsonb_build_object('act', 'opt-in-refused', 'details',
             jsonb_build_object('purposes', lifted, 'consentedAt', consented_at, 'found', request_ids)));
         RETURN refusal;
     END IF;
-    -- The same lock order as in worker.forget.
+    -- The same lock order as in worker.purge_closed_requests.
     PERFORM FROM ledger.closed c WHERE c.id = ANY (request_ids) ORDER BY c.id FOR UPDATE;
     FOREACH request_id IN ARRAY request_ids LOOP
         IF ledger.lift_suppression(request_id, lifted, search_hashes, ledger.is_same_subject(request_id, given) IS NOT FALSE) THEN
-            PERFORM ledger.write_down(request_id, actor, jsonb_build_object(
+            PERFORM ledger.append_audit_entry(request_id, actor, jsonb_build_object(
                 'act', 'opt-in', 'details', jsonb_build_object('purposes', lifted, 'consentedAt', consented_at)));
         END IF;
     END LOOP;
@@ -228,7 +228,7 @@ LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     INSERT INTO ledger.identifier_name SELECT unnest(known_names) ORDER BY 1 ON CONFLICT DO NOTHING;
     DELETE FROM ledger.identifier_name n WHERE n.name <> ALL (known_names)
-        AND NOT EXISTS (SELECT FROM ledger.mention) AND NOT EXISTS (SELECT FROM ledger.suppression) AND NOT EXISTS (SELECT FROM ledger.erased);
+        AND NOT EXISTS (SELECT FROM ledger.subject_index) AND NOT EXISTS (SELECT FROM ledger.suppression) AND NOT EXISTS (SELECT FROM ledger.erased);
 END
 $$;
 
@@ -253,7 +253,7 @@ BEGIN
                 UNION ALL
                 SELECT '{}', (SELECT CASE WHEN c.kind = 'deletion' AND c.state IN ('closed', 'nobody-found') THEN c.closed_at END
                               FROM ledger.closed c WHERE c.id = ANY (ARRAY[m.request]))
-                FROM ledger.mention m WHERE m.person = substring(h.hash FOR 16) AND NOT m.shared AND h.overriding IS NULL
+                FROM ledger.subject_index m WHERE m.search_hash = substring(h.hash FOR 16) AND NOT m.shared AND h.overriding IS NULL
                 UNION ALL
                 -- Erasures whose records an earlier release has purged.
                 SELECT '{}', e.erased_at FROM ledger.erased e WHERE e.hash = h.hash AND h.overriding IS NULL
@@ -264,14 +264,5 @@ BEGIN
             FROM unnest(hashes) WITH ORDINALITY AS h (hash, number), ledger.match_composite_key(h.hash) x
             WHERE length(h.hash) > 32 AND (x.purposes <> '{}' OR x.erased_at IS NOT NULL)))
         FROM ledger.suppression_state t WHERE t.singleton AND t.key_fingerprint = fingerprint);
-END
-$$;
-
--- Returns the kind under which yearly reports count an opt-out. A request to limit (11 CCR 7027) has
--- the suffix `/only`, or `/combined` if it also has other purposes.
-CREATE OR REPLACE FUNCTION ledger.opt_out_category(purposes text[]) RETURNS text
-LANGUAGE plpgsql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
-BEGIN
-    RETURN CASE WHEN purposes = '{sensitive}' THEN 'opt-out/only' WHEN 'sensitive' = ANY (purposes) THEN 'opt-out/combined' ELSE 'opt-out' END;
 END
 $$;

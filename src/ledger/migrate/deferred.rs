@@ -30,7 +30,7 @@ const WORK: &[(i32, &[Work])] = &[
         12,
         &[Work::Index(
             "request_held",
-            "ledger.request (id) WHERE held",
+            "ledger.request (id) WHERE blocked_by_omission",
         )],
     ),
     (
@@ -39,7 +39,7 @@ const WORK: &[(i32, &[Work])] = &[
             // Requests without a match, and those that staff carry out.
             Work::Index(
                 "request_in_review",
-                "ledger.request (kind, deadline, id) WHERE state = 'in-review' AND NOT held",
+                "ledger.request (kind, deadline, id) WHERE state = 'in-review' AND NOT blocked_by_omission",
             ),
             // Steps whose target cannot use the request's identifiers.
             Work::Index(
@@ -50,7 +50,7 @@ const WORK: &[(i32, &[Work])] = &[
             // A step with fewer failures is only minutes old, and may still succeed.
             Work::Index(
                 "step_failing",
-                "ledger.step (lane) \
+                "ledger.step (queue) \
                  WHERE failures >= 5 AND last_failure <> 'identifier' AND state IN ('ready', 'leased', 'waiting') AND NOT settling",
             ),
             Work::Index(
@@ -94,7 +94,7 @@ const WORK: &[(i32, &[Work])] = &[
         30,
         &[Work::Index(
             "mention_shared",
-            "ledger.mention (person) WHERE shared",
+            "ledger.subject_index (search_hash) WHERE shared",
         )],
     ),
     (

@@ -146,7 +146,7 @@ async fn assert_restores(archive: &[u8], bin_dir: PathBuf) {
         assert_eq!(node.app_sql(&rows).await.as_deref(), Ok(expected));
     }
     wait_for_current_ledger(&node).await;
-    let audit = "SELECT count(*) FROM ledger.record WHERE entry::jsonb ->> 'act' = 'restored'";
+    let audit = "SELECT count(*) FROM ledger.audit_entry WHERE entry::jsonb ->> 'act' = 'restored'";
     assert_eq!(
         node.sql_in("rights-consumers", audit).await.as_deref(),
         Ok("1")

@@ -132,7 +132,8 @@ async fn measure_submission_ratio(runs: usize) -> BenchResult {
         LedgerFixture::with_targets(&sample_targets()).await,
         LedgerFixture::with_targets(&sample_targets()).await,
     );
-    let disable_search = "CREATE RULE nothing AS ON INSERT TO ledger.mention DO INSTEAD NOTHING";
+    let disable_search =
+        "CREATE RULE nothing AS ON INSERT TO ledger.subject_index DO INSTEAD NOTHING";
     without_search
         .superuser
         .batch_execute(disable_search)

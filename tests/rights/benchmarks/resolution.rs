@@ -306,7 +306,7 @@ impl Scenario {
                 .filter(|(n, _)| case_of(*n) == Case::RecycledEarly)
                 .map(|(_, id)| id),
         );
-        let backdate = "UPDATE ledger.request SET filed_at = filed_at - interval '2 days' WHERE id::text = ANY ($1)";
+        let backdate = "UPDATE ledger.request SET submitted_at = submitted_at - interval '2 days' WHERE id::text = ANY ($1)";
         self.fixture
             .superuser()
             .await
@@ -341,7 +341,7 @@ impl Scenario {
         self.run_until_idle().await;
         self.approve(&remaining, |_| Some(json!([]))).await;
 
-        let sql = "SELECT FROM ledger.request WHERE state <> 'in-review' OR held";
+        let sql = "SELECT FROM ledger.request WHERE state <> 'in-review' OR blocked_by_omission";
         assert_eq!(
             self.fixture
                 .superuser()

@@ -228,7 +228,7 @@ async fn restriction_applies_only_to_selected_account(fixture: &DeskFixture) {
     let sql = "SELECT hash FROM ledger.suppression WHERE 'processing' = ANY (purposes)";
     assert_eq!(ledger.superuser.execute(sql, &[]).await.unwrap(), 0);
     // The restriction would take effect after this consent.
-    let opt_in = "SELECT gateway.opt_in(array_agg(person), '{processing}', now(), 'website') FROM ledger.mention WHERE request = $1";
+    let opt_in = "SELECT gateway.opt_in(array_agg(search_hash), '{processing}', now(), 'website') FROM ledger.subject_index WHERE request = $1";
     let result = ledger.superuser.query_one(opt_in, &[&id]).await.unwrap();
     assert_eq!(result.get::<_, &str>(0), "pending");
     find_accounts(ledger, &[1, 2]).await;
@@ -279,7 +279,7 @@ async fn data_under_erased_account_needs_staff(fixture: &DeskFixture) {
     let evidence = json!({"found": true, "retained": [{"table": "invoice", "basis": "AO 147"}]});
     let result = AttemptResult::Done(FinalOutcome::Absent, from_value(evidence).unwrap());
     ledger.finish_next_step("shop", result).await;
-    let purge = "DELETE FROM ledger.contact; UPDATE ledger.closed SET closed_at = now() - interval '1 year'; SELECT worker.forget(1, 10)";
+    let purge = "DELETE FROM ledger.contact; UPDATE ledger.closed SET closed_at = now() - interval '1 year'; SELECT worker.purge_closed_requests(1, 10)";
     ledger.superuser.batch_execute(purge).await.unwrap();
     assert_eq!(ledger.gateway.get_request(first).await, Ok(None));
     assert_eq!(blocker(Access, "Kim@mail.example", &[8]).await, Some(first));

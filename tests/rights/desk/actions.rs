@@ -257,7 +257,7 @@ async fn action_is_applied_once_if_failover_loses_commit_response() {
         let superuser = server
             .superuser(&domicile::api::names::rights::database("w"))
             .await;
-        let sql = "SELECT count(*) FROM ledger.record WHERE request = $1";
+        let sql = "SELECT count(*) FROM ledger.audit_entry WHERE request = $1";
         let row = superuser.query_one(sql, &[&id]).await.unwrap();
         assert_eq!(row.get::<_, i64>(0), 1);
         assert_eq!(fixture.ledger.state(id).await, RequestState::Open);
@@ -267,7 +267,7 @@ async fn action_is_applied_once_if_failover_loses_commit_response() {
 
 /// Counts Ada's data accesses in the audit log.
 async fn count_data_accesses(fixture: &DeskFixture) -> i64 {
-    let sql = "SELECT count(*) FROM ledger.record \
+    let sql = "SELECT count(*) FROM ledger.audit_entry \
                WHERE entry::jsonb @> '{\"act\": \"look\", \"by\": \"user/desk:ada@example.com\"}'";
     let row = fixture.ledger.superuser.query_one(sql, &[]);
     row.await.unwrap().get(0)
@@ -340,7 +340,7 @@ async fn enforces_data_access_limit_until_another_lead_resets_it() {
         let mut fixture = DeskFixture::new().await;
         let id = fixture.ledger.submit(&canary_submission(PrivacyRequestKind::Deletion), &fixture.targets()).await;
         // Far more entries than the limit allows. The check must still respond promptly.
-        let insert_accesses = "INSERT INTO ledger.record (request, entry) \
+        let insert_accesses = "INSERT INTO ledger.audit_entry (request, entry) \
              SELECT gen_random_uuid(), '{\"act\": \"look\", \"by\": \"user/desk:ada@example.com\"}' FROM generate_series(1, 5000)";
         fixture.ledger.superuser.batch_execute(insert_accesses).await.unwrap();
         let path = format!("/requests/{id}");

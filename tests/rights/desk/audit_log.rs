@@ -103,7 +103,7 @@ async fn filters_and_paginates_audit_log() {
     with_timeout(async {
         let mut fixture = DeskFixture::new().await;
         // More entries than the desk reads from the ledger in one batch.
-        let entries = "SELECT ledger.write_down(gen_random_uuid(), CASE WHEN n > 1000 THEN 'user/ben' ELSE 'user/cy' END, '{\"act\": \"approve\"}') \
+        let entries = "SELECT ledger.append_audit_entry(gen_random_uuid(), CASE WHEN n > 1000 THEN 'user/ben' ELSE 'user/cy' END, '{\"act\": \"approve\"}') \
              FROM generate_series(1, 1060) n";
         fixture.ledger.superuser.batch_execute(entries).await.unwrap();
         fixture.set_user(auditor());

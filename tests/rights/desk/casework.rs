@@ -78,7 +78,7 @@ async fn tasks_are_completed_in_bulk(fixture: &DeskFixture) {
         post(fixture, TASKS, "").await.text.matches(CANARY).count(),
         2
     );
-    let lookups = "SELECT FROM ledger.record WHERE entry::jsonb ->> 'act' = 'look'";
+    let lookups = "SELECT FROM ledger.audit_entry WHERE entry::jsonb ->> 'act' = 'look'";
     assert_eq!(
         fixture
             .ledger
@@ -144,7 +144,7 @@ async fn upload_completes_access_request(fixture: &DeskFixture) {
     assert_eq!(fixture.send(upload(CANARY)).await.status, 303);
 
     // The desk can read a request's key at any time, so chunks require an audited download.
-    let chunks = "SELECT FROM ledger.piece p, desk.pieces(p.request, p.lane, 0, 1)";
+    let chunks = "SELECT FROM ledger.export_chunk p, desk.export_chunks(p.request, p.queue, 0, 1)";
     assert_eq!(
         fixture.ledger.superuser.execute(chunks, &[]).await.unwrap(),
         0

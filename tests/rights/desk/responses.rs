@@ -113,7 +113,8 @@ async fn refused_request_keeps_task_and_contact_until_response_is_sent() {
             assert!(!shown.text.contains("customer-six"), "{}", shown.text);
             assert_eq!(shown.headers["etag"], "\"\"");
         }
-        let audited = "SELECT count(*) FROM ledger.record WHERE entry::jsonb ->> 'act' = 'look'";
+        let audited =
+            "SELECT count(*) FROM ledger.audit_entry WHERE entry::jsonb ->> 'act' = 'look'";
         assert_eq!(
             fixture
                 .ledger
@@ -252,7 +253,7 @@ async fn overdue_request_is_extended_only_after_timely_notice() {
         let action = format!("{path}/extend");
         assert!(!fixture.get(&path).await.text.contains(&action));
 
-        let backdate = "UPDATE ledger.record SET at = at - interval '20 days'";
+        let backdate = "UPDATE ledger.audit_entry SET at = at - interval '20 days'";
         fixture
             .ledger
             .superuser
@@ -298,7 +299,7 @@ async fn each_law_counts_late_requests_by_its_own_deadline() {
         assert_eq!(fixture.metrics(Regime::EuGdpr, received).await.text, metrics.text);
 
         // A row from an earlier release has no time of response. 38 days is within the CCPA's period.
-        let old_row = "INSERT INTO ledger.tally (received, kind, regimes, answer, grounds, days, late, n) \
+        let old_row = "INSERT INTO ledger.purged_count (received, kind, regimes, answer, grounds, days, late, n) \
              VALUES ('2020-03-02T18:00Z', 'deletion', '{us-ca-ccpa,eu-gdpr}', 'whole', '{}', 38, true, 1)";
         fixture.ledger.superuser.batch_execute(old_row).await.unwrap();
         let metrics = fixture.metrics(Regime::EuGdpr, received).await;

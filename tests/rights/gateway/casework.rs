@@ -31,7 +31,7 @@ async fn staff_complete_tasks_correct_assign_and_add_notes() {
         let id = Box::pin(assignee_and_notes_are_kept(&mut ada, &mut forms)).await;
 
         let superuser = fixture.superuser().await;
-        let actions = "SELECT string_agg(entry::jsonb ->> 'act', ' ' ORDER BY id) FROM ledger.record WHERE request::text = $1";
+        let actions = "SELECT string_agg(entry::jsonb ->> 'act', ' ' ORDER BY id) FROM ledger.audit_entry WHERE request::text = $1";
         let actions: String = superuser.query_one(actions, &[&id]).await.unwrap().get(0);
         assert_eq!(actions, "file assign assign note note look");
         superuser.batch_execute("SET bytea_output = escape").await.unwrap();

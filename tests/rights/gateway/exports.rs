@@ -171,7 +171,7 @@ async fn export_is_downloaded_once_and_survives_aborted_downloads() {
             (second_download.status, second_download.problem_type()),
             (410, "archive-gone")
         );
-        let chunk_count = "SELECT count(*) FROM ledger.piece";
+        let chunk_count = "SELECT count(*) FROM ledger.export_chunk";
         let chunk_count: i64 = fixture
             .superuser()
             .await

@@ -35,8 +35,8 @@ async fn late_extension_needs_timely_notice_in_audit_log() {
             for (act, at) in &events {
                 let entry = json!({"act": act, "details": {"letter": Letter::Extension}});
                 let sql = format!(
-                    "SELECT ledger.write_down('{id}', 'ada', '{entry}'); \
-                     UPDATE ledger.record SET at = '{at}' WHERE id = (SELECT max(id) FROM ledger.record WHERE request = '{id}')"
+                    "SELECT ledger.append_audit_entry('{id}', 'ada', '{entry}'); \
+                     UPDATE ledger.audit_entry SET at = '{at}' WHERE id = (SELECT max(id) FROM ledger.audit_entry WHERE request = '{id}')"
                 );
                 superuser.batch_execute(&sql).await.unwrap();
             }

@@ -139,7 +139,7 @@ impl Scenario {
             404
         );
         let actions =
-            "SELECT string_agg(entry::jsonb ->> 'act', ' ' ORDER BY id) FROM ledger.record";
+            "SELECT string_agg(entry::jsonb ->> 'act', ' ' ORDER BY id) FROM ledger.audit_entry";
         let actions: String = self
             .fixture
             .superuser()
@@ -373,7 +373,7 @@ impl Scenario {
         let superuser = self.fixture.superuser().await;
         superuser
             .batch_execute(
-                "SELECT ledger.end_requests(array_agg(id), 'withdrawn') FROM ledger.request",
+                "SELECT ledger.close_requests(array_agg(id), 'withdrawn') FROM ledger.request",
             )
             .await
             .unwrap();

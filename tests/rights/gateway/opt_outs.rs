@@ -287,11 +287,11 @@ async fn check_opt_in(fixture: &GatewayFixture, site: &mut Website) {
     }
     // The opt-in named only the customer ID, and the lookup names only the address.
     site.assert_listed("ada", &["sensitive"]).await;
-    let sql = "SELECT request::text FROM ledger.record WHERE entry::jsonb ->> 'act' = 'opt-in' AND entry LIKE '%website%'";
+    let sql = "SELECT request::text FROM ledger.audit_entry WHERE entry::jsonb ->> 'act' = 'opt-in' AND entry LIKE '%website%'";
     let entry = fixture.superuser().await.query_one(sql, &[]).await.unwrap();
     assert_eq!(entry.get::<_, String>(0), id);
     // Each refusal told the caller that the data subject has opted out.
-    let sql = "SELECT FROM ledger.record WHERE entry::jsonb ->> 'act' = 'opt-in-refused' \
+    let sql = "SELECT FROM ledger.audit_entry WHERE entry::jsonb ->> 'act' = 'opt-in-refused' \
         AND entry LIKE '%website%' AND strpos(entry, $1) > 0";
     let refusals = fixture.superuser().await.query(sql, &[&id]).await.unwrap();
     assert_eq!(refusals.len(), 2);
@@ -348,7 +348,7 @@ async fn check_erasures_and_purge(fixture: &GatewayFixture, site: &mut Website) 
         assert!(site.status(name).await["erasedAt"].is_string());
     }
     let superuser = fixture.superuser().await;
-    let purge = "UPDATE ledger.closed SET closed_at = '2020-01-01Z'; SELECT worker.forget(1, 100)";
+    let purge = "UPDATE ledger.closed SET closed_at = '2020-01-01Z'; SELECT worker.purge_closed_requests(1, 100)";
     superuser.batch_execute(purge).await.unwrap();
     assert_eq!(
         superuser

@@ -58,7 +58,7 @@ async fn post_action(
 
 /// The audit entries of a request, as `ACTION USER`.
 async fn audit_log(fixture: &GatewayFixture, id: &str) -> Vec<String> {
-    let query = "SELECT concat_ws(' ', entry::jsonb ->> 'act', entry::jsonb ->> 'by') FROM ledger.record \
+    let query = "SELECT concat_ws(' ', entry::jsonb ->> 'act', entry::jsonb ->> 'by') FROM ledger.audit_entry \
                  WHERE request::text = $1 ORDER BY id";
     let rows = fixture
         .superuser()

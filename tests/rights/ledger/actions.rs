@@ -16,7 +16,7 @@ use crate::with_timeout;
 
 /// Returns a request's audit entries in the order in which they were written.
 async fn audit_entries(fixture: &LedgerFixture, request_id: Uuid) -> Vec<Value> {
-    let sql = "SELECT entry FROM ledger.record WHERE request = $1 ORDER BY id";
+    let sql = "SELECT entry FROM ledger.audit_entry WHERE request = $1 ORDER BY id";
     let rows = fixture.superuser.query(sql, &[&request_id]).await.unwrap();
     rows.iter()
         .map(|row| serde_json::from_str(row.get(0)).unwrap())
@@ -218,14 +218,14 @@ async fn audit_entries_are_retained_as_long_as_their_request() {
         fixture
             .superuser
             .batch_execute(
-                "UPDATE ledger.record SET at = at - interval '2 months'; \
+                "UPDATE ledger.audit_entry SET at = at - interval '2 months'; \
                  UPDATE ledger.closed SET closed_at = closed_at - interval '2 months'",
             )
             .await
             .unwrap();
         assert_eq!(fixture.worker.purge_closed_requests(1).await, Ok(1));
         assert_eq!(audit_entries(&fixture, closed).await.len(), 0);
-        let search_hashes_sql = "SELECT DISTINCT request FROM ledger.mention";
+        let search_hashes_sql = "SELECT DISTINCT request FROM ledger.subject_index";
         let remaining = fixture
             .superuser
             .query_one(search_hashes_sql, &[])
@@ -255,21 +255,21 @@ async fn subject_access_requires_committed_audit_entry_and_is_limited() {
         assert_eq!(audit_entries(&fixture, id).await.len(), 1);
 
         // A transaction that could still roll back its audit entry cannot read the identifiers.
-        let read_subject_sql = "SELECT count(*) FROM desk.person((SELECT max(id) FROM ledger.record))";
+        let read_subject_sql = "SELECT count(*) FROM desk.read_identifiers((SELECT max(id) FROM ledger.audit_entry))";
         let readable_rows = async || -> i64 { fixture.superuser.query_one(read_subject_sql, &[]).await.unwrap().get(0) };
         assert_eq!(readable_rows().await, 1);
-        let log_access_sql = format!("BEGIN; SELECT desk.look('{id}', 'ben')");
+        let log_access_sql = format!("BEGIN; SELECT desk.log_identifier_access('{id}', 'ben')");
         fixture.superuser.batch_execute(&log_access_sql).await.unwrap();
         assert_eq!(readable_rows().await, 0);
         fixture.superuser.batch_execute("SAVEPOINT s").await.unwrap();
         assert_eq!(readable_rows().await, 0);
         fixture.superuser.batch_execute("ROLLBACK").await.unwrap();
         // A ticket expires after one minute.
-        let backdate = "UPDATE ledger.record SET at = at - interval '2 minutes'";
+        let backdate = "UPDATE ledger.audit_entry SET at = at - interval '2 minutes'";
         fixture.superuser.batch_execute(backdate).await.unwrap();
         assert_eq!(readable_rows().await, 0);
 
-        let exhaust_limit = "INSERT INTO ledger.record (request, entry) \
+        let exhaust_limit = "INSERT INTO ledger.audit_entry (request, entry) \
              SELECT gen_random_uuid(), '{\"act\": \"look\", \"by\": \"ada\"}' FROM generate_series(1, 500)";
         fixture.superuser.batch_execute(exhaust_limit).await.unwrap();
         assert_eq!(console.access_subject(id, "ada").await, Ok(SubjectAccess::RateLimited));

@@ -247,7 +247,7 @@ async fn signs_entries_without_waiting_for_or_blocking_transactions() {
         let linking = fixture.postgres.superuser(&database("w")).await;
         write_audit_entries(&fixture, 1).await;
         linking
-            .batch_execute("BEGIN; SELECT ledger.link()")
+            .batch_execute("BEGIN; SELECT ledger.extend_audit_chain()")
             .await
             .unwrap();
         let concurrent_ids = write_audit_entries(&fixture, 4).await;
@@ -288,16 +288,16 @@ async fn signs_entries_without_waiting_for_or_blocking_transactions() {
 
 /// Statements that tamper with the audit entry numbered `$1`. `$2` is the number of another entry.
 const TAMPERING_SQL: [&str; 10] = [
-    "UPDATE ledger.record SET entry = replace(entry, 'ben', 'eve') WHERE number = $1",
-    "UPDATE ledger.record SET at = at + interval '1 microsecond' WHERE number = $1",
-    "UPDATE ledger.record SET number = number + 1000 WHERE number = $1",
-    "UPDATE ledger.record SET digest = sha256('') WHERE number = $1",
-    "UPDATE ledger.record SET hash = sha256('') WHERE number = $1",
-    "UPDATE ledger.record SET entry = NULL WHERE number = $1",
-    "UPDATE ledger.record SET entry = NULL, signature = NULL WHERE number = $1",
-    "UPDATE ledger.record r SET entry = o.entry FROM ledger.record o WHERE r.number = $1 AND o.number = $2",
-    "UPDATE ledger.record SET signature = '{}' WHERE number = $1",
-    "DELETE FROM ledger.record WHERE number = $1",
+    "UPDATE ledger.audit_entry SET entry = replace(entry, 'ben', 'eve') WHERE number = $1",
+    "UPDATE ledger.audit_entry SET at = at + interval '1 microsecond' WHERE number = $1",
+    "UPDATE ledger.audit_entry SET number = number + 1000 WHERE number = $1",
+    "UPDATE ledger.audit_entry SET digest = sha256('') WHERE number = $1",
+    "UPDATE ledger.audit_entry SET hash = sha256('') WHERE number = $1",
+    "UPDATE ledger.audit_entry SET entry = NULL WHERE number = $1",
+    "UPDATE ledger.audit_entry SET entry = NULL, signature = NULL WHERE number = $1",
+    "UPDATE ledger.audit_entry r SET entry = o.entry FROM ledger.audit_entry o WHERE r.number = $1 AND o.number = $2",
+    "UPDATE ledger.audit_entry SET signature = '{}' WHERE number = $1",
+    "DELETE FROM ledger.audit_entry WHERE number = $1",
 ];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -337,7 +337,7 @@ async fn verification_detects_tampering() {
         // The operator detects a truncated log and records the loss in every later signature.
         fixture
             .superuser
-            .batch_execute("DELETE FROM ledger.record WHERE number > 22")
+            .batch_execute("DELETE FROM ledger.audit_entry WHERE number > 22")
             .await
             .unwrap();
         signer.sign(&fixture.postgres).await;
@@ -362,7 +362,7 @@ async fn purge_removes_entry_text_and_keeps_chain_valid() {
         let fixture = LedgerFixture::with_targets(&two_targets()).await;
         let signer = AuditLogSigner::new();
         write_audit_entries(&fixture, 4).await;
-        let backdate = "UPDATE ledger.record SET at = at - interval '3 years'; \
+        let backdate = "UPDATE ledger.audit_entry SET at = at - interval '3 years'; \
              UPDATE ledger.closed SET closed_at = closed_at - interval '3 years'";
         fixture.superuser.batch_execute(backdate).await.unwrap();
         signer.sign(&fixture.postgres).await;
@@ -409,12 +409,13 @@ async fn each_cluster_signs_and_detects_truncation() {
         assert_eq!((former.entries, former.checkpoint.number), (5, 1));
 
         // An operator restores its own latest signature.
-        let remove = "UPDATE ledger.record SET signatures = signatures - 'east' WHERE number = 5";
+        let remove =
+            "UPDATE ledger.audit_entry SET signatures = signatures - 'east' WHERE number = 5";
         superuser.batch_execute(remove).await.unwrap();
         east.sign(postgres).await;
         assert_eq!(assert_verifies(superuser).await, verified);
 
-        let truncate = "DELETE FROM ledger.record WHERE number = 5";
+        let truncate = "DELETE FROM ledger.audit_entry WHERE number = 5";
         superuser.batch_execute(truncate).await.unwrap();
         for signer in [&west, &east] {
             assert!(!signer.has_reported_loss());
@@ -472,7 +473,7 @@ async fn restore_repeatedly(rounds: usize) {
         signer.sign(&fixture.postgres).await;
         // Entries that are not yet chained must survive the restore too.
         write_audit_entries(&fixture, 1).await;
-        let select_entries = "SELECT entry FROM ledger.record";
+        let select_entries = "SELECT entry FROM ledger.audit_entry";
         let rows = fixture.superuser.query(select_entries, &[]).await.unwrap();
         written.extend(rows.iter().map(|row| row.get::<_, String>(0)));
         restore_ledger(&fixture.postgres, &other.postgres).await;

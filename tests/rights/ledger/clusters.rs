@@ -118,7 +118,7 @@ async fn only_operators_publish_targets_while_store_has_several_clusters() {
         assert_eq!(adopt(2, "a", true).await, Ok(2));
         assert_eq!(published().await, "{a,local} desk");
         assert_eq!(adopt(3, "b", false).await, Ok(3));
-        execute("UPDATE ledger.revision SET said_at = now() - interval '1 hour'").await;
+        execute("UPDATE ledger.revision SET reported_at = now() - interval '1 hour'").await;
         for revision in [2, 3] {
             assert_eq!(adopt(revision, "stale", false).await, Ok(3));
         }

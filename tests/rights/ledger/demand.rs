@@ -40,7 +40,7 @@ impl LedgerFixture {
 
     /// Moves the time at which workers last published the targets to `seconds` from now.
     async fn set_publish_time(&self, seconds: i32) {
-        let sql = "UPDATE ledger.revision SET said_at = now() + make_interval(secs => $1)";
+        let sql = "UPDATE ledger.revision SET reported_at = now() + make_interval(secs => $1)";
         let seconds = f64::from(seconds);
         self.superuser.execute(sql, &[&seconds]).await.unwrap();
     }
@@ -278,7 +278,8 @@ async fn step_duration_is_averaged_with_exponential_decay() {
         assert_near(step_duration().await, 0.03, 4.0);
         // After 20 minutes (two half-lives), the earlier reports have a quarter of the weight of a
         // new one.
-        let backdate = "UPDATE ledger.pace SET said_at = said_at - interval '20 minutes'";
+        let backdate =
+            "UPDATE ledger.service_time SET reported_at = reported_at - interval '20 minutes'";
         fixture.superuser.batch_execute(backdate).await.unwrap();
         fixture
             .worker
@@ -323,7 +324,7 @@ async fn counts_recent_arrivals_including_finished_ones() {
                 .await
                 .unwrap();
             let after = database_time(&fixture.superuser).await;
-            let sql = "SELECT extract(epoch FROM said_at)::float8 FROM ledger.pace";
+            let sql = "SELECT extract(epoch FROM reported_at)::float8 FROM ledger.service_time";
             let reported_at: f64 = fixture.superuser.query_one(sql, &[]).await.unwrap().get(0);
             assert!(
                 (before..=after).contains(&reported_at),
@@ -332,10 +333,10 @@ async fn counts_recent_arrivals_including_finished_ones() {
         };
         report().await;
         // The count decays with the age of the report, so the test sets that age.
-        let undecayed = "UPDATE ledger.pace SET said_at = now() + interval '1 hour'";
+        let undecayed = "UPDATE ledger.service_time SET reported_at = now() + interval '1 hour'";
         fixture.superuser.batch_execute(undecayed).await.unwrap();
         assert_eq!(recent_arrivals().await, 42);
-        let decayed = "UPDATE ledger.pace SET said_at = now() - interval '10 minutes'";
+        let decayed = "UPDATE ledger.service_time SET reported_at = now() - interval '10 minutes'";
         fixture.superuser.batch_execute(decayed).await.unwrap();
         assert_eq!(recent_arrivals().await, 2);
         // The first report inserted the row. A later one must update its time.

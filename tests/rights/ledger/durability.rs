@@ -79,7 +79,7 @@ async fn acknowledged_requests_survive_sigkill() {
             .await;
         let rows = superuser
             .query(
-                "SELECT r.id, count(s.lane) FROM ledger.request r LEFT JOIN ledger.step s ON s.request = r.id GROUP BY 1",
+                "SELECT r.id, count(s.queue) FROM ledger.request r LEFT JOIN ledger.step s ON s.request = r.id GROUP BY 1",
                 &[],
             )
             .await

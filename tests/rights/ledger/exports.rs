@@ -70,7 +70,7 @@ impl LedgerFixture {
     }
 
     async fn chunk_count(&self) -> i64 {
-        let sql = "SELECT count(*) FROM ledger.piece";
+        let sql = "SELECT count(*) FROM ledger.export_chunk";
         self.superuser.query_one(sql, &[]).await.unwrap().get(0)
     }
 
@@ -107,8 +107,8 @@ async fn erasure_claim_never_returns_an_access_request() {
             let ids: Vec<Uuid> = claimed.iter().map(|c| c.step.request).collect();
             assert_eq!(ids, [old_deletion, deletion]);
             // This holds even if the export step is in the erasure queue by mistake.
-            let misroute = "UPDATE ledger.step SET lane = -lane WHERE request = $1 AND lane IN \
-                         (SELECT id FROM ledger.lane WHERE target = $2)";
+            let misroute = "UPDATE ledger.step SET queue = -queue WHERE request = $1 AND queue IN \
+                         (SELECT id FROM ledger.queue WHERE target = $2)";
             assert_eq!(fixture.superuser.execute(misroute, &[&access, &target]).await.unwrap(), 1);
             assert_eq!(claim_steps(&fixture.worker, target, 100).await, []);
             assert_eq!(claim_export(&fixture.worker, target).await, None);
@@ -256,7 +256,7 @@ async fn export_is_ready_only_when_all_chunks_are_stored() {
         let id = fixture.submit(&request_of_kind(PrivacyRequestKind::Access), &targets).await;
         let step = claim_export(&fixture.worker, "a").await.unwrap();
         assert_eq!(store(&step, 0).await, StoreChunkResult::Stored);
-        let fill_to_limit = "INSERT INTO ledger.piece SELECT $1, -1, n, decode(repeat('00', 30), 'hex') FROM generate_series(1, 4095) n";
+        let fill_to_limit = "INSERT INTO ledger.export_chunk SELECT $1, -1, n, decode(repeat('00', 30), 'hex') FROM generate_series(1, 4095) n";
         fixture.superuser.execute(fill_to_limit, &[&id]).await.unwrap();
         let chunk = [0; 40];
         let over_limit = fixture.worker.store_chunk(step.step, step.lease, 4096, &chunk).await;
@@ -405,28 +405,18 @@ async fn exports_are_counted_separately_and_mapped_for_older_clients() {
             let row = fixture.superuser.query_one(sql, &[]).await.unwrap();
             row.get::<_, Option<Value>>(0).unwrap_or_default()
         };
-        let show = async |function: &str, id| {
-            query_json(&format!("SELECT gateway.{function}('{id}')")).await
+        let read = async |id| query_json(&format!("SELECT gateway.read('{id}')")).await;
+        let view = read(ready).await;
+        assert_eq!(view["state"], "open");
+        assert_eq!(view["steps"][0].get("outcome"), None);
+        assert_eq!(read(correction).await["steps"], json!([]));
+        let legacy_counts = query_json("SELECT observer.counts()").await;
+        let [only] = &legacy_counts["requests"].as_array().unwrap()[..] else {
+            panic!("{legacy_counts}")
         };
-        for function in ["show", "read"] {
-            let view = show(function, ready).await;
-            assert_eq!(view["state"], "open", "{function}");
-            assert_eq!(view["steps"][0].get("outcome"), None, "{function}");
-            assert_eq!(show(function, correction).await["steps"], json!([]));
-        }
-        assert_eq!(show("show", correction).await["state"], "in-review");
-        let legacy_counts = query_json("SELECT observer.tally()").await;
-        let states = legacy_counts["requests"].as_array().unwrap().iter();
-        let mut states: Vec<_> = states
-            .map(|r| (r["state"].to_string(), r["count"].clone()))
-            .collect();
-        states.sort_by(|a, b| a.0.cmp(&b.0));
         assert_eq!(
-            states,
-            [
-                ("\"in-review\"".to_owned(), json!(1)),
-                ("\"open\"".to_owned(), json!(3))
-            ]
+            (&only["state"], &only["count"]),
+            (&json!("open"), &json!(4))
         );
     })
     .await;

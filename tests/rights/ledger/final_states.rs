@@ -341,7 +341,7 @@ async fn moved_target_keeps_its_steps_and_failed_steps_can_be_retried() {
             .superuser
             .batch_execute(
                 "UPDATE ledger.target SET since = now() - interval '6 minutes'; \
-                 UPDATE ledger.finding SET looked_at = now() - interval '6 minutes'",
+                 UPDATE ledger.finding SET scanned_at = now() - interval '6 minutes'",
             )
             .await
             .unwrap();

@@ -316,7 +316,7 @@ async fn erasure_waits_for_another_lookup_after_an_hour() {
         fixture.submit(&submission, &targets).await;
         let found = json!({"evidence": {"found": true, "accounts": 1}});
         finish_lookup(&fixture, "a", found.clone()).await;
-        let age = "UPDATE ledger.target SET ruled_at = ruled_at - interval '2 hours'; \
+        let age = "UPDATE ledger.target SET rules_changed_at = rules_changed_at - interval '2 hours'; \
             UPDATE ledger.step SET finished_at = finished_at - interval '61 minutes'";
         fixture.superuser.batch_execute(age).await.unwrap();
         for target in ["a", "b"] {

@@ -57,7 +57,7 @@ async fn role_can_call_only_its_own_functions() {
              UNION ALL SELECT proname::text FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace \
              WHERE nspname IN ('ledger', 'gateway', 'worker', 'observer', 'desk', 'staff', 'shared') \
              AND (pg_get_userbyid(proowner) <> 'rights-con-sumers-owner' \
-                  OR NOT EXISTS (SELECT FROM unnest(proconfig) c WHERE c LIKE 'search_path=pg_catalog, pg_temp'))",
+                  OR (prosecdef OR prosqlbody IS NULL) AND NOT EXISTS (SELECT FROM unnest(proconfig) c WHERE c LIKE 'search_path=pg_catalog, pg_temp'))",
         )
         .await;
         assert_eq!(violations, Vec::<String>::new());
@@ -107,9 +107,9 @@ async fn role_can_call_only_its_own_functions() {
             for sql in [
                 "SELECT gateway.read('00000000-0000-7000-8000-000000000000')",
                 "SELECT * FROM worker.claim('t', 'r', 'w', 1, 1)",
-                "SELECT worker.forget(1, 1)",
+                "SELECT worker.purge_closed_requests(1, 1)",
                 "SELECT observer.counts()",
-                "SELECT worker.pace('t', 'r', 1, 1, 1, 1)",
+                "SELECT worker.report_batch_stats('t', 'r', 1, 1, 1, 1)",
                 "SELECT observer.demand()",
                 "SELECT desk.view('00000000-0000-7000-8000-000000000000')",
             ] {
@@ -117,7 +117,7 @@ async fn role_can_call_only_its_own_functions() {
                 assert_eq!(sqlstate(&session, sql).await, expected, "{name}: {sql}");
             }
             for sql in [
-                "SELECT ledger.end_requests('{}', 'closed')".to_owned(),
+                "SELECT ledger.close_requests('{}', 'closed')".to_owned(),
                 "CREATE TABLE public.t ()".to_owned(),
                 "CREATE TEMP TABLE t ()".to_owned(),
                 "CREATE SCHEMA s".to_owned(),

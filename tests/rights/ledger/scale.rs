@@ -15,21 +15,21 @@ pub async fn seed_requests(superuser: &Client, leased: u32, waiting: u32, ready:
     let open = leased + waiting + ready;
     superuser.batch_execute(&format!(
         "SET synchronous_commit = off; \
-         INSERT INTO ledger.lane (target, regions) VALUES ('crm', '{{here}}'), ('cache', '{{here}}'); \
+         INSERT INTO ledger.queue (target, regions) VALUES ('crm', '{{here}}'), ('cache', '{{here}}'); \
          INSERT INTO ledger.request (id, kind, regimes, channel, state, received_at, answer_by, subject, idempotency, \
-             content, epoch, wrapped_key, sealed, names, hashes) \
+             content, epoch, wrapped_key, ciphertext, names, hashes) \
          SELECT ('00000000-0000-7000-8000-' || lpad(to_hex(n), 12, '0'))::uuid, 'deletion', '{{eu-gdpr}}', 'api', 'open', \
              now(), now() + interval '30 days' + n * interval '1 ms', sha256(n::text::bytea), sha256(n::text::bytea), \
              sha256('x'), current_date - n % 3, decode(repeat('ab', 61), 'hex'), decode(repeat('cd', 93), 'hex'), \
              '{{email}}', sha256(n::text::bytea) \
          FROM generate_series(1, {open}) n; \
-         INSERT INTO ledger.step (request, lane, state, deadline, received_at, due_at, lease, worker, attempts, failures, last_failure) \
+         INSERT INTO ledger.step (request, queue, state, deadline, received_at, due_at, lease, worker, attempts, failures, last_failure) \
          SELECT id, 1, CASE WHEN n <= {leased} THEN 'leased' WHEN n <= {leased} + {waiting} THEN 'waiting' ELSE 'ready' END, \
              deadline, received_at, CASE WHEN n <= {leased} + {waiting} THEN now() + interval '1 hour' END, \
              CASE WHEN n <= {leased} THEN gen_random_uuid() END, CASE WHEN n <= {leased} THEN 'w' END, 1, \
              CASE WHEN n > {leased} AND n <= {leased} + {waiting} THEN 1 ELSE 0 END, 'unreachable' \
          FROM (SELECT *, row_number() OVER (ORDER BY id) AS n FROM ledger.request) r; \
-         INSERT INTO ledger.closed (id, kind, regimes, channel, state, received_at, filed_at, answer_by, subject, \
+         INSERT INTO ledger.closed (id, kind, regimes, channel, state, received_at, submitted_at, answer_by, subject, \
              idempotency, content, closed_at, steps) \
          SELECT ('00000000-0000-7000-9000-' || lpad(to_hex(n), 12, '0'))::uuid, 'deletion', '{{eu-gdpr}}', 'api', 'closed', \
              now() - interval '1 year', now() - interval '1 year', now() - interval '11 months', sha256(n::text::bytea), \
@@ -45,7 +45,7 @@ pub async fn seed_requests(superuser: &Client, leased: u32, waiting: u32, ready:
 
 /// Fills the search index. It is separate from `seed_requests`, because ledgers of earlier releases
 /// lack the table.
-const SEED_SEARCH_HASHES_SQL: &str = "INSERT INTO ledger.mention (request, person) SELECT id, substring(hashes FOR 16) FROM ledger.request";
+const SEED_SEARCH_HASHES_SQL: &str = "INSERT INTO ledger.subject_index (request, search_hash) SELECT id, substring(hashes FOR 16) FROM ledger.request";
 
 /// Runs `sql` in a transaction that is rolled back. Returns each table's name, sequential scans and
 /// rows read.
@@ -88,10 +88,10 @@ async fn worker_plans_from_almost_empty_ledger_do_not_scan_backlog() {
              FROM worker.claim('crm', 'here', 'w', 10, 30)";
         const BACKLOG_SQL: &str = "WITH added AS ( \
                  INSERT INTO ledger.request (id, kind, regimes, channel, state, received_at, answer_by, subject, content, epoch, \
-                     wrapped_key, sealed, names, hashes) \
+                     wrapped_key, ciphertext, names, hashes) \
                  SELECT gen_random_uuid(), kind, regimes, channel, state, received_at, answer_by, subject, content, epoch, \
-                     wrapped_key, sealed, names, hashes FROM ledger.request, generate_series(1, 1000) RETURNING *) \
-             INSERT INTO ledger.step (request, lane, state, deadline, received_at) SELECT id, 1, 'ready', deadline, received_at FROM added";
+                     wrapped_key, ciphertext, names, hashes FROM ledger.request, generate_series(1, 1000) RETURNING *) \
+             INSERT INTO ledger.step (request, queue, state, deadline, received_at) SELECT id, 1, 'ready', deadline, received_at FROM added";
         let fixture = PostgresFixture::start(&[("autovacuum", "off")]).await;
         let mut superuser = fixture.create_ledger("w").await;
         seed_requests(&superuser, 0, 0, 1, 0).await;
@@ -148,7 +148,7 @@ async fn queries_do_not_scan_closed_leased_or_backed_off_rows() {
                 // With response tracking, each of the 50 requests reads back its own closed row.
                 ("finish", finish_sql, 300, 300, 50),
                 ("submit", &submit_sql, 20, 10, 10),
-                ("read", &format!("SELECT gateway.show({id_literal})"), 2, 2, 1),
+                ("read", &format!("SELECT gateway.view({id_literal})"), 2, 2, 1),
                 ("withdraw", &format!("SELECT gateway.withdraw({id_literal})"), 5, 10, 1),
                 (
                     "list",
@@ -160,7 +160,7 @@ async fn queries_do_not_scan_closed_leased_or_backed_off_rows() {
                 ),
                 (
                     "list closed requests",
-                    "SELECT * FROM gateway.list_ended('closed', now() - interval '364 days 20 hours', \
+                    "SELECT * FROM gateway.list_closed('closed', now() - interval '364 days 20 hours', \
                      '00000000-0000-0000-0000-000000000000', 50)",
                     0,
                     0,
@@ -176,7 +176,7 @@ async fn queries_do_not_scan_closed_leased_or_backed_off_rows() {
                 ),
                 (
                     "list at the desk",
-                    "SELECT desk.open('{awaiting-approval,open,in-review,ready}', NULL, 'infinity', '-infinity', \
+                    "SELECT desk.list_open('{awaiting-approval,open,in-review,ready}', NULL, 'infinity', '-infinity', \
                      '00000000-0000-0000-0000-000000000000', 50)",
                     150,
                     120,
@@ -184,7 +184,7 @@ async fn queries_do_not_scan_closed_leased_or_backed_off_rows() {
                 ),
                 (
                     "list of corrections",
-                    "SELECT desk.open('{open,in-review}', 'correction', 'infinity', '-infinity', \
+                    "SELECT desk.list_open('{open,in-review}', 'correction', 'infinity', '-infinity', \
                      '00000000-0000-0000-0000-000000000000', 50)",
                     0,
                     0,
@@ -192,14 +192,14 @@ async fn queries_do_not_scan_closed_leased_or_backed_off_rows() {
                 ),
                 (
                     "list recently closed requests",
-                    "SELECT desk.ended('{closed,withdrawn}', NULL, 'infinity', 'ffffffff-ffff-ffff-ffff-ffffffffffff', 50)",
+                    "SELECT desk.list_closed('{closed,withdrawn}', NULL, 'infinity', 'ffffffff-ffff-ffff-ffff-ffffffffffff', 50)",
                     0,
                     0,
                     110,
                 ),
                 (
                     "list closed corrections",
-                    "SELECT desk.ended('{closed,withdrawn}', 'correction', 'infinity', 'ffffffff-ffff-ffff-ffff-ffffffffffff', 50)",
+                    "SELECT desk.list_closed('{closed,withdrawn}', 'correction', 'infinity', 'ffffffff-ffff-ffff-ffff-ffffffffffff', 50)",
                     0,
                     0,
                     0,
@@ -216,11 +216,11 @@ async fn queries_do_not_scan_closed_leased_or_backed_off_rows() {
                 ("search for a subject", "SELECT desk.search(ARRAY[sha256('7')], 'ada')", 0, 0, 0),
                 // This skips over leased steps. In practice, few leases end later than the backoff
                 // of a waiting step.
-                ("retry failed steps", "SELECT worker.hurry('crm', 100)", 0, 20_400, 0),
-                ("close unreadable requests, none match", "SELECT worker.give_up(NULL, now() - interval '9 days', 100)", 0, 0, 0),
-                ("close unreadable requests of an unused epoch", "SELECT worker.give_up(current_date - 9, now(), 100)", 0, 0, 0),
-                ("purge", "SELECT worker.forget(11, 100)", 0, 0, 400),
-                ("purge, none match", "SELECT worker.forget(24, 100)", 0, 0, 0),
+                ("retry failed steps", "SELECT worker.retry_failed_steps('crm', 100)", 0, 20_400, 0),
+                ("close unreadable requests, none match", "SELECT worker.close_unreadable_requests(NULL, now() - interval '9 days', 100)", 0, 0, 0),
+                ("close unreadable requests of an unused epoch", "SELECT worker.close_unreadable_requests(current_date - 9, now(), 100)", 0, 0, 0),
+                ("purge", "SELECT worker.purge_closed_requests(11, 100)", 0, 0, 400),
+                ("purge, none match", "SELECT worker.purge_closed_requests(24, 100)", 0, 0, 0),
             ] {
                 let stats = measure_table_access(&mut superuser.client, sql).await;
                 for (table, max_rows) in [("request", request), ("step", step), ("closed", closed)] {
@@ -249,7 +249,7 @@ async fn counts_read_only_a_few_contacts_per_epoch() {
         let fixture = PostgresFixture::start(&[("autovacuum", "off")]).await;
         let mut superuser = fixture.create_ledger("w").await;
         // The keys of three days are in use. All contacts of the oldest day have expired.
-        let contacts = "INSERT INTO ledger.contact (request, due_at, expires_at, epoch, wrapped_key, sealed, encrypted_at) \
+        let contacts = "INSERT INTO ledger.contact (request, due_at, expires_at, epoch, wrapped_key, ciphertext, encrypted_at) \
              SELECT gen_random_uuid(), now(), now() + (1.5 - n % 3) * interval '1 day', current_date - n % 3, \
                  repeat('k', 61)::bytea, repeat('s', 93)::bytea, now() \
              FROM generate_series(1, 10000) n";

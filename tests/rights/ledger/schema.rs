@@ -3,6 +3,9 @@
 use domicile::api::names::rights::{Role, database};
 use domicile::ledger::migrate::SCHEMA_VERSION;
 use domicile::ledger::{LedgerError, MigrationOutcome, migrate, roles};
+use domicile::requests::model::PrivacyRequestKind;
+use domicile::requests::operations::Operation;
+use serde_json::{Value, json};
 
 use super::fixture::*;
 use super::{REGION, absent_result, claim_steps};
@@ -185,9 +188,9 @@ async fn constraints_reject_invalid_states() {
             "UPDATE ledger.request SET extended_to = answer_by - interval '1 day', extension_reason = 'x'",
         )
         .await;
-        let insert_closed = "INSERT INTO ledger.closed (id, kind, regimes, channel, state, received_at, filed_at, answer_by, \
+        let insert_closed = "INSERT INTO ledger.closed (id, kind, regimes, channel, state, received_at, submitted_at, answer_by, \
              subject, content, steps) \
-             SELECT gen_random_uuid(), kind, regimes, channel, STATE, received_at, filed_at, answer_by, subject, \
+             SELECT gen_random_uuid(), kind, regimes, channel, STATE, received_at, submitted_at, answer_by, subject, \
              content, STEPS FROM ledger.request LIMIT 1";
         let steps = [
             "'[]'",
@@ -216,7 +219,7 @@ async fn constraints_reject_invalid_states() {
         let columns: i64 = superuser
             .query_one(
                 "SELECT count(*) FROM pg_attribute WHERE attrelid = 'ledger.closed'::regclass \
-                 AND attname IN ('wrapped_key', 'sealed', 'names', 'hashes', 'epoch')",
+                 AND attname IN ('wrapped_key', 'ciphertext', 'names', 'hashes', 'epoch')",
                 &[],
             )
             .await
@@ -242,4 +245,40 @@ async fn previous_release_can_use_current_schema() {
         );
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn schema_file_and_request_kinds_match_a_new_ledger() {
+    const PATH: &str = "src/ledger/schema.sql";
+    let fixture = PostgresFixture::start(&[]).await;
+    let superuser = fixture.create_ledger("w").await;
+    let described = superuser.query_one(include_str!("describe_schema.sql"), &[]);
+    let schema: String = described.await.unwrap().get(0);
+    match std::env::var("DOMICILE_GENERATE_INTO") {
+        Ok(checkout) => std::fs::write(format!("{checkout}/{PATH}"), &schema).unwrap(),
+        Err(_) => assert!(
+            std::fs::read_to_string(PATH).unwrap() == schema,
+            "{PATH} is outdated; run DOMICILE_GENERATE_INTO=$PWD scripts/cargo test --test rights -- schema_file"
+        ),
+    }
+
+    let expected = PrivacyRequestKind::ALL.map(|kind| {
+        let properties = json!({"operation": Operation::of(kind), "manual": kind.is_manual()});
+        (kind.to_string(), properties)
+    });
+    let kinds = superuser.query_one("SELECT ledger.request_kinds()", &[]);
+    assert_eq!(
+        kinds.await.unwrap().get::<_, Value>(0),
+        Value::from_iter(expected)
+    );
+    let check = schema
+        .lines()
+        .find(|line| line.contains("CHECK (kind = ANY"))
+        .unwrap();
+    for kind in PrivacyRequestKind::ALL {
+        assert!(
+            check.contains(&format!("'{kind}'")),
+            "{kind} needs a migration of {check}"
+        );
+    }
 }

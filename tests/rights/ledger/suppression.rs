@@ -30,7 +30,7 @@ async fn upgrade_lists_earlier_opt_outs_and_opt_in_spares_other_accounts() {
             submit(&superuser, name).await;
         }
         let decide = "SELECT gateway.conclude(md5('purged')::uuid, 'ada', 'done'); \
-            UPDATE ledger.closed SET closed_at = '2020-01-01Z'; SELECT worker.forget(1, 10); \
+            UPDATE ledger.closed SET closed_at = '2020-01-01Z'; SELECT worker.purge_closed_requests(1, 10); \
             SELECT gateway.conclude(md5(outcome)::uuid, 'ada', outcome) FROM unnest(ARRAY['done', 'refused']) outcome; \
             SELECT gateway.withdraw(md5('withdrawn')::uuid)";
         superuser.batch_execute(decide).await.unwrap();
@@ -41,8 +41,8 @@ async fn upgrade_lists_earlier_opt_outs_and_opt_in_spares_other_accounts() {
         assert_eq!(superuser.execute(has_gap, &[]).await.unwrap(), 1);
 
         submit(&superuser, "family").await;
-        let resolve = "INSERT INTO ledger.step (request, lane, state, deadline, received_at) \
-            SELECT md5('family')::uuid, ledger.operation_lane(max(id), 'resolve'), 'ready', now(), now() FROM ledger.lane; \
+        let resolve = "INSERT INTO ledger.step (request, queue, state, deadline, received_at) \
+            SELECT md5('family')::uuid, ledger.operation_queue(max(id), 'resolve'), 'ready', now(), now() FROM ledger.queue; \
             SELECT worker.finish_resolutions(jsonb_build_array(to_jsonb(c) || jsonb_build_object( \
                 'evidence', '{\"found\": true, \"accounts\": 2}'::jsonb, 'identifiers', c.sealed, 'names', ARRAY['id'], 'hashes', sha256('ada'), \
                 'search_hashes', ARRAY[substring(sha256('ada') FOR 16), substring(sha256('ben') FOR 16)]))) \

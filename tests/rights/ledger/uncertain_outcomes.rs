@@ -360,7 +360,7 @@ async fn older_worker_result_counts_only_after_rules_have_propagated() {
         let step = &fixture.get_request(id).await.steps[0];
         assert_eq!(step.state, StepState::Waiting);
         assert!(step.due_at.unwrap() > Timestamp::now() + Duration::from_secs(60));
-        let sql = "UPDATE ledger.target SET ruled_at = ruled_at - interval '2 minutes'; \
+        let sql = "UPDATE ledger.target SET rules_changed_at = rules_changed_at - interval '2 minutes'; \
                    UPDATE ledger.step SET due_at = now() WHERE state = 'waiting'";
         fixture.superuser.batch_execute(sql).await.unwrap();
         finish_as_older_worker().await;
@@ -468,7 +468,7 @@ async fn accepts_older_revision_once_newer_one_is_no_longer_published() {
         fixture.worker.publish_targets(9, &targets).await.unwrap();
         for (minutes, expected) in [(4, 2), (6, 1)] {
             let sql = format!(
-                "UPDATE ledger.revision SET said_at = now() - interval '{minutes} minutes'"
+                "UPDATE ledger.revision SET reported_at = now() - interval '{minutes} minutes'"
             );
             fixture.superuser.batch_execute(&sql).await.unwrap();
             fixture

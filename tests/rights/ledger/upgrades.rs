@@ -16,7 +16,8 @@ use super::{LEASE_DURATION, REGION, step_result};
 use crate::with_timeout;
 
 /// The SQL functions that each release calls, by schema version (commits 1344a96, 79ec0e4,
-/// 19dc5ed and 62968f6f). `compatible_since` guarantees that they still exist.
+/// 19dc5ed and 62968f6f). `compatible_since` guarantees that they still exist. Operators call
+/// `observer.tally` only if `observer.census` is missing.
 const FUNCTIONS_BY_RELEASE: [(usize, &str); 4] = [
     (
         5,
@@ -37,7 +38,7 @@ const FUNCTIONS_BY_RELEASE: [(usize, &str); 4] = [
          desk.permit desk.person desk.pieces desk.record desk.register desk.sample desk.search desk.stopped desk.take_in \
          desk.to_do desk.view gateway.act gateway.archive gateway.list_ended gateway.list_open gateway.pieces \
          gateway.record gateway.retire gateway.take_in gateway.view observer.census observer.demand observer.head \
-         observer.omissions observer.sign observer.tally observer.targets shared.version worker.accept worker.adopt \
+         observer.omissions observer.sign observer.targets shared.version worker.accept worker.adopt \
          worker.claim worker.claim_export worker.conclude worker.deliver worker.expire worker.forget worker.give_up \
          worker.hurry worker.keep worker.pace worker.renew worker.resume worker.survey worker.tell",
     ),
@@ -49,7 +50,7 @@ const FUNCTIONS_BY_RELEASE: [(usize, &str); 4] = [
          gateway.list_ended gateway.list_open gateway.look_up gateway.opt_in gateway.pieces gateway.register_hash_key \
          gateway.retire gateway.submit gateway.view observer.adopt observer.adopt_operations observer.are_keys_pinned \
          observer.census observer.demand observer.head observer.omissions observer.pin_keys observer.rules_digests observer.sign \
-         observer.sign_for_cluster observer.tally observer.targets shared.require_pinned_keys shared.version staff.add_note \
+         observer.sign_for_cluster observer.targets shared.require_pinned_keys shared.version staff.add_note \
          staff.assign staff.assigned_requests staff.case_files staff.complete_tasks staff.confirm_targets staff.enter_correction \
          staff.export_queue staff.has_any_identifier staff.legal_holds staff.log_access staff.place_hold staff.record_exception \
          staff.release_hold staff.request_key staff.review_hold staff.select_accounts staff.tasks staff.upload_export \
@@ -96,16 +97,16 @@ async fn upgraded_schema_equals_new_schema() {
             assert_eq!(before.len(), functions.len(), "{before:?}");
             let from = i32::try_from(version).unwrap();
             // Add an obsolete function, one with another result type, and one with another
-            // parameter name. The last two already exist in version 22.
-            if version < 22 { superuser.batch_execute(&format!(
+            // parameter name.
+            superuser.batch_execute(&format!(
                 "SET ROLE \"rights-{workflow}-owner\"; \
                  CREATE FUNCTION worker.gone(integer) RETURNS integer LANGUAGE sql AS 'SELECT 1'; \
-                 CREATE FUNCTION ledger.name_of(finding jsonb) RETURNS jsonb LANGUAGE sql AS 'SELECT $1'; \
-                 CREATE FUNCTION worker.resume(number integer) RETURNS integer LANGUAGE sql AS 'SELECT 1'; \
+                 CREATE FUNCTION ledger.omission_name(finding jsonb) RETURNS jsonb LANGUAGE sql AS 'SELECT $1'; \
+                 CREATE FUNCTION worker.resume_blocked_requests(number integer) RETURNS integer LANGUAGE sql AS 'SELECT 1'; \
                  RESET ROLE"
             ))
             .await
-            .unwrap(); }
+            .unwrap();
             fixture.upgrade(&mut superuser, &workflow, from).await;
             let upgraded = dump_schema(&fixture, &workflow).await;
             for (line, (a, b)) in upgraded.lines().zip(expected.lines()).enumerate() {

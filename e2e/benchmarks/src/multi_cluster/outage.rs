@@ -104,7 +104,7 @@ pub async fn find_violations(
 ) -> Result<Vec<String>> {
     phase("waiting for all requests to close");
     let primary = poll("all requests to close", || async {
-        let sql = "SELECT r.state, s.lane, s.state, s.last_failure, count(*) \
+        let sql = "SELECT r.state, s.queue, s.state, s.last_failure, count(*) \
                    FROM ledger.request r LEFT JOIN ledger.step s ON s.request = r.id GROUP BY 1, 2, 3, 4";
         let primary = fixture.primary(0).await?;
         let open = fixture.query_ledger(primary, sql).await?;

@@ -49,12 +49,12 @@ const BACKDATE_SQL: &str = "
     spans AS (
         SELECT id, received_at, closed_at AS until FROM ledger.closed
         UNION ALL SELECT id, received_at, least(now(), received_at + interval '187 minutes') FROM ledger.request),
-    removed AS (DELETE FROM ledger.record RETURNING id, request, entry),
+    removed AS (DELETE FROM ledger.audit_entry RETURNING id, request, entry),
     timed AS (
         SELECT r.id, r.request, r.entry,
                s.received_at + (s.until - s.received_at) * percent_rank() OVER (PARTITION BY r.request ORDER BY r.id) AS at
         FROM removed r JOIN spans s ON s.id = r.request)
-    INSERT INTO ledger.record (at, request, entry)
+    INSERT INTO ledger.audit_entry (at, request, entry)
     SELECT at, request, jsonb_set(entry::jsonb, '{at}', to_jsonb(at))::text FROM timed ORDER BY at, id";
 
 fn hours_ago(hours: i64) -> Timestamp {

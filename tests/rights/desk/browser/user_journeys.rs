@@ -149,7 +149,7 @@ impl UserJourneys {
         open_task(browser, "Deliver export", id).await;
         activate(browser, "Download export").await;
         wait_until("the export is downloaded", async || {
-            let sql = "SELECT count(*) FROM ledger.record WHERE request = $1 AND entry::jsonb ->> 'act' = 'fetch'";
+            let sql = "SELECT count(*) FROM ledger.audit_entry WHERE request = $1 AND entry::jsonb ->> 'act' = 'fetch'";
             let row = self.fixture.ledger.superuser.query_one(sql, &[&id]).await;
             row.unwrap().get::<_, i64>(0) == 1
         })
@@ -245,7 +245,7 @@ impl UserJourneys {
 
     /// Resets the data access limit of a colleague who has reached it.
     async fn reset_access_limit(&self) {
-        let insert_accesses = "INSERT INTO ledger.record (request, entry) \
+        let insert_accesses = "INSERT INTO ledger.audit_entry (request, entry) \
              SELECT gen_random_uuid(), '{\"act\": \"look\", \"by\": \"user/desk:ben@example.com\"}' FROM generate_series(1, 500)";
         self.fixture
             .ledger

@@ -65,8 +65,8 @@ pub(super) async fn check_composite_identifiers(fixture: &GatewayFixture) {
     assert_eq!(list_customers(site, "erasedAt").await, "A2 B1");
     // Identity resolution marks the shop as shared together with an address. Only the shops differ
     // from their spellings in ledger.erased.
-    let purge = "UPDATE ledger.mention SET shared = person NOT IN (SELECT substring(hash FOR 16) FROM ledger.erased); \
-        UPDATE ledger.closed SET closed_at = '2020-01-01Z'; SELECT worker.forget(1, 100)";
+    let purge = "UPDATE ledger.subject_index SET shared = search_hash NOT IN (SELECT substring(hash FOR 16) FROM ledger.erased); \
+        UPDATE ledger.closed SET closed_at = '2020-01-01Z'; SELECT worker.purge_closed_requests(1, 100)";
     superuser.batch_execute(purge).await.unwrap();
     assert_eq!(list_customers(site, "erasedAt").await, "A2 B1");
 }

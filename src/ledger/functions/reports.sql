@@ -1,7 +1,16 @@
 -- Yearly statistics and the request register, for statutory reports and auditors. The results
 -- contain no personal data of data subjects.
 
--- Classifies closed requests as yearly reports count them: the `wanted` requests or, if that is
+-- Returns the kind under which yearly reports count an opt-out. A request to limit (11 CCR 7027) has
+-- the suffix `/only`, or `/combined` if it also has other purposes.
+CREATE OR REPLACE FUNCTION ledger.opt_out_category(purposes text[]) RETURNS text
+LANGUAGE plpgsql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN CASE WHEN purposes = '{sensitive}' THEN 'opt-out/only' WHEN 'sensitive' = ANY (purposes) THEN 'opt-out/combined' ELSE 'opt-out' END;
+END
+$$;
+
+-- Classifies closed requests as yearly reports count them: the `request_ids` requests or, if that is
 -- null, all that were received in the given range. `answer` is one of:
 --   whole      complied with in full
 --   part       a law or an accepted omission retains some data; `grounds` has the reasons
@@ -16,7 +25,7 @@
 -- `late` refers to the earliest deadline of the request's laws. For a late request under several
 -- laws, `answered` (the hour of the response, or the current hour without one) and `extended` let
 -- the caller decide under which of them it is late.
-CREATE OR REPLACE FUNCTION ledger.tallied(wanted uuid[], begins timestamptz, ends timestamptz)
+CREATE OR REPLACE FUNCTION ledger.classify_closed(request_ids uuid[], begins timestamptz, ends timestamptz)
 RETURNS TABLE (id uuid, received timestamptz, kind text, regimes text[], answer text, reason text, grounds text[], days integer, late boolean,
                answered timestamptz, extended boolean)
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET jit = off AS $$
@@ -50,30 +59,30 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET jit = off AS $$
                                      || @.omissions[*].accepted.reason == "KeptKnowingly")' THEN 'part'
             ELSE 'whole' END AS answer
         FROM (
-            SELECT * FROM ledger.closed q WHERE q.id = ANY (wanted)
+            SELECT * FROM ledger.closed q WHERE q.id = ANY (request_ids)
             UNION ALL
-            SELECT * FROM ledger.closed q WHERE wanted IS NULL AND q.received_at >= begins AND q.received_at < ends) x
+            SELECT * FROM ledger.closed q WHERE request_ids IS NULL AND q.received_at >= begins AND q.received_at < ends) x
         CROSS JOIN LATERAL (SELECT CASE WHEN x.response_required THEN x.responded_at ELSE x.closed_at END) a (answered_at)
         -- OFFSET 0 makes `answer` be computed once per row, however often it is referenced.
         OFFSET 0) c
 $$;
 
--- Counts a year's requests by law and by the attributes of ledger.tallied. `open` means that there
+-- Counts a year's requests by law and by the attributes of ledger.classify_closed. `open` means that there
 -- is no response yet. Each law has its own date range, and the empty law stands for all requests.
--- Purged requests are counted from ledger.tally. Appeals count only under the pseudo-law `appeals`.
-CREATE OR REPLACE FUNCTION desk.figures(laws text[], begins timestamptz[], ends timestamptz[]) RETURNS jsonb
+-- Purged requests are counted from ledger.purged_count. Appeals count only under the pseudo-law `appeals`.
+CREATE OR REPLACE FUNCTION desk.compliance_metrics(laws text[], begins timestamptz[], ends timestamptz[]) RETURNS jsonb
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off AS $$
     WITH
     years AS MATERIALIZED (SELECT * FROM unnest(laws, begins, ends) AS y (law, begins, ends)),
     span AS MATERIALIZED (SELECT min(y.begins) AS begins, max(y.ends) AS ends FROM years y),
     counted AS (
         SELECT t.received, t.kind, t.regimes, t.answer, t.reason, t.grounds, t.days, t.late, 1 AS n, t.answered, t.extended
-        FROM span s CROSS JOIN LATERAL ledger.tallied(NULL, s.begins, s.ends) t
+        FROM span s CROSS JOIN LATERAL ledger.classify_closed(NULL, s.begins, s.ends) t
         UNION ALL
         SELECT t.received, t.kind, t.regimes, t.answer, t.reason, t.grounds, t.days, t.late, t.n,
                -- Rows from earlier releases have only `days`, which gives the latest possible hour.
                coalesce(t.answered, t.received + make_interval(hours => 24 * t.days)), coalesce(t.extended, false)
-        FROM ledger.tally t
+        FROM ledger.purged_count t
         WHERE t.received >= (SELECT s.begins FROM span s) AND t.received < (SELECT s.ends FROM span s)
         UNION ALL
         SELECT date_trunc('hour', r.received_at, 'UTC'), CASE r.kind WHEN 'opt-out' THEN ledger.opt_out_category(r.purposes) ELSE r.kind END,
@@ -93,7 +102,7 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET j
 $$;
 
 -- Formats requests as register entries, in ID order.
-CREATE OR REPLACE FUNCTION ledger.registered(wanted uuid[]) RETURNS jsonb
+CREATE OR REPLACE FUNCTION ledger.register_entries(request_ids uuid[]) RETURNS jsonb
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp
 SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off SET enable_mergejoin = off AS $$
     SELECT coalesce(jsonb_agg(jsonb_strip_nulls(x.entry || jsonb_build_object(
@@ -101,10 +110,10 @@ SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off S
         SELECT r.id, jsonb_build_object(
             'id', r.id, 'kind', r.kind, 'regimes', to_jsonb(r.regimes), 'channel', r.channel, 'received_at', r.received_at,
             'deadline', r.deadline, 'extension_reason', r.extension_reason, 'answer', 'open', 'late', r.deadline < now(),
-            'systems', (SELECT coalesce(jsonb_agg(l.target ORDER BY l.target), '[]')
-                        FROM ledger.step s JOIN ledger.lane l ON l.id = s.lane
-                        WHERE s.request = r.id AND s.outcome <> 'retired' AND l.operation <> 'resolve')) AS entry
-        FROM ledger.request r WHERE r.id = ANY (wanted)
+            'systems', (SELECT coalesce(jsonb_agg(q.target ORDER BY q.target), '[]')
+                        FROM ledger.step s JOIN ledger.queue q ON q.id = s.queue
+                        WHERE s.request = r.id AND s.outcome <> 'retired' AND q.operation <> 'resolve')) AS entry
+        FROM ledger.request r WHERE r.id = ANY (request_ids)
         UNION ALL
         SELECT c.id, jsonb_build_object(
             'id', c.id, 'kind', c.kind, 'regimes', to_jsonb(c.regimes), 'channel', c.channel, 'received_at', c.received_at,
@@ -112,33 +121,33 @@ SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off S
             'responded_at', c.responded_at,
             'answer', t.answer, 'reason', t.reason, 'grounds', to_jsonb(t.grounds), 'days', t.days, 'late', t.late,
             'systems', jsonb_path_query_array(c.steps, '$[*] ? (@.outcome.outcome != "retired" && !(@.operation == "resolve")).target'))
-        FROM ledger.tallied(wanted, NULL, NULL) t JOIN ledger.closed c ON c.id = t.id) x
+        FROM ledger.classify_closed(request_ids, NULL, NULL) t JOIN ledger.closed c ON c.id = t.id) x
 $$;
 
--- Scans up to `most` requests after the ID `after`, and returns the register entries of those
+-- Scans up to `max_rows` requests after the ID `after_id`, and returns the register entries of those
 -- received in the range. `next` is the cursor for the next page. A request keeps its ID when it
 -- closes, so it appears exactly once however slowly the pages are read.
-CREATE OR REPLACE FUNCTION desk.register(begins timestamptz, ends timestamptz, after uuid, most integer) RETURNS jsonb
+CREATE OR REPLACE FUNCTION desk.register(begins timestamptz, ends timestamptz, after_id uuid, max_rows integer) RETURNS jsonb
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp
 SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off SET enable_mergejoin = off AS $$
-    WITH looked_at AS MATERIALIZED (
+    WITH scanned AS MATERIALIZED (
         SELECT x.* FROM (
-            (SELECT r.id, r.received_at FROM ledger.request r WHERE r.id > after ORDER BY r.id LIMIT most)
+            (SELECT r.id, r.received_at FROM ledger.request r WHERE r.id > after_id ORDER BY r.id LIMIT max_rows)
             UNION ALL
-            (SELECT c.id, c.received_at FROM ledger.closed c WHERE c.id > after ORDER BY c.id LIMIT most)) x
-        ORDER BY x.id LIMIT most)
+            (SELECT c.id, c.received_at FROM ledger.closed c WHERE c.id > after_id ORDER BY c.id LIMIT max_rows)) x
+        ORDER BY x.id LIMIT max_rows)
     SELECT jsonb_strip_nulls(jsonb_build_object(
-        'next', (SELECT l.id FROM looked_at l ORDER BY l.id OFFSET most - 1 LIMIT 1),
-        'entries', ledger.registered(ARRAY(SELECT l.id FROM looked_at l WHERE l.received_at >= begins AND l.received_at < ends))))
+        'next', (SELECT l.id FROM scanned l ORDER BY l.id OFFSET max_rows - 1 LIMIT 1),
+        'entries', ledger.register_entries(ARRAY(SELECT l.id FROM scanned l WHERE l.received_at >= begins AND l.received_at < ends))))
 $$;
 
 -- Returns a pseudorandom sample of the requests received in the range. The same seed selects the
 -- same requests.
-CREATE OR REPLACE FUNCTION desk.sample(begins timestamptz, ends timestamptz, seed bigint, most integer) RETURNS jsonb
+CREATE OR REPLACE FUNCTION desk.sample(begins timestamptz, ends timestamptz, seed bigint, max_rows integer) RETURNS jsonb
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off AS $$
-    SELECT ledger.registered(ARRAY(
+    SELECT ledger.register_entries(ARRAY(
         SELECT x.id FROM (
             SELECT r.id, r.received_at FROM ledger.request r UNION ALL SELECT c.id, c.received_at FROM ledger.closed c) x
         WHERE x.received_at >= begins AND x.received_at < ends
-        ORDER BY uuid_hash_extended(x.id, seed), x.id LIMIT most))
+        ORDER BY uuid_hash_extended(x.id, seed), x.id LIMIT max_rows))
 $$;

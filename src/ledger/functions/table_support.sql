@@ -15,7 +15,7 @@ $$;
 CREATE OR REPLACE FUNCTION ledger.findings_changed() RETURNS trigger
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    PERFORM ledger.list_omissions();
+    PERFORM ledger.rebuild_omissions();
     RETURN NULL;
 END
 $$;

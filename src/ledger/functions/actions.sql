@@ -1,0 +1,377 @@
+-- User actions on requests, from the gateway or the desk. Each action writes its audit entry in the
+-- same transaction.
+
+-- Applies an action on behalf of `actor`, whom the caller has authorized. `action` holds the action's
+-- name in `act` and its parameters in `details`. Returns changed, already, too-late, unknown, or
+-- own (`actor` submitted the request and may not approve it, or decided the original of an appeal).
+CREATE OR REPLACE FUNCTION ledger.apply_action(request_id uuid, actor text, action jsonb) RETURNS text
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    details jsonb := action -> 'details';
+    result text;
+BEGIN
+    PERFORM ledger.require_quorum_commit();
+    IF ledger.reviews_own_decision(request_id, actor, action) THEN
+        RETURN 'own';
+    END IF;
+    result := CASE action ->> 'act'
+        WHEN 'approve' THEN CASE WHEN ledger.needs_second_approver(request_id, actor) THEN 'own' ELSE ledger.approve(request_id) END
+        WHEN 'refuse' THEN ledger.refuse(request_id, actor, details ->> 'reason', details ->> 'section')
+        WHEN 'withdraw' THEN ledger.withdraw(request_id, NULL)
+        WHEN 'extend' THEN ledger.extend_deadline(request_id, (details ->> 'to')::timestamptz, details ->> 'reason')
+        WHEN 'announce-extension' THEN ledger.announce_extension(request_id, (details ->> 'to')::timestamptz, details ->> 'reason')
+        WHEN 'retry' THEN ledger.retry(request_id)
+        WHEN 'close' THEN ledger.close_manually(request_id, actor, details ->> 'outcome')
+        WHEN 'supersede' THEN ledger.supersede(request_id, actor)
+        WHEN 'fetch' THEN ledger.check_download(request_id)
+        WHEN 'bounce' THEN ledger.record_bounce(request_id, details ->> 'letter')
+        WHEN 'letter' THEN ledger.record_letter(request_id, details ->> 'letter')
+    END;
+    IF result IS NULL THEN
+        RAISE EXCEPTION 'unknown action for a request' USING ERRCODE = 'DR007';
+    ELSIF result = 'changed' THEN
+        PERFORM ledger.append_audit_entry(request_id, actor, action);
+        PERFORM ledger.cancel_notice(request_id, action);
+    END IF;
+    RETURN result;
+END
+$$;
+
+-- Applies a user action to a request. See ledger.apply_action.
+CREATE OR REPLACE FUNCTION gateway.act(request_id uuid, actor text, action jsonb) RETURNS text
+LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+    SELECT ledger.apply_action(request_id, actor, action)
+$$;
+
+-- Like gateway.act, in a workflow with a desk. Enables response tracking for the same reason as
+-- desk.act.
+CREATE OR REPLACE FUNCTION gateway.act_tracked(request_id uuid, actor text, action jsonb) RETURNS text
+LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+    INSERT INTO ledger.response_tracking DEFAULT VALUES ON CONFLICT DO NOTHING;
+    SELECT ledger.apply_action(request_id, actor, action)
+$$;
+
+-- Applies an action only if the request is still in `seen_state` and no audit entry after
+-- `seen_entry` (0 if none) has changed it. Otherwise returns `moved` with the latest change. A
+-- repeated call, after a lost response or a double click, applies the action only once.
+CREATE OR REPLACE FUNCTION desk.act(request_id uuid, actor text, action jsonb, seen_state text, seen_entry bigint) RETURNS jsonb
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    current_state text;
+    later_changes jsonb;
+BEGIN
+    PERFORM ledger.require_quorum_commit();
+    -- Workers normally enable this, but a workflow that scales to zero may not have run one since
+    -- it got its desk.
+    INSERT INTO ledger.response_tracking DEFAULT VALUES ON CONFLICT DO NOTHING;
+    SELECT state INTO current_state FROM ledger.request WHERE id = request_id FOR UPDATE;
+    IF NOT FOUND THEN
+        SELECT state INTO current_state FROM ledger.closed WHERE id = request_id;
+    END IF;
+    SELECT jsonb_agg(c.entry ORDER BY c.id) INTO later_changes FROM ledger.request_changes(request_id, seen_entry) c;
+    IF later_changes -> 0 @> (action || jsonb_build_object('by', actor)) THEN
+        RETURN '{"answer": "changed"}';
+    ELSIF later_changes IS NOT NULL OR current_state <> seen_state THEN
+        RETURN jsonb_strip_nulls(jsonb_build_object('answer', 'moved', 'deed', later_changes -> -1));
+    END IF;
+    RETURN jsonb_build_object('answer', ledger.apply_action(request_id, actor, action));
+END
+$$;
+
+-- Applies an action to the requests that are still in `seen_state`, in one transaction. A request
+-- whose last change was the same action by the same user also counts as changed, because the
+-- earlier response may have been lost.
+--
+-- Returns the number of changed requests, of those that another user must approve because `actor`
+-- submitted them, and of all others.
+CREATE OR REPLACE FUNCTION desk.act_in_bulk(request_ids uuid[], actor text, action jsonb, seen_state text) RETURNS jsonb
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    request_id uuid;
+    result text;
+    changed_count integer := 0;
+    own_count integer := 0;
+BEGIN
+    PERFORM ledger.require_quorum_commit();
+    -- As in desk.act.
+    INSERT INTO ledger.response_tracking DEFAULT VALUES ON CONFLICT DO NOTHING;
+    -- Lock in ID order to avoid deadlocks between concurrent bulk actions.
+    PERFORM FROM ledger.request WHERE id = ANY (request_ids) ORDER BY id FOR UPDATE;
+    FOR request_id IN SELECT DISTINCT w FROM unnest(request_ids) w ORDER BY w LOOP
+        IF EXISTS (SELECT FROM ledger.request WHERE id = request_id AND state = seen_state) THEN
+            result := ledger.apply_action(request_id, actor, action);
+            changed_count := changed_count + (result = 'changed')::integer;
+            own_count := own_count + (result = 'own')::integer;
+        ELSE
+            changed_count := changed_count + coalesce((
+                SELECT c.entry @> (action || jsonb_build_object('by', actor)) FROM ledger.request_changes(request_id, 0) c ORDER BY c.id DESC LIMIT 1),
+                false)::integer;
+        END IF;
+    END LOOP;
+    RETURN jsonb_build_object('changed', changed_count, 'own', own_count, 'others', cardinality(request_ids) - changed_count - own_count);
+END
+$$;
+
+-- Returns whether another user must approve a request, because `actor` submitted it under the
+-- two-person rule.
+CREATE OR REPLACE FUNCTION ledger.needs_second_approver(request_id uuid, actor text) RETURNS boolean
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT EXISTS (SELECT FROM ledger.request WHERE id = request_id AND state = 'awaiting-approval')
+        AND EXISTS (SELECT FROM ledger.audit_entry r
+                    WHERE r.request = request_id AND r.entry::jsonb @> jsonb_build_object('act', 'file', 'by', actor)
+                        AND NOT r.entry::jsonb @> '{"details": {"selfApproval": true}}')
+$$;
+
+-- Approves a request after a user has verified the data subject's identity. Adds steps for targets
+-- that were added since submission.
+CREATE OR REPLACE FUNCTION ledger.approve(request_id uuid) RETURNS text
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
+DECLARE current_state text;
+BEGIN
+    PERFORM ledger.require_quorum_commit();
+    SELECT state INTO current_state FROM ledger.request WHERE id = request_id FOR UPDATE;
+    IF NOT FOUND THEN
+        SELECT state INTO current_state FROM ledger.closed WHERE id = request_id;
+        RETURN CASE WHEN current_state IN ('closed', 'nobody-found') THEN 'already' WHEN current_state IS NULL THEN 'unknown'
+                    ELSE 'too-late' END;
+    ELSIF current_state <> 'awaiting-approval' THEN
+        RETURN 'already';
+    ELSIF ledger.pending_selection(request_id) IS NOT NULL THEN
+        RETURN 'too-late';
+    END IF;
+    PERFORM ledger.recheck_resolutions(ARRAY[request_id]);
+    UPDATE ledger.request r SET state = CASE WHEN ledger.is_executable(r) THEN 'open' ELSE 'in-review' END WHERE r.id = request_id;
+    PERFORM ledger.suppress(ARRAY[request_id]);
+    PERFORM ledger.advance_requests(ARRAY[request_id]);
+    RETURN 'changed';
+END
+$$;
+
+-- Withdraws a request, or refuses it if `refusal` (the decision, including the user) is set.
+--
+-- Allowed only while no data can have been erased: no step has erased data, is settling or is
+-- leased. A request without a match can be withdrawn, and so can an access request until it closes.
+-- An opt-out or a correction can be withdrawn unless a step is leased or was applied.
+-- Failed attempts remain in the closed request's steps.
+CREATE OR REPLACE FUNCTION ledger.withdraw(request_id uuid, refusal jsonb) RETURNS text
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    request_kind text;
+    result text;
+    current_timeline integer := ledger.timeline();
+BEGIN
+    PERFORM ledger.require_quorum_commit();
+    SELECT kind INTO request_kind FROM ledger.request WHERE id = request_id FOR UPDATE;
+    IF NOT FOUND THEN
+        SELECT CASE WHEN refusal IS NOT NULL AND decision ->> 'outcome' = 'refused' THEN 'already'
+                    WHEN refusal IS NULL AND state = 'withdrawn' AND decision IS NULL THEN 'already'
+                    ELSE 'too-late' END INTO result
+        FROM ledger.closed WHERE id = request_id;
+        RETURN coalesce(result, 'unknown');
+    END IF;
+    -- A claim locks its step but not the request. Locking the steps rules out a concurrent claim.
+    PERFORM FROM ledger.step WHERE request = request_id ORDER BY queue FOR UPDATE;
+    IF EXISTS (SELECT FROM ledger.step s JOIN ledger.queue q ON q.id = s.queue
+               WHERE s.request = request_id AND q.operation NOT IN ('export', 'resolve')
+                 AND (s.state = 'leased'
+                      OR CASE WHEN s.outcome = 'retired' OR s.outcome = 'excepted' AND s.attempts = 0 THEN s.evidence ? 'erased'
+                              ELSE s.state = 'done' OR s.settling OR ledger.pending_evidence(s, current_timeline, false) IS NOT NULL END
+                         AND coalesce(s.evidence, ledger.pending_evidence(s, current_timeline, false)) -> 'found' IS DISTINCT FROM 'false')) THEN
+        RETURN 'too-late';
+    END IF;
+    -- A withdrawn request has no step outcomes.
+    UPDATE ledger.step
+    SET state = 'ready', outcome = NULL, until = NULL, section = NULL, evidence = NULL, finished_at = NULL,
+        lease = NULL, worker = NULL, due_at = NULL
+    WHERE request = request_id AND state IN ('done', 'leased');
+    -- A refused correction or opt-out is stored as 'closed', as in earlier releases. That state
+    -- admits no unfinished steps.
+    DELETE FROM ledger.step WHERE request = request_id AND refusal IS NOT NULL AND ledger.is_manual_kind(request_kind);
+    PERFORM ledger.close_requests(ARRAY[request_id], CASE WHEN refusal IS NULL THEN 'withdrawn'
+                                                    WHEN ledger.is_manual_kind(request_kind) THEN 'closed' ELSE 'refused' END);
+    UPDATE ledger.closed SET decision = refusal WHERE id = request_id AND refusal IS NOT NULL;
+    PERFORM ledger.lift_suppression(request_id, NULL, NULL);
+    RETURN 'changed';
+END
+$$;
+
+-- Refuses a request. Reports count the `reason`: `not-verifiable` (the requester's identity cannot
+-- be verified), `not-the-person` (the requester is not the data subject), `exempt` (a legal
+-- exemption applies) or `other`.
+CREATE OR REPLACE FUNCTION ledger.refuse(request_id uuid, actor text, reason text, section text) RETURNS text
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF reason IS NULL OR reason NOT IN ('not-verifiable', 'not-the-person', 'exempt', 'other') THEN
+        RAISE EXCEPTION 'invalid reason for refusing a request' USING ERRCODE = 'DR008';
+    END IF;
+    RETURN ledger.withdraw(request_id, jsonb_strip_nulls(jsonb_build_object(
+        'by', actor, 'at', now(), 'outcome', 'refused', 'reason', reason, 'section', section)));
+END
+$$;
+
+-- Extends the legal deadline. Allowed once per request.
+CREATE OR REPLACE FUNCTION ledger.extend_deadline(request_id uuid, new_deadline timestamptz, reason text) RETURNS text
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    earlier_extension timestamptz;
+    original_deadline timestamptz;
+BEGIN
+    PERFORM ledger.require_quorum_commit();
+    SELECT extended_to, answer_by INTO earlier_extension, original_deadline FROM ledger.request WHERE id = request_id FOR UPDATE;
+    IF NOT FOUND THEN
+        RETURN CASE WHEN EXISTS (SELECT FROM ledger.closed WHERE id = request_id) THEN 'too-late' ELSE 'unknown' END;
+    ELSIF earlier_extension IS NOT NULL THEN
+        RETURN CASE WHEN earlier_extension = new_deadline THEN 'already' ELSE 'too-late' END;
+    ELSIF new_deadline <= original_deadline THEN
+        RAISE EXCEPTION 'the extended deadline must be later than the original deadline' USING ERRCODE = 'DR002';
+    END IF;
+    UPDATE ledger.request SET extended_to = new_deadline, extension_reason = reason WHERE id = request_id;
+    UPDATE ledger.step SET deadline = new_deadline WHERE request = request_id AND state <> 'done';
+    RETURN 'changed';
+END
+$$;
+
+-- Retries failed steps immediately, or re-executes a request that is in review, for example after a
+-- rule was corrected. A request that an omission blocked keeps the evidence of its earlier erasures. Does not apply to
+-- requests that are executed manually.
+CREATE OR REPLACE FUNCTION ledger.retry(request_id uuid) RETURNS text
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    current_state text;
+    executable boolean;
+    was_blocked boolean;
+    resolves_again boolean;
+BEGIN
+    PERFORM ledger.require_quorum_commit();
+    SELECT r.state, ledger.is_executable(r), r.blocked_by_omission INTO current_state, executable, was_blocked FROM ledger.request r WHERE id = request_id FOR UPDATE;
+    IF NOT FOUND THEN
+        RETURN CASE WHEN EXISTS (SELECT FROM ledger.closed WHERE id = request_id) THEN 'too-late' ELSE 'unknown' END;
+    ELSIF ledger.has_pending_step(request_id, 'resolve') THEN
+        -- A resolution runs in every state, and is retried below.
+        NULL;
+    ELSIF current_state = 'awaiting-approval' OR NOT executable THEN
+        RETURN 'too-late';
+    ELSIF current_state = 'in-review' THEN
+        UPDATE ledger.request SET state = 'open', blocked_by_omission = false WHERE id = request_id;
+        -- A repeated lookup keeps the accounts that were found, and detects a recycled address.
+        resolves_again := ledger.repeat_lookup(request_id);
+        -- The deadline may have been extended in the meantime. Steps that were retired by a
+        -- resubmission are retried too: their target still exists, and its rules may no longer need
+        -- the missing identifier.
+        UPDATE ledger.step s
+        SET erasure = CASE WHEN ledger.is_erasure_queue(s.queue) AND (s.outcome = 'retired' OR was_blocked) AND s.evidence ? 'erased'
+                           THEN s.evidence - ARRAY['probed', 'reason', 'by', 'at'] END,
+            state = CASE q.operation WHEN 'resolve' THEN 'ready' ELSE 'parked' END,
+            deadline = r.deadline, failures = 0, last_failure = NULL, detail = NULL, outcome = NULL,
+            until = NULL, section = NULL, evidence = NULL, finished_at = NULL, rules = NULL, timeline = ledger.timeline()
+        FROM ledger.request r, ledger.queue q WHERE r.id = request_id AND s.request = request_id AND q.id = s.queue
+            AND CASE WHEN q.operation = 'resolve' OR s.evidence ->> 'reason' = 'unresolved' THEN resolves_again
+                     ELSE s.outcome NOT IN ('retired', 'excepted', 'attested') OR s.evidence ->> 'reason' = 'filed-anew' END;
+        PERFORM ledger.advance_requests(ARRAY[request_id]);
+        RETURN 'changed';
+    END IF;
+    UPDATE ledger.step SET state = 'ready', due_at = NULL WHERE request = request_id AND state = 'waiting' AND NOT settling;
+    RETURN CASE WHEN FOUND THEN 'changed' ELSE 'already' END;
+END
+$$;
+
+-- Closes a request after a user has completed its manual task: reviewed a request without a match,
+-- executed or refused a correction or opt-out (see `outcome`), or delivered an export.
+--
+-- A request cannot close as "no match" before every target was searched. If a target was added or
+-- its rules changed, the request is reopened instead. Nor can a user close a request despite an
+-- unaccepted omission: omissions are accepted for the whole workflow, with a reason.
+CREATE OR REPLACE FUNCTION ledger.close_manually(request_id uuid, actor text, outcome text) RETURNS text
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    current_state text;
+    request_kind text;
+    was_blocked boolean;
+    final_state text;
+BEGIN
+    PERFORM ledger.require_quorum_commit();
+    IF outcome NOT IN ('done', 'refused', 'nobody-found') THEN
+        RAISE EXCEPTION 'invalid outcome for closing a request manually' USING ERRCODE = 'DR006';
+    END IF;
+    SELECT state, kind, blocked_by_omission INTO current_state, request_kind, was_blocked FROM ledger.request WHERE id = request_id FOR UPDATE;
+    IF NOT FOUND THEN
+        SELECT CASE WHEN state = 'nobody-found' OR decision IS NOT NULL THEN 'already' ELSE 'too-late' END INTO final_state
+        FROM ledger.closed WHERE id = request_id;
+        RETURN coalesce(final_state, 'unknown');
+    ELSIF current_state = 'ready' THEN
+        final_state := 'closed';
+    ELSIF current_state <> 'in-review' THEN
+        RETURN 'too-late';
+    ELSIF ledger.is_manual_kind(request_kind) THEN
+        IF outcome IS NULL OR outcome <> 'refused' AND ledger.has_pending_step(request_id, 'resolve') THEN
+            RETURN 'too-late';
+        ELSIF (outcome = 'done' OR outcome = 'nobody-found' AND request_kind = 'opt-out') AND (
+            ledger.has_pending_step(request_id, ledger.operation_of(request_kind)) OR EXISTS (SELECT FROM ledger.target t WHERE ledger.is_step_missing(request_id, t)))
+        THEN
+            -- A target has yet to receive the request.
+            UPDATE ledger.request r SET state = 'open' WHERE r.id = request_id AND ledger.is_executable(r);
+            PERFORM ledger.advance_requests(ARRAY[request_id]);
+            RETURN 'too-late';
+        END IF;
+        DELETE FROM ledger.step s WHERE s.request = request_id AND s.state <> 'done';
+        -- The backfill misses an opt-out whose submission was waiting for the migration's lock.
+        PERFORM ledger.suppress(ARRAY[request_id]);
+        final_state := CASE outcome WHEN 'nobody-found' THEN 'nobody-found' ELSE 'closed' END;
+    ELSIF EXISTS (SELECT FROM ledger.target t WHERE ledger.is_step_missing(request_id, t)) THEN
+        UPDATE ledger.request SET state = 'open', blocked_by_omission = false WHERE id = request_id;
+        PERFORM ledger.add_missing_steps(ARRAY[request_id]);
+        RETURN 'too-late';
+    ELSIF EXISTS (SELECT FROM ledger.omission o WHERE o.accepted IS NULL) THEN
+        RETURN 'too-late';
+    ELSIF was_blocked THEN
+        -- The request is about to be resumed anyway. Let its steps decide the final state, because
+        -- data may have been erased.
+        PERFORM ledger.complete_requests(ARRAY[request_id]);
+        IF NOT EXISTS (SELECT FROM ledger.request WHERE id = request_id) THEN
+            RETURN 'already';
+        ELSIF EXISTS (SELECT FROM ledger.request WHERE id = request_id AND state <> 'in-review') THEN
+            RETURN 'too-late';
+        END IF;
+        final_state := 'nobody-found';
+    ELSE
+        final_state := 'nobody-found';
+    END IF;
+    PERFORM ledger.close_requests(ARRAY[request_id], final_state);
+    PERFORM ledger.lift_suppression(request_id, NULL, NULL) WHERE request_kind = 'opt-out' AND outcome = 'refused';
+    UPDATE ledger.closed
+    SET decision = jsonb_strip_nulls(jsonb_build_object('by', actor, 'at', now(), 'outcome', outcome)),
+        -- Delivering the export meets the deadline, even if the closing letter follows later.
+        responded_at = CASE WHEN current_state = 'ready' AND EXISTS (
+            SELECT FROM ledger.audit_entry e WHERE e.request = request_id AND e.entry::jsonb ->> 'act' = 'fetch') THEN now() END
+    WHERE id = request_id;
+    RETURN 'changed';
+END
+$$;
+
+-- Retires the steps that fail because an identifier is missing, after the request was resubmitted
+-- with that identifier.
+CREATE OR REPLACE FUNCTION ledger.supersede(request_id uuid, actor text) RETURNS text
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    failing_queues integer[];
+    closed_steps jsonb;
+BEGIN
+    PERFORM ledger.require_quorum_commit();
+    PERFORM FROM ledger.request WHERE id = request_id FOR UPDATE;
+    IF NOT FOUND THEN
+        SELECT steps INTO closed_steps FROM ledger.closed WHERE id = request_id;
+        RETURN CASE WHEN closed_steps IS NULL THEN 'unknown' WHEN closed_steps @> '[{"evidence": {"reason": "filed-anew"}}]' THEN 'already'
+                    ELSE 'too-late' END;
+    END IF;
+    SELECT array_agg(s.queue) INTO failing_queues FROM ledger.step s
+    WHERE s.request = request_id AND s.state IN ('ready', 'leased', 'waiting') AND s.last_failure = 'identifier' AND NOT s.settling;
+    IF failing_queues IS NULL THEN
+        RETURN CASE WHEN EXISTS (SELECT FROM ledger.step s WHERE s.request = request_id AND s.evidence ->> 'reason' = 'filed-anew')
+                    THEN 'already' ELSE 'too-late' END;
+    END IF;
+    PERFORM ledger.retire_steps(ARRAY[request_id], failing_queues, 'filed-anew', actor);
+    PERFORM ledger.unpark_steps(ARRAY[request_id]);
+    PERFORM ledger.complete_requests(ARRAY[request_id]);
+    RETURN 'changed';
+END
+$$;

@@ -1,0 +1,226 @@
+-- Closes requests once they are done at every target that the workflow has at that time.
+
+-- Advances those of the given requests that are done at every target. The caller must have locked
+-- them.
+--
+-- If no target had a match, the request goes to review or closes as nobody-found. That does not
+-- apply if no target was searched. An access request becomes ready, and stays open until its export
+-- is delivered. While an unaccepted omission exists, all of these requests are blocked instead.
+--
+-- Omissions do not concern opt-outs and corrections. An opt-out also closes without a match, because
+-- its suppression is in effect. Staff take over an unmatched correction, and either kind if all of
+-- its targets were removed.
+CREATE OR REPLACE FUNCTION ledger.complete_requests(request_ids uuid[]) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp
+SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off SET enable_mergejoin = off AS $$
+DECLARE
+    erasure_targets text[] := ARRAY(SELECT t.name FROM ledger.target t WHERE 'erase' = ANY (t.operations) ORDER BY t.name);
+    applied uuid[];
+    unapplied uuid[];
+    outdated uuid[];
+    matched uuid[];
+    exported uuid[];
+    unmatched uuid[];
+    reviewed uuid[];
+BEGIN
+    SELECT array_agg(x.request) FILTER (WHERE v.verdict = 'late'), array_agg(x.request) FILTER (WHERE v.verdict = 'matched'),
+           array_agg(x.request) FILTER (WHERE v.verdict = 'exported'), array_agg(x.request) FILTER (WHERE v.verdict = 'unmatched'),
+           array_agg(x.request) FILTER (WHERE v.verdict = 'applied'), array_agg(x.request) FILTER (WHERE v.verdict = 'unapplied')
+    INTO outdated, matched, exported, unmatched, applied, unapplied
+    FROM (SELECT s.request, coalesce(array_agg(q.target) FILTER (WHERE ledger.is_step_current(s, t)), '{}') AS targets,
+                 -- Evidence without `found` is from an earlier release or follows a lost response,
+                 -- so there may have been data. A retired step counts only if an erasure at its
+                 -- target was confirmed. Otherwise the other steps decide.
+                 bool_or(CASE WHEN s.outcome = 'attested' THEN s.evidence @> '{"found": true}' OR s.evidence ? 'erased'
+                              WHEN s.outcome <> 'retired' THEN s.evidence -> 'found' IS DISTINCT FROM 'false'
+                              ELSE s.evidence @> '{"found": true}' OR NOT s.evidence @> '{"found": false}'
+                                   AND jsonb_path_exists(s.evidence, '$.erased[*] ? (!exists(@.unanswered))') END) AS found,
+                 -- Null unless every step was retired.
+                 CASE WHEN bool_and(s.outcome = 'retired')
+                      THEN array_agg(s.evidence ->> 'reason') FILTER (WHERE s.outcome = 'retired') END AS retired_for,
+                 bool_or(s.outcome IN ('exported', 'attested')) AS exported
+          FROM ledger.step s JOIN ledger.queue q ON q.id = s.queue LEFT JOIN ledger.target t ON t.name = q.target
+          WHERE s.request = ANY (request_ids) AND (q.operation <> 'resolve' OR s.state <> 'done')
+          GROUP BY s.request HAVING bool_and(s.state = 'done')) x
+    CROSS JOIN LATERAL (
+        SELECT CASE
+            WHEN r.state IN ('in-review', 'ready') AND NOT r.blocked_by_omission THEN NULL
+            WHEN NOT x.targets @> CASE r.kind WHEN 'deletion' THEN erasure_targets ELSE ledger.required_targets(r.id) END THEN 'late'
+            WHEN r.state = 'awaiting-approval' THEN NULL
+            WHEN ledger.is_manual_kind(r.kind) THEN CASE
+                WHEN x.found OR 'filed-anew' = ANY (x.retired_for)
+                    OR r.kind = 'opt-out' AND coalesce('unresolved' = ANY (x.retired_for), true) THEN 'applied' ELSE 'unapplied' END
+            WHEN x.found AND x.exported AND r.kind = 'access' THEN 'exported'
+            WHEN x.found OR 'filed-anew' = ANY (x.retired_for) OR 'unresolved' <> ALL (x.retired_for) THEN 'matched'
+            ELSE 'unmatched' END
+        -- OFFSET 0 forces one lookup and one evaluation for each request.
+        FROM ledger.request r WHERE r.id = x.request OFFSET 0) v (verdict);
+    IF applied IS NOT NULL THEN
+        PERFORM ledger.close_requests(applied, 'closed');
+    END IF;
+    IF unapplied IS NOT NULL THEN
+        UPDATE ledger.request SET state = 'in-review' WHERE id = ANY (unapplied);
+    END IF;
+    IF outdated IS NOT NULL THEN
+        -- A target was added, or its rules changed.
+        UPDATE ledger.request SET state = 'open', blocked_by_omission = false WHERE id = ANY (outdated) AND blocked_by_omission;
+        PERFORM ledger.add_missing_steps(outdated);
+    END IF;
+    IF EXISTS (SELECT FROM ledger.omission o WHERE o.accepted IS NULL) THEN
+        UPDATE ledger.request SET state = 'in-review', blocked_by_omission = true WHERE id = ANY (matched || exported || unmatched) AND NOT blocked_by_omission;
+        RETURN;
+    END IF;
+    IF matched IS NOT NULL THEN
+        PERFORM ledger.close_requests(matched, 'closed');
+    END IF;
+    IF exported IS NOT NULL THEN
+        UPDATE ledger.request SET state = 'ready', ready_at = now(), blocked_by_omission = false WHERE id = ANY (exported);
+    END IF;
+    IF unmatched IS NOT NULL THEN
+        WITH sent_to_review AS (
+            UPDATE ledger.request r SET state = 'in-review', blocked_by_omission = false
+            WHERE r.id = ANY (unmatched) AND coalesce(r.review_if_no_match, r.channel <> 'registry') RETURNING r.id)
+        SELECT coalesce(array_agg(w.id), '{}') INTO reviewed FROM sent_to_review w;
+        unmatched := ARRAY(SELECT n FROM unnest(unmatched) n WHERE n <> ALL (reviewed));
+        IF unmatched <> '{}' THEN
+            PERFORM ledger.close_requests(unmatched, 'nobody-found');
+        END IF;
+    END IF;
+END
+$$;
+
+-- Moves requests to ledger.closed, and deletes their encrypted identifiers, exports and messages.
+-- Erasure requests without a match are also added to ledger.erased, because a backup may contain
+-- the data subject.
+--
+-- In a workflow with a desk, the identifiers move to ledger.contact if a final response is owed.
+-- None is owed for a withdrawn or unreadable request, one that another request replaces, or one
+-- from a government registry. `final_state` is the final state, or 'refused', which is stored as
+-- 'withdrawn'.
+CREATE OR REPLACE FUNCTION ledger.close_requests(request_ids uuid[], final_state text) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp
+SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off SET enable_mergejoin = off AS $$
+DECLARE
+    partial_ids uuid[];
+    has_omissions boolean := EXISTS (SELECT FROM ledger.omission);
+    tracks_response boolean := final_state NOT IN ('withdrawn', 'unreadable') AND EXISTS (SELECT FROM ledger.response_tracking t WHERE t.enabled);
+BEGIN
+    WITH inserted AS (
+        INSERT INTO ledger.closed (id, kind, regimes, channel, state, received_at, submitted_at, acknowledge_by, answer_by,
+                                   extended_to, extension_reason, subject, idempotency, content, purposes, source, steps, response_required)
+        SELECT r.id, r.kind, r.regimes, r.channel, CASE final_state WHEN 'refused' THEN 'withdrawn' ELSE final_state END, r.received_at, r.submitted_at,
+               r.acknowledge_by, r.answer_by, r.extended_to, r.extension_reason, r.subject, r.idempotency, r.content, r.purposes, r.source,
+               CASE WHEN has_omissions THEN ledger.with_omissions(v.steps) ELSE v.steps END,
+               tracks_response AND r.channel <> 'registry' AND NOT v.steps @> '[{"evidence": {"reason": "filed-anew"}}]'
+                   -- Otherwise each preference signal that the targets processed would become a task.
+                   AND (r.source IS NULL OR v.steps = '[]')
+        FROM ledger.request r CROSS JOIN LATERAL (
+            SELECT coalesce(jsonb_agg(ledger.format_step(s, q) ORDER BY q.operation <> 'resolve', abs(s.queue)), '[]')
+            FROM ledger.step s JOIN ledger.queue q ON q.id = s.queue WHERE s.request = r.id) v (steps)
+        WHERE r.id = ANY (request_ids)
+        RETURNING id, kind = 'deletion' AND (final_state = 'unreadable' OR steps @?
+            '$[*].evidence ? (exists(@.exception) || exists(@.retained) || @.reason == "filed-anew")') AS is_partial)
+    SELECT array_agg(e.id) INTO partial_ids FROM inserted e WHERE e.is_partial;
+    IF partial_ids IS NOT NULL THEN
+        INSERT INTO ledger.partial_erasure (request, name, hash)
+        SELECT r.id, r.names[i], substring(r.hashes FROM 32 * i - 31 FOR 32)
+        FROM ledger.request r CROSS JOIN LATERAL generate_series(1, cardinality(r.names)) i WHERE r.id = ANY (partial_ids);
+    END IF;
+    IF tracks_response THEN
+        INSERT INTO ledger.contact (request, due_at, expires_at, epoch, wrapped_key, ciphertext, encrypted_at)
+        SELECT r.id, least(r.deadline, now() + ledger.contact_retention()), now() + ledger.contact_retention(),
+               r.epoch, r.wrapped_key, r.ciphertext, coalesce(r.rewrapped_at, r.submitted_at)
+        FROM ledger.request r JOIN ledger.closed c ON c.id = ANY (ARRAY[r.id]) WHERE r.id = ANY (request_ids) AND c.response_required;
+    END IF;
+    IF final_state IN ('closed', 'nobody-found') THEN
+        PERFORM ledger.suppress_retained(request_ids);
+        INSERT INTO ledger.erased (name, hash, request)
+        SELECT r.names[i], substring(r.hashes FROM 32 * i - 31 FOR 32), r.id
+        FROM ledger.request r CROSS JOIN LATERAL generate_series(1, cardinality(r.names)) i
+        WHERE r.id = ANY (request_ids) AND r.kind = 'deletion'
+          -- Skip duplicates: two values of one identifier, which are adjacent, may have the same
+          -- hash.
+          AND (i = 1 OR r.names[i] <> r.names[i - 1]
+               OR position(substring(r.hashes FROM 32 * i - 31 FOR 32) IN substring(r.hashes FOR 32 * i - 32)) = 0);
+    END IF;
+    IF EXISTS (SELECT FROM ledger.notice n WHERE n.request = ANY (request_ids)) THEN
+        PERFORM ledger.queue_responses(request_ids, final_state);
+    END IF;
+    -- Delete the steps first, because a worker that is storing a chunk holds a lock on its step.
+    DELETE FROM ledger.step WHERE request = ANY (request_ids);
+    DELETE FROM ledger.export_chunk WHERE request = ANY (request_ids);
+    DELETE FROM ledger.message WHERE request = ANY (request_ids);
+    DELETE FROM ledger.request WHERE id = ANY (request_ids);
+END
+$$;
+
+-- Closes up to `max_rows` requests that are unreadable because their key was lost: those submitted
+-- before the loss was accepted (`lost_before`) under the key of `key_day`, or under any key if `key_day` is
+-- null. Erasures that an omission blocks are skipped, because they need no key to close.
+CREATE OR REPLACE FUNCTION worker.close_unreadable_requests(key_day date, lost_before timestamptz, max_rows integer) RETURNS integer
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+DECLARE unreadable uuid[];
+BEGIN
+    PERFORM ledger.require_quorum_commit();
+    -- The response stays pending without its contact address.
+    UPDATE ledger.contact c SET epoch = NULL, wrapped_key = NULL, ciphertext = NULL, rotate_at = c.expires_at
+    WHERE c.epoch = coalesce(key_day, c.epoch) AND c.encrypted_at < lost_before;
+    -- A legal hold stays in effect without its case reference.
+    UPDATE ledger.legal_hold h SET epoch = NULL, wrapped_key = NULL, spellings = NULL, reference = NULL
+    WHERE h.epoch = coalesce(key_day, h.epoch) AND h.wrapped_at < lost_before;
+    -- Filter by the indexed epoch, because many requests may have been submitted since. A gateway's
+    -- clock may be off by a day.
+    SELECT array_agg(x.id) INTO unreadable FROM (
+        SELECT r.id FROM ledger.request r
+        WHERE r.epoch BETWEEN coalesce(key_day, '-infinity') AND coalesce(key_day, (lost_before AT TIME ZONE 'UTC')::date + 1)
+            AND coalesce(r.rewrapped_at, r.submitted_at) < lost_before AND NOT (r.blocked_by_omission AND r.kind = 'deletion')
+        LIMIT max_rows FOR UPDATE SKIP LOCKED) x;
+    IF unreadable IS NULL THEN
+        RETURN 0;
+    END IF;
+    PERFORM ledger.close_requests(unreadable, 'unreadable');
+    RETURN cardinality(unreadable);
+END
+$$;
+
+-- Deletes a batch of requests that closed more than `months` months ago, and returns their number.
+-- Audit entries of the same age lose their content unless their request is still open, but keep
+-- their place in the chain. ledger.erased and the counts for yearly reports are kept.
+CREATE OR REPLACE FUNCTION worker.purge_closed_requests(months integer, max_rows integer) RETURNS integer
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off SET enable_mergejoin = off AS $$
+DECLARE
+    purged_ids uuid[];
+BEGIN
+    PERFORM set_config('synchronous_commit', 'local', true);
+    IF months < 1 THEN
+        RAISE EXCEPTION 'the retention period must be at least one month' USING ERRCODE = 'DR003';
+    END IF;
+    PERFORM ledger.extend_audit_chain();
+    SELECT array_agg(o.id) INTO purged_ids
+    FROM unnest(ARRAY['closed', 'nobody-found', 'withdrawn', 'unreadable', 'expired']) AS t (state) CROSS JOIN LATERAL (
+        SELECT c.id FROM ledger.closed c
+        WHERE c.state = t.state AND c.closed_at < now() - make_interval(months => months)
+            -- A month can be shorter than the retention of a contact address.
+            AND NOT EXISTS (SELECT FROM ledger.contact k WHERE k.request = c.id AND k.expires_at > now())
+        ORDER BY c.closed_at, c.id LIMIT max_rows
+        FOR UPDATE SKIP LOCKED) o;
+    IF purged_ids IS NOT NULL THEN
+        INSERT INTO ledger.purged_count
+        SELECT t.received, t.kind, t.regimes, t.answer, t.reason, t.grounds, t.days, t.late, count(*), t.answered, t.extended
+        FROM ledger.classify_closed(purged_ids, NULL, NULL) t GROUP BY 1, 2, 3, 4, 5, 6, 7, 8, 10, 11;
+        PERFORM ledger.preserve_erasures(purged_ids);
+        DELETE FROM ledger.closed WHERE id = ANY (purged_ids);
+        DELETE FROM ledger.notice WHERE request = ANY (purged_ids);
+        DELETE FROM ledger.subject_index m WHERE m.request = ANY (purged_ids) AND NOT EXISTS (SELECT FROM ledger.partial_erasure e WHERE e.request = m.request);
+        DELETE FROM ledger.appeal WHERE request = ANY (purged_ids);
+    END IF;
+    DELETE FROM ledger.legal_hold h WHERE h.released_at < now() - make_interval(months => months);
+    UPDATE ledger.audit_entry e SET entry = NULL, request = NULL, signature = NULL, signatures = NULL WHERE e.id IN (
+        SELECT o.id FROM ledger.audit_entry o
+        WHERE o.entry IS NOT NULL AND o.number IS NOT NULL AND o.at < now() - make_interval(months => months)
+            AND NOT EXISTS (SELECT FROM ledger.request r WHERE r.id = o.request)
+        ORDER BY o.at LIMIT max_rows);
+    RETURN coalesce(cardinality(purged_ids), 0);
+END
+$$;

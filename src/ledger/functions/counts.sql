@@ -1,0 +1,167 @@
+-- The observer's functions: counts of open requests and steps, without any personal data.
+--
+-- Counts are computed on demand from indexes that cover only open requests. Maintained counters
+-- would be hot rows that every submission and step result locks until the quorum acknowledges its
+-- commit. The counts use no parallel workers, which would take several cores from the application.
+
+-- Counts requests and steps by state and target, and the requests that closed within a day. Also
+-- returns failure reasons and the workers' findings. If a whole target fails, all of its pending
+-- steps count as failing. Requests other than erasures, and other operations, are counted separately.
+CREATE OR REPLACE FUNCTION observer.census() RETURNS jsonb
+LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET max_parallel_workers_per_gather = 0 AS $$
+    WITH RECURSIVE
+    epochs AS (
+        (SELECT epoch FROM ledger.request ORDER BY epoch LIMIT 1)
+        UNION ALL
+        SELECT (SELECT r.epoch FROM ledger.request r WHERE r.epoch > e.epoch ORDER BY r.epoch LIMIT 1)
+        FROM epochs e WHERE e.epoch IS NOT NULL),
+    contact_epochs AS (
+        (SELECT epoch FROM ledger.contact ORDER BY epoch LIMIT 1)
+        UNION ALL
+        SELECT (SELECT c.epoch FROM ledger.contact c WHERE c.epoch > e.epoch ORDER BY c.epoch LIMIT 1)
+        FROM contact_epochs e WHERE e.epoch IS NOT NULL),
+    -- The subqueries compute each time once, instead of for each row.
+    requests AS (
+        SELECT r.state, count(*) AS n, min(r.deadline) AS nearest,
+               count(*) FILTER (WHERE r.deadline < now()) AS overdue,
+               count(*) FILTER (WHERE r.deadline < (SELECT now() + interval '1 day')) AS day,
+               count(*) FILTER (WHERE r.deadline < (SELECT now() + interval '7 days')) AS week,
+               count(*) FILTER (WHERE r.deadline < (SELECT now() + interval '30 days')) AS month
+        -- The condition is always true, and lets the query use the index request_by_deadline.
+        FROM ledger.request r WHERE r.state <> '' GROUP BY r.state),
+    steps AS (
+        SELECT s.queue,
+               count(*) FILTER (WHERE s.state = 'parked') AS parked,
+               count(*) FILTER (WHERE s.state = 'ready') AS ready,
+               count(*) FILTER (WHERE s.state = 'leased') AS leased,
+               count(*) FILTER (WHERE s.state = 'waiting' AND NOT s.settling) AS waiting,
+               count(*) FILTER (WHERE s.state = 'waiting' AND s.settling) AS settling,
+               count(*) FILTER (WHERE s.state = 'done') AS done,
+               count(*) FILTER (WHERE s.state NOT IN ('done', 'parked')) AS active,
+               count(*) FILTER (WHERE s.state <> 'done' AND s.failures > 0 AND NOT s.settling) AS failing,
+               count(*) FILTER (WHERE s.state <> 'done' AND s.failures > 0 AND NOT s.settling
+                                AND now() > s.deadline - 0.2 * (s.deadline - s.received_at)) AS at_risk,
+               count(*) FILTER (WHERE s.state <> 'done' AND s.deadline < now()) AS overdue,
+               min(s.deadline) FILTER (WHERE s.state <> 'done') AS nearest,
+               min(s.received_at) FILTER (WHERE s.state <> 'done') AS oldest,
+               -- One failure, as an example.
+               max(ARRAY[s.last_failure, s.detail])
+                   FILTER (WHERE s.state <> 'done' AND s.failures > 0 AND NOT s.settling AND s.detail IS NOT NULL) AS example
+        FROM ledger.step s GROUP BY s.queue)
+    SELECT jsonb_build_object(
+        'at', now(),
+        'last_hold_at', (SELECT max(h.placed_at) FROM ledger.legal_hold h),
+        'last_active_hold_at', (SELECT max(h.placed_at) FROM ledger.legal_hold h WHERE h.released_at IS NULL),
+        -- True if no stored data depends on the workflow's keys.
+        'empty', NOT EXISTS (SELECT FROM ledger.request) AND NOT EXISTS (SELECT FROM ledger.closed)
+            AND NOT EXISTS (SELECT FROM ledger.erased) AND NOT EXISTS (SELECT FROM ledger.suppression) AND NOT ledger.has_legal_holds(),
+        'requests', coalesce((SELECT jsonb_agg(jsonb_strip_nulls(jsonb_build_object(
+            'state', q.state, 'count', q.n, 'nearest_deadline', q.nearest, 'overdue', q.overdue,
+            'within_day', q.day, 'within_week', q.week, 'within_month', q.month))) FROM requests q), '[]'),
+        'others', coalesce((SELECT jsonb_agg(jsonb_build_object(
+            'kind', o.kind, 'state', o.state, 'count', o.n, 'overdue', o.overdue) ORDER BY o.kind, o.state)
+            FROM (SELECT r.kind, r.state, count(*) AS n, count(*) FILTER (WHERE r.deadline < now()) AS overdue
+                  FROM ledger.request r WHERE r.kind <> 'deletion' GROUP BY 1, 2) o), '[]'),
+        'ended', ledger.count_recently_closed(),
+        'steps', coalesce((SELECT jsonb_agg(jsonb_strip_nulls(jsonb_build_object(
+            'target', l.target, 'regions', to_jsonb(l.regions), 'exports', CASE l.operation WHEN 'export' THEN true END,
+            'operation', CASE WHEN l.operation NOT IN ('erase', 'export') THEN l.operation END, 'manual', nullif(l.manual, false),
+            'parked', t.parked, 'ready', t.ready, 'leased', t.leased,
+            'waiting', t.waiting, 'settling', t.settling, 'done', t.done,
+            'failing', CASE WHEN h.blocker IS NOT NULL THEN t.active ELSE t.failing END,
+            'raised', t.at_risk, 'overdue', t.overdue, 'nearest_deadline', t.nearest, 'oldest_received', t.oldest,
+            'retired', CASE WHEN t.parked + t.active > 0 AND ledger.is_retired_queue(l) THEN true END,
+            'last_failure', CASE WHEN t.example IS NOT NULL THEN
+                jsonb_build_object('reason', t.example[1], 'detail', t.example[2]) END,
+            'held_up', CASE WHEN t.active > 0 THEN h.blocker END)) ORDER BY l.target, l.operation <> 'erase', l.id)
+            FROM steps t JOIN ledger.queue l ON l.id = t.queue CROSS JOIN LATERAL ledger.queue_blocker(l) AS h (blocker)), '[]'),
+        'findings', coalesce((SELECT jsonb_agg(jsonb_build_object('target', f.target, 'region', f.region) || x.item
+                                               ORDER BY f.target, f.region)
+            FROM ledger.finding f CROSS JOIN LATERAL jsonb_array_elements(f.findings) AS x (item)
+            WHERE NOT ledger.is_retired_target(f.target)), '[]'),
+        -- An expired contact does not count, so its key is destroyed even if no worker runs to
+        -- delete the row.
+        'epochs', coalesce((SELECT jsonb_agg(e.epoch ORDER BY e.epoch)
+            FROM (SELECT epoch FROM epochs UNION SELECT epoch FROM ledger.legal_hold UNION SELECT k.epoch FROM contact_epochs k
+                  WHERE (SELECT c.expires_at FROM ledger.contact c WHERE c.epoch = k.epoch ORDER BY c.expires_at DESC LIMIT 1) > now()) e
+            WHERE e.epoch IS NOT NULL), '[]'))
+$$;
+
+-- Counts the requests that closed within a day, by state. Uses the index, so the cost does not
+-- depend on the number of older requests.
+CREATE OR REPLACE FUNCTION ledger.count_recently_closed() RETURNS jsonb
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET enable_bitmapscan = off AS $$
+    SELECT coalesce(jsonb_agg(jsonb_build_object('state', e.state, 'count', e.n)), '[]')
+    FROM (SELECT c.state, count(*) AS n FROM ledger.closed c
+          WHERE c.state IN ('closed', 'nobody-found', 'withdrawn', 'unreadable', 'expired') AND c.closed_at > now() - interval '1 day'
+          GROUP BY c.state) e
+$$;
+
+-- Counts the open requests in these states whose deadline is in a range, up to `max_count`.
+CREATE OR REPLACE FUNCTION ledger.count_open(states text[], due_from timestamptz, due_before timestamptz, max_count integer) RETURNS bigint
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp
+SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off SET jit = off AS $$
+    SELECT count(*) FROM (
+        SELECT FROM unnest(states) AS t (state) CROSS JOIN LATERAL (
+            SELECT FROM ledger.request r WHERE r.state = t.state AND r.deadline >= due_from AND r.deadline < due_before
+            ORDER BY r.deadline, r.id LIMIT max_count) x
+        LIMIT max_count) y
+$$;
+
+-- Returns the lowest UUIDv7 that can be generated at this time.
+CREATE OR REPLACE FUNCTION ledger.first_id_at(instant timestamptz) RETURNS uuid
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT rpad(lpad(to_hex((extract(epoch FROM instant) * 1000)::bigint), 12, '0'), 32, '0')::uuid
+$$;
+
+-- Counts the open requests, and the requests received and closed in each of the last `weeks` weeks
+-- (from Monday, in UTC). Every count stops at `max_count`, which bounds the cost. `truncated` is true
+-- if a weekly count did.
+--
+-- No index covers received_at. But a request is submitted after it is received, and its ID starts
+-- with the time of submission, so the primary keys find all requests that were received in these
+-- weeks.
+CREATE OR REPLACE FUNCTION desk.overview(weeks integer, max_count integer) RETURNS jsonb
+LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET TimeZone = 'UTC'
+SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off SET jit = off AS $$
+    WITH
+    active (states) AS (VALUES (ARRAY['awaiting-approval', 'open', 'in-review', 'ready'])),
+    calendar AS MATERIALIZED (
+        SELECT s.start, ledger.first_id_at(s.start) AS first_id, ledger.first_id_at(s.start + interval '1 week') AS next_id
+        FROM generate_series(0, weeks - 1) n CROSS JOIN LATERAL (SELECT date_trunc('week', now()) - n * interval '1 week') s (start)),
+    submitted AS MATERIALIZED (
+        SELECT w.start AS submitted_in, x.received_in, x.n FROM calendar w CROSS JOIN LATERAL (
+            SELECT date_trunc('week', y.received_at), count(*) FROM (
+                (SELECT r.received_at FROM ledger.request r WHERE r.id >= w.first_id AND r.id < w.next_id ORDER BY r.id LIMIT max_count)
+                UNION ALL
+                (SELECT c.received_at FROM ledger.closed c WHERE c.id >= w.first_id AND c.id < w.next_id ORDER BY c.id LIMIT max_count)
+                LIMIT max_count) y
+            GROUP BY 1) x (received_in, n)),
+    trend AS MATERIALIZED (
+        SELECT w.start, (SELECT least(coalesce(sum(s.n), 0), max_count) FROM submitted s WHERE s.received_in = w.start) AS received, (
+            SELECT count(*) FROM (
+                SELECT FROM unnest(ARRAY['closed', 'nobody-found', 'withdrawn', 'unreadable', 'expired']) AS t (state) CROSS JOIN LATERAL (
+                    SELECT FROM ledger.closed c
+                    WHERE c.state = t.state AND c.closed_at >= w.start AND c.closed_at < w.start + interval '1 week'
+                    ORDER BY c.closed_at, c.id LIMIT max_count) x
+                LIMIT max_count) y) AS closed
+        FROM calendar w)
+    SELECT jsonb_build_object(
+        'open', ledger.count_open(a.states, '-infinity', 'infinity', max_count),
+        'overdue', ledger.count_open(a.states, '-infinity', now(), max_count),
+        'due_soon', ledger.count_open(a.states, now(), now() + interval '7 days', max_count),
+        'awaiting_approval', ledger.count_open('{awaiting-approval}', '-infinity', 'infinity', max_count),
+        -- As in desk.list_open, most requests are assumed to be deletions, and the other types have
+        -- their own index. The index request_by_deadline requires a condition on the state.
+        'open_by_kind', jsonb_build_object('deletion', (
+            SELECT count(*) FROM (
+                SELECT FROM ledger.request r WHERE r.kind = 'deletion' AND r.state <> '' ORDER BY r.state, r.deadline LIMIT max_count) x)) || (
+            SELECT jsonb_object_agg(k.kind, (
+                SELECT count(*) FROM (
+                    SELECT FROM ledger.request r WHERE r.kind <> 'deletion' AND r.kind = k.kind ORDER BY r.state, r.deadline LIMIT max_count) x))
+            FROM jsonb_object_keys(ledger.request_kinds() - 'deletion') AS k (kind)),
+        'weeks', (SELECT coalesce(jsonb_agg(to_jsonb(t) ORDER BY t.start), '[]') FROM trend t),
+        'truncated', EXISTS (SELECT FROM trend t WHERE greatest(t.received, t.closed) >= max_count)
+            OR EXISTS (SELECT FROM submitted s GROUP BY s.submitted_in HAVING sum(s.n) >= max_count))
+    FROM active a
+$$;

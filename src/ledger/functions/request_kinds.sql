@@ -1,0 +1,44 @@
+-- The kinds of request, and what each needs. No other file lists kinds.
+
+-- Returns the properties of each kind. A test compares them with PrivacyRequestKind.
+--   operation  what a step does for such a request
+--   manual     whether staff carry out the request if no target can
+CREATE OR REPLACE FUNCTION ledger.request_kinds() RETURNS jsonb
+LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT '{"deletion":   {"operation": "erase",   "manual": false},
+             "access":     {"operation": "export",  "manual": false},
+             "correction": {"operation": "correct", "manual": true},
+             "opt-out":    {"operation": "opt-out", "manual": true}}'::jsonb
+$$;
+
+-- The next two run for each row. Their names are resolved at creation, so they need no search_path,
+-- and PostgreSQL can inline them.
+CREATE OR REPLACE FUNCTION ledger.operation_of(kind text) RETURNS text IMMUTABLE RETURN ledger.request_kinds() -> kind ->> 'operation';
+CREATE OR REPLACE FUNCTION ledger.is_manual_kind(kind text) RETURNS boolean IMMUTABLE RETURN (ledger.request_kinds() -> kind -> 'manual')::boolean;
+
+-- Returns the purposes of an opt-out, or null for other requests. Earlier releases stored none.
+CREATE OR REPLACE FUNCTION ledger.purposes_of(kind text, stored text[]) RETURNS text[]
+LANGUAGE plpgsql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN CASE kind WHEN 'opt-out' THEN coalesce(stored, '{sale,advertising}') END;
+END
+$$;
+
+-- Returns whether a request needs a step at a target with these operations and purposes.
+CREATE OR REPLACE FUNCTION ledger.needs_step(r ledger.request, operations text[], purposes text[]) RETURNS boolean
+LANGUAGE plpgsql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN ledger.operation_of(r.kind) = ANY (operations)
+        AND (r.kind <> 'opt-out' OR purposes && ledger.purposes_of(r.kind, r.purposes));
+END
+$$;
+
+-- Returns whether steps can carry out a request now. Otherwise staff carry it out, or must first
+-- enter the values of a correction.
+CREATE OR REPLACE FUNCTION ledger.is_executable(r ledger.request) RETURNS boolean
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN NOT ledger.is_manual_kind(r.kind) OR (r.kind = 'opt-out' OR r.correction IS NOT NULL)
+        AND (ledger.has_pending_step(r.id, ledger.operation_of(r.kind)) OR ledger.required_targets(r.id) <> '{}');
+END
+$$;
