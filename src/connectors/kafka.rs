@@ -48,7 +48,8 @@ use domicile_erasure::connector::{
 };
 use domicile_erasure::credentials::CredentialsVersion;
 use domicile_erasure::export::ExportWriter;
-use domicile_requests::model::{Evidence, Finding};
+use domicile_requests::evidence::Evidence;
+use domicile_requests::model::Finding;
 use domicile_requests::workflow_file::{KafkaCluster, Target, TargetLogin};
 use domicile_shared::target_error::{FailureReason, TargetError};
 

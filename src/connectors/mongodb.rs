@@ -43,7 +43,6 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use jiff::Timestamp;
 use mongodb::bson;
-use serde_json::{Map, Value, json};
 
 use self::client::{ClientCache, MongoClient, Topology};
 use self::collections::validate_collection;
@@ -57,15 +56,14 @@ use domicile_erasure::connector::{
 };
 use domicile_erasure::export::ExportWriter;
 use domicile_erasure::identifiers::check_requirements;
-use domicile_requests::model::{Evidence, Finding};
+use domicile_requests::evidence::{Counts, Evidence, Fact, StandbyCounts};
+use domicile_requests::model::Finding;
 use domicile_requests::workflow_file::{Target, TargetLogin};
 use domicile_shared::target_error::TargetError;
 
 /// Minimum residue period if a secondary is unavailable or lagging. A longer `residueDays` takes
 /// precedence.
 const LAGGING_SECONDARY_RESIDUE_DAYS: u32 = 30;
-/// The evidence key for the erasure's oplog timestamp.
-const OPLOG_POSITION_KEY: &str = "position";
 
 /// The connector for one MongoDB database.
 pub struct MongoDbConnector {
@@ -211,32 +209,22 @@ impl MongoDbConnector {
         operation_time: Option<bson::Timestamp>,
         erased_uncounted: bool,
     ) -> Evidence {
-        let mut evidence = Map::new();
-        evidence.insert("documents".into(), self.counts_by_collection(counts));
         let any_found = counts.iter().any(|count| *count > 0);
+        let mut evidence = Evidence::from([Fact::Documents(self.counts_by_collection(counts))]);
         if any_found || !erased_uncounted {
-            evidence.insert(Evidence::FOUND.into(), json!(any_found));
+            evidence.record(Fact::Found(any_found));
         }
-        if let Some(operation_time) = operation_time {
-            evidence.insert(
-                OPLOG_POSITION_KEY.into(),
-                json!([operation_time.time, operation_time.increment]),
-            );
-        }
-        Evidence(evidence)
+        evidence.extend(operation_time.map(|at| Fact::OplogTimestamp([at.time, at.increment])));
+        evidence
     }
 
-    fn counts_by_collection(&self, counts: &[u64]) -> Value {
-        let mut documents: Map<String, Value> = Map::new();
+    fn counts_by_collection(&self, counts: &[u64]) -> Counts {
+        let mut documents = Counts::new();
         for (rule, count) in self.rules.iter().zip(counts) {
             // Several rules can name the same collection.
-            let previous = documents.get(&rule.collection).and_then(Value::as_u64);
-            documents.insert(
-                rule.collection.clone(),
-                json!(count + previous.unwrap_or(0)),
-            );
+            *documents.entry(rule.collection.clone()).or_default() += count;
         }
-        documents.into()
+        documents
     }
 
     /// Reports for each data subject whether the primary still has unerased documents. Secondaries
@@ -304,14 +292,14 @@ impl MongoDbConnector {
         oplog_days: Option<u32>,
     ) -> Presence {
         let now = Timestamp::now();
-        let mut evidence = Map::new();
+        let mut evidence = Evidence::default();
         let read_from = if topology.sharded {
             "primary of every shard"
         } else {
             "primary"
         };
-        evidence.insert("readFrom".into(), json!(read_from));
-        evidence.insert("readAt".into(), json!(now));
+        evidence.record(Fact::ReadFrom(read_from.into()));
+        evidence.record(Fact::ReadAt(now));
         let mut days = residue_or_default(self.residue, &mut evidence).days;
         if self.residue.is_none() {
             days = days.max(topology.default_residue_days());
@@ -321,30 +309,31 @@ impl MongoDbConnector {
             .len()
             .saturating_sub(confirmed_secondaries);
         if !topology.secondaries.is_empty() {
-            // `showIt` counts the secondaries that confirmed the erasure, `awayOrBehind` the
-            // others.
-            let secondaries = json!({"showIt": confirmed_secondaries, "awayOrBehind": lagging});
-            evidence.insert("secondaries".into(), secondaries);
+            let secondaries = StandbyCounts {
+                confirmed: confirmed_secondaries,
+                lagging,
+            };
+            evidence.record(Fact::Secondaries(secondaries));
         }
         if lagging > 0 {
             days = days.max(LAGGING_SECONDARY_RESIDUE_DAYS);
         }
         match oplog_days {
             Some(oplog_days) => {
-                evidence.insert("oplogDays".into(), json!(oplog_days));
+                evidence.record(Fact::OplogDays(oplog_days));
                 days = days.max(oplog_days);
             }
             // A standalone server has no oplog.
             None if topology.sharded || topology.operation_time.is_some() => {
-                evidence.insert("oplog".into(), json!("not read"));
+                evidence.record(Fact::OplogUnread("not read".into()));
             }
             None => {}
         }
         if topology.atlas {
-            evidence.insert("notRead".into(), json!(["Online Archive"]));
+            evidence.record_names(Fact::NotSearched, ["Online Archive"]);
         }
         Presence::Absent {
-            evidence: Evidence(evidence),
+            evidence,
             residue_until: Some(Residue { days }.expires_at(now)),
         }
     }
@@ -376,19 +365,8 @@ fn queries_for_rule<'p>(
 
 /// Reads the oplog timestamp from an erasure's evidence.
 fn oplog_position(erasure_evidence: &Evidence) -> Option<bson::Timestamp> {
-    let [time, increment] = erasure_evidence
-        .0
-        .get(OPLOG_POSITION_KEY)?
-        .as_array()?
-        .as_slice()
-    else {
-        return None;
-    };
-    let to_u32 = |value: &Value| u32::try_from(value.as_u64()?).ok();
-    Some(bson::Timestamp {
-        time: to_u32(time)?,
-        increment: to_u32(increment)?,
-    })
+    let [time, increment] = erasure_evidence.oplog_timestamp()?;
+    Some(bson::Timestamp { time, increment })
 }
 
 impl Connector for MongoDbConnector {

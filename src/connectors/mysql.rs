@@ -74,7 +74,8 @@ use domicile_erasure::credentials::CredentialsVersion;
 use domicile_erasure::export::{ExportWriter, TableColumns};
 use domicile_erasure::guards::{ErasureGuards, TargetVersion};
 use domicile_erasure::opt_out::{SqlOptOuts, apply_opt_outs, check_opt_outs};
-use domicile_requests::model::{Evidence, Finding, Identifiers};
+use domicile_requests::evidence::Evidence;
+use domicile_requests::model::{Finding, Identifiers};
 use domicile_requests::workflow_file::{Resolution, Target};
 use domicile_shared::target_error::{FailureReason, TargetError};
 

@@ -35,7 +35,6 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use futures::{FutureExt as _, StreamExt as _};
 use jiff::Timestamp;
-use serde_json::{Map, json};
 use tokio::sync::Mutex;
 
 use self::connection::NatsConnection;
@@ -48,7 +47,8 @@ use domicile_erasure::connector::{
 };
 use domicile_erasure::credentials::CredentialsVersion;
 use domicile_erasure::export::ExportWriter;
-use domicile_requests::model::{Evidence, Finding};
+use domicile_requests::evidence::{Evidence, Fact, ReplicaCounts};
+use domicile_requests::model::Finding;
 use domicile_requests::workflow_file::{Target, TargetLogin};
 use domicile_shared::target_error::{FailureReason, TargetError};
 
@@ -59,8 +59,6 @@ const MAX_CONCURRENT_SUBJECTS: usize = 16;
 /// subjects are listed and matched locally, because the server scans all subjects for each wildcard
 /// filter.
 const MAX_WILDCARD_FILTERS: usize = 4;
-/// The evidence key for the time of the erasure.
-const ERASED_AT_KEY: &str = "erasedAt";
 
 /// The connector for one JetStream stream.
 pub struct NatsConnector {
@@ -255,20 +253,19 @@ impl NatsConnector {
 
     fn erasure_evidence(&self, by_rule: &[EraseCounts], stream: &StreamInfo) -> Evidence {
         let rules = self.subjects.rules.iter().zip(by_rule);
-        let messages: Map<_, _> = rules
-            .map(|(rule, erased)| (rule.text.clone(), json!(erased.total())))
+        let messages = rules
+            .map(|(rule, erased)| (rule.text.clone(), erased.total()))
             .collect();
-        let mut evidence = Map::new();
-        evidence.insert("messages".into(), messages.into());
         let found = by_rule.iter().any(|erased| erased.total() > 0);
-        evidence.insert(Evidence::FOUND.into(), json!(found));
-        evidence.insert(ERASED_AT_KEY.into(), json!(Timestamp::now()));
+        let mut evidence = Evidence::from([Fact::Messages(messages)]);
+        evidence.record(Fact::Found(found));
+        evidence.record(Fact::ErasedAt(Timestamp::now()));
         if stream.has_files() && by_rule.iter().any(|erased| erased.purged > 0) {
             let message = "purged messages were not overwritten; their bytes remain until JetStream removes the stream's file blocks \
                 that hold them";
-            evidence.insert("bytes".into(), json!(message));
+            evidence.record(Fact::PurgeResidue(message.into()));
         }
-        Evidence(evidence)
+        evidence
     }
 
     /// Reports for each data subject whether a message still matches one of their filters. `erased`
@@ -311,24 +308,22 @@ impl NatsConnector {
         erased: Option<&Evidence>,
     ) -> Result<Presence, TargetError> {
         let now = Timestamp::now();
-        let erased_at = erased.and_then(|e| e.0.get(ERASED_AT_KEY)?.as_str()?.parse().ok());
+        let erased_at = erased.and_then(Evidence::erased_at);
         let elapsed = erased_at.map(|erased_at: Timestamp| {
             let elapsed = now.duration_since(erased_at);
             Duration::try_from(elapsed).unwrap_or_default()
         });
-        let mut evidence_fields = Map::new();
-        evidence_fields.insert("readAt".into(), json!(now));
+        let mut evidence = Evidence::from([Fact::ReadAt(now)]);
         let storage = if stream.has_files() {
             "files"
         } else {
             "memory"
         };
-        evidence_fields.insert("storage".into(), json!(storage));
+        evidence.record(Fact::StreamStorage(storage.into()));
         if stream.replica_count() > 0 {
             let (total, lagging) = (stream.replica_count(), stream.lagging_replica_count());
-            // `haveIt` counts the replicas that are caught up, `awayOrBehind` the others.
-            let replicas = json!({"haveIt": total - lagging, "awayOrBehind": lagging});
-            evidence_fields.insert("replicas".into(), replicas);
+            let confirmed = total - lagging;
+            evidence.record(Fact::Replicas(ReplicaCounts { confirmed, lagging }));
         }
         let residue_until = match stream.residue_state(elapsed) {
             ResidueState::Unknown => {
@@ -337,7 +332,6 @@ impl NatsConnector {
                 return Err(TargetError::new(FailureReason::Protocol, message));
             }
             ResidueState::MayReappear(again) => {
-                let evidence = Evidence(evidence_fields);
                 return Ok(Presence::NotDurable {
                     evidence,
                     retry_after: again,
@@ -345,10 +339,9 @@ impl NatsConnector {
             }
             ResidueState::Nothing => None,
             ResidueState::Unserved => {
-                Some(residue_or_default(self.residue, &mut evidence_fields).expires_at(now))
+                Some(residue_or_default(self.residue, &mut evidence).expires_at(now))
             }
         };
-        let evidence = Evidence(evidence_fields);
         Ok(Presence::Absent {
             evidence,
             residue_until,

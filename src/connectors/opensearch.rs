@@ -41,7 +41,7 @@ use std::sync::{Mutex, PoisonError};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use jiff::Timestamp;
-use serde_json::{Map, Value, json};
+use serde_json::Value;
 
 use self::client::OpenSearchClient;
 use self::erase::{PendingSubject, RuleEraser};
@@ -56,7 +56,8 @@ use domicile_erasure::connector::{
 use domicile_erasure::credentials::CredentialsVersion;
 use domicile_erasure::export::ExportWriter;
 use domicile_erasure::identifiers::check_requirements;
-use domicile_requests::model::{Evidence, Finding};
+use domicile_requests::evidence::{Counts, Evidence, Fact};
+use domicile_requests::model::Finding;
 use domicile_requests::workflow_file::{Target, TargetLogin};
 use domicile_shared::target_error::TargetError;
 
@@ -243,17 +244,13 @@ impl OpenSearchConnector {
     /// Builds the evidence (the stored JSON record of an erasure or export) from the document
     /// counts per rule.
     fn evidence(&self, counts: &[u64]) -> Evidence {
-        let mut documents: Map<String, Value> = Map::new();
+        let mut documents = Counts::new();
         for (rule, count) in self.rules.iter().zip(counts) {
             // Several rules may name the same index.
-            let previous = documents.get(&rule.index).and_then(Value::as_u64);
-            documents.insert(rule.index.clone(), json!(count + previous.unwrap_or(0)));
+            *documents.entry(rule.index.clone()).or_default() += count;
         }
-        let mut evidence = Map::new();
-        evidence.insert("documents".into(), documents.into());
         let any_found = counts.iter().any(|count| *count > 0);
-        evidence.insert(Evidence::FOUND.into(), json!(any_found));
-        Evidence(evidence)
+        Evidence::from([Fact::Documents(documents), Fact::Found(any_found)])
     }
 
     /// Reports for each data subject whether any rule still matches a document.
@@ -293,9 +290,7 @@ impl OpenSearchConnector {
         } else {
             "every shard"
         };
-        let mut evidence = Map::new();
-        evidence.insert("readFrom".into(), json!(shards));
-        evidence.insert("readAt".into(), json!(now));
+        let mut evidence = Evidence::from([Fact::ReadFrom(shards.into()), Fact::ReadAt(now)]);
         let Residue { days } = residue_or_default(self.residue, &mut evidence);
         let retention_days = all_indices
             .iter()
@@ -303,7 +298,7 @@ impl OpenSearchConnector {
             .max();
         let days = days.max(retention_days.unwrap_or(0));
         Presence::Absent {
-            evidence: Evidence(evidence),
+            evidence,
             residue_until: Some(Residue { days }.expires_at(now)),
         }
     }

@@ -12,7 +12,8 @@ use domicile_api::rights_targets::TableErasure;
 use domicile_erasure::export::TableColumns;
 use domicile_erasure::guards::ErasureGuards;
 use domicile_erasure::row_keys::{is_key_name, rule_by_key};
-use domicile_requests::model::{Evidence, Finding};
+use domicile_requests::evidence::Evidence;
+use domicile_requests::model::Finding;
 
 /// `build` creates a connector to the target with the given erasure rules.
 pub fn use_recorded_keys(

@@ -41,7 +41,6 @@ use std::time::{Duration, Instant};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, try_join_all};
 use redis::RedisResult;
-use serde_json::{Map, Value, json};
 use tokio::sync::Mutex;
 use tracing::debug;
 
@@ -57,7 +56,8 @@ use domicile_erasure::connector::{
     merge_results,
 };
 use domicile_erasure::export::ExportWriter;
-use domicile_requests::model::{Evidence, Finding};
+use domicile_requests::evidence::{Evidence, Fact};
+use domicile_requests::model::Finding;
 use domicile_requests::workflow_file::{System, Target, TargetLogin};
 use domicile_shared::target_error::TargetError;
 
@@ -156,7 +156,7 @@ impl RedisConnector {
         &self,
         shards: &mut [Shard],
         batch: &[SubjectKeys],
-    ) -> Result<(KeyCounts, Map<String, Value>), TargetError> {
+    ) -> Result<(KeyCounts, Evidence), TargetError> {
         let counts = self
             .process_keys(shards, batch, KeyOperation::Delete)
             .await?;
@@ -169,10 +169,7 @@ impl RedisConnector {
     }
 
     /// Waits for the shard's replicas, and returns the shard's part of the evidence.
-    async fn record_checkpoint(
-        &self,
-        shard: &mut Shard,
-    ) -> Result<Map<String, Value>, TargetError> {
+    async fn record_checkpoint(&self, shard: &mut Shard) -> Result<Evidence, TargetError> {
         let caught_up = self
             .wait_for_replicas(&mut shard.connection, &shard.server)
             .await?;
@@ -182,7 +179,7 @@ impl RedisConnector {
             checkpoint.replicas = checkpoint.replicas.max(node.replica_count);
         }
         let mut evidence = checkpoint.to_evidence();
-        evidence.insert("replicasAcknowledged".into(), json!(caught_up));
+        evidence.record(Fact::AcknowledgedReplicas(caught_up));
         Ok(evidence)
     }
 
@@ -227,17 +224,13 @@ impl RedisConnector {
     }
 
     /// Adds one data subject's deleted keys per template to the evidence of the shards' state.
-    fn evidence(&self, counts: &[u64], mut evidence: Map<String, Value>) -> Evidence {
-        let keys: Map<_, _> = self
-            .templates
-            .iter()
-            .zip(counts)
-            .map(|(template, count)| (template.text.clone(), json!(count)))
-            .collect();
-        evidence.insert("keys".into(), keys.into());
+    fn evidence(&self, counts: &[u64], mut evidence: Evidence) -> Evidence {
+        let templates = self.templates.iter().map(|template| template.text.clone());
+        let keys = templates.zip(counts.iter().copied()).collect();
+        evidence.record(Fact::RedisKeys(keys));
         let found = counts.iter().any(|n| *n > 0);
-        evidence.insert(Evidence::FOUND.into(), json!(found));
-        Evidence(evidence)
+        evidence.record(Fact::Found(found));
+        evidence
     }
 
     /// Reports for each data subject whether keys remain or could reappear, and requests a snapshot

@@ -14,7 +14,8 @@ use domicile_erasure::connector::rule_error_to_finding;
 use domicile_erasure::export::TableColumns;
 use domicile_erasure::guards::ErasureGuards;
 use domicile_erasure::retention::{RetentionRules, SqlReader};
-use domicile_requests::model::{Evidence, Finding};
+use domicile_requests::evidence::{Evidence, Fact};
+use domicile_requests::model::Finding;
 
 /// Wraps `eraser` if there are `retain` rules. `build_reader` creates a connector to the same
 /// database that is used only to read.
@@ -71,11 +72,10 @@ impl<R: SqlReader> Connector for RetainingConnector<R> {
             let mut results = self.eraser.erase_guarded(subjects, guards).await?;
             for (index, result) in results.iter_mut().enumerate() {
                 let retained = self.rules.to_evidence(&counts, index);
-                if let Ok(Evidence(fields)) = result
+                if let Ok(evidence) = result
                     && !retained.is_empty()
                 {
-                    fields.insert(Evidence::RETAINED.into(), retained.into());
-                    fields.insert(Evidence::FOUND.into(), true.into());
+                    evidence.extend([Fact::Retained(retained), Fact::Found(true)]);
                 }
             }
             Ok(results)

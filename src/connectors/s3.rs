@@ -38,7 +38,6 @@ use std::time::{Duration, Instant};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use jiff::Timestamp;
-use serde_json::{Map, Value, json};
 use tokio::sync::Mutex;
 
 use self::bucket_config::{find_obstacle, find_replication, noncurrent_expiration_days};
@@ -57,7 +56,8 @@ use domicile_erasure::connector::{
     merge_results,
 };
 use domicile_erasure::export::ExportWriter;
-use domicile_requests::model::{Evidence, Finding, Identifiers};
+use domicile_requests::evidence::{Counts, Evidence, Fact};
+use domicile_requests::model::{Finding, Identifiers};
 use domicile_requests::workflow_file::{ObjectStore, Target, TargetLogin};
 use domicile_shared::target_error::{FailureReason, TargetError};
 
@@ -207,7 +207,7 @@ impl S3Connector {
             // Only Amazon S3 is known to retain nothing else, so the replication status matters
             // only there.
             if store.is_aws() {
-                evidence.0.extend([erased.replication.to_evidence()]);
+                evidence.record(erased.replication.to_fact());
             }
             Ok(evidence)
         });
@@ -216,17 +216,16 @@ impl S3Connector {
 
     fn evidence(&self, erased: &ErasureSummary) -> Evidence {
         let found = erased.uploads + erased.locked + erased.versions.iter().sum::<u64>() > 0;
-        let mut evidence = Map::new();
-        evidence.insert("versions".into(), self.counts_by_template(&erased.versions));
-        evidence.insert("unfinishedUploads".into(), json!(erased.uploads));
-        evidence.insert(Evidence::FOUND.into(), json!(found));
-        Evidence(evidence)
+        Evidence::from([
+            Fact::ObjectVersions(self.counts_by_template(&erased.versions)),
+            Fact::IncompleteUploads(erased.uploads),
+            Fact::Found(found),
+        ])
     }
 
-    fn counts_by_template(&self, counts: &[u64]) -> Value {
-        let counts = self.templates.iter().zip(counts);
-        let counts = counts.map(|(template, count)| (template.text.clone(), json!(count)));
-        Value::Object(counts.collect())
+    fn counts_by_template(&self, counts: &[u64]) -> Counts {
+        let templates = self.templates.iter().map(|template| template.text.clone());
+        templates.zip(counts.iter().copied()).collect()
     }
 
     async fn export_subject(
@@ -238,12 +237,12 @@ impl S3Connector {
         let store = self.open_store(&self.probe_client).await?;
         let ExportSummary { versions, bytes } =
             export_objects(&store, &locations, self.templates.len(), writer).await?;
-        let mut evidence = Map::new();
-        evidence.insert("versions".into(), self.counts_by_template(&versions));
-        evidence.insert("bytes".into(), json!(bytes));
         let found = versions.iter().any(|count| *count > 0);
-        evidence.insert(Evidence::FOUND.into(), json!(found));
-        Ok(Evidence(evidence))
+        Ok(Evidence::from([
+            Fact::ObjectVersions(self.counts_by_template(&versions)),
+            Fact::ExportedBytes(bytes),
+            Fact::Found(found),
+        ]))
     }
 
     /// Reports for each data subject whether objects remain, and until when locked versions or

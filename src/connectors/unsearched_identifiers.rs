@@ -8,12 +8,12 @@
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use serde_json::json;
 
 use crate::{Connector, ExportWriter, Presence, Residue, Subject, SubjectResults, TargetError};
 use domicile_api::rights_targets::IdentifierRequirements;
 use domicile_erasure::guards::ErasureGuards;
-use domicile_requests::model::{Evidence, Finding};
+use domicile_requests::evidence::{Evidence, Fact};
+use domicile_requests::model::Finding;
 use domicile_requests::workflow_file::{System, Target};
 
 /// Wraps `inner` if the target can be searched without one of its identifiers: it has alternative
@@ -46,9 +46,10 @@ impl UnsearchedReporter {
         let has_identifier = |name: &str| subject.identifiers.has(name);
         let unsearched = self.requirements.unsearched(has_identifier);
         if !unsearched.is_empty() {
-            evidence
-                .0
-                .insert(Evidence::NOT_SEARCHED_BY.into(), json!(unsearched));
+            let owned = unsearched
+                .into_iter()
+                .map(|(table, names)| (table.into(), names.into_iter().map(Into::into).collect()));
+            evidence.record(Fact::MissingIdentifiers(owned.collect()));
         }
     }
 }

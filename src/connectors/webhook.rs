@@ -30,7 +30,6 @@ use std::time::{Duration, Instant};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use jiff::Timestamp;
-use serde_json::{Map, json};
 
 use self::client::{Endpoint, WebhookClient};
 use self::export::ExportReader;
@@ -42,7 +41,8 @@ use domicile_erasure::connector::{
     residue_or_default,
 };
 use domicile_erasure::export::ExportWriter;
-use domicile_requests::model::{CorrectionValues, Evidence, Finding, Identifiers, Severity};
+use domicile_requests::evidence::{Evidence, Fact};
+use domicile_requests::model::{CorrectionValues, Finding, Identifiers, Severity};
 use domicile_requests::workflow_file::{Resolution, Service, Target};
 use domicile_shared::target_error::{FailureReason, TargetError};
 
@@ -178,10 +178,9 @@ impl WebhookConnector {
                     return Err(TargetError::new(FailureReason::Refused, message));
                 }
             };
-            let mut details = Map::new();
-            details.extend(found.map(|found| (Evidence::FOUND.into(), json!(found))));
-            details.insert("answeredAt".into(), json!(Timestamp::now()));
-            Ok(Evidence(details))
+let mut details = Evidence::from_iter(found.map(Fact::Found));
+            details.record(Fact::RespondedAt(Timestamp::now()));
+            Ok(details)
         });
         Ok(evidence.collect())
     }
@@ -210,16 +209,15 @@ impl WebhookConnector {
     /// `until` is when the data leaves the service's backups, according to the service. A time in
     /// the past means that none of them retains it. A longer `residueDays` takes precedence.
     fn probe_result_without_data(&self, until: Option<Timestamp>, now: Timestamp) -> Presence {
-        let mut evidence = Map::new();
-        evidence.insert("readAt".into(), json!(now));
-        evidence.insert("readFrom".into(), json!("the service's probeURL"));
+        let mut evidence = Evidence::from([Fact::ReadAt(now)]);
+        evidence.record(Fact::ReadFrom("the service's probeURL".into()));
         let configured = self.residue.map(|residue| residue.expires_at(now));
         let residue_until = match until {
             Some(until) => configured.max(Some(until)).filter(|until| *until > now),
             None => Some(residue_or_default(self.residue, &mut evidence).expires_at(now)),
         };
         Presence::Absent {
-            evidence: Evidence(evidence),
+            evidence,
             residue_until,
         }
     }

@@ -16,7 +16,7 @@ mod selectors;
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use self::redaction::{Redactor, covers};
 use self::secrets::{SecretScanner, unwithheld_secrets};
@@ -24,8 +24,9 @@ use self::selectors::{Layout, Selector, cursors, resolve, table_names};
 use domicile_erasure::export::{ExportWriter, TableColumns};
 use domicile_erasure::guards::ErasureGuards;
 use domicile_erasure::{Connector, Presence, Residue, Subject, SubjectResults};
+use domicile_requests::evidence::{Evidence, Fact};
 use domicile_requests::export_omissions::WITHHOLD_ALL;
-use domicile_requests::model::{Evidence, Finding, Severity};
+use domicile_requests::model::{Finding, Severity};
 use domicile_requests::workflow_file::Target;
 use domicile_shared::target_error::TargetError;
 
@@ -80,15 +81,10 @@ impl WithholdingConnector {
         let mut evidence = self.inner.export(subject, &mut filter).await?;
         let (withheld, secrets) = (filter.redactor.counts, filter.scanner.found);
         if !withheld.is_empty() {
-            evidence
-                .0
-                .insert(Evidence::WITHHELD.into(), json!(withheld));
+            let counts = withheld.into_iter().map(|(entry, n)| (entry.into(), n));
+            evidence.record(Fact::Withheld(counts.collect()));
         }
-        if !secrets.is_empty() {
-            evidence
-                .0
-                .insert(Evidence::POSSIBLE_SECRETS.into(), json!(secrets));
-        }
+        evidence.record_names(Fact::PossibleSecrets, secrets);
         Ok(evidence)
     }
 

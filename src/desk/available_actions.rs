@@ -7,7 +7,8 @@
 
 use domicile_ledger::desk::{RequestDetails, TaskKind};
 use domicile_requests::deadline_extension::extended_deadline;
-use domicile_requests::model::{Evidence, PrivacyRequestKind, RequestState};
+use domicile_requests::evidence::{Evidence, FactKind};
+use domicile_requests::model::{PrivacyRequestKind, RequestState};
 use domicile_requests::view::{RequestView, StepState, StepView};
 use jiff::Timestamp;
 
@@ -149,12 +150,9 @@ fn has_erased_nothing(view: &RequestView) -> bool {
         _ if step.is_unresolved() => step
             .evidence
             .as_ref()
-            .is_some_and(|e| !e.0.contains_key("erased")),
+            .is_some_and(|e| !e.has(FactKind::Erasures)),
         StepState::Leased => false,
-        StepState::Done => {
-            let found = step.evidence.as_ref().map(|e| e.0.get(Evidence::FOUND));
-            found.flatten() == Some(&false.into())
-        }
+        StepState::Done => step.evidence.as_ref().and_then(Evidence::found) == Some(false),
         _ => !step.settling,
     };
     view.kind != PrivacyRequestKind::Deletion || view.steps.iter().all(untouched)

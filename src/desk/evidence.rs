@@ -5,25 +5,25 @@
 //! The summary gives the amount of data found and the time of the last read. The page also shows
 //! every field of the evidence, with the same labels as the CLI.
 
-use domicile_requests::evidence_labels::{
+use domicile_requests::evidence::labels::{
     format_inline, format_unix_time, has_fields, label, sorted_fields,
 };
-use domicile_requests::model::Evidence;
+use domicile_requests::evidence::{Evidence, FactKind};
 use jiff::Timestamp;
 use serde_json::{Map, Value};
 
 /// A counter that connectors (the drivers for each type of target) report in the evidence, and the
 /// nouns for what it counts.
 struct Counter {
-    json_key: &'static str,
+    kind: FactKind,
     singular: &'static str,
     plural: &'static str,
 }
 
 impl Counter {
-    const fn new(json_key: &'static str, singular: &'static str, plural: &'static str) -> Self {
+    const fn new(kind: FactKind, singular: &'static str, plural: &'static str) -> Self {
         Self {
-            json_key,
+            kind,
             singular,
             plural,
         }
@@ -31,15 +31,15 @@ impl Counter {
 }
 
 const COUNTERS: [Counter; 8] = [
-    Counter::new("rows", "row", "rows"),
-    Counter::new("keys", "key", "keys"),
-    Counter::new("messages", "message", "messages"),
-    Counter::new("documents", "document", "documents"),
-    Counter::new("versions", "file", "files"),
-    Counter::new("records", "record", "records"),
-    Counter::new("tombstones", "tombstone", "tombstones"),
+    Counter::new(FactKind::Rows, "row", "rows"),
+    Counter::new(FactKind::RedisKeys, "key", "keys"),
+    Counter::new(FactKind::Messages, "message", "messages"),
+    Counter::new(FactKind::Documents, "document", "documents"),
+    Counter::new(FactKind::ObjectVersions, "file", "files"),
+    Counter::new(FactKind::Records, "record", "records"),
+    Counter::new(FactKind::Tombstones, "tombstone", "tombstones"),
     Counter::new(
-        "unfinishedUploads",
+        FactKind::IncompleteUploads,
         "unfinished upload",
         "unfinished uploads",
     ),
@@ -57,33 +57,23 @@ pub struct EvidenceSummary {
 }
 
 impl EvidenceSummary {
-    /// Summarizes `evidence`. Its key `erased` lists the erasures, and `probed` holds the read that
-    /// verified them.
     #[must_use]
     pub fn new(evidence: &Evidence) -> Self {
-        let object = &evidence.0;
         // The first erasure shows how much data existed. The evidence of an export has no erasures.
-        let erased = object.get("erased").and_then(|object| object.get(0));
-        let counters = erased.and_then(Value::as_object).unwrap_or(object);
+        let erasures = evidence.erasures().unwrap_or_default();
+        let counters = erasures.first().unwrap_or(evidence);
         let counts: Vec<String> = COUNTERS
             .iter()
             .filter_map(|counter| format_counter(counters, counter))
             .collect();
-        let read_at = object
-            .get("probed")
-            .and_then(Value::as_object)
-            .unwrap_or(object)
-            .get("readAt");
         Self {
             found: match evidence.found() {
                 Some(false) => Some("no matching data".to_owned()),
                 _ if counts.is_empty() => None,
                 _ => Some(counts.join(", ")),
             },
-            read_at: read_at
-                .and_then(Value::as_str)
-                .and_then(|at| at.parse().ok()),
-            fields: flatten_fields("", object),
+            read_at: evidence.probe().as_ref().unwrap_or(evidence).read_at(),
+            fields: flatten_fields("", evidence),
         }
     }
 }
@@ -97,7 +87,7 @@ fn format_counter(counters: &Map<String, Value>, counter: &Counter) -> Option<St
             counter.plural
         }
     };
-    match counters.get(counter.json_key)? {
+    match counters.get(counter.kind.key())? {
         Value::Object(counts) => {
             let nonzero = counts
                 .iter()
@@ -133,7 +123,7 @@ fn flatten_field(prefix: &str, key: &str, value: &Value) -> Vec<(String, String)
     }
     match value {
         // A worker keeps only the first and the last erasure of a step.
-        Value::Array(erasures) if key == "erased" => match erasures.as_slice() {
+        Value::Array(erasures) if key == FactKind::Erasures.key() => match erasures.as_slice() {
             [only] => flatten_field(prefix, key, only),
             [Value::Object(counters), Value::Object(last)] => [
                 flatten_fields("first erasure › ", counters),
@@ -142,7 +132,7 @@ fn flatten_field(prefix: &str, key: &str, value: &Value) -> Vec<(String, String)
             .concat(),
             _ => flatten_value(&name, value),
         },
-        Value::Array(shards) if key == "shards" => (1..)
+        Value::Array(shards) if key == FactKind::Shards.key() => (1..)
             .zip(shards.iter().filter_map(Value::as_object))
             .flat_map(|(n, shard)| flatten_fields(&format!("{prefix}shard {n} › "), shard))
             .collect(),

@@ -10,7 +10,7 @@ use crate::connector::{ConnectorLimits, Subject, SubjectResults, missing_result_
 use crate::identifiers::{check_sql_requirements, optional_values};
 use domicile_api::rights_targets::IdentifierRequirements;
 use domicile_requests::combinations::check_combination_limit;
-use domicile_requests::model::Evidence;
+use domicile_requests::evidence::Evidence;
 use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// A data subject in a batch.

@@ -12,12 +12,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde_json::{Map, Value, json};
-
 use crate::joins::{Exclusions, Join, RuleJoins};
 use crate::rule_graph::{ForeignKey, ReadAccess, RuleGraph, reachable};
 use crate::table_name_matching::is_owner_column;
-use domicile_requests::model::Evidence;
+use domicile_requests::evidence::{Evidence, Fact};
 
 /// Limits the number of rules that are generated for one table. Besides its cascading key, a row
 /// can have other foreign keys that lead to data subjects. Up to this many of them are optional:
@@ -49,17 +47,10 @@ pub struct CascadeExport {
 }
 
 impl CascadeExport {
-    /// Adds the unreadable and the partly exported tables to the export's evidence (the JSON record
-    /// of what was exported).
-    pub fn record_omissions(&self, evidence: &mut Map<String, Value>) {
-        for (key, tables) in [
-            (Evidence::UNREADABLE_TABLES, &self.unreadable),
-            (Evidence::PARTLY_EXPORTED_TABLES, &self.partial),
-        ] {
-            if !tables.is_empty() {
-                evidence.insert(key.into(), json!(tables));
-            }
-        }
+    /// Adds the unreadable and the partly exported tables to the export's evidence.
+    pub fn record_omissions(&self, evidence: &mut Evidence) {
+        evidence.record_names(Fact::UnreadableTables, &self.unreadable);
+        evidence.record_names(Fact::PartlyExportedTables, &self.partial);
     }
 }
 

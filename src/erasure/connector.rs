@@ -17,7 +17,8 @@ use jiff::{SignedDuration, Timestamp};
 use crate::export::{ExportWriter, TableColumns};
 use crate::guards::{ErasureGuards, TargetVersion};
 use domicile_api::rights_targets::OptOutPurpose;
-use domicile_requests::model::{CorrectionValues, Evidence, Finding, Identifiers, Severity};
+use domicile_requests::evidence::{Evidence, Fact};
+use domicile_requests::model::{CorrectionValues, Finding, Identifiers, Severity};
 use domicile_requests::workflow_file::{Resolution, Target};
 use domicile_shared::target_error::{FailureReason, TargetError};
 
@@ -314,14 +315,11 @@ pub const DEFAULT_RESIDUE_DAYS: u32 = 30;
 
 /// Returns the declared residue period, or else the default. Records in `evidence` when the default
 /// is used.
-pub fn residue_or_default(
-    residue: Option<Residue>,
-    evidence: &mut serde_json::Map<String, serde_json::Value>,
-) -> Residue {
+pub fn residue_or_default(residue: Option<Residue>, evidence: &mut Evidence) -> Residue {
     residue.unwrap_or_else(|| {
         let message =
             "the default residue period is assumed, because the target does not set residueDays";
-        evidence.insert("residue".into(), message.into());
+        evidence.record(Fact::DefaultResidue(message.into()));
         Residue {
             days: DEFAULT_RESIDUE_DAYS,
         }

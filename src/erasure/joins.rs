@@ -23,9 +23,6 @@ use crate::rule_graph::{ForeignKey, RuleGraph, TableRule, clears_only_matched_co
 use domicile_api::rights_targets::TableErasure;
 use domicile_shared::target_error::{FailureReason, TargetError};
 
-/// The evidence key for the tables in which an erasure kept rows that other data subjects share.
-pub const SHARED_ROWS_KEPT_KEY: &str = "sharedRowsKeptIn";
-
 /// A join from a rule's table to the data subject's rows of another table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Join {

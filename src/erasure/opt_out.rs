@@ -11,7 +11,8 @@ use crate::connector::{ConnectorLimits, Presence, Subject, SubjectResults, rule_
 use domicile_api::rights_targets::{
     IdentifierRequirements, OptOutPurpose, OptOutRule, TableErasure,
 };
-use domicile_requests::model::{Evidence, Finding};
+use domicile_requests::evidence::{Evidence, Fact, FactKind};
+use domicile_requests::model::Finding;
 use domicile_requests::workflow_file::{System, Target};
 use domicile_shared::target_error::{FailureReason, TargetError};
 
@@ -212,23 +213,17 @@ pub fn list_rule_identifiers(rules: &[TableErasure]) -> Vec<Vec<String>> {
 }
 
 fn build_evidence(
-    Evidence(mut fields): Evidence,
+    mut written: Evidence,
     read_back: Presence,
     has_rows: bool,
 ) -> Result<Evidence, TargetError> {
     let (reason, message) = match read_back {
         Presence::Absent { evidence, .. } => {
-            fields.remove("erasedAt");
-            fields.extend(
-                evidence
-                    .0
-                    .into_iter()
-                    .filter(|(key, _)| key == "readAt" || key == "readFrom"),
-            );
-            if has_rows {
-                fields.insert(Evidence::FOUND.into(), true.into());
-            }
-            return Ok(Evidence(fields));
+            written.remove(FactKind::ErasedAt);
+            written.extend(evidence.read_at().map(Fact::ReadAt));
+            written.extend(evidence.read_from().map(Fact::ReadFrom));
+            written.extend(has_rows.then_some(Fact::Found(true)));
+            return Ok(written);
         }
         Presence::Present => (
             FailureReason::StillThere,

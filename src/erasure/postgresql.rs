@@ -100,7 +100,8 @@ use domicile_api::authentication::AwsIam;
 use domicile_api::rights_targets::{
     IdentifierRequirements, OptOutPurpose, TableErasure, TargetLogin, files,
 };
-use domicile_requests::model::{Evidence, Finding, Identifiers};
+use domicile_requests::evidence::Evidence;
+use domicile_requests::model::{Finding, Identifiers};
 use domicile_requests::workflow_file::{Resolution, System, Target};
 use domicile_shared::postgres::{ConnectError, LoginTokens, PgConnector, Session, StoreDatabase};
 use domicile_shared::target_error::TargetError;

@@ -4,13 +4,13 @@
 use std::collections::BTreeSet;
 
 use futures::future::BoxFuture;
-use serde_json::{Value, json};
 
 use crate::connector::{Connector, Subject};
 use crate::rule_graph::{KeyConstraint, OnDelete};
 use domicile_api::rights_targets::{RetainRule, TableErasure};
 use domicile_api::schema_pattern::SchemaPattern;
 use domicile_api::table_name;
+use domicile_requests::evidence::RetainedTable;
 use domicile_requests::model::{Finding, Severity};
 use domicile_shared::target_error::TargetError;
 
@@ -66,7 +66,7 @@ pub struct RetentionRules {
 impl RetentionRules {
     /// Returns the evidence of one subject's retained rows, with an entry for each rule that has any.
     #[must_use]
-    pub fn to_evidence(&self, counts: &[RowCount], subject: usize) -> Vec<Value> {
+    pub fn to_evidence(&self, counts: &[RowCount], subject: usize) -> Vec<RetainedTable> {
         let entries = self.retain.iter().filter_map(|rule| {
             let own = counts.iter().filter(|count| {
                 count.subject == subject
@@ -75,7 +75,12 @@ impl RetentionRules {
                     && count.rule.follow.keys().eq(rule.follow.keys())
             });
             let rows: u64 = own.map(|count| count.rows).sum();
-            (rows > 0).then(|| json!({"table": rule.table, "rows": rows, "basis": rule.basis}))
+            (rows > 0).then(|| RetainedTable {
+                table: rule.table.clone(),
+                rows,
+                basis: rule.basis.clone(),
+                unknown: Default::default(),
+            })
         });
         entries.collect()
     }

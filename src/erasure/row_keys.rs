@@ -7,8 +7,9 @@
 use std::collections::BTreeSet;
 
 use domicile_api::rights_targets::{Resolution, TableErasure};
+use domicile_requests::evidence::{Evidence, Fact, FactKind};
 use domicile_requests::identifier_variants::trim;
-use domicile_requests::model::{Evidence, Identifiers};
+use domicile_requests::model::Identifiers;
 use domicile_requests::resolution::MAX_ACCOUNTS;
 use serde_json::json;
 
@@ -16,8 +17,6 @@ use crate::polymorphic_columns::normalize_name;
 
 /// Starts the name of a key, which the table and the column follow as a JSON array.
 const KEY_PREFIX: &str = "(key) ";
-/// The field of an erasure's evidence in which a connector returns the keys.
-const EVIDENCE_FIELD: &str = "rowKeys";
 
 /// A rule whose rows' keys are recorded.
 pub struct KeyedRule {
@@ -95,15 +94,13 @@ pub fn usable_keys(found: &Identifiers) -> Identifiers {
 /// Adds keys to the evidence of an erasure.
 pub fn put_keys(evidence: &mut Evidence, keys: &Identifiers) {
     if !keys.is_empty() {
-        evidence.0.insert(EVIDENCE_FIELD.to_owned(), json!(keys));
+        evidence.record(Fact::RowKeys(keys.clone()));
     }
 }
 
 /// Takes the keys out of the evidence, which must contain no personal data.
 pub fn take_keys(evidence: &mut Evidence) -> Identifiers {
-    let keys = evidence
-        .0
-        .remove(EVIDENCE_FIELD)
-        .map(serde_json::from_value);
-    keys.and_then(Result::ok).unwrap_or_default()
+    let keys = evidence.row_keys();
+    evidence.remove(FactKind::RowKeys);
+    keys.unwrap_or_default()
 }

@@ -14,7 +14,8 @@ use crate::json::encode_bytea;
 use crate::pool::Query;
 use crate::types::KeyedHash;
 use crate::{ClaimedStep, Ledger, LedgerError};
-use domicile_requests::model::{Evidence, Identifiers};
+use domicile_requests::evidence::Evidence;
+use domicile_requests::model::Identifiers;
 use domicile_requests::resolution::decision::Lookup;
 use domicile_requests::resolution::{AccountSearch, FoundAccounts, account_key};
 use domicile_requests::workflow_file::{Resolution, Target};
@@ -162,9 +163,9 @@ impl Ledger {
             pending.lookup.earlier_deletion =
                 partial_erasures.remove(&pending.key.request).flatten();
             let record = pending.build_record(keyring)?;
-            let evidence = record.get("evidence").and_then(Value::as_object).cloned();
+            let evidence = record.get("evidence").cloned().map(serde_json::from_value);
             records.push(record);
-            Ok(Evidence(evidence.unwrap_or_default()))
+            Ok(evidence.and_then(Result::ok).unwrap_or_default())
         }));
         let fingerprint = keyring.hash_key_fingerprint().to_vec();
         self.pool
@@ -274,7 +275,7 @@ impl<'a> PendingResolution<'a> {
             "request": self.key.request,
             "lane": self.step.step.queue,
             "lease": self.step.lease.0,
-            "evidence": decision.summary,
+        "evidence": decision.summary.to_evidence(),
             "contradicted": decision.summary.contradictory,
             "identifiers": encode_bytea(keyring.encrypt_json(&self.key, IDENTIFIERS_PURPOSE, &decision.identifiers)?),
             "names": Vec::from_iter(identifiers().map(|(name, _)| name)),

@@ -20,7 +20,7 @@ use super::json::{decode_error, decode_json};
 use super::pool::Query;
 use super::types::{ClaimedStep, ExportArchive, Lease, StepId, StoreChunkResult};
 use super::worker::{parse_claimed_step, update_batch_size};
-use domicile_requests::model::Evidence;
+use domicile_requests::evidence::Evidence;
 
 /// The maximum number of chunks that one query returns.
 pub const CHUNKS_PER_READ: u32 = 4;

@@ -14,8 +14,8 @@ use crate::exports::RedactedBytes;
 use crate::json::{decode_error, decode_json, variant_name};
 use crate::pool::Query;
 use crate::{Cursor, Ledger, LedgerError};
+use domicile_requests::evidence::TaskResult;
 use domicile_requests::export_format::{CHUNK_BYTES, FrameTag, write_frame};
-use domicile_requests::view::TaskResult;
 
 const MAX_TASKS_PER_CALL: usize = 1_000;
 const MAX_FILE_NAME_CHARS: usize = 255;

@@ -17,8 +17,9 @@ use uuid::Uuid;
 
 use crate::key_pins::KeyFingerprint;
 use domicile_api::rights_workflow::Regime;
+use domicile_requests::evidence::Evidence;
 use domicile_requests::model::{
-    Acceptance, Channel, Evidence, FinalOutcome, Finding, PrivacyRequestKind, RequestState,
+    Acceptance, Channel, FinalOutcome, Finding, PrivacyRequestKind, RequestState,
 };
 use domicile_requests::operations::Operation;
 use domicile_requests::view::FailureSummary;

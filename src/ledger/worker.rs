@@ -25,7 +25,8 @@ use super::types::{
     AttemptResult, BatchStats, ClaimedStep, FinishedStep, Lease, LedgerCounts, StepId,
 };
 use domicile_api::rights_workflow::AcceptedOmission;
-use domicile_requests::model::{Evidence, FinalOutcome, Finding};
+use domicile_requests::evidence::Evidence;
+use domicile_requests::model::{FinalOutcome, Finding};
 use domicile_requests::operations::TargetCapabilities;
 use domicile_requests::workflow_file::{LostKeys, Target};
 
@@ -452,11 +453,11 @@ impl<'a> StepResultParams<'a> {
             outcome: None,
             until: None,
             section: None,
-            evidence: unverified_evidence.filter(|e| !e.0.is_empty()),
+            evidence: unverified_evidence.filter(|e| !e.is_empty()),
         };
         match &finished.result {
             // The ledger would reject empty evidence, and with it the whole batch.
-            AttemptResult::Done(_, evidence) if evidence.0.is_empty() => Self {
+            AttemptResult::Done(_, evidence) if evidence.is_empty() => Self {
                 delay_seconds: INVALID_RESULT_RETRY_SECS,
                 reason: Some("no-evidence"),
                 detail: Some("the connector returned no evidence; this is a bug in Domicile"),
@@ -592,7 +593,7 @@ fn parse_flags(expected_len: usize, rows: &[Row]) -> Result<Vec<bool>, LedgerErr
 #[cfg(test)]
 mod tests {
     use super::*;
-    use domicile_requests::model::Evidence;
+    use domicile_requests::evidence::Evidence;
 
     #[test]
     fn retries_step_without_evidence_or_legal_section() {
@@ -612,8 +613,7 @@ mod tests {
         };
         let without_evidence = AttemptResult::Done(FinalOutcome::Absent, Evidence::default());
         assert_eq!(result_code(without_evidence), "retry");
-        let mut evidence = Evidence::default();
-        evidence.0.insert("rows".to_owned(), 1.into());
+        let evidence: Evidence = serde_json::from_str(r#"{"rows": 1}"#).unwrap();
         assert_eq!(
             result_code(AttemptResult::Done(FinalOutcome::Absent, evidence.clone())),
             "done"

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use domicile_requests::model::{Evidence, FinalOutcome, PrivacyRequestKind, RequestState};
-use domicile_requests::view::{RequestView, StepView, TaskResult};
+use domicile_requests::evidence::{FactKind, RetirementReason, TaskResult};
+use domicile_requests::model::{FinalOutcome, PrivacyRequestKind, RequestState};
+use domicile_requests::view::{RequestView, StepView};
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Caveat {
@@ -83,31 +84,23 @@ pub(crate) fn collect_caveats(view: &RequestView) -> BTreeSet<Caveat> {
 
 fn skipped_work(step: &StepView, view: &RequestView) -> Option<Caveat> {
     if !is_retired(step) {
-        let is_partial = step
-            .evidence
-            .as_ref()?
-            .0
-            .contains_key(Evidence::NOT_SEARCHED_BY);
+        let is_partial = step.evidence.as_ref()?.has(FactKind::MissingIdentifiers);
         return is_partial.then_some(Caveat::MissingIdentifier);
     }
     // A target can have several steps, for example after it moved to another region.
     let is_replacement = |other: &StepView| {
         (&other.target, other.operation) == (&step.target, step.operation) && !is_retired(other)
     };
-    match retirement_reason(step) {
+    match step.retirement_reason() {
         _ if view.steps.iter().any(is_replacement) => None,
         // The step under the new name covers the system.
-        Some("renamed") => None,
-        Some("unresolved") => Some(Caveat::MissingIdentifier),
-        Some("erased-by-hand") => Some(Caveat::Unverified),
+        Some(RetirementReason::Renamed) => None,
+        Some(RetirementReason::Unresolved) => Some(Caveat::MissingIdentifier),
+        Some(RetirementReason::ErasedManually) => Some(Caveat::Unverified),
         _ => Some(Caveat::RemovedSystem),
     }
 }
 
 pub(crate) fn is_retired(step: &StepView) -> bool {
     step.outcome == Some(FinalOutcome::Retired)
-}
-
-pub(crate) fn retirement_reason(step: &StepView) -> Option<&str> {
-    step.evidence.as_ref()?.0.get("reason")?.as_str()
 }

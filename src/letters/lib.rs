@@ -24,6 +24,7 @@ mod retained_data;
 
 use domicile_requests::actions::{AuditEvent, Letter};
 use domicile_requests::deadline_extension::extended_deadline;
+use domicile_requests::evidence::RetirementReason;
 use domicile_requests::model::PrivacyRequestKind;
 use domicile_requests::view::RequestView;
 use jiff::Timestamp;
@@ -299,7 +300,7 @@ fn denial_body(view: &RequestView, reason: &str, section: Option<&str>) -> Strin
 pub fn is_resubmitted(view: &RequestView) -> bool {
     let mut steps = view.steps.iter();
     view.state.is_terminal()
-        && steps.any(|step| caveats::retirement_reason(step) == Some("filed-anew"))
+        && steps.any(|step| step.retirement_reason() == Some(RetirementReason::Resubmitted))
 }
 
 fn deadline_context(view: &RequestView, extended: bool) -> DeadlineContext<'_> {

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use domicile_requests::evidence::{Evidence, FactKind, RetirementReason, TaskResult};
 use domicile_requests::exceptions::explain_exception;
-use domicile_requests::model::{Evidence, FinalOutcome};
-use domicile_requests::view::{RequestView, StepView, TaskResult};
+use domicile_requests::model::FinalOutcome;
+use domicile_requests::view::{RequestView, StepView};
 
 use crate::REASON_PLACEHOLDER;
-use crate::caveats::retirement_reason;
 
 /// Lists the grounds on which data was retained. A ground is a legal exemption, or an
 /// administrator's reason for keeping data that the erasure rules do not cover (`KeptKnowingly`).
@@ -36,6 +36,7 @@ fn describe_grounds(step: &StepView) -> Vec<String> {
     if let Some(FinalOutcome::Excepted { section }) = &step.outcome {
         let purpose = step
             .exception_reason()
+            .as_deref()
             .map(|code| explain_exception(code).unwrap_or(REASON_PLACEHOLDER));
         let details = purpose.map(|purpose| {
             format!(", for any data in our system \"{system}\", which we need {purpose}")
@@ -57,10 +58,10 @@ fn describe_grounds(step: &StepView) -> Vec<String> {
 pub(crate) fn may_have_deleted(step: &StepView) -> bool {
     let evidence = step.evidence.as_ref();
     match step.outcome {
-        _ if retirement_reason(step) == Some("erased-by-hand") => true,
+        _ if step.retirement_reason() == Some(RetirementReason::ErasedManually) => true,
         _ if evidence.and_then(Evidence::found) == Some(false) => false,
         Some(FinalOutcome::Absent | FinalOutcome::Bounded { .. }) => true,
         Some(FinalOutcome::Attested) if step.task_result() == Some(TaskResult::Done) => true,
-        _ => evidence.is_some_and(|evidence| evidence.0.contains_key("erased")),
+        _ => evidence.is_some_and(|evidence| evidence.has(FactKind::Erasures)),
     }
 }

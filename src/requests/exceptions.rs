@@ -1,9 +1,7 @@
 //! The data that a deletion request lawfully retains: at a whole target by an exception that staff
 //! record, or in a table by a `retain` rule.
 
-use serde::Deserialize;
-
-use crate::model::Evidence;
+use crate::evidence::{Evidence, RetainedTable};
 use crate::view::StepView;
 
 /// The reason codes of exceptions, each with its explanation for the data subject. Free text could
@@ -33,13 +31,6 @@ pub const EXCEPTION_REASONS: [(&str, Option<&str>); 7] = [
     ("other", None),
 ];
 
-/// The data subject's rows that a `retain` rule keeps, as recorded in the evidence.
-#[derive(Debug, Deserialize)]
-pub struct RetainedTable {
-    pub table: String,
-    pub basis: String,
-}
-
 /// Returns the explanation for a reason code, if it has one.
 #[must_use]
 pub fn explain_exception(reason: &str) -> Option<&'static str> {
@@ -52,18 +43,13 @@ pub fn explain_exception(reason: &str) -> Option<&'static str> {
 impl StepView {
     /// Returns the reason code of the step's exception.
     #[must_use]
-    pub fn exception_reason(&self) -> Option<&str> {
-        self.evidence.as_ref()?.0.get("exception")?.as_str()
+    pub fn exception_reason(&self) -> Option<String> {
+        self.evidence.as_ref()?.exception()
     }
 
     #[must_use]
     pub fn retained_tables(&self) -> Vec<RetainedTable> {
-        let retained = self
-            .evidence
-            .as_ref()
-            .and_then(|evidence| evidence.0.get(Evidence::RETAINED));
-        retained
-            .and_then(|tables| Vec::deserialize(tables).ok())
-            .unwrap_or_default()
+        let retained = self.evidence.as_ref().and_then(Evidence::retained);
+        retained.unwrap_or_default()
     }
 }

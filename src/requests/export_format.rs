@@ -1,5 +1,5 @@
 //! Encodes and decodes an export (the personal data that is collected from one system for an access
-//! request) as a stream of frames. The ledger (the database of privacy requests) stores the stream
+//! request) as a stream of frames. The ledger stores the stream
 //! in fixed-size chunks. A collection is a group of records, such as a table.
 //!
 //! Workers write the format, and gateways (the API servers) read it to build the ZIP download. The

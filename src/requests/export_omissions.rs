@@ -1,7 +1,6 @@
 //! Lists the data that is missing from the export for an access request (a data subject's copy of
-//! their personal data), and why. The list is derived from the evidence that each step recorded. A
-//! step is the export from one target (a system that holds personal data). Data may be unsearched,
-//! incomplete, or withheld: kept out on purpose by the target's `withhold` setting.
+//! their personal data), and why. The list is derived from the evidence of each step. Data may be
+//! unsearched, incomplete, or withheld: kept out on purpose by the target's `withhold` setting.
 //!
 //! The export ZIP and the response letter both use this list, so that they cannot disagree. The
 //! texts are for data subjects.
@@ -12,7 +11,8 @@ use std::fmt;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use crate::model::{Evidence, FinalOutcome, PrivacyRequestKind};
+use crate::evidence::{Counts, Evidence, RetirementReason};
+use crate::model::{FinalOutcome, PrivacyRequestKind};
 use crate::view::{RequestView, StepView};
 
 /// The `withhold` entry that covers all data of a target.
@@ -89,27 +89,15 @@ impl fmt::Display for ExportOmission {
 impl StepView {
     /// Returns the `withhold` entries that matched in this step's export, each with the number of
     /// values that it kept out.
-    pub fn withheld(&self) -> impl Iterator<Item = (&str, u64)> {
-        let counts = self
-            .evidence_at(Evidence::WITHHELD)
-            .and_then(Value::as_object);
-        let counts = counts.into_iter().flatten();
-        counts.filter_map(|(entry, count)| Some((entry.as_str(), count.as_u64()?)))
+    pub fn withheld(&self) -> Counts {
+        let counts = self.evidence.as_ref().and_then(Evidence::withheld);
+        counts.unwrap_or_default()
     }
 
     /// Returns the exported columns and fields whose names suggest a secret.
-    pub fn possible_secrets(&self) -> impl Iterator<Item = &str> {
-        self.evidence_names(Evidence::POSSIBLE_SECRETS)
-    }
-
-    /// Returns the names that the evidence lists under `key`.
-    fn evidence_names(&self, key: &'static str) -> impl Iterator<Item = &str> {
-        let list = self.evidence_at(key).and_then(Value::as_array);
-        list.into_iter().flatten().filter_map(Value::as_str)
-    }
-
-    fn evidence_at(&self, key: &str) -> Option<&Value> {
-        self.evidence.as_ref()?.0.get(key)
+    pub fn possible_secrets(&self) -> Vec<String> {
+        let names = self.evidence.as_ref().and_then(Evidence::possible_secrets);
+        names.unwrap_or_default()
     }
 }
 
@@ -135,52 +123,47 @@ impl RequestView {
                 });
             };
             if step.outcome == Some(FinalOutcome::Retired) {
-                match step.evidence_at("reason").and_then(Value::as_str) {
+                match step.retirement_reason() {
                     // Another step has searched the same system.
-                    Some("renamed") => {}
+                    Some(RetirementReason::Renamed) => {}
                     _ if self.has_exported(&step.target) => {}
-                    Some("switched-off") => {
+                    Some(RetirementReason::Decommissioned) => {
                         add(None, not_searched(Some("the system was shut down")));
                     }
-                    Some("unresolved") => {
+                    Some(RetirementReason::Unresolved) => {
                         let reason =
                             "we found no identifier for this system that belongs only to you";
                         add(None, not_searched(Some(reason)));
                     }
-                    Some("erased-by-hand") => add(None, not_searched(Some("the data was erased"))),
+                    Some(RetirementReason::ErasedManually) => {
+                        add(None, not_searched(Some("the data was erased")))
+                    }
                     _ => add(None, not_searched(None)),
                 }
                 continue;
             }
             for (entry, count) in step.withheld() {
-                let name = Some(entry).filter(|entry| *entry != WITHHOLD_ALL);
+                let name = Some(entry.as_str()).filter(|entry| *entry != WITHHOLD_ALL);
                 add(name, OmissionCause::Withheld { count });
             }
-            for topic in step.evidence_names(Evidence::NOT_READ) {
+            let evidence = step.evidence.clone().unwrap_or_default();
+            for topic in &evidence.not_searched().unwrap_or_default() {
                 let reason =
                     "its records cannot be looked up individually, and they expire automatically";
                 add(Some(topic), not_searched(Some(reason)));
             }
-            for table in step.evidence_names(Evidence::UNREADABLE_TABLES) {
+            for table in &evidence.unreadable_tables().unwrap_or_default() {
                 add(
                     Some(table),
                     not_searched(Some("our export tool has no access to it")),
                 );
             }
-            for table in step.evidence_names(Evidence::PARTLY_EXPORTED_TABLES) {
+            for table in &evidence.partly_exported_tables().unwrap_or_default() {
                 let reason = "records that may belong to another person are excluded".to_owned();
                 add(Some(table), OmissionCause::Partial { reason });
             }
-            let missing_identifiers = step
-                .evidence_at(Evidence::NOT_SEARCHED_BY)
-                .and_then(Value::as_object);
-            for (collection, identifiers) in missing_identifiers.into_iter().flatten() {
-                let identifiers = identifiers.as_array().into_iter().flatten();
-                let identifiers: Vec<&str> = identifiers.filter_map(Value::as_str).collect();
-                let reason = match shared
-                    .iter()
-                    .find(|name| identifiers.contains(&name.as_str()))
-                {
+            for (collection, identifiers) in &evidence.missing_identifiers().unwrap_or_default() {
+                let reason = match shared.iter().find(|name| identifiers.contains(name)) {
                     Some(name) => format!("another account has the same {name}"),
                     None => format!(
                         "the request did not include your {}",
@@ -192,9 +175,7 @@ impl RequestView {
             for omission in &step.omissions {
                 let accepted = omission.accepted.as_ref();
                 // A finding about erasure can name a table that the export has read.
-                let exported_rows = step
-                    .evidence_at("rows")
-                    .and_then(|rows| rows.get(&omission.about));
+                let exported_rows = evidence.rows().unwrap_or_default().remove(&omission.about);
                 if exported_rows.is_none() && accepted.is_none_or(|a| a.reason != "NobodyInIt") {
                     let reason = accepted.and_then(|a| a.because.as_deref());
                     add(Some(&omission.about), not_searched(reason));

@@ -9,7 +9,7 @@ pub mod actions;
 pub mod combinations;
 pub mod deadline_extension;
 pub mod erasure_journal;
-pub mod evidence_labels;
+pub mod evidence;
 pub mod exceptions;
 pub mod export_format;
 pub mod export_omissions;

@@ -343,43 +343,6 @@ pub enum FinalOutcome {
     Attested,
 }
 
-/// What a connector observed during a step: counts, times and object names, but no personal data.
-///
-/// An erasure records under [`Evidence::FOUND`] whether there was anything to erase.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(transparent)]
-pub struct Evidence(pub serde_json::Map<String, serde_json::Value>);
-
-impl Evidence {
-    /// The key of a boolean that tells whether the target had data for the data subject. It is
-    /// missing if that is unknown, because a response was lost or an earlier release wrote the
-    /// evidence.
-    pub const FOUND: &'static str = "found";
-    /// The key that lists the rows that `retain` rules keep, each with `table`, `rows` and `basis`.
-    pub const RETAINED: &'static str = "retained";
-
-    /// The key of the entries of the target's `withhold` setting (data to keep out of exports) that
-    /// matched, each with the number of withheld values.
-    pub const WITHHELD: &'static str = "withheld";
-    /// The key of the exported columns and fields whose names suggest a secret.
-    pub const POSSIBLE_SECRETS: &'static str = "possibleSecrets";
-    /// The key of the collections that an export could not search.
-    pub const NOT_READ: &'static str = "notRead";
-    /// The key of the tables that a deletion would cascade to, and that the worker may not read.
-    pub const UNREADABLE_TABLES: &'static str = "unreadableTables";
-    /// The key of the tables in which an export skips rows that may belong to another data subject.
-    pub const PARTLY_EXPORTED_TABLES: &'static str = "partlyExportedTables";
-    /// The key of the collections with rules that did not apply, each with the identifiers that the
-    /// request lacks.
-    pub const NOT_SEARCHED_BY: &'static str = "notSearchedBy";
-
-    /// Returns the value under [`Self::FOUND`].
-    #[must_use]
-    pub fn found(&self) -> Option<bool> {
-        self.0.get(Self::FOUND)?.as_bool()
-    }
-}
-
 /// Takes the place of the remedy in a finding or failure that is due to a privilege which the
 /// target's store grants by itself.
 pub const PENDING_GRANT: &str = "the store's grant is pending, and takes up to a minute";

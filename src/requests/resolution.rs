@@ -7,13 +7,10 @@
 
 pub mod decision;
 
-use std::ops::Not;
-
 use domicile_api::rights_targets::Resolution;
-use serde::{Deserialize, Serialize};
-use serde_json::Value;
 use uuid::Uuid;
 
+use crate::evidence::{Evidence, Fact, RetirementReason};
 use crate::identifier_variants::normalize;
 use crate::model::Identifiers;
 use crate::view::{RequestView, StepView};
@@ -23,8 +20,7 @@ use crate::workflow_file::Workflow;
 pub const MAX_ACCOUNTS: usize = 50;
 
 /// The result of a request's resolution. It contains no personal data.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ResolutionSummary {
     /// Whether any account matched.
     pub found: bool,
@@ -32,24 +28,35 @@ pub struct ResolutionSummary {
     pub accounts: usize,
     /// The number of those that the request applies to.
     pub selected_accounts: usize,
-    #[serde(skip_serializing_if = "Not::not")]
     pub awaits_selection: bool,
     /// A deletion request with the same address that may have left data under the ID of an account
     /// that the lookup no longer finds. Only staff can tell whether the data subject is the same.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub earlier_deletion: Option<Uuid>,
     /// Whether the submitted identifiers lead to different accounts.
-    #[serde(skip_serializing_if = "Not::not")]
     pub contradictory: bool,
     /// Whether the candidates cannot be processed in one request.
-    #[serde(skip_serializing_if = "Not::not")]
     pub select_only_one: bool,
     /// Whether the request needs only the selection, and no approval. The ledger sets it.
-    #[serde(skip_serializing)]
     pub approved: bool,
     /// The identifiers that rules would search by, but that another account also has.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub shared_identifiers: Vec<String>,
+}
+
+impl ResolutionSummary {
+    #[must_use]
+    pub fn to_evidence(&self) -> Evidence {
+        let mut evidence = Evidence::from([
+            Fact::Found(self.found),
+            Fact::Accounts(self.accounts),
+            Fact::SelectedAccounts(self.selected_accounts),
+        ]);
+        evidence.extend(self.awaits_selection.then_some(Fact::AwaitsSelection(true)));
+        evidence.extend(self.earlier_deletion.map(Fact::EarlierDeletion));
+        evidence.extend(self.contradictory.then_some(Fact::Contradictory(true)));
+        evidence.extend(self.select_only_one.then_some(Fact::SelectOnlyOne(true)));
+        evidence.record_names(Fact::SharedIdentifiers, &self.shared_identifiers);
+        evidence
+    }
 }
 
 /// What a lookup starts from.
@@ -127,10 +134,19 @@ impl RequestView {
     pub fn resolution(&self) -> ResolutionSummary {
         let step = self.steps.iter().find(|step| step.is_resolution());
         let evidence = step.and_then(|step| step.evidence.clone());
-        let summary = evidence.and_then(|e| serde_json::from_value(Value::Object(e.0)).ok());
-        let mut summary: ResolutionSummary = summary.unwrap_or_default();
-        summary.awaits_selection &= !self.state.is_terminal();
-        summary
+        let evidence = evidence.unwrap_or_default();
+        ResolutionSummary {
+            found: evidence.found().unwrap_or_default(),
+            accounts: evidence.accounts().unwrap_or_default(),
+            selected_accounts: evidence.selected_accounts().unwrap_or_default(),
+            contradictory: evidence.contradictory().unwrap_or_default(),
+            select_only_one: evidence.select_only_one().unwrap_or_default(),
+            approved: evidence.approved().unwrap_or_default(),
+            shared_identifiers: evidence.shared_identifiers().unwrap_or_default(),
+            earlier_deletion: evidence.earlier_deletion(),
+            awaits_selection: evidence.awaits_selection() == Some(true)
+                && !self.state.is_terminal(),
+        }
     }
 }
 
@@ -138,8 +154,7 @@ impl StepView {
     /// Returns whether the target was skipped, because resolution left no identifier that it uses.
     #[must_use]
     pub fn is_unresolved(&self) -> bool {
-        let reason = self.evidence.as_ref().and_then(|e| e.0.get("reason"));
-        reason.is_some_and(|reason| reason == "unresolved")
+        self.retirement_reason() == Some(RetirementReason::Unresolved)
     }
 }
 

@@ -2,10 +2,11 @@
 
 use domicile_api::rights_targets::OptOutPurpose;
 use jiff::Timestamp;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use uuid::Uuid;
 
-use crate::model::{Channel, Evidence, FinalOutcome, Omission, PrivacyRequestKind, RequestState};
+use crate::evidence::{Evidence, RetirementReason, TaskResult};
+use crate::model::{Channel, FinalOutcome, Omission, PrivacyRequestKind, RequestState};
 use crate::operations::{Operation, WaitingFor};
 
 /// A request as the gateway and the desk show it. Contains no identifiers.
@@ -190,7 +191,12 @@ impl StepView {
     /// Returns the statement with which a user completed the step.
     #[must_use]
     pub fn task_result(&self) -> Option<TaskResult> {
-        TaskResult::deserialize(self.evidence.as_ref()?.0.get("attestation")?).ok()
+        self.evidence.as_ref()?.attestation()
+    }
+
+    #[must_use]
+    pub fn retirement_reason(&self) -> Option<RetirementReason> {
+        self.evidence.as_ref()?.retirement_reason()
     }
 }
 
@@ -217,16 +223,4 @@ pub struct FailureSummary {
     /// The problem, its location and its remedy. May name objects, but never contains data values.
     #[serde(default)]
     pub detail: String,
-}
-
-/// A user's statement that completes a task.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum TaskResult {
-    /// The request was carried out in the system.
-    Done,
-    /// The system holds no data on the data subject.
-    NothingHeld,
-    /// The system's owner was instructed to carry out the request, and has not confirmed it.
-    Notified,
 }

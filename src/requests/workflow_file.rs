@@ -1,6 +1,6 @@
 //! Defines `workflow.json`, a `RightsWorkflow` resource with its references resolved. It lists the
-//! privacy laws, the targets (systems from which personal data is erased or exported) and the
-//! address of the ledger database. The operator writes the file, and gateways and workers read it.
+//! privacy laws, the targets and the address of the ledger. The operator writes the file, and gateways
+//! and workers read it.
 //!
 //! Unknown fields are ignored, because a pod may be older than the operator. Ignoring a field of a
 //! target would be unsafe, so targets with newer fields are hidden from older pods: see

@@ -23,7 +23,8 @@ use domicile_connectors::{
     Connector, FailureReason, Presence, Subject, SubjectResults, TargetError,
 };
 use domicile_ledger::log_fields::RequestIds;
-use domicile_requests::model::{Evidence, Identifiers};
+use domicile_requests::evidence::Evidence;
+use domicile_requests::model::Identifiers;
 
 /// A backstop for connectors that fail to enforce their own timeouts. When it expires, the target
 /// counts as unreachable.

@@ -49,7 +49,8 @@ use domicile_connectors::{Connector, FailureReason, TargetError};
 use domicile_ledger::encryption::Keyring;
 use domicile_ledger::log_fields::batch_span;
 use domicile_ledger::{AttemptResult, ClaimedStep, FinishedStep, Ledger};
-use domicile_requests::model::{Evidence, Identifiers, PrivacyRequestKind};
+use domicile_requests::evidence::Evidence;
+use domicile_requests::model::{Identifiers, PrivacyRequestKind};
 use domicile_requests::workflow_file::{Target, Workflow};
 
 /// Maximum number of batches whose results are being recorded concurrently. At this limit, the loop

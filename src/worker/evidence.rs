@@ -1,6 +1,4 @@
-//! Merges the evidence (the JSON record of what was erased, and how that was verified) of a step
-//! across all of the worker's attempts. A step is the work for one privacy request at one target (a
-//! system that holds personal data). A probe is the read-back that verifies an erasure.
+//! Merges the evidence of a step across all of the worker's attempts.
 //!
 //! The evidence holds the results of the erasures, the result of the last probe, and whether the
 //! target had any data on the subject (`found`). If any erasure's result is missing, `found` is
@@ -14,22 +12,13 @@
 //! | false | no response, or no `found` value | unknown |
 //! | unknown | anything except data found | unknown |
 
-use serde_json::{Map, Value};
+use domicile_requests::evidence::{Evidence, Fact, FactKind};
 
-use domicile_requests::model::Evidence;
-
-/// Holds the evidence of the first and the last erasure.
-const ERASED_KEY: &str = "erased";
-/// Holds the evidence of the last probe.
-const PROBED_KEY: &str = "probed";
-/// Marks an erasure whose response was lost. The ledger writes the same marker when a lease
-/// expires.
-const UNANSWERED_KEY: &str = "unanswered";
-
-/// Returns the placeholder evidence for an erasure whose response was lost.
+/// Returns the placeholder evidence for an erasure whose response was lost. The ledger writes the
+/// same when a lease expires.
 #[must_use]
 pub fn lost_response_evidence() -> Evidence {
-    Evidence(Map::from_iter([(UNANSWERED_KEY.to_owned(), true.into())]))
+    Evidence::from([Fact::ResponseLost(true)])
 }
 
 /// Merges `new_erasures`, oldest first, into the evidence from earlier attempts.
@@ -38,26 +27,19 @@ pub fn merge_erasures(
     prior: Evidence,
     new_erasures: impl IntoIterator<Item = Evidence>,
 ) -> Evidence {
-    let prior_found = prior.found();
-    let Evidence(mut fields) = prior;
-    let mut erasures = match fields.remove(ERASED_KEY) {
-        Some(Value::Array(erasures)) => erasures,
-        _ => Vec::new(),
-    };
+    let mut erasures = prior.erasures().unwrap_or_default();
     let mut found = if erasures.is_empty() {
         Some(false)
     } else {
-        prior_found
+        prior.found()
     };
-    let mut retained = match fields.remove(Evidence::RETAINED) {
-        Some(Value::Array(entries)) => entries,
-        _ => Vec::new(),
-    };
+    let mut retained = prior.retained().unwrap_or_default();
     for mut erased in new_erasures {
         // Keep earlier entries: once an erasure has cleared their link to the data subject, a
         // repetition no longer finds the retained rows.
-        if let Some(Value::Array(entries)) = erased.0.remove(Evidence::RETAINED) {
-            retained.retain(|old| entries.iter().all(|new| new["table"] != old["table"]));
+        if let Some(entries) = erased.retained() {
+            erased.remove(FactKind::Retained);
+            retained.retain(|old| entries.iter().all(|new| new.table != old.table));
             retained.extend(entries);
         }
         found = match (found, erased.found()) {
@@ -68,37 +50,28 @@ pub fn merge_erasures(
         // Keep only the first erasure, which shows the original data, and the latest one.
         // Otherwise, the evidence for a cache that is refilled for days would grow without limit.
         erasures.truncate(1);
-        erasures.push(Value::Object(erased.0));
+        erasures.push(erased);
     }
     let found = found.filter(|_| !erasures.is_empty());
-    let mut merged = Map::from_iter([(ERASED_KEY.to_owned(), Value::Array(erasures))]);
-    if let Some(found) = found {
-        merged.insert(Evidence::FOUND.to_owned(), found.into());
-    }
-    if !retained.is_empty() {
-        merged.insert(Evidence::RETAINED.to_owned(), retained.into());
-    }
-    Evidence(merged)
+    let mut merged = Evidence::from([Fact::Erasures(erasures)]);
+    merged.extend(found.map(Fact::Found));
+    merged.extend((!retained.is_empty()).then_some(Fact::Retained(retained)));
+    merged
 }
 
 /// Merges the latest erasure, if any, and the latest probe into the evidence from earlier attempts.
 #[must_use]
 pub fn merge_evidence(prior: Evidence, erased: Option<Evidence>, probed: Evidence) -> Evidence {
-    let Evidence(mut fields) = merge_erasures(prior, erased);
-    fields.insert(PROBED_KEY.to_owned(), Value::Object(probed.0));
-    Evidence(fields)
+    let mut merged = merge_erasures(prior, erased);
+    merged.record(Fact::Probe(probed));
+    merged
 }
 
 /// Returns the evidence of the most recent erasure, which a step's delayed second probe needs.
 #[must_use]
 pub fn last_erasure(prior: &Evidence) -> Evidence {
-    let last = prior
-        .0
-        .get(ERASED_KEY)
-        .and_then(Value::as_array)
-        .and_then(|erasures| erasures.last())
-        .and_then(Value::as_object);
-    Evidence(last.cloned().unwrap_or_default())
+    let mut erasures = prior.erasures().unwrap_or_default();
+    erasures.pop().unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -108,26 +81,22 @@ mod tests {
     use serde_json::json;
 
     fn evidence_with_found(found: Option<bool>) -> Evidence {
-        let found = found.map(|found| (Evidence::FOUND.to_owned(), found.into()));
-        Evidence(Map::from_iter(found))
+        found.map(Fact::Found).into_iter().collect()
     }
 
     #[test]
     fn retained_rows_survive_repeated_erasure() {
-        let retained = json!([{"table": "invoice", "rows": 2, "basis": "tax"}]);
-        let erased = Evidence(Map::from_iter([(
-            Evidence::RETAINED.to_owned(),
-            retained.clone(),
-        )]));
+        let retained = json!([{"table": "invoice", "rows": 2, "basis": "tax", "newerField": 1}]);
+        let erased: Evidence = serde_json::from_value(json!({"retained": retained})).unwrap();
         let prior = merge_erasures(Evidence::default(), [erased.clone(), erased]);
         let merged = merge_erasures(prior, [evidence_with_found(Some(false))]);
-        assert_eq!(merged.0[Evidence::RETAINED], retained);
+        assert_eq!(merged["retained"], retained);
     }
 
     #[test]
     fn prior_evidence_without_found_counts_as_unknown() {
         for prior in [json!([{"rows": {"a": 0}}]), json!([{"unanswered": true}])] {
-            let prior = Evidence(Map::from_iter([(ERASED_KEY.to_owned(), prior)]));
+            let prior: Evidence = serde_json::from_value(json!({"erased": prior})).unwrap();
             assert_eq!(
                 merge_erasures(prior.clone(), [evidence_with_found(Some(false))]).found(),
                 None
@@ -165,7 +134,7 @@ mod tests {
             prop_assert_eq!(merged.found(), expected);
             let proof = merge_evidence(merged, None, Evidence::default());
             prop_assert_eq!(proof.found(), expected);
-            prop_assert_eq!(proof.0.contains_key(Evidence::FOUND), expected.is_some());
+            prop_assert_eq!(proof.contains_key("found"), expected.is_some());
         }
     }
 }

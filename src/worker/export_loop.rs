@@ -239,7 +239,7 @@ impl ExportLoop {
             Err(_) if writer.is_lease_lost() => return Err(ExportError::LeaseLost),
             Err(failure) => return Err(ExportError::Failed(failure)),
         };
-        if evidence.0.is_empty() {
+        if evidence.is_empty() {
             let message =
                 "the connector returned no evidence for the export; this is a bug in Domicile";
             return Err(ExportError::Failed(TargetError::new(

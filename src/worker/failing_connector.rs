@@ -10,7 +10,8 @@ use domicile_api::rights_targets::OptOutPurpose;
 use domicile_connectors::{
     Connector, ExportWriter, FailureReason, Presence, Residue, Subject, SubjectResults, TargetError,
 };
-use domicile_requests::model::{CorrectionValues, Evidence, Finding, Identifiers};
+use domicile_requests::evidence::Evidence;
+use domicile_requests::model::{CorrectionValues, Finding, Identifiers};
 use domicile_requests::workflow_file::Resolution;
 
 /// A connector that fails every call.

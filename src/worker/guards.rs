@@ -16,8 +16,9 @@ use domicile_connectors::{
 };
 use domicile_ledger::Ledger;
 use domicile_ledger::encryption::Keyring;
+use domicile_requests::evidence::Evidence;
 use domicile_requests::identifier_variants::{fold, normalize};
-use domicile_requests::model::{Evidence, Identifiers};
+use domicile_requests::model::Identifiers;
 use domicile_requests::workflow_file::Workflow;
 
 /// The data subjects under a legal hold at one target.

@@ -19,9 +19,8 @@ use domicile_ledger::encryption::Keyring;
 use domicile_ledger::operations::OperationStep;
 use domicile_ledger::{ClaimedStep, Ledger};
 use domicile_requests::erasure_journal::REQUEST_ID_NAME;
-use domicile_requests::model::{
-    CorrectionValues, Evidence, FinalOutcome, Identifiers, PrivacyRequestKind,
-};
+use domicile_requests::evidence::{Evidence, Fact, RetirementReason};
+use domicile_requests::model::{CorrectionValues, FinalOutcome, Identifiers, PrivacyRequestKind};
 use domicile_requests::operations::{Operation, TargetCapabilities};
 use domicile_requests::workflow_file::{Target, Workflow};
 
@@ -232,9 +231,6 @@ fn outcome_without_rule(step: &ClaimedStep) -> StepOutcome {
         let message = "the worker has no optOut rule for the request's purposes; the step waits up to 5 minutes for a configuration update";
         return StepOutcome::Retry(TargetError::new(FailureReason::Missing, message));
     }
-    let mut evidence = Evidence::default();
-    evidence
-        .0
-        .insert("reason".to_owned(), "rule-removed".into());
+    let evidence = Evidence::from([Fact::RetirementReason(RetirementReason::RuleRemoved)]);
     StepOutcome::Done(FinalOutcome::Retired, evidence)
 }

@@ -7,7 +7,8 @@ use domicile_api::rights_targets::{NoAccountAction, Resolution, TableErasure};
 use domicile_connectors::{AccountTable, Connector, FailureReason, SubjectResults, TargetError};
 use domicile_ledger::encryption::Keyring;
 use domicile_ledger::{ClaimedStep, Ledger, retry_while_unavailable};
-use domicile_requests::model::{Evidence, PrivacyRequestKind};
+use domicile_requests::evidence::Evidence;
+use domicile_requests::model::PrivacyRequestKind;
 use domicile_requests::resolution::{AccountSearch, FoundAccounts};
 use domicile_requests::workflow_file::{Target, Workflow};
 

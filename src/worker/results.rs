@@ -21,7 +21,7 @@ use super::step_outcome::{StepOutcome, estimate_database_time};
 use domicile_connectors::TargetError;
 use domicile_ledger::log_fields::RequestIds;
 use domicile_ledger::{AttemptResult, BatchStats, ClaimedStep, FinishedStep, Ledger, LedgerError};
-use domicile_requests::model::Evidence;
+use domicile_requests::evidence::Evidence;
 
 /// How long to retry while the ledger is unavailable. This exceeds the lease duration, because a
 /// result is accepted until another worker claims the step.

@@ -20,7 +20,8 @@ use std::time::Duration;
 use super::bisection::FailureScope;
 use super::evidence::merge_evidence;
 use domicile_connectors::{FailureReason, Residue, TargetError};
-use domicile_requests::model::{Evidence, FinalOutcome};
+use domicile_requests::evidence::Evidence;
+use domicile_requests::model::FinalOutcome;
 
 /// Classifies a failure by whether a single data subject in a batch can have caused it.
 #[must_use]
@@ -140,10 +141,10 @@ mod tests {
     use super::*;
     use crate::evidence::last_erasure;
     use proptest::prelude::*;
-    use serde_json::{Map, Value, json};
+    use serde_json::json;
 
     fn arbitrary_evidence() -> impl Strategy<Value = Evidence> {
-        (0u64..100).prop_map(|n| Evidence(Map::from_iter([("rows".to_owned(), json!(n))])))
+        (0u64..100).prop_map(|n| serde_json::from_value(json!({"rows": n})).unwrap())
     }
 
     fn arbitrary_timestamp() -> impl Strategy<Value = Timestamp> {
@@ -269,10 +270,10 @@ mod tests {
             let StepOutcome::Done(FinalOutcome::Absent, proof) = decide_outcome(&context, prior_evidence, result) else {
                 return Err(TestCaseError::fail("not done"));
             };
-            let recorded = proof.0["erased"].as_array().unwrap();
+            let recorded = proof["erased"].as_array().unwrap();
             prop_assert!(recorded.len() <= 2);
-            prop_assert_eq!(recorded.first().unwrap(), &Value::Object(erasures.first().unwrap().0.clone()));
-            prop_assert_eq!(recorded.last().unwrap(), &Value::Object(erasures.last().unwrap().0.clone()));
+            prop_assert_eq!(recorded.first().unwrap(), &json!(erasures.first().unwrap()));
+            prop_assert_eq!(recorded.last().unwrap(), &json!(erasures.last().unwrap()));
         }
     }
 }

@@ -80,7 +80,7 @@ pub async fn erase_as_worker(worker: &dyn Connector, name: &str) {
     let identifiers = &Identifiers::from_iter([("name", name)]);
     let subjects = [Subject { identifiers }];
     let erased = [worker.erase(&subjects).await.unwrap().remove(0).unwrap()];
-    assert!(erased[0].0.contains_key("notedForRestores"), "{erased:?}");
+    assert!(erased[0].contains_key("notedForRestores"), "{erased:?}");
     wait_until("the probe confirms the erasure", async || {
         let presence = worker.probe(&subjects, &erased).await.unwrap();
         matches!(presence[..], [Ok(Presence::Absent { .. })])

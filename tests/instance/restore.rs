@@ -231,7 +231,7 @@ pub async fn erase_with_rules(node: &Node, rules: &str, names: &[String]) {
     let erased = connector.erase(&subjects).await.unwrap().into_iter();
     let erased: Vec<_> = erased.map(Result::unwrap).collect();
     for evidence in &erased {
-        assert!(evidence.0.contains_key("notedForRestores"), "{evidence:?}");
+        assert!(evidence.contains_key("notedForRestores"), "{evidence:?}");
     }
     wait_until("the probe confirms the erasure", async || {
         let presence = connector.probe(&subjects, &erased).await.unwrap();

@@ -36,7 +36,8 @@ mod upgrades;
 use std::time::Duration;
 
 use domicile::ledger::{AttemptResult, ClaimedStep, FinishedStep, Ledger};
-use domicile::requests::model::{Evidence, FinalOutcome};
+use domicile::requests::evidence::{Evidence, Fact};
+use domicile::requests::model::FinalOutcome;
 
 /// Longer than the test timeout, so that no lease expires by accident.
 const LEASE_DURATION: Duration = Duration::from_secs(600);
@@ -45,10 +46,8 @@ pub const REGION: &str = "here";
 
 fn sample_evidence() -> Evidence {
     let mut evidence = Evidence::default();
-    evidence.0.insert("rows".to_owned(), 3.into());
-    evidence
-        .0
-        .insert("nothing".to_owned(), serde_json::Value::Null);
+    evidence.record(Fact::Unknown("rows".to_owned(), 3.into()));
+    evidence.record(Fact::Unknown("nothing".to_owned(), serde_json::Value::Null));
     evidence
 }
 

@@ -6,21 +6,22 @@
 //! releases may add keys. An unknown key gets a label that is derived from the key. Names of
 //! tables, topics and key patterns are shown unchanged.
 
-use domicile_requests::evidence_labels::{
+use domicile_requests::evidence::FactKind;
+use domicile_requests::evidence::labels::{
     format_inline, format_unix_time, has_fields, label, sorted_fields,
 };
 use serde_json::{Map, Value};
 
 /// The keys of objects that hold a count per table, topic or key pattern.
 const COUNT_KEYS: [&str; 8] = [
-    "rows",
-    "keys",
-    "messages",
-    "documents",
-    "records",
-    "versions",
-    "tombstones",
-    "withheld",
+    FactKind::Rows.key(),
+    FactKind::RedisKeys.key(),
+    FactKind::Messages.key(),
+    FactKind::Documents.key(),
+    FactKind::Records.key(),
+    FactKind::ObjectVersions.key(),
+    FactKind::Tombstones.key(),
+    FactKind::Withheld.key(),
 ];
 
 /// Returns one line per entry. Nested entries are indented.
@@ -39,7 +40,7 @@ fn render_field(key: &str, value: &Value) -> Vec<String> {
     }
     match value {
         // A worker keeps only the first and the last erasure of a step.
-        Value::Array(erasures) if key == "erased" => match erasures.as_slice() {
+        Value::Array(erasures) if key == FactKind::Erasures.key() => match erasures.as_slice() {
             [only] => render_field(key, only),
             [Value::Object(first), Value::Object(last)] => [
                 render_block("first erasure", &render(first)),
@@ -48,7 +49,7 @@ fn render_field(key: &str, value: &Value) -> Vec<String> {
             .concat(),
             _ => render_value(&title, value),
         },
-        Value::Array(shards) if key == "shards" => (1..)
+        Value::Array(shards) if key == FactKind::Shards.key() => (1..)
             .zip(shards.iter().filter_map(Value::as_object))
             .flat_map(|(n, shard)| render_block(&format!("shard {n}"), &render(shard)))
             .collect(),

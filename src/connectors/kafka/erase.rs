@@ -14,20 +14,13 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use jiff::{SignedDuration, Timestamp};
-use serde_json::{Map, Value, json};
 
 use super::client::{KafkaClient, TopicMetadata};
 use super::reader::{KeyStates, scan_keys};
 use super::{KafkaConnector, SubjectKeys, keys_for_rule, release_client};
 use domicile_erasure::connector::{Presence, Subject, SubjectResults, residue_or_default};
-use domicile_requests::model::Evidence;
+use domicile_requests::evidence::{Counts, Evidence, Fact};
 use domicile_shared::target_error::TargetError;
-
-/// The evidence key for the number of tombstones written, by topic name.
-const TOMBSTONES_KEY: &str = "tombstones";
-/// The evidence key for the partitions' end offsets before the erasure, by topic name. The
-/// tombstones come after these offsets.
-const END_OFFSETS_KEY: &str = "after";
 
 /// The result of erasing a batch of data subjects from one topic.
 struct TopicErasureResult {
@@ -84,7 +77,7 @@ impl KafkaConnector {
         topics: &[TopicMetadata],
         result: &[Option<TopicErasureResult>],
     ) -> Result<Evidence, TargetError> {
-        let (mut tombstones, mut end_offsets) = (Map::new(), Map::new());
+        let (mut tombstones, mut end_offsets) = (Counts::new(), BTreeMap::new());
         let (mut found, mut all_scanned) = (false, true);
         for ((topic, result), keys) in topics.iter().zip(result).zip(subject_keys) {
             let Some(result) = result else {
@@ -106,16 +99,13 @@ impl KafkaConnector {
             }
             found |= result.scanned && count > 0;
             all_scanned &= result.scanned;
-            tombstones.insert(topic.name.clone(), json!(count));
-            end_offsets.insert(topic.name.clone(), json!(result.end_offsets));
+            tombstones.insert(topic.name.clone(), count as u64);
+            end_offsets.insert(topic.name.clone(), result.end_offsets.clone());
         }
-        let mut evidence = Map::new();
-        evidence.insert(TOMBSTONES_KEY.into(), tombstones.into());
-        evidence.insert(END_OFFSETS_KEY.into(), end_offsets.into());
-        if found || all_scanned {
-            evidence.insert(Evidence::FOUND.into(), json!(found));
-        }
-        Ok(Evidence(evidence))
+        let mut evidence =
+            Evidence::from([Fact::Tombstones(tombstones), Fact::EndOffsets(end_offsets)]);
+        evidence.extend((found || all_scanned).then_some(Fact::Found(found)));
+        Ok(evidence)
     }
 
     /// Reports for each data subject whether one of their keys still has a live record: a value
@@ -144,11 +134,8 @@ impl KafkaConnector {
                     .iter()
                     .zip(erasure_evidence)
                     .any(|(subject_keys, erasure_evidence)| {
-                        let written = erasure_evidence
-                            .0
-                            .get(TOMBSTONES_KEY)
-                            .and_then(|t| t.get(&topic.name));
-                        let written = written.and_then(Value::as_u64).unwrap_or(0);
+                        let written = erasure_evidence.tombstones().unwrap_or_default();
+                        let written = written.get(&topic.name).copied().unwrap_or(0);
                         let observed = rule_keys(subject_keys, rule_index)
                             .map_or(0, |keys| live_flags(&key_states, keys).count());
                         rule_keys(subject_keys, rule_index).is_some()
@@ -188,8 +175,7 @@ impl KafkaConnector {
             let duration = SignedDuration::try_from(duration).unwrap_or(SignedDuration::MAX);
             now.checked_add(duration).unwrap_or(Timestamp::MAX)
         };
-        let mut evidence = Map::new();
-        evidence.insert("readAt".into(), json!(now));
+        let mut evidence = Evidence::from([Fact::ReadAt(now)]);
         // The residue that the target declares for its own copies also applies.
         let mut residue_until = self.residue.map_or(now, |residue| residue.expires_at(now));
         let (mut expiring, mut out_of_sync) = (Vec::new(), 0);
@@ -212,19 +198,17 @@ impl KafkaConnector {
         }
         if self.rules.iter().any(|rule| !rule.is_retention_only()) {
             let assumption = "Kafka can compact the log: every partition continues to receive writes and has no transaction left open";
-            evidence.insert("assumed".into(), json!(assumption));
+            evidence.record(Fact::Assumption(assumption.into()));
         }
-        if !expiring.is_empty() {
-            evidence.insert("leftToRetention".into(), json!(expiring));
-        }
+        evidence.record_names(Fact::RetentionOnlyTopics, &expiring);
         if out_of_sync > 0 {
             // Out-of-sync replicas clean their logs only after they have caught up.
-            evidence.insert("replicasAwayOrBehind".into(), json!(out_of_sync));
+            evidence.record(Fact::LaggingReplicas(out_of_sync));
             residue_until =
                 residue_until.max(residue_or_default(self.residue, &mut evidence).expires_at(now));
         }
         Presence::Absent {
-            evidence: Evidence(evidence),
+            evidence,
             residue_until: Some(residue_until),
         }
     }
@@ -280,9 +264,7 @@ fn probe_start_offsets(
         }
         let end_offsets = erasure_evidence
             .get(index)
-            .and_then(|e| e.0.get(END_OFFSETS_KEY)?.get(topic)?.as_array());
-        let end_offsets: Option<Vec<i64>> =
-            end_offsets.and_then(|e| e.iter().map(Value::as_i64).collect());
+            .and_then(|e| e.end_offsets()?.remove(topic));
         let Some(end_offsets) = end_offsets else {
             return Vec::new();
         };
@@ -319,10 +301,8 @@ mod tests {
     #[test]
     fn probe_starts_at_lowest_end_offset_of_batch() {
         let erasure_evidence = |end_offsets: &[i64]| {
-            Evidence(Map::from_iter([(
-                END_OFFSETS_KEY.to_owned(),
-                json!({"a": end_offsets}),
-            )]))
+            serde_json::from_value::<Evidence>(serde_json::json!({"after": {"a": end_offsets}}))
+                .unwrap()
         };
         let batch = [Ok(vec![]), Ok(vec![])];
         let both = [erasure_evidence(&[5, 9]), erasure_evidence(&[7, 2])];

@@ -16,7 +16,7 @@ use super::{KafkaConnector, release_client};
 use domicile_erasure::connector::Subject;
 use domicile_erasure::export::ExportWriter;
 use domicile_erasure::export_values::{CHUNK_SIZE, decode_payload, text_or_bytes};
-use domicile_requests::model::Evidence;
+use domicile_requests::evidence::{Counts, Evidence, Fact};
 use domicile_shared::target_error::TargetError;
 
 impl KafkaConnector {
@@ -35,7 +35,7 @@ impl KafkaConnector {
         let keys = keys?;
         let (mut client, topics) = self.connect_and_validate(&self.probe_client).await?;
         let read_at = Timestamp::now();
-        let (mut records, mut skipped_topics) = (Map::new(), Vec::new());
+        let (mut records, mut skipped_topics) = (Counts::new(), Vec::new());
         let mut found = false;
         for ((rule, topic), keys) in self.rules.iter().zip(&topics).zip(keys) {
             if rule.is_retention_only() {
@@ -45,19 +45,15 @@ impl KafkaConnector {
             let keys = keys.into_iter().collect();
             let count = export_topic(&mut client, topic, &keys, writer).await?;
             found |= count > 0;
-            records.insert(topic.name.clone(), json!(count));
+            records.insert(topic.name.clone(), count);
         }
         release_client(&self.probe_client, client);
-        let mut evidence = Map::new();
-        evidence.insert("records".into(), records.into());
-        evidence.insert("readAt".into(), json!(read_at));
-        if !skipped_topics.is_empty() {
-            evidence.insert(Evidence::NOT_READ.into(), json!(skipped_topics));
-        }
+        let mut evidence = Evidence::from([Fact::Records(records), Fact::ReadAt(read_at)]);
+        evidence.record_names(Fact::NotSearched, &skipped_topics);
         if found || skipped_topics.is_empty() {
-            evidence.insert(Evidence::FOUND.into(), json!(found));
+            evidence.record(Fact::Found(found));
         }
-        Ok(Evidence(evidence))
+        Ok(evidence)
     }
 }
 

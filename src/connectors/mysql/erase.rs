@@ -12,7 +12,6 @@ use std::time::Instant;
 
 use jiff::Timestamp;
 use mysql_async::{Row, Value};
-use serde_json::{Map, json};
 
 use super::cleared_column::ClearedColumn;
 use super::connection::MySqlConnection;
@@ -24,19 +23,15 @@ use super::{MAX_BATCH_SIZE, MySqlConnector, quote_identifier};
 use domicile_erasure::bisection::{BatchBisection, BatchItem, ConnectorError};
 use domicile_erasure::connector::{Subject, SubjectResults};
 use domicile_erasure::guards::ErasureGuards;
-use domicile_erasure::joins::SHARED_ROWS_KEPT_KEY;
 use domicile_erasure::row_keys::put_keys;
-use domicile_requests::model::{Evidence, Identifiers};
+use domicile_requests::evidence::{Counts, Evidence, Fact};
+use domicile_requests::model::Identifiers;
 use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// Maximum number of rows held in memory. A table with more matching rows is erased in several
 /// rounds.
 const MAX_ROWS_IN_MEMORY: usize = 20_000;
 const MAX_ROWS_PER_STATEMENT: usize = 512;
-/// The evidence key for the server's identity.
-pub(super) const SERVER_KEY: &str = "server";
-/// The evidence key for the commit time.
-pub(super) const ERASED_AT_KEY: &str = "erasedAt";
 
 /// A row that belongs to at least one data subject of the batch.
 struct MatchedRow {
@@ -407,36 +402,29 @@ fn build_evidence(
         .collect();
     let at = Timestamp::now();
     let per_subject = batch.iter().enumerate().map(|(subject_index, subject)| {
-        let mut rows: Map<String, serde_json::Value> = Map::new();
+        let mut rows = Counts::new();
         let mut cannot_hold: BTreeSet<&str> = BTreeSet::new();
         for (at, rule) in rules.iter().enumerate() {
             let erased = counts.get(&(at, subject_index)).copied().unwrap_or(0);
-            let previous = rows.get(&rule.name).and_then(serde_json::Value::as_u64);
-            rows.insert(rule.name.clone(), json!(previous.unwrap_or(0) + erased));
+            *rows.entry(rule.name.clone()).or_default() += erased;
             if criteria.is_unrepresentable(at, subject_index) {
                 cannot_hold.insert(&rule.name);
             }
         }
-        let mut evidence = Map::new();
         let found = found.contains(subject.subject.identifiers);
-        evidence.insert(Evidence::FOUND.into(), json!(found));
-        evidence.insert("rows".into(), rows.into());
-        evidence.insert(SERVER_KEY.into(), json!(server_id));
-        evidence.insert(ERASED_AT_KEY.into(), json!(at));
+        let mut evidence = Evidence::from([Fact::Found(found)]);
+        evidence.record(Fact::Rows(rows));
+        evidence.record(Fact::ServerId(server_id.into()));
+        evidence.record(Fact::ErasedAt(at));
         let shared = shared
             .iter()
             .filter(|(_, subject)| *subject == subject_index);
         let shared: BTreeSet<&String> = shared
             .filter_map(|(at, _)| Some(&rules.get(*at)?.name))
             .collect();
-        if !shared.is_empty() {
-            evidence.insert(SHARED_ROWS_KEPT_KEY.into(), json!(shared));
-        }
-        if !cannot_hold.is_empty() {
-            // The column types of these tables cannot hold the identifier.
-            evidence.insert("cannotHold".into(), json!(cannot_hold));
-        }
-        Evidence(evidence)
+        evidence.record_names(Fact::SharedRowsKept, &shared);
+        evidence.record_names(Fact::IncompatibleTables, &cannot_hold);
+        evidence
     });
     per_subject.collect()
 }

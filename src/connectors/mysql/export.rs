@@ -31,7 +31,7 @@ use domicile_erasure::bisection::ConnectorError;
 use domicile_erasure::connector::Subject;
 use domicile_erasure::export::ExportWriter;
 use domicile_erasure::export_values::{self, CHUNK_SIZE};
-use domicile_requests::model::Evidence;
+use domicile_requests::evidence::{Counts, Evidence, Fact};
 use domicile_shared::target_error::TargetError;
 
 /// Longer values are not selected with their row, and are exported as files.
@@ -87,7 +87,7 @@ impl MySqlConnector {
         self.collect_unshared_rows(&mut row_connection, &rules, &mut criteria, Locking::None)
             .await?;
         let at = Timestamp::now();
-        let mut counts: Map<String, Value> = Map::new();
+        let mut counts = Counts::new();
         for (rule_index, rule) in rules.iter().enumerate() {
             let same_table = |earlier: &ResolvedRule| earlier.table_id == rule.table_id;
             if rules.iter().take(rule_index).any(same_table) {
@@ -130,15 +130,14 @@ impl MySqlConnector {
                     }
                 }
             }
-            counts.insert(rule.name.clone(), json!(table.row_count));
+            counts.insert(rule.name.clone(), table.row_count);
         }
-        let mut evidence = Map::new();
-        let found = counts.values().any(|n| n.as_u64() != Some(0));
-        evidence.insert(Evidence::FOUND.into(), json!(found));
-        evidence.insert("rows".into(), counts.into());
-        evidence.insert("readAt".into(), json!(at));
+        let found = counts.values().any(|n| *n > 0);
+        let mut evidence = Evidence::from([Fact::Found(found)]);
+        evidence.record(Fact::Rows(counts));
+        evidence.record(Fact::ReadAt(at));
         cascades.record_omissions(&mut evidence);
-        Ok(Evidence(evidence))
+        Ok(evidence)
     }
 
     /// Streams the rows of one query at the pace of the writer. With `reference_rule`, exports only

@@ -9,7 +9,7 @@ use domicile_erasure::bisection::ConnectorError;
 use domicile_erasure::connector::{Presence, Subject, SubjectResults};
 use domicile_erasure::guards::ErasureGuards;
 use domicile_erasure::opt_out::{OptOutWriter, SqlOptOuts, list_rule_identifiers};
-use domicile_requests::model::Evidence;
+use domicile_requests::evidence::Evidence;
 use domicile_shared::target_error::TargetError;
 
 impl MySqlConnector {

@@ -6,17 +6,15 @@
 
 use jiff::{SignedDuration, Timestamp};
 use mysql_async::Row;
-use serde_json::{Map, json};
 
 use super::binlog::BinlogRetention;
 use super::connection::{MySqlConnection, ServerVariables};
-use super::erase::{ERASED_AT_KEY, SERVER_KEY};
 use super::row_query::{SearchCriteria, rule_queries};
 use super::shared_rows::Locking;
 use super::{MAX_BATCH_SIZE, MySqlConnector};
 use domicile_erasure::bisection::{BatchItem, ConnectorError, finalize_results};
 use domicile_erasure::connector::{Presence, Residue, Subject, SubjectResults, residue_or_default};
-use domicile_requests::model::Evidence;
+use domicile_requests::evidence::{Evidence, Fact};
 use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// The time after which a commit is on disk, whatever `innodb_flush_log_at_trx_commit` is.
@@ -115,38 +113,32 @@ impl MySqlConnector {
         erasure_evidence: Option<&Evidence>,
         now: Timestamp,
     ) -> Result<Presence, TargetError> {
-        let evidence_field = |name: &str| erasure_evidence.and_then(|e| e.0.get(name)?.as_str());
-        if evidence_field(SERVER_KEY).is_some_and(|id| id != variables.id()) {
+        let erased_on = erasure_evidence.and_then(Evidence::server_id);
+        if erased_on.is_some_and(|id| id != variables.id()) {
             let message = "failed to verify the erasure: the target's URL now leads to a different server than the one that ran the \
              erasure. The erasure must be repeated";
             return Err(TargetError::new(FailureReason::Protocol, message));
         }
-        let mut evidence = Map::new();
-        evidence.insert("readAt".into(), json!(now));
-        evidence.insert("readFrom".into(), json!("primary"));
+        let mut evidence = Evidence::from([Fact::ReadAt(now)]);
+        evidence.record(Fact::ReadFrom("primary".into()));
         let replicas = if variables.is_semi_synchronous() {
             "the erasure waited for replicas according to the server's own semi-synchronous replication settings"
         } else {
             "the erasure did not wait for replicas: a replica that is promoted within seconds of the erasure may still have the erased \
              data"
         };
-        evidence.insert("replicas".into(), json!(replicas));
-        let erased_at =
-            evidence_field(ERASED_AT_KEY).and_then(|time| time.parse::<Timestamp>().ok());
+        evidence.record(Fact::ReplicasNote(replicas.into()));
+        let erased_at = erasure_evidence.and_then(Evidence::erased_at);
         let age = erased_at.map(|time| now.duration_since(time));
         if !variables.is_durable() && age.is_some_and(|age| age < MAX_FLUSH_DELAY) {
             // A crash of the host could still undo the erasure.
             return Ok(Presence::NotDurable {
-                evidence: Evidence(evidence),
+                evidence,
                 retry_after: MAX_FLUSH_DELAY.unsigned_abs(),
             });
         }
         let days = residue_or_default(self.residue, &mut evidence).days;
-        evidence.extend(
-            binlog
-                .description()
-                .map(|message| ("binaryLogs".into(), json!(message))),
-        );
+        evidence.extend(binlog.description().map(Fact::BinaryLogs));
         let days = match binlog.residue_days() {
             Some(binlog_days) => days.max(binlog_days),
             // A configured `residueDays` implies that the logs are purged by other means.
@@ -154,7 +146,7 @@ impl MySqlConnector {
             None => MAX_RESIDUE_DAYS,
         };
         Ok(Presence::Absent {
-            evidence: Evidence(evidence),
+            evidence,
             residue_until: Some(Residue { days }.expires_at(now)),
         })
     }

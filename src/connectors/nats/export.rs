@@ -14,7 +14,7 @@ use super::subjects::matches;
 use domicile_erasure::connector::Subject;
 use domicile_erasure::export::ExportWriter;
 use domicile_erasure::export_values::{CHUNK_SIZE, decode_payload, text_or_bytes};
-use domicile_requests::model::Evidence;
+use domicile_requests::evidence::{Evidence, Fact};
 use domicile_shared::target_error::{FailureReason, TargetError};
 
 impl NatsConnector {
@@ -55,12 +55,12 @@ impl NatsConnector {
         }
         let found = counts.iter().any(|n| *n > 0);
         let rules = self.subjects.rules.iter().zip(counts);
-        let messages: Map<_, _> = rules.map(|(r, n)| (r.text.clone(), json!(n))).collect();
-        let mut evidence = Map::new();
-        evidence.insert(Evidence::FOUND.into(), json!(found));
-        evidence.insert("messages".into(), messages.into());
-        evidence.insert("readAt".into(), json!(read_at));
-        Ok(Evidence(evidence))
+        let messages = rules.map(|(r, n)| (r.text.clone(), n)).collect();
+        Ok(Evidence::from([
+            Fact::Found(found),
+            Fact::Messages(messages),
+            Fact::ReadAt(read_at),
+        ]))
     }
 
     async fn export_message(

@@ -22,7 +22,7 @@ use domicile_cloud::http::MAX_RESPONSE_BYTES;
 use domicile_erasure::connector::Subject;
 use domicile_erasure::export::ExportWriter;
 use domicile_erasure::export_values::parse_json_lossless;
-use domicile_requests::model::Evidence;
+use domicile_requests::evidence::Evidence;
 use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// Page sizes to try in order, as (documents, maximum bytes). If a page is too large, documents are

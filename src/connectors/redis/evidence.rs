@@ -3,19 +3,13 @@
 //! Every shard counts, even one without keys of the data subject, because its files may hold keys
 //! of slots that it served earlier. This module performs no I/O.
 
-use serde_json::{Map, Value, json};
-
 use super::residue_state::{
     ErasureCheckpoint, ResidueState, assess_residue, describe_disk_state, lagging_replica_count,
 };
 use super::server_info::ServerInfo;
 use domicile_erasure::connector::{Presence, Residue, residue_or_default};
-use domicile_requests::model::Evidence;
+use domicile_requests::evidence::{Evidence, Fact, FactKind, ReplicaCounts};
 use domicile_shared::target_error::{FailureReason, TargetError};
-
-const SHARDS_KEY: &str = "shards";
-/// The evidence key that holds a server's `run_id`.
-const RUN_ID_KEY: &str = "server";
 
 /// The state of a shard during a probe.
 pub struct ProbedShard {
@@ -28,23 +22,18 @@ pub struct ProbedShard {
 }
 
 /// Lists the evidence of several shards under `shards`. That of a single one is not nested.
-pub fn join_shard_evidence(shards: Vec<Map<String, Value>>) -> Map<String, Value> {
+pub fn join_shard_evidence(shards: Vec<Evidence>) -> Evidence {
     match <[_; 1]>::try_from(shards) {
         Ok([only]) => only,
-        Err(shards) => Map::from_iter([(SHARDS_KEY.to_owned(), shards.into())]),
+        Err(shards) => Evidence::from([Fact::Shards(shards)]),
     }
 }
 
 /// Reverses [`join_shard_evidence`]. The result is empty if the evidence names no server.
 fn split_shard_evidence(erased: &Evidence) -> Vec<Evidence> {
-    match erased.0.get(SHARDS_KEY).and_then(Value::as_array) {
-        Some(shards) => shards
-            .iter()
-            .filter_map(Value::as_object)
-            .cloned()
-            .map(Evidence)
-            .collect(),
-        None if erased.0.contains_key(RUN_ID_KEY) => vec![erased.clone()],
+    match erased.shards() {
+        Some(shards) => shards,
+        None if erased.has(FactKind::ServerId) => vec![erased.clone()],
         None => Vec::new(),
     }
 }
@@ -61,8 +50,8 @@ pub fn assess_erasure(
         Err(TargetError::new(FailureReason::Protocol, cause))
     };
     let erased = erased.map(split_shard_evidence).unwrap_or_default();
-    let erased_on = erased.iter().map(|e| e.0.get(RUN_ID_KEY)?.as_str());
-    let probed_on = shards.iter().map(|s| Some(s.server.run_id.as_str()));
+    let erased_on = erased.iter().map(Evidence::server_id);
+    let probed_on = shards.iter().map(|s| Some(s.server.run_id.clone()));
     if !erased.is_empty() && erased_on.ne(probed_on) {
         // A server may have loaded an older snapshot, or be a replica that was promoted without
         // the latest commands. Keys that are missing here may still reappear from the server on
@@ -90,7 +79,8 @@ pub fn assess_erasure(
             ResidueState::Files => in_files = true,
             ResidueState::Nothing => in_files |= shard.has_uninspected_nodes,
         }
-        details.push(checkpoint.map_or_else(Map::new, |c| describe_shard(&shard.server, &c)));
+        details
+            .push(checkpoint.map_or_else(Evidence::default, |c| describe_shard(&shard.server, &c)));
     }
     let read_at = shards
         .iter()
@@ -98,33 +88,28 @@ pub fn assess_erasure(
         .max()
         .unwrap_or_default();
     let mut details = join_shard_evidence(details);
-    details.insert("readFrom".into(), json!("primary"));
-    details.insert("readAt".into(), json!(read_at));
+    details.record(Fact::ReadFrom("primary".into()));
+    details.record(Fact::ReadAt(read_at));
     Ok(match retry_after {
         Some(retry_after) => Presence::NotDurable {
-            evidence: Evidence(details),
+            evidence: details,
             retry_after,
         },
         None => Presence::Absent {
             residue_until: in_files
                 .then(|| residue_or_default(residue, &mut details).expires_at(read_at)),
-            evidence: Evidence(details),
+            evidence: details,
         },
     })
 }
 
-fn describe_shard(server: &ServerInfo, checkpoint: &ErasureCheckpoint) -> Map<String, Value> {
-    let mut details = Map::new();
-    details.insert(
-        "disk".into(),
-        json!(describe_disk_state(server, checkpoint)),
-    );
+fn describe_shard(server: &ServerInfo, checkpoint: &ErasureCheckpoint) -> Evidence {
+    let disk = describe_disk_state(server, checkpoint);
+    let mut details = Evidence::from([Fact::PersistenceFiles(disk.into())]);
     let lagging = lagging_replica_count(server, checkpoint);
     if !server.hides_replicas && (lagging > 0 || !server.replica_offsets.is_empty()) {
-        let caught_up = server.replicas_at_offset(checkpoint.counted.written);
-        // `haveIt` counts the replicas that applied the erasure, `awayOrBehind` the others.
-        let replicas = json!({"haveIt": caught_up, "awayOrBehind": lagging});
-        details.insert("replicas".into(), replicas);
+        let confirmed = server.replicas_at_offset(checkpoint.counted.written);
+        details.record(Fact::Replicas(ReplicaCounts { confirmed, lagging }));
     }
     details
 }

@@ -8,7 +8,7 @@ use std::collections::HashSet;
 
 use jiff::Timestamp;
 use redis::RedisResult;
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
 use super::RedisConnector;
 use super::connection::Connection;
@@ -19,7 +19,7 @@ use crate::templates::{KeyPattern, expand_templates};
 use domicile_erasure::connector::Subject;
 use domicile_erasure::export::ExportWriter;
 use domicile_erasure::export_values::{CHUNK_SIZE, file_reference, text_or_bytes};
-use domicile_requests::model::Evidence;
+use domicile_requests::evidence::{Evidence, Fact};
 use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// The collection name of exported records.
@@ -83,12 +83,12 @@ impl RedisConnector {
         confirm_shards(&mut shards).await?;
         let found = counts.iter().any(|n| *n > 0);
         let templates = self.templates.iter().zip(counts);
-        let keys: Map<_, _> = templates.map(|(t, n)| (t.text.clone(), json!(n))).collect();
-        let mut evidence = Map::new();
-        evidence.insert(Evidence::FOUND.into(), json!(found));
-        evidence.insert("keys".into(), keys.into());
-        evidence.insert("readAt".into(), json!(read_at));
-        Ok(Evidence(evidence))
+        let keys = templates.map(|(t, n)| (t.text.clone(), n)).collect();
+        Ok(Evidence::from([
+            Fact::Found(found),
+            Fact::RedisKeys(keys),
+            Fact::ReadAt(read_at),
+        ]))
     }
 }
 

@@ -15,11 +15,9 @@
 use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
-use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value};
 
 use super::server_info::ServerInfo;
-use domicile_requests::model::Evidence;
+use domicile_requests::evidence::{Evidence, Fact, ServerCounters};
 
 /// Time after which an AOF write is on disk regardless of `appendfsync`. Linux delays writeback for
 /// at most half as long.
@@ -32,8 +30,7 @@ const MIN_RECHECK_DELAY: Duration = Duration::from_secs(30);
 pub const MAX_RECHECK_DELAY: Duration = Duration::from_secs(3600);
 
 /// The server's state right after an erasure. It is stored in the evidence.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ErasureCheckpoint {
     /// The `run_id` of the server process.
     pub server: String,
@@ -45,39 +42,27 @@ pub struct ErasureCheckpoint {
     pub counted: ServerCounters,
 }
 
-/// Replication and persistence counters from `INFO`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct ServerCounters {
-    /// The replication offset, in bytes.
-    pub written: u64,
-    /// Number of snapshots started, if the server reports it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub snapshots: Option<u64>,
-    /// Unix time, in seconds, at which the last snapshot finished.
-    pub snapshot_done: i64,
-    /// Whether a snapshot was in progress.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub snapshot_running: bool,
-    /// Number of AOF rewrites started, if the server reports it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub rewrites: Option<u64>,
-}
-
 impl ErasureCheckpoint {
     /// Reads the checkpoint from an erasure's evidence. Returns `None` if the evidence is
     /// incomplete or from an earlier release.
     #[must_use]
     pub fn from_evidence(erased: &Evidence) -> Option<Self> {
-        serde_json::from_value(Value::Object(erased.0.clone())).ok()
+        Some(Self {
+            server: erased.server_id()?,
+            erased_at: erased.erased_at()?,
+            replicas: erased.connected_replicas()?,
+            counted: erased.redis_counters()?,
+        })
     }
 
     #[must_use]
-    pub fn to_evidence(&self) -> Map<String, Value> {
-        match serde_json::to_value(self) {
-            Ok(Value::Object(evidence)) => evidence,
-            _ => Map::new(),
-        }
+    pub fn to_evidence(&self) -> Evidence {
+        Evidence::from([
+            Fact::ServerId(self.server.clone()),
+            Fact::ErasedAt(self.erased_at),
+            Fact::ConnectedReplicas(self.replicas),
+            Fact::RedisCounters(self.counted.clone()),
+        ])
     }
 
     /// Builds the checkpoint from server info that was read after the erasure.

@@ -9,14 +9,13 @@
 use std::time::Duration;
 
 use jiff::Timestamp;
-use serde_json::{Map, json};
 
 use super::bucket_config::BucketReplication;
 use super::probe::RetainedVersions;
 use super::replication::ReplicationStatus;
 use domicile_buckets::ProviderTerms;
 use domicile_erasure::connector::{Presence, Residue, residue_or_default};
-use domicile_requests::model::Evidence;
+use domicile_requests::evidence::{Evidence, Fact};
 use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// A retention period that ends within this many days is waited out, so that the erasure completes
@@ -50,31 +49,28 @@ impl BucketState {
         locked: RetainedVersions,
         status: ReplicationStatus,
     ) -> Result<Presence, TargetError> {
-        let mut details = Map::new();
-        details.insert("readAt".into(), json!(self.read_at));
+        let mut evidence = Evidence::from([Fact::ReadAt(self.read_at)]);
         match &self.replication {
             BucketReplication::NotConfigured
                 if !self.is_amazon || status == ReplicationStatus::NotReplicated => {}
             BucketReplication::NotConfigured if status == ReplicationStatus::Replicated => {
                 let description =
                     "another bucket, by a replication rule that has since been removed";
-                details.insert("copiedTo".into(), json!(description));
+                evidence.record(Fact::ReplicaBucketsUnknown(description.into()));
             }
             BucketReplication::Destinations(buckets) => {
-                details.insert("copiedTo".into(), json!(buckets));
+                evidence.record(Fact::ReplicaBuckets(buckets.clone()));
             }
             BucketReplication::NotConfigured | BucketReplication::Unknown => {
-                details.insert(
-                    "copiedTo".into(),
-                    json!("unknown: the replication configuration or status could not be read"),
-                );
+                let note = "unknown: the replication configuration or status could not be read";
+                evidence.record(Fact::ReplicaBucketsUnknown(note.into()));
             }
         }
         let may_have_copies = !self.is_amazon
             || self.replication != BucketReplication::NotConfigured
             || status != ReplicationStatus::NotReplicated;
         let residue = (may_have_copies || self.residue.is_some())
-            .then(|| residue_or_default(self.residue, &mut details).expires_at(self.read_at));
+            .then(|| residue_or_default(self.residue, &mut evidence).expires_at(self.read_at));
         let days_after = |days: u32, from: Timestamp| Residue { days }.expires_at(from);
         let soft_deleted_until = self
             .soft_delete_days
@@ -82,18 +78,15 @@ impl BucketState {
             .max(self.unlisted_soft_delete_until)
             .max(locked.soft_deleted_until)
             .filter(|until| *until > self.read_at);
-        if let Some(until) = soft_deleted_until {
-            details.insert("softDeletedUntil".into(), json!(until));
-        }
+        evidence.extend(soft_deleted_until.map(Fact::SoftDeletedUntil));
         let Some(until) = locked.retained_until else {
-            let evidence = Evidence(details);
             return Ok(Presence::Absent {
                 evidence,
                 residue_until: residue.max(soft_deleted_until),
             });
         };
-        details.insert("lockedVersions".into(), json!(locked.versions));
-        details.insert("lockedUntil".into(), json!(until));
+        evidence.record(Fact::LockedVersions(locked.versions));
+        evidence.record(Fact::LockedUntil(until));
         let removed_by = self.noncurrent_expiration_days.map(|days| {
             days_after(
                 LIFECYCLE_DELAY_DAYS,
@@ -107,7 +100,6 @@ impl BucketState {
             .and(residue)
             .filter(|declared| *declared >= until);
         if let Some(removed_by) = removed_by.or(declared).filter(|_| !locked.is_readable) {
-            let evidence = Evidence(details);
             // Soft delete starts only when the locked versions are deleted.
             let purged_by = days_after(self.soft_delete_days.unwrap_or(0), removed_by);
             let bounded = residue.max(soft_deleted_until).max(Some(purged_by));
@@ -120,7 +112,7 @@ impl BucketState {
             let remaining =
                 until.duration_since(self.read_at).unsigned_abs() + Duration::from_secs(1);
             return Ok(Presence::NotDurable {
-                evidence: Evidence(details),
+                evidence,
                 retry_after: remaining.min(LOCK_RECHECK_INTERVAL),
             });
         }
@@ -234,7 +226,6 @@ mod tests {
                 } => {
                     assert_eq!(bounded, until);
                     let copied_to = evidence
-                        .0
                         .get("copiedTo")
                         .and_then(|copied_to| copied_to.as_str());
                     assert_eq!(copied_to.is_some(), expected.is_some(), "{copied_to:?}");
@@ -331,7 +322,7 @@ mod tests {
                 evidence,
             } => {
                 assert_eq!(again, LOCK_RECHECK_INTERVAL);
-                assert_eq!(evidence.0["lockedVersions"], 1);
+                assert_eq!(evidence["lockedVersions"], 1);
             }
             other => panic!("{other:?}"),
         }

@@ -7,18 +7,15 @@
 use std::collections::BTreeMap;
 
 use futures::StreamExt as _;
-use serde_json::{Value, json};
 
 use super::listing::{ListedVersion, MAX_CONCURRENT_REQUESTS};
 use domicile_buckets::ObjectStoreClient;
-use domicile_requests::model::Evidence;
+use domicile_requests::evidence::{Evidence, Fact};
 use domicile_shared::target_error::TargetError;
 
 /// Maximum number of versions per data subject whose status is read in one call. Each takes one
 /// request.
 const MAX_STATUS_CHECKS: usize = 100;
-/// The evidence key for the replication status. "Others" are other buckets.
-const EVIDENCE_KEY: &str = "copiedToOthers";
 
 /// Whether a data subject's objects were replicated, ordered from best to worst.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -42,22 +39,20 @@ impl From<Option<bool>> for ReplicationStatus {
 }
 
 impl ReplicationStatus {
-    /// Returns the key and value to store in the evidence.
-    pub fn to_evidence(self) -> (String, Value) {
-        let value = match self {
-            Self::NotReplicated => json!(false),
-            Self::Unknown => {
-                json!("unknown: the replication status of some object versions was not read")
-            }
-            Self::Replicated => json!(true),
-        };
-        (EVIDENCE_KEY.to_owned(), value)
+    pub fn to_fact(self) -> Fact {
+        match self {
+            Self::NotReplicated => Fact::Replicated(false),
+            Self::Unknown => Fact::ReplicationUnknown(
+                "unknown: the replication status of some object versions was not read".into(),
+            ),
+            Self::Replicated => Fact::Replicated(true),
+        }
     }
 
     /// Reads the status from an erasure's evidence. Evidence from an earlier release yields
     /// `Unknown`.
     pub fn from_evidence(erased: Option<&Evidence>) -> Self {
-        erased.and_then(|e| e.0.get(EVIDENCE_KEY)?.as_bool()).into()
+        erased.and_then(Evidence::replicated).into()
     }
 }
 
@@ -192,7 +187,7 @@ mod tests {
             ReplicationStatus::Unknown,
             ReplicationStatus::Replicated,
         ] {
-            let evidence = Evidence([status.to_evidence()].into_iter().collect());
+            let evidence = Evidence::from([status.to_fact()]);
             assert_eq!(ReplicationStatus::from_evidence(Some(&evidence)), status);
         }
         assert_eq!(

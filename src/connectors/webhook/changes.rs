@@ -3,14 +3,13 @@
 
 use jiff::Timestamp;
 use serde::Deserialize;
-use serde_json::{Map, json};
 
 use super::WebhookConnector;
 use super::client::Endpoint;
 use super::message::{RequestedChange, SubjectIdentifiers};
 use super::responses::ResponseEntry;
 use domicile_erasure::connector::{Subject, SubjectResults};
-use domicile_requests::model::Evidence;
+use domicile_requests::evidence::{Evidence, Fact};
 use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// One data subject's entry in a response.
@@ -67,10 +66,7 @@ impl WebhookConnector {
                 let message = format!("the webhook at {} refused the change for this data subject (state: refused); check the service's logs", endpoint.field);
                 return Err(TargetError::new(FailureReason::Refused, message));
             }
-            Ok(Evidence(Map::from_iter([
-                (Evidence::FOUND.into(), json!(state == ChangeState::Applied)),
-                ("answeredAt".into(), json!(Timestamp::now())),
-            ])))
+Ok(Evidence::from([Fact::Found(state == ChangeState::Applied), Fact::RespondedAt(Timestamp::now())]))
         });
         Ok(results.collect())
     }

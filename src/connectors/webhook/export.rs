@@ -9,12 +9,12 @@ use std::time::{Duration, Instant};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::Deserialize;
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
 
 use super::responses::invalid_response;
 use domicile_cloud::http::StreamingResponse;
 use domicile_erasure::export::ExportWriter;
-use domicile_requests::model::Evidence;
+use domicile_requests::evidence::{Evidence, Fact};
 use domicile_shared::target_error::{FailureReason, TargetError};
 
 const MAX_LINE_BYTES: usize = 1 << 20;
@@ -92,12 +92,12 @@ impl<'a> ExportReader<'a> {
                 r#"the export is truncated: its last line is not {"end": true}"#,
             ));
         }
-        let mut evidence = Map::new();
         let found = self.records + self.files > 0;
-        evidence.insert(Evidence::FOUND.into(), json!(found));
-        evidence.insert("records".into(), json!(self.records));
-        evidence.insert("files".into(), json!(self.files));
-        Ok(Evidence(evidence))
+        Ok(Evidence::from([
+            Fact::Found(found),
+            Fact::RecordCount(self.records),
+            Fact::Files(self.files),
+        ]))
     }
 
     async fn process_line(&mut self, line: &[u8]) -> Result<(), TargetError> {

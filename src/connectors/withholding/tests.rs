@@ -1,5 +1,7 @@
 //! Tests for withholding values from exports and for detecting possible secrets.
 
+use serde_json::json;
+
 use super::*;
 use domicile_erasure::secret_names::is_secret_name;
 use domicile_requests::model::Identifiers;

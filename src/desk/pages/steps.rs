@@ -2,10 +2,10 @@
 //! one privacy request at one target (a system from which data is erased or exported).
 
 use domicile_ledger::desk::PERSISTENT_FAILURE_THRESHOLD;
-use domicile_requests::exceptions::RetainedTable;
-use domicile_requests::model::{Acceptance, Evidence, FinalOutcome, Omission, is_pending_grant};
+use domicile_requests::evidence::{Evidence, RetainedTable, RetirementReason, TaskResult};
+use domicile_requests::model::{Acceptance, FinalOutcome, Omission, is_pending_grant};
 use domicile_requests::operations::{Operation, WaitingFor};
-use domicile_requests::view::{StepState, StepView, TaskResult};
+use domicile_requests::view::{StepState, StepView};
 use jiff::Timestamp;
 
 use crate::dates::DisplayTime;
@@ -51,8 +51,8 @@ impl StepRow {
             .as_ref()
             .map(EvidenceSummary::new)
             .unwrap_or_default();
-        let withheld = step.withheld().map(|(entry, _)| entry.to_owned()).collect();
-        let possible_secrets = step.possible_secrets().map(str::to_owned).collect();
+        let withheld = step.withheld().into_keys().collect();
+        let possible_secrets = step.possible_secrets();
         let retained = step.retained_tables();
         let nothing_found = step.evidence.as_ref().and_then(Evidence::found) == Some(false);
         let (tone, label) = match &step.outcome {
@@ -89,12 +89,8 @@ impl StepRow {
             Some(FinalOutcome::Retired) if step.is_unresolved() => {
                 ("neutral", "No identifier to search by")
             }
-            Some(FinalOutcome::Retired) => match step
-                .evidence
-                .as_ref()
-                .and_then(|e| e.0.get("reason")?.as_str())
-            {
-                Some("rule-removed") => ("neutral", "No longer applies"),
+            Some(FinalOutcome::Retired) => match step.retirement_reason() {
+                Some(RetirementReason::RuleRemoved) => ("neutral", "No longer applies"),
                 _ => ("neutral", "Closed manually"),
             },
             Some(FinalOutcome::Applied) => match step.operation {

@@ -10,16 +10,14 @@ use std::sync::atomic::Ordering;
 
 use futures::join;
 use jiff::Timestamp;
-use serde_json::json;
 use tokio_postgres::error::{DbError, Severity, SqlState};
 use tokio_postgres::types::Type;
 
 use super::clear_columns::ClearedColumn;
 use super::connection::{Parameter, TargetConnection};
-use super::erasure_journal::{self, EncryptedJournalEntry, JOURNAL_ENTRY_KEY};
+use super::erasure_journal::{self, EncryptedJournalEntry};
 use super::error::ConnectorError;
 use super::parameters::{BatchParameters, MAX_BATCH_SIZE};
-use super::probe::{LSN_KEY, SYSTEM_IDENTIFIER_KEY, XID_KEY};
 use super::queries::{self, ParameterLayout};
 use super::rules::ResolvedRule;
 use super::{
@@ -28,9 +26,9 @@ use super::{
 use crate::bisection::BatchBisection;
 use crate::connector::{Subject, SubjectResults};
 use crate::guards::ErasureGuards;
-use crate::joins::SHARED_ROWS_KEPT_KEY;
 use crate::row_keys::put_keys;
-use domicile_requests::model::{Evidence, Identifiers};
+use domicile_requests::evidence::{Counts, Evidence, Fact};
+use domicile_requests::model::Identifiers;
 use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// The SQLSTATE for a row that a trigger modified before the statement reached it.
@@ -111,12 +109,11 @@ impl PostgreSqlConnector {
         let committed = self
             .commit(connection, commit_sql, &xid, wal.commit_status)
             .await?;
-        let mut rows = vec![serde_json::Map::new(); batch.len()];
+        let mut rows = vec![Counts::new(); batch.len()];
         for (rule_index, rule) in rules.iter().enumerate() {
             for (position, rows) in rows.iter_mut().enumerate() {
                 let count = counts.get(&(rule_index, position)).copied().unwrap_or(0);
-                let previous = rows.get(&rule.name).and_then(serde_json::Value::as_i64);
-                rows.insert(rule.name.clone(), json!(previous.unwrap_or(0) + count));
+                *rows.entry(rule.name.clone()).or_default() += count.unsigned_abs();
             }
         }
         // A subject can appear twice in a batch. Both requests then count as having found rows.
@@ -128,30 +125,24 @@ impl PostgreSqlConnector {
             .collect();
         let evidence = batch.iter().zip(rows).enumerate();
         let evidence = evidence.map(|(position, (item, rows))| {
-            let mut evidence = serde_json::Map::new();
             let found = found.contains(item.subject.identifiers);
-            evidence.insert(Evidence::FOUND.into(), json!(found));
-            evidence.insert("rows".into(), rows.into());
-            match &committed.lsn {
-                Some(lsn) => evidence.insert(LSN_KEY.into(), json!(lsn)),
-                None => evidence.insert(XID_KEY.into(), json!(xid)),
-            };
-            evidence.insert(
-                SYSTEM_IDENTIFIER_KEY.into(),
-                json!(committed.system_identifier),
-            );
-            evidence.insert("erasedAt".into(), json!(committed.committed_at));
+            let mut evidence = Evidence::from([Fact::Found(found)]);
+            evidence.record(Fact::Rows(rows));
+            evidence.record(match &committed.lsn {
+                Some(lsn) => Fact::Lsn(lsn.clone()),
+                None => Fact::TransactionId(xid.clone()),
+            });
+            evidence.record(Fact::SystemIdentifier(committed.system_identifier.clone()));
+            evidence.record(Fact::ErasedAt(committed.committed_at));
             if let Some(journal_entry) = &journal_entry {
-                evidence.insert(JOURNAL_ENTRY_KEY.into(), json!(journal_entry.id));
+                evidence.record(Fact::JournalEntry(journal_entry.id));
             }
             let shared = rules.iter().enumerate();
             let shared = shared.filter(|(rule_index, _)| {
                 counts.contains_key(&(rules.len() + rule_index, position))
             });
             let shared: BTreeSet<&str> = shared.map(|(_, rule)| rule.name.as_str()).collect();
-            if !shared.is_empty() {
-                evidence.insert(SHARED_ROWS_KEPT_KEY.into(), json!(shared));
-            }
+            evidence.record_names(Fact::SharedRowsKept, &shared);
             let unmatchable: BTreeSet<&str> = rules
                 .iter()
                 .enumerate()
@@ -162,11 +153,7 @@ impl PostgreSqlConnector {
                 })
                 .map(|(_, rule)| rule.name.as_str())
                 .collect();
-            if !unmatchable.is_empty() {
-                // The identifier is not a valid value of the column type in these tables.
-                evidence.insert("cannotHold".into(), json!(unmatchable));
-            }
-            let mut evidence = Evidence(evidence);
+            evidence.record_names(Fact::IncompatibleTables, &unmatchable);
             if let Some(keys) = keys.get(position).filter(|_| guards.returns_keys) {
                 put_keys(&mut evidence, keys);
             }

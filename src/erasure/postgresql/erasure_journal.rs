@@ -11,7 +11,6 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use jiff::Timestamp;
-use serde_json::json;
 use tokio_postgres::types::Type;
 use uuid::Uuid;
 
@@ -22,12 +21,11 @@ use crate::connector::Presence;
 use crate::guards::ErasureGuards;
 use crate::row_keys::{KeyedRule, rule_by_key};
 use domicile_requests::erasure_journal::{ErasureJournalEntry, INSERT_ENTRY_SQL, REQUEST_ID_NAME};
-use domicile_requests::model::{Evidence, Identifiers};
+use domicile_requests::evidence::{Evidence, Fact};
+use domicile_requests::model::Identifiers;
 use domicile_shared::backoff::Backoff;
 use domicile_shared::target_error::{FailureReason, TargetError};
 
-/// The evidence key for the ID of the journal entry.
-pub(super) const JOURNAL_ENTRY_KEY: &str = "notedForRestores";
 /// A probe waits briefly for the entry of an erasure that is more recent than this, because its
 /// upload is imminent.
 const RECENT_ERASURE_AGE: Duration = Duration::from_secs(5);
@@ -85,25 +83,24 @@ pub fn not_durable_if_unarchived(
     read_at: Timestamp,
 ) -> Option<Presence> {
     let erased = erased?;
-    if !unarchived.contains(&entry_id(erased)?) {
+    if !unarchived.contains(&erased.journal_entry()?) {
         return None;
     }
     let message = "the erasure journal entry is not yet archived to the backup bucket, so a restore would bring the erased data back";
-    let evidence = json!({"readAt": read_at, "readFrom": "primary", "backups": message});
+    let evidence = Evidence::from([
+        Fact::ReadAt(read_at),
+        Fact::ReadFrom("primary".into()),
+        Fact::JournalUnarchived(message.into()),
+    ]);
     let age = erasure_age(erased, read_at).unwrap_or_default();
     Some(Presence::NotDurable {
-        evidence: Evidence(evidence.as_object().cloned().unwrap_or_default()),
+        evidence,
         retry_after: (age / 4).clamp(RETRY_DELAY_RANGE.0, RETRY_DELAY_RANGE.1),
     })
 }
 
-fn entry_id(evidence: &Evidence) -> Option<Uuid> {
-    evidence.0.get(JOURNAL_ENTRY_KEY)?.as_str()?.parse().ok()
-}
-
 fn erasure_age(erased: &Evidence, now: Timestamp) -> Option<Duration> {
-    let erased: Timestamp = erased.0.get("erasedAt")?.as_str()?.parse().ok()?;
-    now.duration_since(erased).try_into().ok()
+    now.duration_since(erased.erased_at()?).try_into().ok()
 }
 
 impl PostgreSqlConnector {
@@ -149,7 +146,7 @@ impl PostgreSqlConnector {
     ) -> Result<BTreeSet<Uuid>, ConnectorError> {
         let (mut entry_ids, mut any_recent) = (BTreeSet::new(), false);
         for evidence in erased {
-            if let Some(id) = entry_id(evidence) {
+            if let Some(id) = evidence.journal_entry() {
                 entry_ids.insert(id);
                 any_recent |=
                     erasure_age(evidence, now).is_some_and(|age| age < RECENT_ERASURE_AGE);

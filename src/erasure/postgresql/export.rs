@@ -11,7 +11,7 @@ use std::pin::pin;
 
 use futures::StreamExt as _;
 use jiff::Timestamp;
-use serde_json::{Map, Value, json};
+use serde_json::Value;
 use tokio_postgres::types::Type;
 
 use super::catalog::{ALL_COLUMNS_SQL, split_table_name};
@@ -29,7 +29,8 @@ use crate::connector::Subject;
 use crate::export::ExportWriter;
 use crate::export_values;
 use domicile_api::rights_targets::TableErasure;
-use domicile_requests::model::{Evidence, Finding, Severity};
+use domicile_requests::evidence::{Counts, Evidence, Fact};
+use domicile_requests::model::{Finding, Severity};
 use domicile_shared::target_error::{FailureReason, TargetError};
 
 impl PostgreSqlConnector {
@@ -89,17 +90,14 @@ impl PostgreSqlConnector {
         let read_at = Timestamp::now();
         let layout = ParameterLayout::new(&rules);
         let batch_params = BatchParameters::new(&layout, &batch);
-        let mut row_counts: Map<String, Value> = Map::new();
+        let mut row_counts = Counts::new();
         for group in export_groups(&rules) {
             let Some(rule) = group.rules.first().and_then(|read_at| rules.get(*read_at)) else {
                 continue;
             };
             let columns = self.export_columns(&connection, rule, &group).await?;
             let sql = export_sql(&rules, &layout, &group, &columns);
-            let previous_rows = row_counts
-                .get(&rule.name)
-                .and_then(Value::as_u64)
-                .unwrap_or(0);
+            let previous_rows = row_counts.get(&rule.name).copied().unwrap_or(0);
             let mut table = TableExport {
                 name: &rule.name,
                 columns: &columns,
@@ -108,18 +106,17 @@ impl PostgreSqlConnector {
             };
             self.stream_rows(&connection, &sql, &batch_params, &mut table, writer)
                 .await?;
-            row_counts.insert(rule.name.clone(), json!(table.row_count));
+            row_counts.insert(rule.name.clone(), table.row_count);
         }
         let commit = connection.session.client.batch_execute("COMMIT");
         self.await_query(commit, "commit the export transaction")
             .await?;
-        let mut evidence = Map::new();
-        let found = row_counts.values().any(|n| n.as_u64() != Some(0));
-        evidence.insert(Evidence::FOUND.into(), json!(found));
-        evidence.insert("rows".into(), row_counts.into());
-        evidence.insert("readAt".into(), json!(read_at));
+        let found = row_counts.values().any(|n| *n > 0);
+        let mut evidence = Evidence::from([Fact::Found(found)]);
+        evidence.record(Fact::Rows(row_counts));
+        evidence.record(Fact::ReadAt(read_at));
         cascades.record_omissions(&mut evidence);
-        Ok(Evidence(evidence))
+        Ok(evidence)
     }
 
     /// Appends rules for the data subject's rows in tables that a deletion would reach by

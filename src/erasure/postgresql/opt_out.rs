@@ -13,7 +13,7 @@ use crate::connector::{Presence, Subject, SubjectResults};
 use crate::guards::ErasureGuards;
 use crate::opt_out::{OptOutWriter, SqlOptOuts, list_rule_identifiers};
 use domicile_api::rights_targets::{IdentifierRequirements, OptOutPurpose, TableErasure};
-use domicile_requests::model::Evidence;
+use domicile_requests::evidence::Evidence;
 use domicile_shared::target_error::TargetError;
 
 /// The SQLSTATE class for invalid values.

@@ -13,7 +13,6 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use jiff::Timestamp;
-use serde_json::json;
 use tokio_postgres::types::Type;
 use uuid::Uuid;
 
@@ -26,7 +25,7 @@ use super::{
     server_timeout_ms, statements, with_timeout,
 };
 use crate::connector::{Presence, Residue, Subject, SubjectResults};
-use domicile_requests::model::Evidence;
+use domicile_requests::evidence::{Evidence, Fact, StandbyCounts};
 use domicile_shared::backoff::Backoff;
 use domicile_shared::lsn::parse_lsn;
 use domicile_shared::target_error::{FailureReason, TargetError};
@@ -46,12 +45,6 @@ const REPLAY_POLL_BACKOFF: Backoff =
     Backoff::new(Duration::from_millis(2), Duration::from_millis(50));
 /// The evidence text while backups are suspended, during which existing backups do not expire.
 const BACKUPS_SUSPENDED_TEXT: &str = "the data remains in the existing backups until the store resumes taking backups or the existing ones are deleted";
-/// The evidence key for the WAL position after the erasure's commit.
-pub(super) const LSN_KEY: &str = "position";
-/// The evidence key for the erasure's transaction ID, on a server without WAL functions.
-pub(super) const XID_KEY: &str = "transactionId";
-/// The evidence key for the server's system identifier.
-pub(super) const SYSTEM_IDENTIFIER_KEY: &str = "system";
 
 /// How far a store's standbys have replayed an erasure.
 #[derive(Clone, Copy)]
@@ -230,15 +223,11 @@ impl PostgreSqlConnector {
             // erasure is unknown.
             let target_lsn = batch
                 .iter()
-                .map(|item| {
-                    erased
-                        .get(item.index)
-                        .and_then(|e| evidence_str(e, LSN_KEY))
-                })
-                .collect::<Option<Vec<&str>>>()
+                .map(|item| erased.get(item.index).and_then(Evidence::lsn))
+                .collect::<Option<Vec<String>>>()
                 .and_then(|lsns| lsns.into_iter().max_by_key(|p| parse_lsn(p)))
-                .unwrap_or(probe_lsn);
-            replay_progress = Some(self.wait_for_replay(connection, target_lsn).await?);
+                .unwrap_or_else(|| probe_lsn.to_owned());
+            replay_progress = Some(self.wait_for_replay(connection, &target_lsn).await?);
         }
         Ok((probe, replay_progress, unarchived))
     }
@@ -297,9 +286,8 @@ impl PostgreSqlConnector {
         probe: &BatchProbe,
         replay_progress: Option<ReplayProgress>,
     ) -> Presence {
-        let mut evidence = serde_json::Map::new();
-        evidence.insert("readAt".into(), json!(probe.read_at));
-        evidence.insert("readFrom".into(), json!("primary"));
+        let mut evidence = Evidence::from([Fact::ReadAt(probe.read_at)]);
+        evidence.record(Fact::ReadFrom("primary".into()));
         let declared_days = self.residue.map(|residue| residue.days);
         let days = if let (
             Some(expected),
@@ -310,17 +298,13 @@ impl PostgreSqlConnector {
         ) = (self.expected_standbys(), replay_progress)
         {
             let behind = expected.max(streaming).saturating_sub(replayed);
-            // These evidence keys are stored, so they must not change: `showIt` counts the standbys
-            // that have replayed the erasure, and `awayOrBehind` those that are offline or lagging.
-            evidence.insert(
-                "standbys".into(),
-                json!({"showIt": replayed, "awayOrBehind": behind}),
-            );
+            evidence.record(Fact::Standbys(StandbyCounts {
+                confirmed: replayed,
+                lagging: behind,
+            }));
             let volumes = self.retained_volumes();
-            if !volumes.is_empty() {
-                // It is unknown when these volumes will be deleted.
-                evidence.insert("staysInVolumes".into(), json!(volumes));
-            }
+            // It is unknown when these volumes will be deleted.
+            evidence.record_names(Fact::RetainedVolumes, volumes);
             let minimum_days = if behind > 0 || !volumes.is_empty() {
                 OFFLINE_STANDBY_RESIDUE_DAYS
             } else {
@@ -335,10 +319,10 @@ impl PostgreSqlConnector {
             } else {
                 "the erasure did not wait for standbys, because synchronous_standby_names is empty on the server"
             };
-            evidence.insert("standbys".into(), json!(message));
+            evidence.record(Fact::StandbysNote(message.into()));
             if declared_days.is_none() {
                 let message = "the default residue period is assumed, because the target does not set residueDays";
-                evidence.insert("residue".into(), json!(message));
+                evidence.record(Fact::DefaultResidue(message.into()));
             }
             declared_days.unwrap_or(EXTERNAL_RESIDUE_DAYS)
         };
@@ -346,16 +330,16 @@ impl PostgreSqlConnector {
             Some(backup_days) => {
                 if probe.backups_suspended {
                     // It is unknown when these backups will expire.
-                    evidence.insert("staysInBackups".into(), json!(BACKUPS_SUSPENDED_TEXT));
+                    evidence.record(Fact::BackupsSuspended(BACKUPS_SUSPENDED_TEXT.into()));
                 } else {
-                    evidence.insert("unreadableInBackupsAfterDays".into(), json!(backup_days));
+                    evidence.record(Fact::BackupResidueDays(backup_days));
                 }
                 days.max(backup_days)
             }
             None => days,
         };
         Presence::Absent {
-            evidence: Evidence(evidence),
+            evidence,
             residue_until: Some(Residue { days }.expires_at(probe.read_at)),
         }
     }
@@ -365,7 +349,7 @@ impl BatchProbe {
     /// Checks that the probe read from the database system that ran the erasure, at or after the
     /// erasure's commit.
     fn check_follows_erasure(&self, erased: Option<&Evidence>) -> Result<(), TargetError> {
-        let system = erased.and_then(|e| evidence_str(e, SYSTEM_IDENTIFIER_KEY));
+        let system = erased.and_then(Evidence::system_identifier);
         if system.is_some_and(|s| s != self.system_identifier) {
             return Err(TargetError::new(
                 FailureReason::Protocol,
@@ -373,9 +357,8 @@ impl BatchProbe {
                  erasure must be repeated",
             ));
         }
-        let recorded = |key| erased.and_then(|e| evidence_str(e, key));
-        let erased_lsn = recorded(LSN_KEY).and_then(parse_lsn);
-        let erased_xid = recorded(XID_KEY).and_then(|xid| xid.parse::<u64>().ok());
+        let erased_lsn = erased.and_then(|e| parse_lsn(&e.lsn()?));
+        let erased_xid = erased.and_then(|e| e.transaction_id()?.parse::<u64>().ok());
         let cause = match (erased_lsn, self.lsn.as_deref().and_then(parse_lsn)) {
             (Some(_), None) => Some("the server no longer reports its WAL position"),
             (Some(erased), Some(current)) if erased > current => {
@@ -396,10 +379,6 @@ impl BatchProbe {
     }
 }
 
-fn evidence_str<'e>(evidence: &'e Evidence, name: &str) -> Option<&'e str> {
-    evidence.0.get(name)?.as_str()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -417,8 +396,7 @@ mod tests {
             present: Vec::new(),
         };
         let erased = |system: &str, lsn: &str| {
-            let map = json!({SYSTEM_IDENTIFIER_KEY: system, LSN_KEY: lsn});
-            Evidence(map.as_object().unwrap().clone())
+            Evidence::from([Fact::SystemIdentifier(system.into()), Fact::Lsn(lsn.into())])
         };
         assert_eq!(probe.check_follows_erasure(None), Ok(()));
         assert_eq!(
@@ -436,9 +414,13 @@ mod tests {
 
         let probe = BatchProbe { lsn: None, ..probe };
         let follows = |key: &str, value: &str| {
-            let erased = Evidence([(key.to_owned(), json!(value))].into_iter().collect());
+            let erased = Evidence::from([Fact::Unknown(key.into(), value.into())]);
             probe.check_follows_erasure(Some(&erased)).is_ok()
         };
-        assert!(follows(XID_KEY, "7") && !follows(XID_KEY, "8") && !follows(LSN_KEY, "0/1"));
+        assert!(
+            follows("transactionId", "7")
+                && !follows("transactionId", "8")
+                && !follows("position", "0/1")
+        );
     }
 }

@@ -18,7 +18,7 @@ use super::keys::KeyCache;
 use super::rules::{ResolvedRule, refused_error};
 use crate::tenants::{ExpandedRules, SchemaTables, check_join_patterns, expand_rules, has_pattern};
 use domicile_api::rights_targets::TableErasure;
-use domicile_requests::model::Evidence;
+use domicile_requests::evidence::{Evidence, Fact};
 use domicile_shared::target_error::{FailureReason, TargetError};
 
 const ACTION: &str = "list the tenant schemas";
@@ -207,9 +207,10 @@ impl PostgreSqlConnector {
     /// of exports) is matched against them.
     pub(super) fn without_empty_tenants(&self, mut evidence: Evidence) -> Evidence {
         if self.has_patterns()
-            && let Some(serde_json::Value::Object(counts)) = evidence.0.get_mut("rows")
+            && let Some(mut counts) = evidence.rows()
         {
-            counts.retain(|_, count| count.as_u64() != Some(0));
+            counts.retain(|_, count| *count > 0);
+            evidence.record(Fact::Rows(counts));
         }
         evidence
     }

@@ -7,7 +7,7 @@ use domicile_api::rights_targets::ManualTarget;
 use domicile_ledger::ListFilter;
 use domicile_ledger::casework::CaseworkError;
 use domicile_ledger::manual_tasks::TASK_NOT_COMPLETED;
-use domicile_requests::view::TaskResult;
+use domicile_requests::evidence::TaskResult;
 use jiff::Timestamp;
 use serde::Serialize;
 use utoipa::ToSchema;

@@ -1,6 +1,7 @@
 //! The JSON form of a step.
 
-use domicile_requests::model::{Evidence, FinalOutcome};
+use domicile_requests::evidence::Evidence;
+use domicile_requests::model::FinalOutcome;
 use domicile_requests::view::{StepState, StepView};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -108,7 +109,7 @@ pub struct Step {
 
 impl From<StepView> for Step {
     fn from(step: StepView) -> Self {
-        let possible_secrets = step.possible_secrets().map(str::to_owned).collect();
+        let possible_secrets = step.possible_secrets();
         let state = match step.state {
             StepState::Parked => "parked",
             StepState::Ready => "ready",
@@ -152,7 +153,7 @@ impl From<StepView> for Step {
             section,
             found: step.evidence.as_ref().and_then(Evidence::found),
             possible_secrets,
-            evidence: step.evidence.map(|e| e.0),
+            evidence: step.evidence.as_deref().cloned(),
             omissions: step.omissions.into_iter().map(Omission::from).collect(),
             finished_at: step.finished_at,
         }

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::io::Read as _;
 
 use super::*;
+use domicile_requests::evidence::Evidence;
 use domicile_requests::export_format;
 use domicile_requests::export_format::FrameTag;
-use domicile_requests::model::Evidence;
 use ring::digest::{SHA256, digest};
 use serde_json::json;
 

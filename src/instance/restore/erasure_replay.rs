@@ -46,7 +46,8 @@ use domicile_erasure::tenants::expand_rules;
 use domicile_erasure::{
     Connector, ConnectorLimits, PostgreSqlConnector, Presence, SocketAddress, Subject,
 };
-use domicile_requests::model::{Evidence, Identifiers};
+use domicile_requests::evidence::Evidence;
+use domicile_requests::model::Identifiers;
 use domicile_shared::encryption::Keyring;
 use domicile_shared::postgres::local::REPLAY_ROLE;
 use domicile_shared::target_error::TargetError;

@@ -9,9 +9,10 @@ use uuid::Uuid;
 use super::{CryptoError, Keyring, RELOAD_INTERVAL, associated_data, decrypt, encrypt, pad};
 use crate::account_lookups::CANDIDATES_PURPOSE;
 use crate::types::{ClaimedStep, KeyedHash};
-use domicile_requests::model::{Evidence, Identifiers};
+use domicile_requests::evidence::{Evidence, Fact, FactKind};
+use domicile_requests::model::Identifiers;
 
-/// The field of the evidence that carries row keys, and the purpose of their ciphertext.
+/// The purpose of the ciphertext of row keys.
 const ROW_KEYS: &str = "keys";
 
 /// A request's key as the ledger stores it: wrapped by the key of the day `epoch`.
@@ -80,9 +81,7 @@ impl Keyring {
         evidence: &mut Evidence,
     ) -> Result<(), CryptoError> {
         let ciphertext = self.encrypt_json(&step.request_key(), ROW_KEYS, keys)?;
-        evidence
-            .0
-            .insert(ROW_KEYS.to_owned(), hex::encode(ciphertext).into());
+        evidence.record(Fact::EncryptedRowKeys(hex::encode(ciphertext)));
         Ok(())
     }
 
@@ -92,7 +91,7 @@ impl Keyring {
         step: &ClaimedStep,
         evidence: &mut Evidence,
     ) -> Result<Identifiers, CryptoError> {
-        let Some(attached) = evidence.0.remove(ROW_KEYS) else {
+        let Some(attached) = evidence.remove(FactKind::EncryptedRowKeys) else {
             return Ok(Identifiers::default());
         };
         let ciphertext = attached.as_str().and_then(|text| hex::decode(text).ok());

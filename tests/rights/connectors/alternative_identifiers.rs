@@ -39,7 +39,7 @@ async fn assert_erases_by_either_identifier(connector: &dyn Connector, record_co
     for (subject, unsearched) in subjects.iter().zip(&unsearched) {
         let (evidence, items) = export_ok(connector, subject).await;
         assert_eq!(items.len(), record_count, "{items:?}");
-        assert_eq!(&evidence.0["notSearchedBy"], unsearched);
+        assert_eq!(&evidence["notSearchedBy"], unsearched);
     }
     let presences = probe(connector, &subjects, &[]).await.unwrap();
     assert_eq!(presences, [Ok(Presence::Present), Ok(Presence::Present)]);
@@ -49,14 +49,14 @@ async fn assert_erases_by_either_identifier(connector: &dyn Connector, record_co
     evidence.push(erase_ok(connector, &subjects).await.remove(1));
     for evidence in &evidence {
         assert_eq!(evidence.found(), Some(true));
-        assert!(!evidence.0.contains_key("cannotHold"), "{evidence:?}");
+        assert!(!evidence.contains_key("cannotHold"), "{evidence:?}");
     }
     let presences = probe(connector, &subjects, &evidence).await.unwrap();
     for (presences, unsearched) in presences.iter().zip(&unsearched) {
         let Ok(Presence::Absent { evidence, .. }) = presences else {
             panic!("{presences:?}");
         };
-        assert_eq!(&evidence.0["notSearchedBy"], unsearched);
+        assert_eq!(&evidence["notSearchedBy"], unsearched);
     }
 
     let unusable = [

@@ -4,7 +4,8 @@
 use domicile::connectors::{Connector, FailureReason, TargetError};
 use domicile::erasure::guards::{ErasureGuards, TargetVersion, is_target_change};
 use domicile::erasure::row_keys::take_keys;
-use domicile::requests::model::{Evidence, Identifiers};
+use domicile::requests::evidence::Evidence;
+use domicile::requests::model::Identifiers;
 use serde_json::{Value, json};
 
 use super::mysql::{self, MariaDbFixture};
@@ -112,7 +113,7 @@ async fn assert_later_rule_follows_recorded_key(build: Build<'_>) {
         .await
         .remove(0)
         .unwrap();
-    assert_eq!(evidence.0["rows"], json!({"member": 0, "visit": 1}));
+    assert_eq!(evidence["rows"], json!({"member": 0, "visit": 1}));
 }
 
 async fn assert_trigger_deletes_no_retained_rows(build: Build<'_>, cause: &str) {

@@ -207,9 +207,9 @@ async fn erases_shared_row_with_last_subject_that_references_it() {
                 row_counts(&evidence[0]),
                 ["address 1", "customer 1", "directions 1"]
             );
-            assert_eq!(evidence[0].0.get("sharedRowsKeptIn"), None);
+            assert_eq!(evidence[0].get("sharedRowsKeptIn"), None);
             assert_eq!(row_counts(&evidence[1]), ["customer 1"]);
-            assert_eq!(evidence[1].0["sharedRowsKeptIn"], json!(["address"]));
+            assert_eq!(evidence[1]["sharedRowsKeptIn"], json!(["address"]));
             assert_absent(&*connector, &batch, &evidence).await;
 
             for batch in &batches {
@@ -350,7 +350,7 @@ async fn exports_own_rows_of_cascading_tables_once_and_reports_omissions() {
                 row_counts(&evidence),
                 ["attachments 1", "comments 2", "posts 1", "users 1"]
             );
-            assert_eq!(evidence.0["partlyExportedTables"], json!(["comments"]));
+            assert_eq!(evidence["partlyExportedTables"], json!(["comments"]));
         }
 
         server.restrict_to_users().await;
@@ -358,7 +358,7 @@ async fn exports_own_rows_of_cascading_tables_once_and_reports_omissions() {
         let (evidence, items) = export_ok(&*connector, &una).await;
         assert_eq!(exported_labels(&items, "label"), ["users:una"]);
         assert_eq!(
-            evidence.0["unreadableTables"],
+            evidence["unreadableTables"],
             json!(["attachments", "comments", "posts"])
         );
         let findings = connector.check().await.unwrap();
@@ -392,7 +392,7 @@ async fn seller_export_omits_buyers_orders() {
         ] {
             let (evidence, items) = export_ok(&*server.connector(&rules), &una).await;
             assert_eq!(exported_labels(&items, "label"), expected, "{rules}");
-            assert_eq!(evidence.0["partlyExportedTables"], json!(["orders"]));
+            assert_eq!(evidence["partlyExportedTables"], json!(["orders"]));
         }
     }
 }

@@ -12,7 +12,8 @@ use std::sync::Mutex;
 use bytes::Bytes;
 use domicile::api::rights_targets::{SaslMechanism, Topic, TopicErasure, files};
 use domicile::connectors::{Connector, ConnectorLimits, build_connector};
-use domicile::requests::model::{Evidence, Identifiers};
+use domicile::requests::evidence::Evidence;
+use domicile::requests::model::Identifiers;
 use domicile::requests::workflow_file::{KafkaCluster, System, Target};
 use kafka_protocol::records::Compression;
 use nix::sys::signal::{Signal, kill};
@@ -370,7 +371,7 @@ impl TargetFixture for KafkaFixture {
     }
 
     fn removed_count(evidence: &Evidence) -> u64 {
-        let tombstones = evidence.0["tombstones"].as_object().unwrap();
+        let tombstones = evidence["tombstones"].as_object().unwrap();
         assert_eq!(tombstones.len(), 3);
         tombstones.values().map(|n| n.as_u64().unwrap()).sum()
     }

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use domicile::api::rights_targets::{SaslMechanism, Topic};
 use domicile::connectors::{Connector, ConnectorLimits, FailureReason, Presence};
-use domicile::requests::model::{Evidence, Finding, Severity};
+use domicile::requests::evidence::Evidence;
+use domicile::requests::model::{Finding, Severity};
 use jiff::{SignedDuration, Timestamp};
 use kafka_protocol::protocol::StrBytes;
 use kafka_protocol::records::{Compression, Record};
@@ -191,7 +192,7 @@ async fn reports_idle_partitions() {
         .remove(0)
     {
         Ok(Presence::Absent { evidence, .. }) => {
-            let assumed = evidence.0["assumed"].as_str().unwrap();
+            let assumed = evidence["assumed"].as_str().unwrap();
             assert!(assumed.contains("continues to receive writes"), "{assumed}");
         }
         other => panic!("{other:?}"),
@@ -305,7 +306,7 @@ async fn exports_and_erases_all_value_types_and_compression_codecs() {
         ];
         client.produce("mails", 2, &values, compression).await;
         let (evidence, items) = export_ok(&*connector, &ada).await;
-        assert_eq!(evidence.0["records"]["mails"], 4);
+        assert_eq!(evidence["records"]["mails"], 4);
         let [
             ExportItem::Record(_, json),
             ExportItem::Record(_, bytes),
@@ -353,7 +354,7 @@ async fn tombstones_every_partition_if_topic_scan_times_out() {
     assert!(
         evidence
             .iter()
-            .all(|e| e.0["tombstones"]["mails"] == 3 && e.found().is_none())
+            .all(|e| e["tombstones"]["mails"] == 3 && e.found().is_none())
     );
     assert_absent(&*connector, &subjects, &evidence).await;
     client

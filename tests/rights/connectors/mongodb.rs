@@ -10,7 +10,8 @@ use std::time::Duration;
 
 use domicile::api::rights_targets::CollectionErasure;
 use domicile::connectors::{Connector, ConnectorLimits, build_connector};
-use domicile::requests::model::{Evidence, Identifiers};
+use domicile::requests::evidence::Evidence;
+use domicile::requests::model::Identifiers;
 use domicile::requests::workflow_file::{System, Target};
 use futures::TryStreamExt as _;
 use mongodb::bson::{Binary, Bson, Document, Uuid, doc, oid::ObjectId};
@@ -425,7 +426,7 @@ impl TargetFixture for MongoDbFixture {
     }
 
     fn removed_count(evidence: &Evidence) -> u64 {
-        let documents = evidence.0["documents"].as_object().unwrap();
+        let documents = evidence["documents"].as_object().unwrap();
         assert_eq!(documents.len(), rules().len());
         documents.values().map(|n| n.as_u64().unwrap()).sum()
     }

@@ -3,7 +3,8 @@
 
 use domicile::api::rights_targets::CollectionErasure;
 use domicile::connectors::{Connector, Presence};
-use domicile::requests::model::{Evidence, Identifiers, Severity};
+use domicile::requests::evidence::Evidence;
+use domicile::requests::model::{Identifiers, Severity};
 use futures::TryStreamExt as _;
 use mongodb::bson::{Document, doc};
 use serde_json::{Value, json};
@@ -109,7 +110,7 @@ async fn removes_subject_from_shared_document_and_keeps_others() {
     assert_eq!(records(items), expected);
 
     let evidence = erase_and_verify(&*connector, &batch_with_email(ADA)).await;
-    assert_eq!(evidence.0["documents"], json!({"household": 1, "chat": 1}));
+    assert_eq!(evidence["documents"], json!({"household": 1, "chat": 1}));
     let bob = doc! {"email": BOB, "name": "Bob"};
     let household = doc! {"_id": 1, "address": "Elm Street 1", "members": [bob]};
     assert_eq!(all_documents(&fixture, "household").await, [household]);
@@ -158,7 +159,7 @@ async fn supports_nested_arrays_and_unusual_field_names() {
     assert_eq!(items.len(), 4);
     assert!(!format!("{items:?}").contains(BOB));
     let evidence = erase_and_verify(&*connector, &batch_with_email(ADA)).await;
-    assert_eq!(evidence.0["documents"]["Teams of 2024"], 4);
+    assert_eq!(evidence["documents"]["Teams of 2024"], 4);
     let expected = [
         doc! {"_id": 1, "größere Teams": [{"members": [bob.clone()]}, {"members": []}, {"n": 1}, 7]},
         doc! {"_id": 2, "größere Teams": {"members": [bob.clone()]}},
@@ -212,10 +213,7 @@ async fn only_filter_keeps_other_types_with_same_id() {
     ]
     .concat();
     let evidence = erase_ok(&*connector, &subjects[..1]).await;
-    assert_eq!(
-        evidence[0].0["documents"],
-        json!({"versions": 1, "deals": 1})
-    );
+    assert_eq!(evidence[0]["documents"], json!({"versions": 1, "deals": 1}));
     assert_absent(&*connector, &subjects[..1], &evidence).await;
     let expected = [
         doc! {"_id": 1, "parties": [party("supplier", 5), party("customer", 6)]},
@@ -225,7 +223,7 @@ async fn only_filter_keeps_other_types_with_same_id() {
     assert_eq!(all_documents(&fixture, "versions").await.len(), 1);
     // In a batch, each subject is credited with its own documents.
     let counts = erase_ok(&*connector, &subjects).await;
-    let counts = counts.iter().map(|e| e.0["documents"]["deals"].clone());
+    let counts = counts.iter().map(|e| e["documents"]["deals"].clone());
     assert_eq!(counts.collect::<Vec<_>>(), [json!(0), json!(2), json!(0)]);
 
     versions.only = only("kind");

@@ -3,7 +3,8 @@
 
 use domicile::api::rights_targets::CollectionErasure;
 use domicile::connectors::{FailureReason, Presence};
-use domicile::requests::model::{Evidence, Finding, Identifiers, Severity};
+use domicile::requests::evidence::Evidence;
+use domicile::requests::model::{Finding, Identifiers, Severity};
 use mongodb::bson::{Binary, Bson, Decimal128, Uuid, doc, oid::ObjectId, uuid::UuidRepresentation};
 use mongodb::options::{Tls, TlsOptions};
 use mongodb::{Client, options::ClientOptions};
@@ -108,7 +109,7 @@ async fn matches_identifier_in_any_bson_type() {
         let documents = values.iter().chain(&others).map(|value| doc! {"c": value});
         collection.insert_many(documents).await.unwrap();
         let evidence = erase_ok(&*connector, &customer(id)).await;
-        assert_eq!(evidence[0].0["documents"], json!({"any": values.len()}));
+        assert_eq!(evidence[0]["documents"], json!({"any": values.len()}));
         assert_absent(&*connector, &customer(id), &evidence).await;
         let remaining = collection.delete_many(doc! {}).await.unwrap().deleted_count;
         assert_eq!(remaining, others.len() as u64, "{id}");
@@ -138,7 +139,7 @@ async fn erases_special_collections_and_rejects_views() {
             .unwrap();
         let c = fixture.connector_for_target(&target(vec![customer_id_rule(name)]));
         let evidence = erase_ok(&*c, &customer("zoe")).await;
-        assert_eq!(evidence[0].0["documents"][name], 1);
+        assert_eq!(evidence[0]["documents"][name], 1);
         assert_absent(&*c, &customer("zoe"), &evidence).await;
         // Values that are equal only under the collection's collation must remain.
         let remaining = fixture
@@ -253,7 +254,7 @@ async fn check_reports_errors_omissions_and_advice() {
     assert_eq!(fixture.dump_contents().await, before);
     // With read access to the oplog, the connector reports how far back the oplog reaches.
     assert_eq!(
-        expect_absent(&*read_only, &[test_subject(2)]).await.0["oplogDays"],
+        expect_absent(&*read_only, &[test_subject(2)]).await["oplogDays"],
         1
     );
 }
@@ -270,7 +271,7 @@ async fn waits_for_majority_and_reports_secondaries() {
     assert_absent(&*connector, &subjects, &evidence).await;
     let caught_up = json!({"showIt": 1, "awayOrBehind": 0});
     assert_eq!(
-        expect_absent(&*connector, &subjects).await.0["secondaries"],
+        expect_absent(&*connector, &subjects).await["secondaries"],
         caught_up
     );
 
@@ -292,7 +293,7 @@ async fn waits_for_majority_and_reports_secondaries() {
     .await;
     wait_until("the secondary has caught up", async || {
         let presences = probe(&*connector, &subjects, &[]).await;
-        matches!(presences.as_deref(), Ok([Ok(Presence::Absent { evidence, .. })]) if evidence.0["secondaries"] == caught_up)
+        matches!(presences.as_deref(), Ok([Ok(Presence::Absent { evidence, .. })]) if evidence["secondaries"] == caught_up)
     })
     .await;
 }
@@ -445,11 +446,11 @@ async fn erases_from_every_shard() {
     );
     let connector = new_connector(&target(vec![customer_id_rule("any")]), credentials.path());
     let evidence = erase_ok(&*connector, &customer("1")).await;
-    assert_eq!(evidence[0].0["documents"]["any"], 20);
+    assert_eq!(evidence[0]["documents"]["any"], 20);
     assert_absent(&*connector, &customer("1"), &evidence).await;
     assert_eq!(collection.count_documents(doc! {}).await.unwrap(), 20);
     assert_eq!(
-        expect_absent(&*connector, &customer("1")).await.0["readFrom"],
+        expect_absent(&*connector, &customer("1")).await["readFrom"],
         "primary of every shard"
     );
 }

@@ -10,7 +10,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use domicile::api::rights_targets::TableErasure;
 use domicile::connectors::{Connector, ConnectorLimits, build_connector};
-use domicile::requests::model::{Evidence, Identifiers};
+use domicile::requests::evidence::Evidence;
+use domicile::requests::model::Identifiers;
 use domicile::requests::workflow_file::{System, Target};
 use mysql_async::prelude::Queryable as _;
 use mysql_async::{Conn, OptsBuilder, Value};
@@ -501,7 +502,7 @@ impl<const IS_MYSQL: bool> TargetFixture for MySqlFamilyFixture<IS_MYSQL> {
     }
 
     fn removed_count(evidence: &Evidence) -> u64 {
-        let rows = evidence.0["rows"].as_object().unwrap();
+        let rows = evidence["rows"].as_object().unwrap();
         rows.values().map(|n| n.as_u64().unwrap()).sum()
     }
 

@@ -3,9 +3,9 @@
 
 use domicile::api::rights_targets::{Comparison, ComparisonMode, TableErasure};
 use domicile::connectors::{FailureReason, Presence};
+use domicile::requests::evidence::Fact;
 use domicile::requests::model::{Identifiers, Severity};
 use jiff::{SignedDuration, Timestamp};
-use serde_json::json;
 
 use super::mysql::{MariaDbFixture, target};
 use super::postgres::{row_counts, rule};
@@ -375,7 +375,7 @@ async fn residue_period_includes_binary_log_retention() {
         panic!("{presence:?}");
     };
     assert_eq!(days(residue_until), 99 + 2 * 33, "{evidence:?}");
-    let logs = evidence.0["binaryLogs"].as_str().unwrap();
+    let logs = evidence["binaryLogs"].as_str().unwrap();
     assert!(logs.contains("about every 33 days"), "{logs}");
     fixture
         .server
@@ -395,16 +395,16 @@ async fn probe_waits_until_commit_is_flushed() {
     let connector = fixture.connector_for_rules(vec![rule("a", "id", "id", &[])]);
     let batch = batch_with("id", "1");
     let mut evidence = erase_ok(&*connector, &batch).await;
-    let erased_at: Timestamp = serde_json::from_value(evidence[0].0["erasedAt"].clone()).unwrap();
+    let erased_at: Timestamp = serde_json::from_value(evidence[0]["erasedAt"].clone()).unwrap();
     // Moving the erasure time makes the result independent of how soon the probe runs.
     let hour = SignedDuration::from_hours(1);
-    evidence[0].0["erasedAt"] = json!(erased_at + hour);
+    evidence[0].record(Fact::ErasedAt(erased_at + hour));
     let presences = probe(&*connector, &batch, &evidence).await.unwrap();
     assert!(
         matches!(presences[0], Ok(Presence::NotDurable { .. })),
         "{presences:?}"
     );
-    evidence[0].0["erasedAt"] = json!(erased_at - hour);
+    evidence[0].record(Fact::ErasedAt(erased_at - hour));
     assert_absent(&*connector, &batch, &evidence).await;
 }
 

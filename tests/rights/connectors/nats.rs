@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use async_nats::{Client, ConnectOptions};
 use domicile::connectors::{Connector, ConnectorLimits, build_connector};
-use domicile::requests::model::{Evidence, Identifiers};
+use domicile::requests::evidence::Evidence;
+use domicile::requests::model::Identifiers;
 use domicile::requests::workflow_file::{System, Target};
 use futures::StreamExt as _;
 use nix::sys::signal::Signal;
@@ -367,7 +368,7 @@ impl TargetFixture for NatsFixture {
     }
 
     fn removed_count(evidence: &Evidence) -> u64 {
-        let messages = evidence.0["messages"].as_object().unwrap();
+        let messages = evidence["messages"].as_object().unwrap();
         assert_eq!(messages.len(), SUBJECT_TEMPLATES.len());
         messages.values().map(|n| n.as_u64().unwrap()).sum()
     }

@@ -32,7 +32,7 @@ async fn exports_payloads_as_json_text_base64_or_file() {
     let connector = fixture.connector_for_target(&target("orders", "ORDERS", &subjects));
     let (evidence, mut items) = export_ok(&*connector, &identifiers(&[("id", "1")])).await;
     assert_eq!(
-        evidence.0["messages"],
+        evidence["messages"],
         json!({"orders.{id}.>": 5, "orders.{id}.*": 0})
     );
     let long = ExportItem::File("ORDERS/5".into(), vec![7; 600_000]);
@@ -103,6 +103,6 @@ async fn export_excludes_messages_published_after_it_starts() {
         .export(subject, &mut writer)
         .await
         .unwrap();
-    assert_eq!(evidence.0["messages"]["orders.{customerId}.>"], 5);
+    assert_eq!(evidence["messages"]["orders.{customerId}.>"], 5);
     assert_eq!(writer.1, 5);
 }

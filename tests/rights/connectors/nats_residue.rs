@@ -4,7 +4,8 @@
 use std::time::{Duration, Instant};
 
 use domicile::connectors::{FailureReason, Presence, Residue, build_connector};
-use domicile::requests::model::{Evidence, Severity};
+use domicile::requests::evidence::{Evidence, Fact};
+use domicile::requests::model::Severity;
 use domicile::requests::workflow_file::{System, Target};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
@@ -30,9 +31,9 @@ fn with_overrides(config: Value, overrides: &Value) -> Value {
 /// Returns the evidence with its erasure time moved `seconds` into the past.
 fn backdate(evidence: &Evidence, seconds: i64) -> Evidence {
     let mut evidence = evidence.clone();
-    let erased_at: Timestamp = evidence.0["erasedAt"].as_str().unwrap().parse().unwrap();
+    let erased_at: Timestamp = evidence["erasedAt"].as_str().unwrap().parse().unwrap();
     let erased_at = erased_at - SignedDuration::from_secs(seconds);
-    evidence.0.insert("erasedAt".into(), json!(erased_at));
+    evidence.record(Fact::ErasedAt(erased_at));
     evidence
 }
 
@@ -54,7 +55,7 @@ async fn erasure_removes_bytes_from_stream_files_immediately() {
     let connector = fixture.connector();
     let started_at = Instant::now();
     let evidence = erase_ok(&*connector, &subjects).await;
-    assert_eq!(evidence[0].0["messages"]["orders.{customerId}.>"], 5);
+    assert_eq!(evidence[0]["messages"]["orders.{customerId}.>"], 5);
     assert!(!fixture.server.has_on_disk("unique-payload"));
     assert!(!fixture.server.has_on_disk(id));
     assert!(
@@ -90,7 +91,7 @@ async fn erasure_removes_bytes_from_stream_files_immediately() {
         let expected = Residue { days }.expires_at(Timestamp::now());
         let deviation = residue_until.unwrap().duration_since(expected).abs();
         assert!(deviation < SignedDuration::from_secs(60), "{deviation:?}");
-        assert_eq!(evidence.0.contains_key("residue"), days == 30);
+        assert_eq!(evidence.contains_key("residue"), days == 30);
         orders_target.residue_days = Some(7);
     }
     // The messages must not reappear after the server is killed.
@@ -115,7 +116,7 @@ async fn erasure_method_depends_on_stream_config() {
     assert!(findings[0].detail.contains("residueDays"));
     let evidence = erase_ok(&*connector, &subjects).await;
     assert_eq!(evidence[0].found(), Some(true));
-    assert!(evidence[0].0.contains_key("bytes"));
+    assert!(evidence[0].contains_key("bytes"));
     assert_eq!(fixture.count_remaining(&subjects[0]).await, 0);
 
     let config =
@@ -130,7 +131,7 @@ async fn erasure_method_depends_on_stream_config() {
     let connector = fixture.connector_for_target(&log_target);
     assert_eq!(connector.check().await.unwrap(), []);
     let evidence = erase_ok(&*connector, &subjects).await;
-    assert_eq!(evidence[0].0["messages"]["log.{customerId}"], 3);
+    assert_eq!(evidence[0]["messages"]["log.{customerId}"], 3);
     assert_absent(&*connector, &subjects, &evidence).await;
 
     publish(&client, &format!("log.{id}"), "x").await;
@@ -304,7 +305,7 @@ async fn unavailable_replica_keeps_step_open() {
                 return false;
             };
             assert!(residue_until.is_some());
-            evidence.0["replicas"] == json!({"haveIt": 1, "awayOrBehind": 1})
+            evidence["replicas"] == json!({"haveIt": 1, "awayOrBehind": 1})
         },
     )
     .await;

@@ -56,7 +56,7 @@ async fn erase_batch_from_stream(batch_size: u32, unrelated_messages: u32) {
     assert!(presences.iter().all(|s| *s == Ok(Presence::Present)));
     let evidence = erase_ok(&*connector, &batch).await;
     for evidence in &evidence {
-        assert_eq!(evidence.0["messages"]["orders.{customerId}.>"], 4);
+        assert_eq!(evidence["messages"]["orders.{customerId}.>"], 4);
     }
     assert_absent(&*connector, &batch, &evidence).await;
     let info = jetstream_request(&client, "STREAM.INFO.ORDERS", json!({})).await;

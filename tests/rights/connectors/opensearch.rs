@@ -12,7 +12,8 @@ use std::sync::{Arc, Mutex};
 
 use domicile::api::rights_targets::IndexErasure;
 use domicile::connectors::{Connector, ConnectorLimits, build_connector};
-use domicile::requests::model::{Evidence, Identifiers};
+use domicile::requests::evidence::Evidence;
+use domicile::requests::model::Identifiers;
 use domicile::requests::workflow_file::{System, Target};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -429,7 +430,7 @@ impl TargetFixture for OpenSearchFixture {
     }
 
     fn removed_count(evidence: &Evidence) -> u64 {
-        let documents = evidence.0["documents"].as_object().unwrap();
+        let documents = evidence["documents"].as_object().unwrap();
         assert_eq!(documents.len(), Self::rules().len());
         documents.values().map(|n| n.as_u64().unwrap()).sum()
     }

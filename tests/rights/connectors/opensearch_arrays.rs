@@ -83,10 +83,7 @@ async fn removes_subject_from_shared_document_and_keeps_others() {
     assert!(household.get("address").is_none() && chat.get("title").is_none());
 
     let evidence = erase_ok(&*connector, &batch_with_email(ADA)).await;
-    assert_eq!(
-        evidence[0].0["documents"],
-        json!({"household": 1, "chat": 1})
-    );
+    assert_eq!(evidence[0]["documents"], json!({"household": 1, "chat": 1}));
     assert_absent(&*connector, &batch_with_email(ADA), &evidence).await;
     let household = json!({"address": "Elm Street 1", "members": [{"email": BOB, "name": "Bob"}]});
     assert_eq!(sources(&fixture, "household").await, [household]);

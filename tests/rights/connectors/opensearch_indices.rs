@@ -123,7 +123,7 @@ async fn resolves_patterns_aliases_hidden_indices_and_data_streams() {
 
     let connector = fixture.connector_for_rules("logs", &[rule("log-*", &[("id", "customerId")])]);
     let evidence = erase_ok(&*connector, &[test_subject(1)]).await;
-    assert_eq!(evidence[0].0["documents"]["log-*"], 3);
+    assert_eq!(evidence[0]["documents"]["log-*"], 3);
     assert_absent(&*connector, &[test_subject(1)], &evidence).await;
 
     // Add a document with custom routing, and a filtered alias that hides it.
@@ -145,7 +145,7 @@ async fn resolves_patterns_aliases_hidden_indices_and_data_streams() {
         [Severity::Advice]
     );
     let evidence = erase_ok(&*connector, &[test_subject(1)]).await;
-    assert_eq!(evidence[0].0["documents"]["log-*"], 1);
+    assert_eq!(evidence[0]["documents"]["log-*"], 1);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -205,7 +205,7 @@ async fn exports_each_document_once_across_pages() {
     let (evidence, items) = export_ok(&*connector, &ada).await;
     assert_eq!(items.len(), 250);
     assert_eq!(
-        evidence.0["documents"],
+        evidence["documents"],
         json!({"orders-1": 250, "orders-*": 0})
     );
 }
@@ -228,7 +228,7 @@ async fn pattern_may_have_more_shards_than_scroll_contexts() {
     connector.check().await.unwrap();
     let subjects = [identifiers(&[("id", "1")])];
     let evidence = erase_ok(&*connector, &subjects).await;
-    assert_eq!(evidence[0].0["documents"]["day-*"], 3);
+    assert_eq!(evidence[0]["documents"]["day-*"], 3);
     assert_eq!(server.documents("day-*").await.len(), 2);
     for (id, count) in [("1", 0), ("2", 2)] {
         let (_, items) = export_ok(&*connector, &identifiers(&[("id", id)])).await;

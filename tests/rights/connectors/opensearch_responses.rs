@@ -36,7 +36,7 @@ async fn erasure_counts_deletes_and_recounts_documents() {
     let subjects = [7_301_994_001, 7_301_994_002, 7_301_994_009].map(subject_with_id);
     let evidence = erase_ok(&*connector, &subjects).await;
     assert_eq!(fake.remaining_subjects(), [7_301_994_003]);
-    assert_eq!(evidence[0].0["documents"]["orders"], 1);
+    assert_eq!(evidence[0]["documents"]["orders"], 1);
     assert_eq!(
         [evidence[1].found(), evidence[2].found()],
         [Some(true), Some(false)]
@@ -275,7 +275,7 @@ async fn export_pages_stay_within_response_size_limit() {
         });
         let expected: Vec<String> = (0..count).map(|n| format!("1-{n}")).collect();
         assert_eq!(ids.collect::<Vec<_>>(), expected);
-        assert_eq!(evidence.0["documents"]["orders"], count);
+        assert_eq!(evidence["documents"]["orders"], count);
         assert_eq!(evidence.found(), Some(count > 0));
     }
 }

@@ -2,7 +2,8 @@
 
 use domicile::api::rights_targets::OptOutPurpose::{Advertising, Marketing, Profiling, Sale};
 use domicile::connectors::{Connector, FailureReason, SubjectResults};
-use domicile::requests::model::{CorrectionValues, Evidence, Severity};
+use domicile::requests::evidence::Evidence;
+use domicile::requests::model::{CorrectionValues, Severity};
 use domicile::requests::workflow_file::{System, Target};
 use serde_json::{Value, from_value, json};
 
@@ -90,10 +91,7 @@ async fn assert_opt_outs(
         .opt_out(&subjects, &[Sale, Advertising])
         .await
         .unwrap();
-    assert_eq!(
-        results[1].as_ref().unwrap().0["rows"],
-        json!({"customer": 1})
-    );
+    assert_eq!(results[1].as_ref().unwrap()["rows"], json!({"customer": 1}));
     assert_eq!(
         found(results),
         [

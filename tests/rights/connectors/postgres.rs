@@ -11,7 +11,8 @@ use std::sync::Mutex;
 
 use domicile::api::rights_targets::TableErasure;
 use domicile::connectors::{Connector, ConnectorLimits, build_connector};
-use domicile::requests::model::{Evidence, Identifiers};
+use domicile::requests::evidence::Evidence;
+use domicile::requests::model::Identifiers;
 use domicile::requests::workflow_file::{System, Target};
 use domicile::shared::postgres::{PgConnector, StoreDatabase};
 use nix::sys::signal::Signal;
@@ -126,7 +127,7 @@ pub async fn postgres_with_schema(schema: &str) -> PostgresFixture {
 
 /// Returns `"table count"` for each table with a nonzero row count in the evidence.
 pub fn row_counts(evidence: &Evidence) -> Vec<String> {
-    let rows = evidence.0["rows"].as_object().unwrap();
+    let rows = evidence["rows"].as_object().unwrap();
     let nonzero = rows.iter().filter(|(_, n)| n.as_u64() != Some(0));
     nonzero.map(|(table, n)| format!("{table} {n}")).collect()
 }
@@ -468,7 +469,7 @@ impl TargetFixture for PostgresFixture {
     }
 
     fn removed_count(evidence: &Evidence) -> u64 {
-        evidence.0["rows"]
+        evidence["rows"]
             .as_object()
             .unwrap()
             .values()

@@ -364,7 +364,7 @@ async fn evidence_lists_materialized_views_that_may_retain_data() {
     let Ok(Presence::Absent { evidence, .. }) = &presences[0] else {
         panic!("{presences:?}");
     };
-    assert_eq!(evidence.0["mayStillBeShownBy"], json!(["letters"]));
+    assert_eq!(evidence["mayStillBeShownBy"], json!(["letters"]));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -383,7 +383,7 @@ async fn listed_materialized_view_is_verified_after_refresh() {
     assert!(findings[0].severity == Severity::Advice && findings[0].detail.contains("letters"));
     let subjects = [identifiers(&[("id", "7")])];
     let evidence = erase_ok(&*connector, &subjects).await;
-    assert_eq!(evidence[0].0["rows"], json!({"letters": 0, "people": 1}));
+    assert_eq!(evidence[0]["rows"], json!({"letters": 0, "people": 1}));
     let presences = probe(&*connector, &subjects, &evidence).await.unwrap();
     assert_eq!(presences, [Ok(Presence::Present)]);
     fixture
@@ -394,11 +394,11 @@ async fn listed_materialized_view_is_verified_after_refresh() {
     let Ok(Presence::Absent { evidence, .. }) = &presences[0] else {
         panic!("{presences:?}");
     };
-    assert!(!evidence.0.contains_key("mayStillBeShownBy"));
+    assert!(!evidence.contains_key("mayStillBeShownBy"));
     // With only the view listed, there is no table to erase from.
     let connector = fixture.connector_for_rules(vec![rule("letters", "id", "id", &[])]);
     let evidence = erase_ok(&*connector, &[identifiers(&[("id", "8")])]).await;
-    assert_eq!(evidence[0].0["rows"], json!({"letters": 0}));
+    assert_eq!(evidence[0]["rows"], json!({"letters": 0}));
     let connector = fixture.connector_for_rules(vec![rule("letters", "id", "id", &["name"])]);
     let findings = run_check(&*connector).await;
     assert!(

@@ -7,7 +7,8 @@
 
 use domicile::api::rights_targets::{Comparison, ComparisonMode, TableErasure};
 use domicile::connectors::{Connector, FailureReason};
-use domicile::requests::model::{Evidence, Identifiers};
+use domicile::requests::evidence::Evidence;
+use domicile::requests::model::Identifiers;
 
 use super::postgres::{PostgresFixture, postgres_with_schema, row_counts, rule};
 use super::suite::{TargetFixture, assert_absent, erase, erase_ok, identifiers};
@@ -344,7 +345,7 @@ async fn value_invalid_for_column_type_matches_nothing() {
         assert_eq!(row_counts(&evidence[0]), [""; 0], "{identifier:?}");
         assert_eq!(evidence[0].found(), Some(false));
         assert_eq!(fixture.dump_contents().await, before, "{identifier:?}");
-        let cannot_hold = evidence[0].0.get("cannotHold").and_then(|c| c.as_array());
+        let cannot_hold = evidence[0].get("cannotHold").and_then(|c| c.as_array());
         let reports_ints = cannot_hold.is_some_and(|c| c.iter().any(|t| t == "ints"));
         assert_eq!(reports_ints, identifier != "120", "{identifier:?}");
         assert_absent(&*c, &[subject_with_id(identifier)], &evidence).await;

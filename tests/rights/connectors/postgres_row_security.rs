@@ -36,7 +36,7 @@ async fn row_level_security_requires_bypassrls() {
     let presences = probe(&*connector, &eva, &[]).await.unwrap();
     assert_eq!(presences, [Ok(Presence::Present)]);
     let (evidence, _) = export_ok(&*connector, &eva[0]).await;
-    let rows = &evidence.0["rows"];
+    let rows = &evidence["rows"];
     assert_eq!((&rows["doc"], &rows["note"]), (&2.into(), &1.into()));
 
     // The change also applies to the connector's open sessions.

@@ -8,7 +8,8 @@ use domicile::connectors::{
     Connector, ConnectorLimits, FailureReason, Presence, TargetError, build_connector,
 };
 use domicile::erasure::connector::PING_AFTER_IDLE;
-use domicile::requests::model::{Evidence, Identifiers};
+use domicile::requests::evidence::Evidence;
+use domicile::requests::model::Identifiers;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -137,7 +138,7 @@ async fn rejects_missing_inaccessible_or_unsupported_tables() {
         &[subject_with_id("7")],
     )
     .await;
-    assert_eq!(evidence[0].0["rows"]["hidden"], 1);
+    assert_eq!(evidence[0]["rows"]["hidden"], 1);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -172,7 +173,7 @@ async fn matches_all_columns_and_uses_index() {
     wait_for_other_sessions_to_exit().await;
     let before = (scan_count("seq_scan").await, scan_count("idx_scan").await);
     let evidence = erase_ok(&*connector, &subjects).await;
-    assert!(evidence.iter().all(|e| e.0["rows"]["t"] == 1));
+    assert!(evidence.iter().all(|e| e["rows"]["t"] == 1));
     assert_absent(&*connector, &subjects, &evidence).await;
     drop(connector);
     wait_for_other_sessions_to_exit().await;
@@ -321,7 +322,7 @@ pub fn expect_absent(presence: &Result<Presence, TargetError>) -> (&Evidence, i6
     else {
         panic!("{presence:?}")
     };
-    let read_at: jiff::Timestamp = serde_json::from_value(evidence.0["readAt"].clone()).unwrap();
+    let read_at: jiff::Timestamp = serde_json::from_value(evidence["readAt"].clone()).unwrap();
     (
         evidence,
         residue_until.duration_since(read_at).as_hours() / 24,
@@ -370,8 +371,8 @@ async fn evidence_reports_lagging_and_disconnected_standbys() {
     let presences = probe(&*connector, subject, &evidence).await.unwrap();
     let (proof, days) = expect_absent(&presences[0]);
     assert_eq!(days, 1);
-    assert_eq!(proof.0["standbys"]["showIt"], 1);
-    assert_eq!(proof.0["standbys"]["awayOrBehind"], 0);
+    assert_eq!(proof["standbys"]["showIt"], 1);
+    assert_eq!(proof["standbys"]["awayOrBehind"], 0);
 
     // Switch to asynchronous replication and pause WAL replay on the standby.
     fixture
@@ -394,7 +395,7 @@ async fn evidence_reports_lagging_and_disconnected_standbys() {
     let presences = probe(&*impatient, second_subject, &evidence).await.unwrap();
     let (proof, days) = expect_absent(&presences[0]);
     assert_eq!(days, 30);
-    assert_eq!(proof.0["standbys"]["awayOrBehind"], 1);
+    assert_eq!(proof["standbys"]["awayOrBehind"], 1);
 
     // Stop the standby.
     standby.stop();
@@ -444,7 +445,7 @@ async fn store_backups_extend_residue_period() {
         let presences = probe(&*connector, &subjects, &evidence).await.unwrap();
         let (proof, residue_days) = expect_absent(&presences[0]);
         assert_eq!(residue_days, days);
-        let reported_days = proof.0.get("unreadableInBackupsAfterDays");
+        let reported_days = proof.get("unreadableInBackupsAfterDays");
         assert_eq!(
             reported_days.and_then(serde_json::Value::as_i64),
             (days > 1).then_some(days)
@@ -460,8 +461,8 @@ async fn store_backups_extend_residue_period() {
     let presences = probe(&*connector, &subjects, &evidence).await.unwrap();
     let (proof, residue_days) = expect_absent(&presences[0]);
     assert_eq!(residue_days, 16);
-    assert!(!proof.0.contains_key("unreadableInBackupsAfterDays"));
-    assert!(proof.0.contains_key("staysInBackups"), "{proof:?}");
+    assert!(!proof.contains_key("unreadableInBackupsAfterDays"));
+    assert!(proof.contains_key("staysInBackups"), "{proof:?}");
 }
 
 #[tokio::test]
@@ -624,7 +625,7 @@ async fn connects_to_external_database_by_url() {
         // The residue period of an external PostgreSQL is unknown, and the evidence states that.
         let (proof, days) = expect_absent(&presences[0]);
         assert_eq!(days, 30);
-        let evidence_text = |name: &str| proof.0[name].as_str().unwrap_or_default().to_owned();
+        let evidence_text = |name: &str| proof[name].as_str().unwrap_or_default().to_owned();
         assert!(evidence_text("standbys").contains("synchronous_standby_names is empty"));
         assert!(evidence_text("residue").contains("assumed"));
     }

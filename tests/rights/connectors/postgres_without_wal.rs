@@ -4,6 +4,7 @@ use std::path::Path;
 
 use domicile::api::rights_targets::OptOutPurpose;
 use domicile::connectors::{Connector, FailureReason, Presence, build_connector};
+use domicile::requests::evidence::Fact;
 use domicile::requests::model::{Identifiers, Severity};
 use domicile::requests::workflow_file::System;
 use serde_json::json;
@@ -64,18 +65,18 @@ async fn every_operation_completes() {
     assert_eq!(presences, [Ok(Presence::Present)]);
 
     let mut evidence = erase_ok(&*connector, &subjects).await;
-    assert_eq!(evidence[0].0["rows"], json!({"customer": 1}));
-    assert!(!evidence[0].0.contains_key("position"));
+    assert_eq!(evidence[0]["rows"], json!({"customer": 1}));
+    assert!(!evidence[0].contains_key("position"));
     let presences = probe(&*connector, &subjects, &evidence).await.unwrap();
     let (proof, days) = expect_absent(&presences[0]);
     assert_eq!(days, 30);
-    let standbys = proof.0["standbys"].as_str().unwrap();
+    let standbys = proof["standbys"].as_str().unwrap();
     assert!(standbys.contains("did not wait for standbys"), "{standbys}");
 
     // A server that was restored to an earlier time has not reached the erasure's transaction.
-    let xid = evidence[0].0["transactionId"].as_str().unwrap();
+    let xid = evidence[0]["transactionId"].as_str().unwrap();
     let later = xid.parse::<u64>().unwrap() + 1000;
-    evidence[0].0["transactionId"] = json!(later.to_string());
+    evidence[0].record(Fact::TransactionId(later.to_string()));
     let mut presences = probe(&*connector, &subjects, &evidence).await.unwrap();
     let failure = presences.remove(0).unwrap_err();
     assert_eq!(failure.reason, FailureReason::Protocol);
@@ -87,7 +88,7 @@ async fn erasure_is_repeated_after_the_server_loses_its_wal_functions() {
     let fixture = postgres_with_schema(SCHEMA).await;
     let (connector, subjects) = (external_connector(&fixture), customer("1"));
     let evidence = erase_ok(&*connector, &subjects).await;
-    assert!(evidence[0].0.contains_key("position"));
+    assert!(evidence[0].contains_key("position"));
     assert_absent(&*connector, &subjects, &evidence).await;
 
     fixture.server.execute(BREAK_WAL_FUNCTIONS).await;

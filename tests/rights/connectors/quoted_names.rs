@@ -67,10 +67,7 @@ async fn assert_erases_one_subject(connector: &dyn Connector) {
     );
     let wim: [Identifiers; 1] = [identifiers(&[("email", "wim@x")])];
     let (evidence, _) = export_ok(connector, &wim[0]).await;
-    assert_eq!(
-        evidence.0["rows"],
-        json!({ BUYERS_TABLE: 1, ITEMS_TABLE: 1 })
-    );
+    assert_eq!(evidence["rows"], json!({ BUYERS_TABLE: 1, ITEMS_TABLE: 1 }));
     let evidence = erase_ok(connector, &wim).await;
     assert_eq!(
         row_counts(&evidence[0]),

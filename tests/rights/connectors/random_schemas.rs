@@ -10,7 +10,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use domicile::api::rights_targets::TableErasure;
 use domicile::erasure::dry_run::DryRun;
 use domicile::erasure::{PostgreSqlConnector, Subject};
-use domicile::requests::model::{Evidence, Finding, Severity};
+use domicile::requests::evidence::Evidence;
+use domicile::requests::model::{Finding, Severity};
 use domicile::shared::postgres::PgConnector;
 use serde_json::{Value, json};
 use tokio_postgres::Client;
@@ -247,7 +248,6 @@ fn check_export(
         let allowed = if model.owners(*row).contains(&SUBJECT) {
             // A cascading row that names another subject too may be omitted, if the export reports that.
             let partial = evidence
-                .0
                 .get("partlyExportedTables")
                 .and_then(Value::as_array);
             let is_reported =

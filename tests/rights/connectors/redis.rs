@@ -7,7 +7,8 @@ use std::process::{Child, Command, Stdio};
 use std::sync::Mutex;
 
 use domicile::connectors::{Connector, ConnectorLimits, build_connector};
-use domicile::requests::model::{Evidence, Identifiers};
+use domicile::requests::evidence::Evidence;
+use domicile::requests::model::Identifiers;
 use domicile::requests::workflow_file::{System, Target};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -324,7 +325,7 @@ impl TargetFixture for RedisFixture {
     }
 
     fn removed_count(evidence: &Evidence) -> u64 {
-        let keys = evidence.0["keys"].as_object().unwrap();
+        let keys = evidence["keys"].as_object().unwrap();
         assert_eq!(keys.len(), KEY_TEMPLATES.len());
         keys.values().map(|n| n.as_u64().unwrap()).sum()
     }

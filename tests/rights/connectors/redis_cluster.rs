@@ -4,7 +4,8 @@
 use std::collections::BTreeSet;
 
 use domicile::connectors::{Connector, ConnectorLimits};
-use domicile::requests::model::{Evidence, Identifiers};
+use domicile::requests::evidence::Evidence;
+use domicile::requests::model::Identifiers;
 use futures::future::join_all;
 use redis::Value;
 

@@ -41,10 +41,7 @@ async fn exports_values_of_every_type() {
     let connector = build_connector(&target, missing_dir, dir, "x", TEST_LIMITS).unwrap();
     let subject = identifiers(&[("id", "1"), ("other", " 1")]);
     let (evidence, items) = export_ok(&*connector, &subject).await;
-    assert_eq!(
-        evidence.0["keys"],
-        json!({"p:{id}:*": 10, "p:{other}:*": 0})
-    );
+    assert_eq!(evidence["keys"], json!({"p:{id}:*": 10, "p:{other}:*": 0}));
     let value_of = |key: Value| {
         let mut records = items.iter().filter_map(|item| match item {
             ExportItem::Record(collection, record)
@@ -104,7 +101,7 @@ async fn splits_large_collections_into_several_records() {
     }
     let subject = identifiers(&[("customerId", "1"), ("email", "x")]);
     let (evidence, items) = export_ok(&*fixture.connector(), &subject).await;
-    assert_eq!(evidence.0["keys"]["session:{customerId}:*"], 3);
+    assert_eq!(evidence["keys"]["session:{customerId}:*"], 3);
     let values_of = |key: &str| {
         let records = items.iter().filter_map(|item| match item {
             ExportItem::Record(_, record) if record["key"] == key => Some(record["value"].clone()),

@@ -46,8 +46,8 @@ async fn erase_batch_in_keyspace(batch_size: u32, unrelated_keys: usize) {
     let connector = fixture.connector();
     let evidence = erase_ok(&*connector, &subjects).await;
     for evidence in &evidence {
-        assert_eq!(evidence.0["keys"]["session:{customerId}:*"], 3);
-        assert_eq!(evidence.0["keys"]["profile:{customerId}"], 1);
+        assert_eq!(evidence["keys"]["session:{customerId}:*"], 3);
+        assert_eq!(evidence["keys"]["profile:{customerId}"], 1);
     }
     assert_absent(&*connector, &subjects, &evidence).await;
     assert_eq!(all_keys(&mut admin).await.len(), unrelated_keys);
@@ -187,9 +187,9 @@ async fn erases_every_variant_of_every_identifier_value() {
     let connector = fixture.connector();
     let evidence = erase_ok(&*connector, std::slice::from_ref(&requested)).await;
     assert_eq!(evidence[0].found(), Some(true));
-    assert_eq!(evidence[0].0["keys"]["profile:{customerId}"], 2);
-    assert_eq!(evidence[0].0["keys"]["session:{customerId}:*"], 10);
-    assert_eq!(evidence[0].0["keys"]["mail:{email}"], 2);
+    assert_eq!(evidence[0]["keys"]["profile:{customerId}"], 2);
+    assert_eq!(evidence[0]["keys"]["session:{customerId}:*"], 10);
+    assert_eq!(evidence[0]["keys"]["mail:{email}"], 2);
     for subject in &matching {
         assert_eq!(fixture.count_remaining(subject).await, 0);
     }
@@ -257,8 +257,8 @@ async fn matches_keys_with_hash_tags() {
     }
     let subjects = [identifiers(&[("customerId", "12")])];
     let evidence = erase_ok(&*connector, &subjects).await;
-    assert_eq!(evidence[0].0["keys"][keys[0]], 1);
-    assert_eq!(evidence[0].0["keys"][keys[1]], 2);
+    assert_eq!(evidence[0]["keys"][keys[0]], 1);
+    assert_eq!(evidence[0]["keys"][keys[1]], 2);
     let mut remaining = all_keys(&mut admin).await;
     remaining.sort();
     let mut others = others.map(|key| key.as_bytes().to_vec());

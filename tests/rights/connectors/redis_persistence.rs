@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use domicile::api::rights_targets;
 use domicile::connectors::{Connector, Presence, build_connector};
-use domicile::requests::model::{Evidence, Identifiers};
+use domicile::requests::evidence::{Evidence, Fact};
+use domicile::requests::model::Identifiers;
 use jiff::{SignedDuration, Timestamp};
 use nix::sys::signal::Signal;
 use serde_json::json;
@@ -62,9 +63,9 @@ async fn expect_not_durable(
 /// Returns the evidence with its erasure time moved `hours` into the past.
 fn backdate(evidence: &[Evidence], hours: i64) -> [Evidence; 1] {
     let mut evidence = evidence[0].clone();
-    let erased_at: Timestamp = serde_json::from_value(evidence.0["erasedAt"].clone()).unwrap();
+    let erased_at: Timestamp = serde_json::from_value(evidence["erasedAt"].clone()).unwrap();
     let backdated = erased_at - SignedDuration::from_hours(hours);
-    evidence.0.insert("erasedAt".into(), json!(backdated));
+    evidence.record(Fact::ErasedAt(backdated));
     [evidence]
 }
 
@@ -80,7 +81,7 @@ async fn erasure_is_not_durable_until_next_snapshot() {
     assert_eq!(fixture.count_remaining(&subjects[0]).await, 0);
     let (probe_evidence, retry) = expect_not_durable(&*connector, &subjects, &evidence).await;
     assert_eq!(
-        probe_evidence.0["disk"],
+        probe_evidence["disk"],
         "persistence files may predate the erasure"
     );
     assert!(retry <= Duration::from_secs(60));
@@ -107,7 +108,7 @@ async fn erasure_is_not_durable_until_next_snapshot() {
     fixture.server.save().await;
     let (probe_evidence, residue_until) = expect_absent(&*connector, &subjects, &retry).await;
     assert_eq!(
-        probe_evidence.0["disk"],
+        probe_evidence["disk"],
         "persistence files hold only data that is still in memory"
     );
     assert_eq!(residue_until, None);
@@ -213,11 +214,11 @@ async fn append_only_file_holds_subject_until_rewritten() {
         expect_absent(&*connector, &subjects, &backdate(&evidence, 1)).await;
     assert!(is_in_30_days(residue_until), "{residue_until:?}");
     assert_eq!(
-        probe_evidence.0["disk"],
+        probe_evidence["disk"],
         "persistence files may predate the erasure"
     );
     assert!(
-        probe_evidence.0["residue"]
+        probe_evidence["residue"]
             .as_str()
             .unwrap()
             .contains("assumed")
@@ -285,7 +286,7 @@ async fn snapshot_beside_append_only_file_may_hold_subject() {
         expect_absent(&*connector, &subjects, &backdate(&evidence, 1)).await;
     assert!(residue_until.is_some());
     assert_eq!(
-        probe_evidence.0["disk"],
+        probe_evidence["disk"],
         "persistence files may predate the erasure"
     );
 }
@@ -306,12 +307,12 @@ async fn erasure_is_not_durable_until_replicas_have_it() {
     })
     .await;
     let evidence = erase_ok(&*connector, &subjects).await;
-    assert_eq!(evidence[0].0["replicas"], 1);
-    assert_eq!(evidence[0].0["replicasAcknowledged"], 1);
+    assert_eq!(evidence[0]["replicas"], 1);
+    assert_eq!(evidence[0]["replicasAcknowledged"], 1);
     // The connector cannot see the replica's own files.
     let (probe_evidence, residue_until) = expect_absent(&*connector, &subjects, &evidence).await;
     assert_eq!(
-        probe_evidence.0["replicas"],
+        probe_evidence["replicas"],
         json!({"haveIt": 1, "awayOrBehind": 0})
     );
     assert!(residue_until.is_some());
@@ -320,16 +321,16 @@ async fn erasure_is_not_durable_until_replicas_have_it() {
     fixture.seed(&subjects[0]).await;
     let impatient_connector = || fixture.connector_with(&[], LAGGING_REPLICA_LIMITS);
     let evidence = erase_ok(&*impatient_connector(), &subjects).await;
-    assert_eq!(evidence[0].0["replicasAcknowledged"], 0);
+    assert_eq!(evidence[0]["replicasAcknowledged"], 0);
     let (probe_evidence, _) = expect_not_durable(&*connector, &subjects, &evidence).await;
     assert_eq!(
-        probe_evidence.0["replicas"],
+        probe_evidence["replicas"],
         json!({"haveIt": 0, "awayOrBehind": 1})
     );
     // A retry on another connection removes nothing, but the replica still lacks the erasure.
     let retry = erase_ok(&*impatient_connector(), &subjects).await;
     assert_eq!(retry[0].found(), Some(false));
-    assert_eq!(retry[0].0["replicasAcknowledged"], 0);
+    assert_eq!(retry[0]["replicasAcknowledged"], 0);
     expect_not_durable(&*connector, &subjects, &retry).await;
 
     fixture.thaw_replica();
@@ -350,10 +351,10 @@ async fn erasure_is_not_durable_until_replicas_have_it() {
     .await;
     fixture.seed(&subjects[0]).await;
     let evidence = erase_ok(&*connector, &subjects).await;
-    assert_eq!(evidence[0].0["replicas"], 0);
+    assert_eq!(evidence[0]["replicas"], 0);
     let (probe_evidence, _) = expect_not_durable(&*connector, &subjects, &evidence).await;
     assert_eq!(
-        probe_evidence.0["replicas"],
+        probe_evidence["replicas"],
         json!({"haveIt": 0, "awayOrBehind": 1})
     );
     // After an hour the replica is assumed to be shut down. Its files may still hold the data.
@@ -424,10 +425,10 @@ async fn declared_managed_service_needs_no_snapshot_and_always_has_residue() {
     // A newer backup does not replace the older ones.
     for _ in 0..2 {
         let (proof, until) = expect_absent(&*connector, &subjects, &evidence).await;
-        let read_at: Timestamp = serde_json::from_value(proof.0["readAt"].clone()).unwrap();
+        let read_at: Timestamp = serde_json::from_value(proof["readAt"].clone()).unwrap();
         assert_eq!(until, Some(read_at + SignedDuration::from_hours(7 * 24)));
         assert_eq!(
-            proof.0["disk"],
+            proof["disk"],
             "unknown: the managed service's snapshots and backups may predate the erasure"
         );
         fixture.server.run_command(&["SERVICE-BACKUP"]).await;

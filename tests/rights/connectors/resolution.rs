@@ -85,11 +85,11 @@ async fn assert_sql_lookup(connector: &dyn Connector) {
         from_value(json!([{"customerId": [], "email": "guest@lookup.example"}])).unwrap();
     let (evidence, items) = export_ok(connector, &guests[0]).await;
     assert_eq!(
-        (items.len(), &evidence.0["notSearchedBy"]),
+        (items.len(), &evidence["notSearchedBy"]),
         (1, &json!({"orders": ["customerId"]}))
     );
     let erased = erase_ok(connector, &guests).await;
-    assert_eq!(erased[0].0["rows"], json!({"guest": 1, "orders": 0}));
+    assert_eq!(erased[0]["rows"], json!({"guest": 1, "orders": 0}));
     assert!(is_absent(
         &probe(connector, &guests, &erased).await.unwrap()[0]
     ));

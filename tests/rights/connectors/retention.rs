@@ -73,13 +73,13 @@ async fn assert_retention(build: impl Fn(Value) -> Box<dyn Connector>, add_casca
     assert_eq!(problems(&*connector).await, "");
     let (exported, _) = export_ok(&*connector, &subjects[1]).await;
     assert_eq!(
-        ["customer", "invoice", "item"].map(|table| exported.0["rows"][table].as_u64().unwrap()),
+        ["customer", "invoice", "item"].map(|table| exported["rows"][table].as_u64().unwrap()),
         [1, 2, 1]
     );
     let erased = erase_ok(&*connector, &subjects).await;
-    assert_eq!(erased[0].0.get("retained"), None);
+    assert_eq!(erased[0].get("retained"), None);
     assert_eq!(
-        erased[1].0["retained"],
+        erased[1]["retained"],
         json!([{"table": "invoice", "rows": 2, "basis": "tax"}, {"table": "item", "rows": 1, "basis": "audit"}])
     );
     assert_absent(&*connector, &subjects, &erased).await;

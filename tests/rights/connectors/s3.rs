@@ -11,7 +11,8 @@ use axum::http::Request;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use domicile::connectors::{Connector, ConnectorLimits, build_connector};
-use domicile::requests::model::{Evidence, Identifiers};
+use domicile::requests::evidence::Evidence;
+use domicile::requests::model::Identifiers;
 use domicile::requests::workflow_file::{ObjectStore, Target};
 use domicile_test_support::cloud_storage::CloudServices;
 use domicile_test_support::environment::is_rerun;
@@ -414,7 +415,7 @@ impl TargetFixture for S3Fixture {
     }
 
     fn removed_count(evidence: &Evidence) -> u64 {
-        let versions = evidence.0["versions"].as_object().unwrap();
+        let versions = evidence["versions"].as_object().unwrap();
         assert_eq!(versions.len(), PREFIXES.len() + OBJECTS.len());
         versions.values().map(|n| n.as_u64().unwrap()).sum()
     }

@@ -282,7 +282,7 @@ async fn reports_replication_to_other_buckets() {
             evidence,
         } => {
             assert!(residue_until.is_some());
-            assert_eq!(evidence.0["copiedTo"][0], "mirror");
+            assert_eq!(evidence["copiedTo"][0], "mirror");
         }
         other => panic!("{other:?}"),
     }

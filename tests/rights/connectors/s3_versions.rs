@@ -128,7 +128,7 @@ async fn erase_during_retention(
             } => {
                 let limit = Duration::from_secs(u64::from(seconds) + 2);
                 assert!(retry_after < limit, "{retry_after:?}");
-                assert_eq!(evidence.0["lockedVersions"], 1);
+                assert_eq!(evidence["lockedVersions"], 1);
             }
             other => panic!("{other:?}"),
         }
@@ -203,7 +203,7 @@ async fn long_retention_requires_lifecycle_rule_or_residue_days() {
                 residue_until,
                 Some(retain_until + SignedDuration::from_hours(48))
             );
-            assert_eq!(evidence.0["lockedUntil"], retain_until.to_string());
+            assert_eq!(evidence["lockedUntil"], retain_until.to_string());
         }
         other => panic!("{other:?}"),
     }
@@ -299,6 +299,6 @@ async fn exports_all_versions_of_subjects_objects() {
     assert_eq!(names(&files), names(&expected));
     assert!(files == expected, "the file contents differ");
     assert_eq!(S3Fixture::removed_count(&evidence), 8);
-    assert_eq!(evidence.0["bytes"], large_body.len() + 11);
+    assert_eq!(evidence["bytes"], large_body.len() + 11);
     assert_eq!(evidence.found(), Some(true));
 }

@@ -1,7 +1,7 @@
 //! Tests `withhold` and the detection of secrets against the catalogs of PostgreSQL and MariaDB.
 
 use domicile::connectors::{Connector, FailureReason};
-use domicile::requests::model::{Evidence, Severity};
+use domicile::requests::model::Severity;
 use serde_json::json;
 
 use super::postgres::rule;
@@ -29,7 +29,7 @@ async fn assert_secrets_are_flagged_until_withheld(
     let unfiltered = connect(&[]);
     let (evidence, _) = export_ok(&*unfiltered, &subject).await;
     assert_eq!(
-        evidence.0[Evidence::POSSIBLE_SECRETS],
+        evidence["possibleSecrets"],
         json!([
             "customer.password_hash",
             "customer.settings.api_key",
@@ -50,7 +50,7 @@ async fn assert_secrets_are_flagged_until_withheld(
         "device.fingerprint",
     ]);
     let (evidence, items) = export_ok(&*filtered, &subject).await;
-    assert_eq!(evidence.0.get(Evidence::POSSIBLE_SECRETS), None);
+    assert_eq!(evidence.get("possibleSecrets"), None);
     assert_eq!(secret_advice(&*filtered).await, [""; 0]);
     let [ExportItem::Record(_, row), ExportItem::Record(_, device)] = &items[..] else {
         panic!("{items:?}");

@@ -7,7 +7,8 @@ use std::sync::LazyLock;
 
 use axum::http::Method;
 use domicile::connectors::{Connector, ConnectorLimits, build_connector};
-use domicile::requests::model::{Evidence, Identifiers};
+use domicile::requests::evidence::Evidence;
+use domicile::requests::model::Identifiers;
 use domicile_test_support::cloud_storage::emulator::Emulator;
 use domicile_test_support::cloud_storage::exchange::{StorageRequest, azure_error, gcs_error};
 use domicile_test_support::cloud_storage::{Cloud, CloudServices};

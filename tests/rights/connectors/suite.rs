@@ -18,7 +18,8 @@ use domicile::connectors::{
     Connector, ConnectorLimits, ExportWriter, FailureReason, Presence, Subject, SubjectResults,
     TargetError,
 };
-use domicile::requests::model::{Evidence, Identifiers};
+use domicile::requests::evidence::Evidence;
+use domicile::requests::model::Identifiers;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 

@@ -421,7 +421,7 @@ async fn streams_ndjson_export() {
         .export(as_subjects(&subjects)[0], &mut writer)
         .await
         .unwrap();
-    assert_eq!(evidence.0["records"], 1);
+    assert_eq!(evidence["records"], 1);
     assert_eq!(evidence.found(), Some(true));
     let letter = "letters/1.txt: Dear Ada, see you";
     assert_eq!(writer.0.len(), 2);
@@ -444,7 +444,7 @@ async fn withholds_fields_of_export() {
         .await
         .unwrap();
     assert_eq!(writer.0, [r#"user {"pin":{"withheld":true},"token":"t"}"#]);
-    assert_eq!(evidence.0["possibleSecrets"], json!(["user.token"]));
+    assert_eq!(evidence["possibleSecrets"], json!(["user.token"]));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

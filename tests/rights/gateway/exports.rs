@@ -8,7 +8,6 @@ use domicile::ledger::Ledger;
 use domicile::ledger::encryption::Keyring;
 use domicile::requests::export_format;
 use domicile::requests::export_format::{CHUNK_BYTES, FrameTag};
-use domicile::requests::model::Evidence;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
@@ -48,8 +47,8 @@ pub(super) async fn run_export(fixture: &GatewayFixture, worker: &Ledger, photo:
                 .unwrap();
             n += 1;
         }
-        let evidence = json!({Evidence::FOUND: true, "rows": {"public.customer": 1}});
-        let evidence = Evidence(evidence.as_object().unwrap().clone());
+        let evidence = json!({"found": true, "rows": {"public.customer": 1}});
+        let evidence = serde_json::from_value(evidence.clone()).unwrap();
         let rules = target.rules_digest();
         let completed = worker.complete_export(step.step, step.lease, n, &evidence, &rules);
         assert_eq!(completed.await, Ok(true));

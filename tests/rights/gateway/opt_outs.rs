@@ -5,7 +5,7 @@ mod standby;
 mod tenants;
 
 use domicile::ledger::AttemptResult;
-use domicile::requests::model::{Evidence, FinalOutcome};
+use domicile::requests::model::FinalOutcome;
 use jiff::Timestamp;
 use serde_json::{Value, from_value, json};
 
@@ -337,12 +337,8 @@ async fn check_erasures_and_purge(fixture: &GatewayFixture, site: &mut Website) 
         site.submit(name, None, json!({"kind": "deletion"})).await;
         for target in targets() {
             assert!(site.status(name).await["erasedAt"].is_null());
-            let result = || {
-                AttemptResult::Done(
-                    FinalOutcome::Absent,
-                    Evidence(evidence.as_object().unwrap().clone()),
-                )
-            };
+            let result =
+                || AttemptResult::Done(FinalOutcome::Absent, from_value(evidence.clone()).unwrap());
             assert_eq!(finish_steps(&worker, &target.name, result).await, 1);
         }
         assert!(site.status(name).await["erasedAt"].is_string());

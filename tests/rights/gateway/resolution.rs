@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use domicile::api::rights_workflow::AcceptedOmission;
 use domicile::ledger::{AttemptResult, FinishedStep, Ledger};
-use domicile::requests::model::{Evidence, FinalOutcome, Finding, Severity};
+use domicile::requests::model::{FinalOutcome, Finding, Severity};
 use domicile::requests::workflow_file::Workflow;
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -61,9 +61,12 @@ pub(super) async fn finish_steps(
 
 /// Returns a successful result whose evidence records whether the target had data of the subject.
 pub(super) fn done_result(found: bool) -> AttemptResult {
-    let evidence = json!({Evidence::FOUND: found, "rows": {"customer": u8::from(found)}});
+    let evidence = json!({"found": found, "rows": {"customer": u8::from(found)}});
     let evidence = evidence.as_object().unwrap().clone();
-    AttemptResult::Done(FinalOutcome::Absent, Evidence(evidence))
+    AttemptResult::Done(
+        FinalOutcome::Absent,
+        serde_json::from_value(evidence.into()).unwrap(),
+    )
 }
 
 async fn request_state(client: &mut GatewayClient, id: &str) -> String {

@@ -7,7 +7,8 @@ use std::time::Duration;
 use domicile::api::names::rights::Role;
 use domicile::ledger::{ActionOutcome, AttemptResult, ClaimedStep, Lease};
 use domicile::requests::actions::RequestAction;
-use domicile::requests::model::{Evidence, FinalOutcome};
+use domicile::requests::evidence::Evidence;
+use domicile::requests::model::FinalOutcome;
 use uuid::Uuid;
 
 use super::fixture::*;

@@ -129,7 +129,7 @@ async fn distinguishes_no_match_from_completed_erasure() {
         .await;
         assert_eq!(crashed[0].prior_evidence, None);
         let prior_evidence = next[0].prior_evidence.clone().unwrap();
-        assert!(!prior_evidence.0.is_empty() && prior_evidence.found().is_none());
+        assert!(!prior_evidence.is_empty() && prior_evidence.found().is_none());
         // Releasing the step does not clear the possible erasure.
         fixture
             .report_result(step_result(&next[0], AttemptResult::Release))
@@ -253,7 +253,7 @@ async fn request_closes_only_when_done_in_all_current_targets() {
         // None of the remaining targets had a match.
         assert_eq!(view.state, RequestState::NobodyFound);
         assert_eq!(view.steps[1].outcome, Some(FinalOutcome::Retired));
-        let evidence = &view.steps[1].evidence.as_ref().unwrap().0;
+        let evidence = view.steps[1].evidence.as_ref().unwrap();
         assert_eq!(
             (evidence["by"].as_str(), evidence["reason"].as_str()),
             (Some("desk"), Some("switched-off"))

@@ -3,7 +3,8 @@
 use domicile::api::names::rights::Role;
 use domicile::ledger::encryption::Keyring;
 use domicile::ledger::{AttemptResult, FinishedStep, Ledger, LedgerCounts};
-use domicile::requests::model::{Evidence, FinalOutcome, RequestState, Submission};
+use domicile::requests::evidence::{Evidence, Fact};
+use domicile::requests::model::{FinalOutcome, RequestState, Submission};
 use domicile::requests::view::RequestView;
 use domicile::requests::workflow_file::Target;
 use uuid::Uuid;
@@ -109,9 +110,9 @@ impl LedgerFixture {
 /// unknown.
 pub fn found_evidence(found: Option<bool>) -> Evidence {
     let mut evidence = Evidence::default();
-    evidence.0.insert("rows".to_owned(), 0.into());
+    evidence.record(Fact::Unknown("rows".to_owned(), 0.into()));
     if let Some(found) = found {
-        evidence.0.insert(Evidence::FOUND.to_owned(), found.into());
+        evidence.record(Fact::Found(found));
     }
     evidence
 }

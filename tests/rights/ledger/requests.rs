@@ -7,7 +7,8 @@ use domicile::ledger::{
     ActionOutcome, AttemptResult, Cursor, LedgerError, ListFilter, SubmitResult,
 };
 use domicile::requests::actions::RequestAction;
-use domicile::requests::model::{Evidence, FinalOutcome, RequestState};
+use domicile::requests::evidence::Evidence;
+use domicile::requests::model::{FinalOutcome, RequestState};
 use domicile::requests::view::StepState;
 use uuid::Uuid;
 

@@ -3,7 +3,8 @@
 
 use domicile::ledger::{ActionOutcome, AttemptResult, ClaimedStep, FinishedStep};
 use domicile::requests::actions::RequestAction;
-use domicile::requests::model::{Evidence, FinalOutcome, RequestState};
+use domicile::requests::evidence::Evidence;
+use domicile::requests::model::{FinalOutcome, RequestState};
 use domicile::requests::view::StepState;
 use domicile::requests::workflow_file::{System, Target};
 use jiff::Timestamp;
@@ -29,7 +30,7 @@ fn redis_target(keys: &[&str]) -> Target {
 /// Returns evidence in the format that a worker reports.
 fn erasure_evidence(found: bool) -> Evidence {
     let evidence = json!({"erased": [{"keys": 1}], "found": found, "probed": {"keys": 0}});
-    Evidence(evidence.as_object().unwrap().clone())
+    serde_json::from_value(evidence.clone()).unwrap()
 }
 
 /// Returns a successful result from a worker that uses the rules of `target_config`.
@@ -100,7 +101,7 @@ async fn repeats_finished_step_when_target_rules_change() {
             Some(true),
             "the match under the old rules is preserved"
         );
-        assert_eq!(prior_evidence.0.get("probed"), None);
+        assert_eq!(prior_evidence.get("probed"), None);
         let reported_at = database_time(&fixture.superuser).await;
         fixture
             .report_result(done_result(&reclaimed[0], &old, true))
@@ -193,7 +194,7 @@ async fn possible_erasure_before_failover_is_not_reported_as_no_match() {
             let prior_evidence = step
                 .prior_evidence
                 .as_ref()
-                .map(|erasure| &erasure.0["erased"][0]);
+                .map(|erasure| &erasure["erased"][0]);
             let expected = json!({"unanswered": true});
             let expected = (step.step.request == old).then_some(&expected);
             assert_eq!(
@@ -259,7 +260,7 @@ async fn supersede_retires_only_steps_that_lack_an_identifier() {
             "the step failed for another reason"
         );
         assert_eq!(view.steps[1].outcome, Some(FinalOutcome::Retired));
-        let evidence = &view.steps[1].evidence.as_ref().unwrap().0;
+        let evidence = view.steps[1].evidence.as_ref().unwrap();
         assert_eq!(
             (&evidence["by"], &evidence["reason"]),
             (&Value::from("desk"), &Value::from("filed-anew"))
@@ -440,7 +441,12 @@ async fn erasure_in_retired_target_counts_as_match() {
                 .await
                 .unwrap();
             let id = fixture.submit(&unique_deletion(false), &targets).await;
-            settle_next_step(&fixture, "a", Evidence(erased.as_object().unwrap().clone())).await;
+            settle_next_step(
+                &fixture,
+                "a",
+                serde_json::from_value(erased.clone()).unwrap(),
+            )
+            .await;
             fixture
                 .worker
                 .publish_targets(revision + 1, &targets[1..])

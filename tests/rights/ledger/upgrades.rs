@@ -211,7 +211,7 @@ async fn check_upgrade_from(version: usize) {
         assert_eq!(states().await, [Closed, Open, Open, Open, AwaitingApproval]);
         let first: uuid::Uuid = uuid(1).parse().unwrap();
         let evidence = gateway.get_request(first).await.unwrap().unwrap().steps.remove(0).evidence;
-        assert_eq!(evidence.unwrap().0["erased"], json!([{"rows": 0}]));
+        assert_eq!(evidence.unwrap()["erased"], json!([{"rows": 0}]));
         // An older gateway's prepared statement still works after the upgrade.
         let state: String = old_session.query_one(&read_statement, &[&first]).await.unwrap().get(0);
         assert_eq!(state, "closed");

@@ -15,7 +15,7 @@ const BEFORE_REDIS_7: [(&str, &str); 4] = [
 /// Assesses the residue, given the changes to `INFO` at the erasure and at the probe.
 fn residue_state(at_erasure: &[(&str, &str)], at_probe: &[(&str, &str)]) -> ResidueState {
     let checkpoint = ErasureCheckpoint::from_server_info(&server_with(at_erasure));
-    let parsed = ErasureCheckpoint::from_evidence(&Evidence(checkpoint.to_evidence()));
+    let parsed = ErasureCheckpoint::from_evidence(&checkpoint.to_evidence());
     assert_eq!(
         parsed.as_ref(),
         Some(&checkpoint),
@@ -295,7 +295,7 @@ fn keys_may_reappear_until_replica_applies_erasure() {
 fn legacy_evidence_has_no_checkpoint() {
     let legacy = serde_json::json!({"server": "abc", "replicas": 0, "replicasAcknowledged": 0, "keys": {"a:{b}": 1}});
     assert_eq!(
-        ErasureCheckpoint::from_evidence(&Evidence(legacy.as_object().unwrap().clone())),
+        ErasureCheckpoint::from_evidence(&serde_json::from_value(legacy.clone()).unwrap()),
         None
     );
 }

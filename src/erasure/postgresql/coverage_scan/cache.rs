@@ -9,21 +9,16 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use serde_json::json;
-
 use super::ACTION;
 use super::snapshot::SimilarTables;
 use crate::connector::{Presence, SubjectResults};
 use crate::guards::TargetVersion;
 use crate::postgresql::error::{self, ConnectorError};
 use crate::postgresql::{ConnectionSource, PostgreSqlConnector};
+use domicile_requests::evidence::Fact;
 use domicile_requests::model::Finding;
 use domicile_shared::target_error::TargetError;
 
-/// The evidence key for tables that are too large to be rewritten after an erasure.
-const FREE_SPACE_KEY: &str = "mayStayInFreeSpaceOf";
-/// The evidence key for materialized views that may still contain the erased data.
-const STALE_VIEWS_KEY: &str = "mayStillBeShownBy";
 /// The maximum age of a scan that is used to explain an error.
 const MAX_AGE_FOR_ERRORS: Duration = Duration::from_secs(90);
 /// The maximum age of a scan that is used for a probe's evidence.
@@ -154,25 +149,21 @@ impl PostgreSqlConnector {
         match self.recent_scan(MAX_AGE_FOR_EVIDENCE).await {
             Some(last) => {
                 if !last.unlisted_views.is_empty() {
-                    exceptions.push((STALE_VIEWS_KEY, json!(last.unlisted_views)));
+                    exceptions.push(Fact::StaleViews(last.unlisted_views.clone()));
                 }
                 if !last.large_tables.is_empty()
                     && matches!(self.source, ConnectionSource::Store { .. })
                 {
-                    exceptions.push((FREE_SPACE_KEY, json!(last.large_tables)));
+                    exceptions.push(Fact::FreeSpaceResidue(last.large_tables.clone()));
                 }
             }
-            None => exceptions.push((
-                STALE_VIEWS_KEY,
-                json!("unknown: failed to read the catalog to check for materialized views"),
+            None => exceptions.push(Fact::StaleViewsUnknown(
+                "unknown: failed to read the catalog to check for materialized views".into(),
             )),
         }
         for presence in results.iter_mut().flatten() {
             if let Presence::Absent { evidence, .. } = presence {
-                let entries = exceptions
-                    .iter()
-                    .map(|(name, value)| ((*name).to_owned(), value.clone()));
-                evidence.0.extend(entries);
+                evidence.extend(exceptions.iter().cloned());
             }
         }
         Ok(results)

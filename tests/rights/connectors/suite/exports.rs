@@ -1,7 +1,8 @@
 //! Conformance tests for [`Connector::export`].
 
 use domicile::connectors::{Connector, ExportWriter, FailureReason, Subject, TargetError};
-use domicile::requests::model::{Evidence, Identifiers};
+use domicile::requests::evidence::Evidence;
+use domicile::requests::model::Identifiers;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use serde_json::Value;
@@ -123,7 +124,7 @@ pub async fn exports_exactly_the_subjects_data<F: TargetFixture>() {
     let connector = fixture.connector();
     for (n, (subject, own_lines)) in subjects.iter().zip(&lines).enumerate() {
         let (evidence, items) = export_ok(&*connector, subject).await;
-        assert_eq!(evidence.0[Evidence::FOUND], true, "{n}");
+        assert_eq!(evidence["found"], true, "{n}");
         for (index, item) in items.iter().enumerate() {
             let has_match = own_lines
                 .iter()
@@ -142,7 +143,7 @@ pub async fn exports_exactly_the_subjects_data<F: TargetFixture>() {
         "the export modified the target"
     );
     let (evidence, items) = export_ok(&*connector, &test_subject(99)).await;
-    assert_eq!(evidence.0[Evidence::FOUND], false);
+    assert_eq!(evidence["found"], false);
     assert_eq!(items, []);
     let without_identifier = identifiers(&[("somethingElse", CANARY)]);
     let (result, items) = export(&*connector, &without_identifier, usize::MAX).await;

@@ -5,7 +5,8 @@ use std::cell::Cell;
 use std::time::Instant;
 
 use domicile::connectors::{Connector, Presence, SubjectResults, TargetError};
-use domicile::requests::model::{Evidence, Identifiers};
+use domicile::requests::evidence::Evidence;
+use domicile::requests::model::Identifiers;
 
 use super::{TargetFixture, erase, erase_ok, is_absent, probe, test_subject};
 use crate::servers::wait_until;

@@ -1,7 +1,7 @@
 //! Conformance tests for `withhold`.
 
 use domicile::connectors::FailureReason;
-use domicile::requests::model::{Evidence, Severity};
+use domicile::requests::model::Severity;
 use domicile::requests::workflow_file::Target;
 
 use super::{ExportItem, TEST_LIMITS, TargetFixture, export, export_ok, test_subject};
@@ -57,7 +57,7 @@ pub async fn withheld_values_are_not_exported<F: TargetFixture>() {
         );
         for entry in entries {
             assert!(
-                evidence.0[Evidence::WITHHELD][entry].is_u64(),
+                evidence["withheld"][entry].is_u64(),
                 "{entry}: {evidence:?}"
             );
         }
@@ -76,10 +76,7 @@ pub async fn withheld_values_are_not_exported<F: TargetFixture>() {
 
         let (evidence, items) = export_ok(&*connect(&["*"]), &subject).await;
         assert_eq!((evidence.found(), items.len()), (Some(true), 0));
-        assert!(
-            evidence.0[Evidence::WITHHELD]["*"].as_u64() > Some(1),
-            "{evidence:?}"
-        );
+        assert!(evidence["withheld"]["*"].as_u64() > Some(1), "{evidence:?}");
     }
 
     let misspelled = connect(&["nowhere.pin"]);

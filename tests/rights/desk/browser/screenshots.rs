@@ -10,8 +10,9 @@ use domicile::api::names::rights::Role;
 use domicile::api::rights_workflow::Regime;
 use domicile::ledger::AttemptResult;
 use domicile::requests::actions::{Letter, Refusal, RefusalReason, RequestAction};
+use domicile::requests::evidence::Evidence;
 use domicile::requests::model::{
-    Channel, Evidence, FinalOutcome, Identifiers, PrivacyRequestKind, SubjectMessage, Submission,
+    Channel, FinalOutcome, Identifiers, PrivacyRequestKind, SubjectMessage, Submission,
 };
 use domicile::rules::deadlines::compute_deadlines;
 use jiff::{SignedDuration, Timestamp};

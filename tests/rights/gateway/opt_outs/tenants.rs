@@ -1,7 +1,8 @@
 //! Tests lookups and opt-ins by a composite identifier: a shop and a customer ID.
 
 use domicile::ledger::AttemptResult;
-use domicile::requests::model::{Evidence, FinalOutcome};
+use domicile::requests::evidence::Evidence;
+use domicile::requests::model::FinalOutcome;
 use serde_json::{Value, from_value, json};
 
 use super::{GatewayFixture, Website, finish_steps};
