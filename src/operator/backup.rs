@@ -3,15 +3,13 @@
 //!
 //! - [`location`]: the `BackupLocation` controller
 //! - [`store`]: the controller for stores' backups and restores
-//! - [`condition`] and [`metrics`]: the `BackedUp` condition and the Prometheus metrics
-//! - [`access`] and [`credentials`]: which buckets the operator may contact, and their credentials
+//! - [`metrics`]: the Prometheus metrics
+//! - [`access`]: which buckets the operator may contact
 //!
 //! The instances write the backups, and continue to do so while the operator is down. This module
 //! never decrypts a backup and never blocks the store controller.
 
 pub mod access;
-pub mod condition;
-pub mod credentials;
 pub mod location;
 pub mod metrics;
 pub mod store;

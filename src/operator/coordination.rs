@@ -6,6 +6,7 @@
 //!
 //! - `connection`: reads and swaps the document
 //! - `credentials`: the client certificates and the MAC keys
+//! - [`local_cluster`]: finds the operator's cluster in `spec.clusters`
 //! - [`poll`]: declares each store, and triggers reconciliations when the document changes
 //! - [`agreement`]: the `ClustersAgree` condition
 //! - [`keys`]: replicates encryption keys
@@ -14,6 +15,7 @@ pub mod agreement;
 mod connection;
 mod credentials;
 pub mod keys;
+pub mod local_cluster;
 pub mod poll;
 #[cfg(test)]
 mod released;
@@ -27,7 +29,7 @@ use kube::runtime::reflector::ObjectRef;
 
 use self::connection::Connection;
 use crate::common::context::{Context, format_error};
-use crate::store::remote_clusters::{ClusterMismatchError, select_local_cluster};
+use crate::coordination::local_cluster::{ClusterMismatchError, select_local_cluster};
 use domicile_api::PrivacyDataStore;
 use domicile_coordination::{ClusterView, Document, RecordError};
 
@@ -73,6 +75,14 @@ pub struct Coordinators {
 }
 
 impl Coordinators {
+    #[must_use]
+    pub fn of(ctx: &Context) -> Arc<Self> {
+        let slot = &ctx.caches.coordinators;
+        let coordinators = slot.get_or_init(|| Arc::<Self>::default()).clone();
+        // Only this function fills the slot, so the type always matches.
+        coordinators.downcast().unwrap_or_default()
+    }
+
     /// Connects to these hosts instead of the instances' DNS names.
     pub fn override_address(&self, hosts: Vec<String>, port: u16) {
         *lock(&self.address) = Some((hosts, port));
@@ -123,7 +133,7 @@ pub fn view(ctx: &Context, store: &PrivacyDataStore) -> Result<ClusterView, Coor
         return Ok(ClusterView::local_only(store));
     }
     let store = localize(ctx, store)?;
-    let latest = lock(&ctx.caches.coordinators.get(&store).latest).clone();
+    let latest = lock(&Coordinators::of(ctx).get(&store).latest).clone();
     match latest.document {
         Some(document) => Ok(ClusterView::new(&store, document, latest.connected)),
         None => Err(latest.error.unwrap_or(CoordinationError::NotRead)),
@@ -133,8 +143,9 @@ pub fn view(ctx: &Context, store: &PrivacyDataStore) -> Result<ClusterView, Coor
 /// Returns why the operator is not connected to the store's coordination database.
 #[must_use]
 pub fn connection_error(ctx: &Context, store: &PrivacyDataStore) -> Option<CoordinationError> {
-    let coordinators = lock(&ctx.caches.coordinators.by_store);
-    lock(&coordinators.get(&store.uid()?)?.latest).error.clone()
+    let coordinators = Coordinators::of(ctx);
+    let by_store = lock(&coordinators.by_store);
+    lock(&by_store.get(&store.uid()?)?.latest).error.clone()
 }
 
 /// Applies `change` to the current document, and returns its result once a quorum of the instances
@@ -154,7 +165,7 @@ pub async fn transact<R: Send>(
         return change(&mut ClusterView::local_only(store));
     }
     let store = Box::new(localize(ctx, store)?);
-    let coordinator = ctx.caches.coordinators.get(&store);
+    let coordinator = Coordinators::of(ctx).get(&store);
     let (mut slot, has_waited) = match coordinator.connection.try_lock() {
         Ok(slot) => (slot, false),
         Err(_) => (coordinator.connection.lock().await, true),
@@ -169,7 +180,7 @@ pub async fn transact<R: Send>(
         let mut connection = match existing {
             Some(connection) => connection,
             None => {
-                let address = lock(&ctx.caches.coordinators.address).clone();
+                let address = lock(&Coordinators::of(ctx).address).clone();
                 Connection::open(ctx, &store, address).await?
             }
         };

@@ -56,8 +56,8 @@ use tokio_util::task::AbortOnDropHandle;
 use tracing::Instrument as _;
 
 use crate::common::context::{Context, format_error};
+use crate::common::references::ReferenceCaches;
 use crate::common::unparsable;
-use crate::topology::ReferenceCaches;
 use completion::EndedRun;
 use metrics::SharedDrillCache;
 use queue::{ActiveDrills, DrillQueue};

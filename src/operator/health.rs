@@ -11,7 +11,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use super::metrics::Metrics;
+use super::common::metrics::Metrics;
 
 /// The state that the HTTP handlers share.
 #[derive(Clone)]

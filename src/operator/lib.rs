@@ -18,7 +18,6 @@ pub mod common;
 pub mod coordination;
 pub mod drills;
 mod health;
-pub mod metrics;
 pub mod store;
 pub mod topology;
 pub mod workflow;
@@ -34,12 +33,15 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
 use backup::location::LocationController;
-use backup::metrics::{BackupMetrics, SharedStoreCache};
+use backup::metrics::BackupMetrics;
 use backup::store::BackupController;
 use common::allowed_buckets::AllowedBucket;
-use common::context::{Caches, Context, Metrics, call_api};
+use common::context::{Caches, Context, call_api};
+use common::metrics::Metrics;
 use common::network_env::NetworkEnv;
+use common::references::SharedStoreCache;
 use common::settings::{EnforcementLimits, Settings};
+use common::triggers::Triggers;
 use domicile_api::secrets::SecretRef;
 use drills::metrics::{DrillMetrics, SharedDrillCache};
 use store::attest::Attestor;
@@ -165,7 +167,7 @@ impl Operator {
     /// Fills the caches that every replica keeps, and returns a future that runs the controllers.
     /// Only the leader may poll it.
     pub async fn start(self, client: Client) -> anyhow::Result<impl Future<Output = ()>> {
-        let (args, triggers) = (&self.args, topology::Triggers::default());
+        let (args, triggers) = (&self.args, Triggers::default());
         let caches = topology::start_watches(&client, &args.cluster, &triggers).await?;
         let references = Arc::new(caches.references);
         let service_host = std::env::var("KUBERNETES_SERVICE_HOST").unwrap_or_default();
@@ -285,3 +287,6 @@ pub async fn run(args: Args, stop: CancellationToken) -> anyhow::Result<()> {
         server_result = server => server_result.context("the health and metrics server failed"),
     }
 }
+
+#[cfg(test)]
+mod layers;

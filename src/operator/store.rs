@@ -39,7 +39,7 @@
 //!   `tolerated_violations` (grace period), `violation_mark` (PVC annotations), `stop_limiter`
 //!   (rate limit), `evidence_retries` (how long a deletion waits for its record).
 //! - Status: `assess` (main conditions), `declared` (databases, roles and extensions),
-//!   `pool_capacity` (connection limits), `failover_events`, `metrics`.
+//!   `pool_capacity` (connection limits), `backup_conditions`, `failover_events`, `metrics`.
 //! - Accessors: `pod`, `pvc`, `recorded_status`.
 
 pub mod annotations;
@@ -47,11 +47,12 @@ pub mod app_secret;
 pub mod apply;
 pub mod assess;
 pub mod attest;
+pub mod backup_conditions;
 pub mod build;
 pub mod ca_rotation;
 mod cached_check;
 pub mod child_kinds;
-mod child_names;
+pub(crate) mod child_names;
 pub mod connection_variants;
 pub mod controller_state;
 pub mod declared;
@@ -107,15 +108,17 @@ use kube::{Api, ResourceExt};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::backup::condition;
-use super::common::context::{Context, Metrics, backoff, call_api, format_error};
+use super::common::context::{Context, backoff, call_api, format_error};
+use super::common::metrics::Metrics;
 use super::common::owned_objects::report_apply_error;
 use super::common::ownership::apply::delete_remaining_anchor;
+use super::common::references::ReferenceCaches;
+use super::common::triggers::Triggers;
 use super::common::unparsable;
 use super::common::work_queue::{Job, ObjectKey, Priority, QueueConfig, Requeue};
 use super::coordination::agreement;
 use super::coordination::keys::leftovers;
-use super::topology::{ReferenceCaches, Triggers, affected};
+use super::topology::affected;
 use apply::ApplyError;
 use assess::StatusDraft;
 use cached_check::{PendingWork, pending_work};
@@ -430,7 +433,7 @@ fn status_after_apply(
     ));
     let keys = key_conditions(&observed.store, observed.clusters.as_ref().ok());
     draft.conditions.extend(keys);
-    condition::add_backup_conditions(&observed.store, &mut draft.conditions);
+    backup_conditions::add_backup_conditions(&observed.store, &mut draft.conditions);
     draft
 }
 

@@ -19,13 +19,11 @@ pub mod plan;
 mod reflector;
 
 use futures::{StreamExt, pin_mut};
-use k8s_openapi::api::admissionregistration::v1::{
-    ValidatingAdmissionPolicy, ValidatingAdmissionPolicyBinding,
-};
+use k8s_openapi::api::admissionregistration::v1::ValidatingAdmissionPolicyBinding;
 use k8s_openapi::api::core::v1::{Namespace, Node};
 use kube::api::{DeleteParams, Patch, PatchParams, Preconditions};
 use kube::core::PartialObjectMeta;
-use kube::runtime::reflector::{ObjectRef, Store};
+use kube::runtime::reflector::Store;
 use kube::{Api, Client, Resource, ResourceExt};
 use serde_json::json;
 use std::collections::BTreeMap;
@@ -34,9 +32,11 @@ use std::time::Duration;
 
 use self::plan::admission_bindings;
 use self::reflector::{Change, strip_metadata};
-use super::common::context::{Context, ReconcileTrigger, call_api, node_facts, watch_config};
+use super::common::context::{Context, call_api, node_facts, watch_config};
+use super::common::references::ReferenceCaches;
+use super::common::triggers::{ReconcileTrigger, Triggers};
 use super::common::work_queue::{Priority, WorkQueue};
-use super::store::remote_clusters::select_local_cluster;
+use super::coordination::local_cluster::select_local_cluster;
 use domicile_api::{
     GROUP, PrivacyDataStore, Region, ResidencyPolicy, RightsWorkflow, VERSION, conditions, labels,
     names,
@@ -56,20 +56,6 @@ pub struct TopologyCaches {
     pub policies: Store<ResidencyPolicy>,
     pub nodes: Store<Node>,
     pub references: ReferenceCaches,
-}
-
-/// The channels through which the watches notify the controllers.
-#[derive(Clone, Default)]
-pub struct Triggers {
-    /// Fires when an input to placement changes.
-    pub placement: ReconcileTrigger,
-    /// Fires when an input to [`plan::plan`] changes.
-    pub references: ReconcileTrigger,
-    /// Fires when a store changes in a way that affects workflows.
-    pub referenced_stores: ReconcileTrigger,
-    pub stores: WorkQueue,
-    pub backups: WorkQueue,
-    pub workflows: WorkQueue,
 }
 
 impl Triggers {
@@ -247,32 +233,7 @@ fn spec_version<K: Resource>(object: &K) -> (Option<String>, Option<i64>, bool) 
     )
 }
 
-/// The caches that [`run`] needs in addition to those of the [`Context`].
-pub struct ReferenceCaches {
-    pub stores: Store<PrivacyDataStore>,
-    pub workflows: Store<RightsWorkflow>,
-    pub namespaces: Store<PartialObjectMeta<Namespace>>,
-    /// Domicile's admission policies.
-    pub admission_policies: Store<ValidatingAdmissionPolicy>,
-    /// The bindings of `admission_policies`.
-    pub bindings: Store<ValidatingAdmissionPolicyBinding>,
-}
-
 impl ReferenceCaches {
-    /// Returns the store that holds a workflow's ledger (its database of privacy requests).
-    #[must_use]
-    pub fn ledger_store(&self, workflow: &RightsWorkflow) -> Option<Arc<PrivacyDataStore>> {
-        self.stores
-            .get(&ObjectRef::new(&workflow.spec.ledger_ref.name).within(&workflow.namespace()?))
-    }
-
-    #[must_use]
-    pub fn is_namespace_terminating(&self, workflow: &RightsWorkflow) -> bool {
-        let name = workflow.namespace().unwrap_or_default();
-        let namespace = self.namespaces.get(&ObjectRef::new(&name));
-        namespace.is_some_and(|namespace| namespace.metadata.deletion_timestamp.is_some())
-    }
-
     /// Returns the admission features of the API server, or `None` if they cannot be determined. An
     /// unsynced cache gives `None`, so that an unread binding is not mistaken for a missing one.
     async fn admission_support(

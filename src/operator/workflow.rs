@@ -14,7 +14,7 @@
 //!
 //! - `step`: one write in a plan
 //! - `build`: the desired Deployments, Services and supporting objects
-//! - `child_kinds` and `components`: the kinds of those objects, and their component labels
+//! - `child_kinds`: the kinds of those objects
 //! - `child_names`: recognizes those objects by name, for adoption
 //! - `watches`: watches and caches those objects
 //! - `keys`: plans when encryption keys are created and destroyed
@@ -25,7 +25,6 @@
 //! - `desk`: checks the desk's Secrets and plans the rotation of its cookie keys
 //! - `referenced_secrets`: the user-provided Secrets that the spec references
 //! - `store_copies`: the targets in which account lookups run too
-//! - `store_database`: the hosts through which a database is reached
 //! - `locality`: the Kubernetes cluster of each pool and target, if the ledger spans several
 //! - `clusters` and `agreement`: the state that those clusters share, and their differences
 //! - `ledger_summary`: the result of reading a ledger
@@ -47,7 +46,6 @@ pub mod build;
 pub mod child_kinds;
 mod child_names;
 pub mod clusters;
-pub mod components;
 pub mod controller_state;
 pub mod coverage;
 pub mod desk;
@@ -69,7 +67,6 @@ pub mod scaling;
 pub mod shared_keys;
 pub mod step;
 mod store_copies;
-pub mod store_database;
 mod store_residency;
 pub mod targets;
 pub mod validate;
@@ -88,10 +85,12 @@ use super::common::context::{Context, backoff, call_api, format_error};
 use super::common::owned_objects::{ApplyError, report_apply_error};
 use super::common::ownership::apply::delete_remaining_anchor;
 use super::common::reader::Reader;
+use super::common::references::ReferenceCaches;
+use super::common::triggers::Triggers;
 use super::common::unparsable;
 use super::common::work_queue::{Job, ObjectKey, QueueConfig, Requeue};
 use super::coordination::keys::{KeySet, leftovers};
-use super::topology::{ReferenceCaches, Triggers, affected};
+use super::topology::affected;
 use assess::StatusDraft;
 use controller_state::WorkflowControllerState;
 use domicile_api::conditions::reasons;

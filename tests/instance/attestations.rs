@@ -4,11 +4,11 @@
 use base64::Engine as _;
 use domicile::cli::attest::{self as plugin, AttestArgs, VerifyArgs};
 use domicile::operator::common::context::Context;
+use domicile::operator::coordination::local_cluster::select_local_cluster;
 use domicile::operator::coordination::poll::declare_store;
 use domicile::operator::coordination::{CoordinationError, view};
 use domicile::operator::store::attest::{Attestor, attest, is_current};
 use domicile::operator::store::observed_state::ObservedState;
-use domicile::operator::store::remote_clusters::select_local_cluster;
 use domicile::rules::residency::attestation::signing::{Envelope, SigningKey};
 use domicile_coordination::schema::{DATABASE, DROP_DATABASE_SQL};
 use jiff::{SignedDuration, Timestamp};

@@ -8,7 +8,7 @@ use domicile::api::PrivacyDataStore;
 use domicile::api::names::rights::{Role, role};
 use domicile::operator::common::context::Context;
 use domicile::operator::coordination::poll::declare_store;
-use domicile::operator::coordination::{CoordinationError, transact, view};
+use domicile::operator::coordination::{CoordinationError, Coordinators, transact, view};
 use domicile::operator::workflow::key_pins::update_key_pins;
 use domicile::shared::postgres::{PgConnector, StoreDatabase};
 use domicile_coordination::schema::{DATABASE, DATABASE_EXISTS_SQL, DROP_DATABASE_SQL};
@@ -29,7 +29,7 @@ pub fn join_cluster(ctx: &mut Context, server: &FakeApiServer, fixture: &Fixture
     });
     ctx.settings.cluster = format!("c{cluster}");
     let hosts = [1, 101, 201].map(|host| fixture.address(host).to_string());
-    ctx.caches.coordinators.override_address(hosts.into(), PORT);
+    Coordinators::of(ctx).override_address(hosts.into(), PORT);
 }
 
 struct Operator<'a> {

@@ -15,8 +15,8 @@ use domicile_backup::bucket_location::check_endpoint_trusted;
 use kube::ResourceExt;
 use kube::runtime::reflector::ObjectRef;
 
-use super::credentials::{ResolvedCredentials, read_credentials};
 use crate::common::allowed_buckets::AllowedBucket;
+use crate::common::bucket_credentials::{ResolvedCredentials, read_credentials};
 use crate::common::context::Context;
 use crate::common::effective_policy::Problem;
 

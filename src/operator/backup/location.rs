@@ -25,12 +25,11 @@ use serde_json::json;
 use tracing::Instrument as _;
 
 use super::BackupReconcileError;
-use crate::common::context::{
-    Context, ReconcileTrigger, backoff, call_api, format_error, reconcile_span,
-};
+use crate::common::context::{Context, backoff, call_api, format_error, reconcile_span};
 use crate::common::events::readiness_event;
 use crate::common::owned_objects::{is_conflict, is_not_found};
 use crate::common::status_patch::apply_status;
+use crate::common::triggers::ReconcileTrigger;
 use crate::common::unparsable;
 use crate::common::work_queue::object_key;
 use domicile_api::backup_location::BackupLocationStatus;

@@ -6,24 +6,20 @@
 //! `kubectl`. Only the leader exports them.
 
 use std::fmt;
-use std::sync::{Arc, OnceLock};
 
 use domicile_api::PrivacyDataStore;
 use domicile_rules::schedule::last_due;
 use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
-use kube::runtime::reflector::Store;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeLabelSet};
 
-use super::condition::restore_conditions;
 use crate::common::gauges::write_gauges;
+use crate::common::references::SharedStoreCache;
+use crate::store::backup_conditions::restore_conditions;
 
 /// A restore test is overdue if it has no result this long after its scheduled time.
 const RESTORE_TEST_OVERDUE_AFTER: SignedDuration = SignedDuration::from_hours(24);
-
-/// The cache of all stores, which is set once this process becomes the leader.
-pub type SharedStoreCache = Arc<OnceLock<Store<PrivacyDataStore>>>;
 
 /// The Prometheus collector for backup metrics.
 #[derive(Clone, Default)]
@@ -223,9 +219,10 @@ mod tests {
         writer.apply_watcher_event(&Event::Apply(store(&status)));
         let cache = SharedStoreCache::default();
         assert!(cache.set(reader).is_ok());
-        let metrics = crate::metrics::Metrics::with_collectors([
-            Box::new(BackupMetrics(cache)) as Box<dyn Collector>
-        ]);
+        let metrics =
+            crate::common::metrics::Metrics::with_collectors([
+                Box::new(BackupMetrics(cache)) as Box<dyn Collector>
+            ]);
         let text = metrics.render(Timestamp::now());
         let expected = r#"domicile_backup_trouble{namespace="n",store="s",reason="LogGap"} 1"#;
         assert!(text.contains(expected), "{text}");

@@ -53,15 +53,15 @@ use jiff::{SignedDuration, Timestamp};
 use kube::runtime::reflector::ObjectRef;
 use kube::{Api, ResourceExt};
 
-use crate::backup::condition::backed_up_condition;
 use crate::common::context::{Context, backoff, call_api, format_error};
 use crate::common::effective_policy::Problem;
 use crate::common::owned_objects::{OwnedObjects, is_conflict};
+use crate::common::references::ReferenceCaches;
 use crate::common::work_queue::{ObjectKey, QueueConfig, Requeue, WorkQueue};
 use crate::coordination::CoordinationError;
+use crate::coordination::local_cluster::select_local_cluster;
+use crate::store::backup_conditions::backed_up_condition;
 use crate::store::recorded_status::is_shutting_down;
-use crate::store::remote_clusters::select_local_cluster;
-use crate::topology::ReferenceCaches;
 use crate::workflow::controller_state::WorkflowControllerState;
 use agreement::SharedBackups;
 use backup_status::BackupStatusFields;

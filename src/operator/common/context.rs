@@ -1,28 +1,27 @@
 //! State and helpers that all of the operator's controllers share: the Kubernetes client, the
-//! caches of nodes, Regions (named locations) and residency policies, the API call timeout, the
-//! retry backoff and reconcile triggers.
+//! caches of nodes, Regions (named locations) and residency policies, the API call timeout and the
+//! retry backoff.
 //!
 //! Every call that the operator makes to the API server goes through [`call_api`].
 
-use futures::Stream;
 use k8s_openapi::api::core::v1::Node;
 use kube::runtime::events::Recorder;
 use kube::runtime::reflector::{ObjectRef, Store};
 use kube::runtime::watcher;
 use kube::{Client, ResourceExt};
+use std::any::Any;
 use std::future::Future;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::Semaphore;
 use tracing::field::Empty;
 use tracing::{Span, error_span};
 
+use super::metrics::Metrics;
 use super::node_list::{NodeList, NodeListCache};
 use super::object_cache::ObjectCache;
 use super::settings::Settings;
 use super::work_queue::ObjectKey;
-use crate::coordination::Coordinators;
-pub use crate::metrics::Metrics;
 use domicile_api::scheduling::Toleration;
 use domicile_api::{Region, ResidencyPolicy};
 use domicile_rules::placement::tolerations::tolerates;
@@ -103,7 +102,8 @@ pub fn format_error(error: &anyhow::Error) -> String {
 #[derive(Default)]
 pub struct Caches {
     pub objects: ObjectCache,
-    pub coordinators: Coordinators,
+    /// Belongs to `coordination`, whose types this lower layer must not name.
+    pub(crate) coordinators: OnceLock<Arc<dyn Any + Send + Sync>>,
     node_lists: NodeListCache,
 }
 
@@ -183,58 +183,9 @@ fn node_facts_for(node: &Node, tolerations: &[Toleration]) -> NodeFacts {
     }
 }
 
-/// Notifies controllers of a change that affects all of their objects.
-#[derive(Clone)]
-pub struct ReconcileTrigger {
-    sender: Arc<watch::Sender<u64>>,
-}
-
-impl Default for ReconcileTrigger {
-    fn default() -> Self {
-        Self {
-            sender: Arc::new(watch::Sender::new(0)),
-        }
-    }
-}
-
-impl ReconcileTrigger {
-    /// Signals a change. Signals that a subscriber has not consumed yet are coalesced.
-    pub fn notify(&self) {
-        self.sender.send_modify(|n| *n = n.wrapping_add(1));
-    }
-
-    /// Returns a stream with one item for each observed change.
-    pub fn stream(&self) -> impl Stream<Item = ()> + Send + Sync + use<> {
-        futures::stream::unfold(self.sender.subscribe(), |mut receiver| async move {
-            receiver.changed().await.ok()?;
-            Some(((), receiver))
-        })
-    }
-
-    /// Like [`Self::stream`], but yields at most one item per `min_interval`. Every trigger
-    /// postpones a debounced reconcile that has not started, so frequent triggers would starve it.
-    pub fn throttled(
-        &self,
-        min_interval: Duration,
-    ) -> impl Stream<Item = ()> + Send + Sync + use<> {
-        let first = tokio::time::Instant::now();
-        futures::stream::unfold(
-            (self.sender.subscribe(), first),
-            move |(mut receiver, next)| async move {
-                receiver.changed().await.ok()?;
-                tokio::time::sleep_until(next).await;
-                // This item also covers the changes during the sleep.
-                receiver.mark_unchanged();
-                Some(((), (receiver, tokio::time::Instant::now() + min_interval)))
-            },
-        )
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use futures::StreamExt;
 
     #[test]
     fn non_linux_node_is_unusable() {
@@ -248,28 +199,5 @@ mod tests {
         assert!(node(serde_json::json!({ "kubernetes.io/os": "linux" })));
         assert!(node(serde_json::json!({})));
         assert!(!node(serde_json::json!({ "kubernetes.io/os": "windows" })));
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn throttled_trigger_fires_immediately_then_coalesces() {
-        const MIN_INTERVAL: Duration = Duration::from_millis(200);
-        let triggers = ReconcileTrigger::default();
-        let mut items = std::pin::pin!(triggers.throttled(MIN_INTERVAL));
-        let start = tokio::time::Instant::now();
-        triggers.notify();
-        items.next().await.unwrap();
-        assert_eq!(start.elapsed(), Duration::ZERO);
-        for _ in 0..50 {
-            triggers.notify();
-        }
-        items.next().await.unwrap();
-        assert!(start.elapsed() >= MIN_INTERVAL, "{:?}", start.elapsed());
-        // All fifty signals were coalesced into one item.
-        let third = tokio::time::timeout(MIN_INTERVAL * 100, items.next()).await;
-        assert!(third.is_err());
-        triggers.notify();
-        let before = start.elapsed();
-        items.next().await.unwrap();
-        assert_eq!(start.elapsed(), before);
     }
 }

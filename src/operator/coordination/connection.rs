@@ -12,7 +12,7 @@ use tokio_postgres::types::Type;
 use super::CoordinationError;
 use super::credentials::Credentials;
 use crate::common::context::{Context, format_error};
-use crate::workflow::store_database::store_database;
+use crate::common::store_database::store_database;
 use domicile_api::PrivacyDataStore;
 use domicile_coordination::{ClusterView, Document, schema};
 use domicile_shared::postgres::{ConnectError, PgConnector, Session, StoreDatabase, redact_error};

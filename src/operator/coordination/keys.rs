@@ -26,9 +26,9 @@ use kube::ResourceExt;
 use self::cipher::AgeCipher;
 pub use self::key_set::KeySet;
 use self::secret::{KeySecret, identify, parse_accepted_loss};
-use super::{lock, transact};
+use super::{Coordinators, lock, transact};
 use crate::common::context::{Context, backoff, format_error};
-use crate::workflow::key_material::NamedKeys;
+use crate::common::key_names::NamedKeys;
 use domicile_api::{PrivacyDataStore, RightsWorkflow, labels};
 use domicile_coordination::keys::{KeySetId, KeyStatus, Role, RoundInput, SecretKind};
 use domicile_shared::encryption::KeyPair;
@@ -101,7 +101,7 @@ pub async fn replicate(
     set: &KeySet<'_>,
     mut change: KeyChange,
 ) -> anyhow::Result<ReplicatedKeys> {
-    let coordinator = ctx.caches.coordinators.get(set.store);
+    let coordinator = Coordinators::of(ctx).get(set.store);
     let state = lock(&coordinator.key_sets)
         .entry(set.id.clone())
         .or_default()

@@ -10,11 +10,11 @@ use kube::ResourceExt;
 use kube::runtime::reflector::ObjectRef;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{CoordinationError, LatestRead, agreement, keys, lock, transact};
+use super::{CoordinationError, Coordinators, LatestRead, agreement, keys, lock, transact};
 use crate::common::context::Context;
+use crate::common::references::{ReferenceCaches, referenced_stores};
+use crate::common::triggers::Triggers;
 use crate::common::work_queue::{Priority, object_key};
-use crate::topology::{ReferenceCaches, Triggers};
-use crate::workflow::observe::referenced_stores;
 use domicile_api::PrivacyDataStore;
 use domicile_coordination::store_declaration::{self, StoreDeclaration};
 
@@ -29,7 +29,7 @@ pub async fn run(ctx: Arc<Context>, references: Arc<ReferenceCaches>, triggers: 
             let status = store.status.as_ref();
             store.spec.is_multi_cluster() && status.is_some_and(|s| s.system_identifier.is_some())
         });
-        *lock(&ctx.caches.coordinators.polled) =
+        *lock(&Coordinators::of(&ctx).polled) =
             stores.iter().map(|s| ObjectRef::from_obj(&**s)).collect();
         for store in stores {
             let uid = store.uid().unwrap_or_default();
@@ -42,7 +42,7 @@ pub async fn run(ctx: Arc<Context>, references: Arc<ReferenceCaches>, triggers: 
             tasks.insert(uid, task);
         }
         drop(previous);
-        lock(&ctx.caches.coordinators.by_store).retain(|uid, _| tasks.contains_key(uid));
+        lock(&Coordinators::of(&ctx).by_store).retain(|uid, _| tasks.contains_key(uid));
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
@@ -52,7 +52,8 @@ pub(crate) fn polled_stores(
     ctx: &Context,
     references: &ReferenceCaches,
 ) -> Vec<Arc<PrivacyDataStore>> {
-    let polled = lock(&ctx.caches.coordinators.polled);
+    let coordinators = Coordinators::of(ctx);
+    let polled = lock(&coordinators.polled);
     let stores = polled.iter().filter_map(|key| references.stores.get(key));
     // A store may have shrunk to one cluster since the last scan.
     stores.filter(|s| s.spec.is_multi_cluster()).collect()
@@ -68,7 +69,7 @@ async fn poll_store(
     loop {
         if let Some(store) = references.stores.get(&store) {
             let declared = declare_store(&ctx, &store).await;
-            let latest = lock(&ctx.caches.coordinators.get(&store).latest).clone();
+            let latest = lock(&Coordinators::of(&ctx).get(&store).latest).clone();
             if latest != previous {
                 if let Err(error) = declared {
                     let (namespace, store) = object_key(&*store);
@@ -90,7 +91,7 @@ pub fn keep_declared(
     record: &'static str,
     value: serde_json::Value,
 ) {
-    lock(&ctx.caches.coordinators.get(store).kept_declarations).insert(record, value);
+    lock(&Coordinators::of(ctx).get(store).kept_declarations).insert(record, value);
 }
 
 /// Publishes the parts of the store that the other clusters need.
@@ -99,7 +100,7 @@ pub async fn declare_store(
     store: &PrivacyDataStore,
 ) -> Result<(), CoordinationError> {
     let declaration = StoreDeclaration::new(store, agreement::spec_digests(&store.spec));
-    let coordinator = ctx.caches.coordinators.get(store);
+    let coordinator = Coordinators::of(ctx).get(store);
     transact(ctx, store, |view| {
         for (record, value) in lock(&coordinator.kept_declarations).iter() {
             view.declare(record, value)?;

@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use domicile_api::failover_drill::{DrillFault, DrillPhase};
 use domicile_api::{FailoverDrill, FailoverDrillSpec, PrivacyDataStore, labels, names};
-use domicile_coordination::ClusterView;
 use domicile_coordination::drill::{
     self, DrillDeclaration, DueDrill, Primary, StartDecision, StoreObservation,
 };
@@ -26,25 +25,12 @@ use super::DrillController;
 use super::next_action::{DrillAction, next_action, start_window};
 use crate::common::context::{Context, format_error};
 use crate::common::object_cache::Owner;
+use crate::coordination::local_cluster::select_local_cluster;
 use crate::coordination::{self, CoordinationError, agreement};
 use crate::store::primary;
-use crate::store::remote_clusters::select_local_cluster;
 use crate::workflow::locality::Locality;
 
 const DECLARATION_INTERVAL: Duration = Duration::from_secs(1);
-
-/// Returns whether a drill forbids replacing or evicting an instance of a multi-cluster store.
-///
-/// An unavailable coordination database does not, because a rolling update may be what creates it.
-pub(crate) fn blocks_disruption(
-    view: &Result<ClusterView, CoordinationError>,
-    now: Timestamp,
-) -> bool {
-    match view {
-        Ok(view) => drill::blocks_disruption(view, now),
-        Err(error) => *error == CoordinationError::NotRead,
-    }
-}
 
 /// Returns the store with the instances of all clusters, as far as they are known.
 pub(super) fn with_all_clusters(ctx: &Context, mut store: PrivacyDataStore) -> PrivacyDataStore {

@@ -238,9 +238,10 @@ mod tests {
         writer.apply_watcher_event(&Event::Apply(DeserializeGuard(Ok(drill))));
         let cache = SharedDrillCache::default();
         assert!(cache.set(reader).is_ok());
-        let metrics = crate::metrics::Metrics::with_collectors([
-            Box::new(DrillMetrics(cache)) as Box<dyn Collector>
-        ]);
+        let metrics =
+            crate::common::metrics::Metrics::with_collectors([
+                Box::new(DrillMetrics(cache)) as Box<dyn Collector>
+            ]);
         let text = metrics.render(Timestamp::now());
         let expected = r#"domicile_failover_drill_verdict{namespace="n",store="s",drill="monthly",verdict="Stopped"} 1"#;
         assert!(text.contains(expected), "{text}");

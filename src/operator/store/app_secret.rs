@@ -9,8 +9,8 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::json;
 use std::collections::BTreeMap;
 
-use super::remote_clusters;
 use crate::common::manifests::hash;
+use crate::common::store_database::remote_hosts;
 use domicile_api::{PrivacyDataStore, names};
 use domicile_rules::placement::SlotAssignment;
 
@@ -211,7 +211,7 @@ impl AppSecret {
             hosts: ordered
                 .iter()
                 .map(|p| format!("{}.{namespace}.svc", names::instance(&name, p.slot)))
-                .chain(remote_clusters::hosts(store))
+                .chain(remote_hosts(store))
                 .collect(),
             service: format!("{}.{namespace}.svc", names::rw(&name)),
             mount_path: format!("/etc/domicile/{name}"),

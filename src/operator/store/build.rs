@@ -9,7 +9,6 @@
 use kube::ResourceExt;
 use kube::api::DynamicObject;
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
 
 use super::child_kinds::ChildKind;
 use super::node_affinity::{NodeRequirements, pod_affinity};
@@ -17,12 +16,13 @@ use crate::common::manifests::{
     container_security, pod_security, port_rule, resources, set_env, set_scheduling,
     to_hashed_object,
 };
+use crate::common::metadata::store_metadata;
 use crate::common::proxy_secret;
 use crate::common::service_accounts;
 use crate::common::settings::Settings;
 use domicile_api::names::{self, env, paths};
 use domicile_api::privacy_data_store::{AgreedConfiguration, Durability, Resources};
-use domicile_api::{GROUP, PrivacyDataStore, VERSION, labels, parameters};
+use domicile_api::{GROUP, PrivacyDataStore, labels, parameters};
 use domicile_cloud::environment::SERVICE_ACCOUNT_VARIABLE;
 use domicile_rules::placement::SlotAssignment;
 
@@ -36,43 +36,6 @@ pub const DISPOSABLE_VOLUMES_ANNOTATION: &str =
     "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes";
 /// States whether Cluster Autoscaler may evict a pod in order to remove its node.
 pub const SAFE_TO_EVICT_ANNOTATION: &str = "cluster-autoscaler.kubernetes.io/safe-to-evict";
-
-/// Returns the labels that every object of a store carries.
-#[must_use]
-pub fn store_labels(store: &PrivacyDataStore) -> BTreeMap<String, String> {
-    BTreeMap::from([
-        (
-            labels::MANAGED_BY.to_owned(),
-            labels::MANAGED_BY_VALUE.to_owned(),
-        ),
-        (labels::STORE.to_owned(), store.name_any()),
-    ])
-}
-
-/// Returns the owner reference through which a store's objects are garbage-collected with it.
-#[must_use]
-pub fn owner_reference(store: &PrivacyDataStore) -> Value {
-    json!({
-        "apiVersion": format!("{GROUP}/{VERSION}"), "kind": "PrivacyDataStore",
-        "name": store.name_any(), "uid": store.uid().unwrap_or_default(),
-        "controller": true, "blockOwnerDeletion": true,
-    })
-}
-
-/// Returns the metadata of an object that the store owns.
-#[must_use]
-pub fn metadata(store: &PrivacyDataStore, name: &str, extra_labels: &[(&str, &str)]) -> Value {
-    let mut object_labels = store_labels(store);
-    object_labels.extend(
-        extra_labels
-            .iter()
-            .map(|(k, v)| ((*k).to_owned(), (*v).to_owned())),
-    );
-    json!({
-        "name": name, "namespace": store.namespace().unwrap_or_default(),
-        "labels": object_labels, "ownerReferences": [owner_reference(store)],
-    })
-}
 
 /// Builds all child objects except pods, PVCs and Secrets. `evictable` is whether an instance may
 /// be evicted now.
@@ -92,21 +55,21 @@ pub fn children(
         (
             ChildKind::ServiceAccount,
             service_accounts::build(
-                metadata(store, &account, &[]),
+                store_metadata(store, &account, &[]),
                 store.spec.service_account.as_ref(),
             ),
         ),
         (
             ChildKind::Role,
             json!({
-                "metadata": metadata(store, &account, &[]),
+                "metadata": store_metadata(store, &account, &[]),
                 "rules": instance_rules(&name, settings),
             }),
         ),
         (
             ChildKind::RoleBinding,
             json!({
-                "metadata": metadata(store, &account, &[]),
+                "metadata": store_metadata(store, &account, &[]),
                 "roleRef": { "apiGroup": "rbac.authorization.k8s.io", "kind": "Role", "name": account },
                 "subjects": [{ "kind": "ServiceAccount", "name": account, "namespace": store.namespace().unwrap_or_default() }],
             }),
@@ -122,7 +85,7 @@ pub fn children(
         // depend on each other.
         objects.push((
             ChildKind::ConfigMap,
-            json!({ "metadata": metadata(store, &names::witness(&name), &[]) }),
+            json!({ "metadata": store_metadata(store, &names::witness(&name), &[]) }),
         ));
     }
     if settings.create_network_policies {
@@ -135,7 +98,7 @@ pub fn children(
         objects.push((
             ChildKind::NetworkPolicy,
             json!({
-                "metadata": metadata(store, &name, &[]),
+                "metadata": store_metadata(store, &name, &[]),
                 "spec": {
                     "podSelector": { "matchLabels": selector },
                     "policyTypes": ["Ingress", "Egress"],
@@ -157,7 +120,7 @@ pub fn children(
             objects.push((
                 ChildKind::NetworkPolicy,
                 json!({
-                    "metadata": metadata(store, &names::drill_policy(&name), &[]),
+                    "metadata": store_metadata(store, &names::drill_policy(&name), &[]),
                     // Restore tests need no ingress, and their bucket can be anywhere.
                     "spec": { "podSelector": { "matchLabels": restore_test_labels }, "policyTypes": ["Ingress", "Egress"], "egress": [{}] },
                 }),
@@ -170,14 +133,14 @@ pub fn children(
             json!({
                 // No selector: the primary writes the endpoints itself, so that a failover does not
                 // need the operator.
-                "metadata": metadata(store, &service, &[]),
+                "metadata": store_metadata(store, &service, &[]),
                 "spec": { "type": "ClusterIP", "ports": [postgres] },
             }),
         ));
         objects.push((
             ChildKind::EndpointSlice,
             json!({
-                "metadata": metadata(store, &service, &[
+                "metadata": store_metadata(store, &service, &[
                     ("kubernetes.io/service-name", &service),
                     ("endpointslice.kubernetes.io/managed-by", labels::MANAGED_BY_VALUE),
                 ]),
@@ -192,7 +155,7 @@ pub fn children(
         let mut selector = selector.clone();
         selector[labels::INSTANCE] = json!(instance);
         objects.push((ChildKind::Service, json!({
-            "metadata": metadata(store, &instance, &[(labels::INSTANCE, &instance)]),
+            "metadata": store_metadata(store, &instance, &[(labels::INSTANCE, &instance)]),
             "spec": {
                 // Publish unready pods: a standby must be reachable to become ready, and a client
                 // that tries each host must be refused immediately instead of waiting.
@@ -279,7 +242,7 @@ fn disruption_budget(
             explanation.to_owned(),
         )
     };
-    let mut metadata = metadata(store, &store.name_any(), &[]);
+    let mut metadata = store_metadata(store, &store.name_any(), &[]);
     metadata["annotations"] = json!({ labels::EXPLANATION: explanation });
     json!({
         "metadata": metadata,
@@ -302,7 +265,7 @@ pub fn pvc(
     primary_term: Option<i64>,
 ) -> Value {
     let instance = names::instance(&store.name_any(), placement.slot);
-    let mut metadata = metadata(
+    let mut metadata = store_metadata(
         store,
         &instance,
         &[
@@ -366,7 +329,7 @@ pub fn pod(
     node_requirements: &NodeRequirements,
 ) -> Value {
     let instance = names::instance(&store.name_any(), placement.slot);
-    let mut metadata = metadata(
+    let mut metadata = store_metadata(
         store,
         &instance,
         &[

@@ -3,7 +3,6 @@
 use kube::ResourceExt;
 
 use super::connection_variants::ConnectionVariant;
-use crate::backup::store::restore_test;
 use crate::common::proxy_secret;
 use domicile_api::{PrivacyDataStore, names};
 
@@ -26,7 +25,7 @@ pub fn is_child(store: &PrivacyDataStore, kind: &str, name: &str) -> bool {
                 names::witness,
                 names::backup_secret,
                 names::restore_secret,
-                restore_test::pod_name,
+                restore_test_name,
                 proxy_secret::name_for_store,
                 |store| names::tls_secret(&names::pooler(store)),
                 |store| names::staged_keys(&names::backup_keys(store)),
@@ -56,4 +55,9 @@ fn is_referenced(store: &PrivacyDataStore, secret: &str) -> bool {
     let mut passwords = roles.chain(&spec.database.password_secret_ref);
     passwords.any(|reference| reference.name == secret)
         || spec.shared_secret_ref.iter().any(|r| r.name == secret)
+}
+
+/// Returns the name of the restore test's pod and Secret.
+pub(crate) fn restore_test_name(store: &str) -> String {
+    format!("{store}-drill")
 }

@@ -9,8 +9,8 @@ use kube::ResourceExt;
 use serde_json::json;
 
 use super::app_secret::{AppSecret, PASSWORD_KEY, percent_encode};
-use super::remote_clusters;
 use crate::common::manifests::hash;
+use crate::common::store_database::remote_hosts;
 use domicile_api::{PrivacyDataStore, names};
 
 /// An alternative way to connect to a store.
@@ -69,7 +69,7 @@ impl VariantSecret {
             ConnectionVariant::External => {
                 let cluster = store.spec.cluster()?;
                 cluster.address.as_ref()?;
-                let remote_hosts = remote_clusters::hosts(store);
+                let remote_hosts = remote_hosts(store);
                 let address = |host: &String| {
                     // An instance in a remote cluster already has an external host name.
                     if remote_hosts.contains(host) {

@@ -11,13 +11,13 @@ use kube::ResourceExt;
 use kube::api::DynamicObject;
 use serde_json::{Value, json};
 
-use super::build::{metadata, store_labels};
 use super::child_kinds::ChildKind;
 use super::connection_variants::ConnectionVariant;
 use super::instances::Instance;
 use super::observed_state::{ChildObjects, ObservedSecrets};
 use super::step::Step;
 use crate::common::manifests::to_hashed_object;
+use crate::common::metadata::{store_labels, store_metadata};
 use domicile_api::privacy_data_store::{
     Cluster, ExternalService, ExternalServiceKind, ExternalTrafficPolicy,
 };
@@ -70,7 +70,7 @@ fn build_service(
     instance: &str,
 ) -> Value {
     let name = names::external(instance);
-    let mut metadata = metadata(store, &name, &[(labels::INSTANCE, instance)]);
+    let mut metadata = store_metadata(store, &name, &[(labels::INSTANCE, instance)]);
     let mut annotations = service.annotations.clone();
     let hostname = cluster.address_of(instance);
     complete_dns_annotation(&mut annotations, "hostname", hostname.as_deref());

@@ -18,8 +18,8 @@ use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeLabelSet};
 
 use super::recorded_status::is_shutting_down;
-use crate::backup::metrics::SharedStoreCache;
 use crate::common::gauges::write_gauges;
+use crate::common::references::SharedStoreCache;
 
 /// The Prometheus collector for store metrics.
 #[derive(Clone, Default)]
@@ -230,9 +230,10 @@ mod tests {
         writer.apply_watcher_event(&Event::Apply(store(&status)));
         let store_cache = SharedStoreCache::default();
         assert!(store_cache.set(reader).is_ok());
-        let metrics = crate::metrics::Metrics::with_collectors([
-            Box::new(StoreMetrics(store_cache)) as Box<dyn Collector>,
-        ]);
+        let metrics =
+            crate::common::metrics::Metrics::with_collectors([
+                Box::new(StoreMetrics(store_cache)) as Box<dyn Collector>
+            ]);
         let text = metrics.render(Timestamp::now());
         for line in [
             r#"domicile_store_instances_wanted{namespace="n",store="s"} 3"#,

@@ -98,16 +98,6 @@ impl NodeRequirements {
     }
 }
 
-/// Explains why no pod can be scheduled in a Region while the operator does not label nodes.
-#[must_use]
-pub fn unidentified_region_message(region: &str) -> String {
-    format!(
-        "no pod can be scheduled in Region {region}, because node labels alone do not identify it and the operator does not label \
-         nodes: remove its providerIDPrefix and exceptLabels and give every Region a different value of the same label, or set the \
-         Helm value residency.labelNodes to true"
-    )
-}
-
 fn label_equals(key: &str, value: &str) -> Value {
     json!({ "key": key, "operator": "In", "values": [value] })
 }

@@ -27,7 +27,6 @@ use super::observed_state::{
     Blockers, ChildObjects, NodeTopology, ObservedSecrets, ObservedState, ObservedStorageClass,
     ResidencyInputs, StorageClasses, Workload,
 };
-use super::remote_clusters::select_local_cluster;
 use super::removal::blocks_deletion;
 use super::role_secrets::RoleSecrets;
 use super::shared_secret;
@@ -40,8 +39,9 @@ use crate::common::object_cache::Owner;
 use crate::common::ownership::{LabeledObject, OwnerIdentity, Ownership};
 use crate::common::proxy_secret;
 use crate::common::reader::Reader;
+use crate::common::references::ReferenceCaches;
 use crate::coordination;
-use crate::topology::ReferenceCaches;
+use crate::coordination::local_cluster::select_local_cluster;
 use domicile_api::privacy_data_store::DeclaredRole;
 use domicile_api::secrets::PasswordRef;
 use domicile_api::{PrivacyDataStore, Region, RightsWorkflow, labels, names};

@@ -32,12 +32,13 @@ use super::effective_store::EffectiveStore;
 use super::lifecycle::{ensure_certificate, revoke_safe_to_evict};
 use super::observed_state::{ObservedSecrets, ObservedState};
 use super::predecessor::PredecessorLeftovers;
+use super::remote_clusters::drill_blocks_disruption;
 use super::removal::deletion_steps;
 use super::step::Step;
 use super::stop_limiter::StopMode;
 use super::validate::{ValidationInput, validate};
+use crate::common::metrics::ResidencySummary;
 use crate::common::settings::Settings;
-use crate::metrics::ResidencySummary;
 use basis::{HoldReason, PlanBasis};
 use children::{ChildrenInput, ensure_children};
 use domicile_api::{PrivacyDataStore, labels};
@@ -208,7 +209,7 @@ fn plan_phases(
         ..
     } = observed;
     let (store, pods, violations) = (basis.store, &workload.pods, &basis.violations);
-    let drill_running = crate::drills::clusters::blocks_disruption(&observed.clusters, now);
+    let drill_running = drill_blocks_disruption(&observed.clusters, now);
     let lifecycle = basis.lifecycle_input(workload, topology, settings, drill_running);
     let children_input = ChildrenInput {
         drill_running,

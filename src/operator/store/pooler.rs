@@ -10,7 +10,7 @@ use kube::api::DynamicObject;
 use serde_json::{Value, json};
 
 use super::app_secret::PASSWORD_KEY;
-use super::build::{self, metadata, volume_mounts};
+use super::build::{self, volume_mounts};
 use super::child_kinds::ChildKind;
 use super::node_affinity::NodeRequirements;
 use super::observed_state::{ChildObjects, NodeTopology, ObservedSecrets};
@@ -19,6 +19,7 @@ use super::validate::ValidatedSpec;
 use crate::common::manifests::{
     container_security, pod_security, port_rule, resources, to_hashed_object,
 };
+use crate::common::metadata::store_metadata;
 use crate::common::settings::Settings;
 use domicile_api::names::{self, env, paths};
 use domicile_api::privacy_data_store::{Pooler, feature_level};
@@ -45,7 +46,7 @@ pub fn build_objects(
         return Vec::new();
     };
     let (name, store_name) = (names::pooler(&store.name_any()), store.name_any());
-    let (object_meta, pod_labels) = (metadata(store, &name, &[]), selector(&store_name));
+    let (object_meta, pod_labels) = (store_metadata(store, &name, &[]), selector(&store_name));
     let port = |name: &str, port: u16| json!({ "name": name, "port": port, "targetPort": port, "protocol": "TCP" });
     let mut manifests = vec![
         (
@@ -59,7 +60,7 @@ pub fn build_objects(
             ChildKind::Service,
             // Includes unready pods: a pooler becomes ready only after it is listed here, and a
             // terminating one still has clients.
-            json!({ "metadata": metadata(store, &names::pooler_peers(&store_name), &[]), "spec": {
+            json!({ "metadata": store_metadata(store, &names::pooler_peers(&store_name), &[]), "spec": {
                 "type": "ClusterIP", "clusterIP": "None", "publishNotReadyAddresses": true, "selector": pod_labels,
                 "ports": [port("postgres", names::POSTGRES_PORT)],
             } }),
@@ -140,7 +141,7 @@ fn deployment(
     });
     build::apply_pod_settings(&mut spec, store, settings);
     json!({
-        "metadata": metadata(store, &names::pooler(&store_name), &[]),
+        "metadata": store_metadata(store, &names::pooler(&store_name), &[]),
         "spec": {
             "replicas": pooler.instances, "revisionHistoryLimit": 2, "selector": { "matchLabels": selector(&store_name) },
             // A new pod must be ready before an old one is terminated.

@@ -16,51 +16,16 @@ use kube::ResourceExt;
 
 use super::build::is_in_node_maintenance;
 use super::primary::instance_name;
-use domicile_api::privacy_data_store::{Cluster, InstanceElsewhere, PrivacyDataStoreSpec};
+use crate::coordination::CoordinationError;
+use domicile_api::privacy_data_store::InstanceElsewhere;
 use domicile_api::{PrivacyDataStore, names};
+use domicile_coordination::{ClusterView, drill};
 
 /// The length of each cluster's time slot for replacing an instance.
 const TIME_SLOT_SECS: i64 = 60;
 /// A replacement may start only this early in a time slot, so that the other clusters learn of it
 /// before their own slots. The rest of the slot also absorbs some clock skew.
 const START_WINDOW_SECS: i64 = 20;
-
-/// Why the operator cannot find its own cluster among those that `spec.clusters` lists.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ClusterMismatchError {
-    #[error(
-        "the store spans several Kubernetes clusters ({listed}), but the operator has no cluster \
-         name configured: set the Helm value cluster"
-    )]
-    Unnamed { listed: String },
-    #[error(
-        "spec.clusters lists {listed} but not this cluster ({local}), so the operator creates \
-         nothing here: add this cluster to spec.clusters, or delete the store from this cluster"
-    )]
-    NotListed { listed: String, local: String },
-}
-
-/// Moves the local cluster to the front of `spec.clusters`.
-pub fn select_local_cluster(
-    spec: &mut PrivacyDataStoreSpec,
-    local: &str,
-) -> Result<(), ClusterMismatchError> {
-    let listed: Vec<String> = spec.clusters.iter().map(|c| c.name.clone()).collect();
-    match (listed.len(), local) {
-        (0, _) => Ok(()),
-        // A single entry only configures external access, so its name is irrelevant unless more
-        // clusters are planned.
-        (1, local) if local.is_empty() || spec.shared_secret_ref.is_none() => Ok(()),
-        (_, "") => Err(ClusterMismatchError::Unnamed {
-            listed: listed.join(", "),
-        }),
-        (_, local) if spec.set_local_cluster(|cluster| cluster.name == local) => Ok(()),
-        (_, local) => Err(ClusterMismatchError::NotListed {
-            listed: listed.join(", "),
-            local: local.to_owned(),
-        }),
-    }
-}
 
 /// Returns whether `instance` names an instance in another cluster. Returns false for a name that
 /// is not of the form `STORE-N`.
@@ -150,34 +115,6 @@ pub fn replication_slots(store: &PrivacyDataStore) -> BTreeSet<String> {
         .collect()
 }
 
-/// Returns the host names of the remote instances.
-#[must_use]
-pub fn hosts(store: &PrivacyDataStore) -> Vec<String> {
-    let name = store.name_any();
-    let mut others: Vec<&Cluster> = store.spec.other_clusters().iter().collect();
-    others.sort_by_key(|cluster| cluster.first());
-    let cluster_hosts = |cluster: &&Cluster| {
-        // Prefer the reported instance names, because an instance may have been given another
-        // number.
-        let is_in_cluster = |e: &&InstanceElsewhere| {
-            names::cluster_of(&name, &e.name) == Some(cluster.first() / 100)
-        };
-        let remote = store
-            .status
-            .iter()
-            .flat_map(|s| &s.elsewhere)
-            .filter(is_in_cluster);
-        let mut instance_names: Vec<String> = remote.map(|e| e.name.clone()).collect();
-        if instance_names.is_empty() {
-            instance_names = cluster.instances(&name).collect();
-        }
-        instance_names.sort_by_key(|instance| names::slot(&name, instance));
-        let addresses = instance_names.iter().filter_map(|i| cluster.address_of(i));
-        addresses.collect::<Vec<_>>()
-    };
-    others.iter().flat_map(cluster_hosts).collect()
-}
-
 /// Returns whether the other clusters allow a local instance to be taken down now: all remote
 /// voters are ready, and this cluster's time slot has just started.
 ///
@@ -241,4 +178,17 @@ pub fn time_slot_requeue_delay(
     let waits_for_slot = disruption_pending && store.spec.is_multi_cluster();
     // Shorter than the start window, so that no time slot is missed.
     waits_for_slot.then(|| Duration::from_secs(10))
+}
+
+/// Returns whether a drill forbids replacing or evicting an instance of a multi-cluster store.
+///
+/// An unavailable coordination database does not, because a rolling update may be what creates it.
+pub(super) fn drill_blocks_disruption(
+    view: &Result<ClusterView, CoordinationError>,
+    now: Timestamp,
+) -> bool {
+    match view {
+        Ok(view) => drill::blocks_disruption(view, now),
+        Err(error) => *error == CoordinationError::NotRead,
+    }
 }

@@ -11,12 +11,12 @@
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt;
 
-use super::node_affinity::unidentified_region_message;
 use super::observed_state::{
     NodeTopology, ObservedSecrets, ObservedState, ObservedStorageClass, ResidencyInputs,
 };
 use super::remote_clusters;
 use crate::common::effective_policy::PolicyUsage;
+use crate::topology::plan::unidentified_region_message;
 use domicile_api::conditions::reasons;
 use domicile_api::residency_policy::Data;
 use domicile_api::{PrivacyDataStore, names};

@@ -11,9 +11,9 @@ use k8s_openapi::api::core::v1::Secret;
 use kube::ResourceExt;
 
 use super::validate::Problem;
-use crate::backup::credentials;
-use crate::backup::location::probe::bucket_folder;
-use crate::backup::store::secret::{SecretFiles, bucket_files};
+use crate::common::bucket_credentials::{
+    SecretFiles, bucket_files, bucket_folder, read_credentials,
+};
 use crate::common::context::Context;
 use domicile_api::{PrivacyDataStore, names};
 use domicile_backup::layout::store_dir;
@@ -30,8 +30,7 @@ pub async fn desired_content(
         return Ok(None);
     };
     let (bucket, namespace) = (witness.bucket(), store.namespace().unwrap_or_default());
-    let credentials =
-        credentials::read_credentials(&ctx.client, &namespace, "spec.witness", &bucket);
+    let credentials = read_credentials(&ctx.client, &namespace, "spec.witness", &bucket);
     let credentials = match credentials.await? {
         Ok(credentials) => credentials,
         Err(problem) => return Ok(Some(Err(problem))),

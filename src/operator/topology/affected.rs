@@ -14,8 +14,9 @@ use std::sync::Arc;
 use futures::{Stream, StreamExt};
 use kube::ResourceExt;
 
-use super::{ReferenceCaches, spec_version};
+use super::spec_version;
 use crate::common::context::Context;
+use crate::common::references::ReferenceCaches;
 use crate::common::work_queue::{ObjectKey, Priority, WorkQueue};
 use domicile_api::{PrivacyDataStore, Region, ResidencyPolicy, RightsWorkflow, labels};
 use domicile_rules::residency::{NodeFacts, RegionMatch, is_identified_by_labels, locate_node};

@@ -21,7 +21,6 @@ use std::sync::Arc;
 
 use self::admission_bindings::AdmissionSupport;
 use self::copies::DataCopies;
-use crate::store::node_affinity::unidentified_region_message;
 use domicile_api::conditions::{self, ConditionDraft, reasons};
 use domicile_api::region::RegionStatus;
 use domicile_api::residency_policy::{Data, ResidencyPolicyStatus};
@@ -390,6 +389,16 @@ fn respected_condition(policy: &ResidencyPolicy, snapshot: &ClusterSnapshot) -> 
         false,
         reasons::OUTSIDE,
         violations.join("; "),
+    )
+}
+
+/// Explains why no pod can be scheduled in a Region while the operator does not label nodes.
+#[must_use]
+pub fn unidentified_region_message(region: &str) -> String {
+    format!(
+        "no pod can be scheduled in Region {region}, because node labels alone do not identify it and the operator does not label \
+         nodes: remove its providerIDPrefix and exceptLabels and give every Region a different value of the same label, or set the \
+         Helm value residency.labelNodes to true"
     )
 }
 

@@ -18,12 +18,12 @@ use std::collections::BTreeSet;
 
 use super::build;
 use super::clusters;
-use super::components::DESK;
 use super::key_material;
 use super::shared_keys;
 use super::step::{AcceptedKeyLoss, DesiredCertificate, Frontend, ObjectKind, Step};
 use crate::common::certificates::{self, CertKeyPair};
 use crate::common::context::{Context, call_api};
+use crate::common::metadata::{DESK, workflow_labels, workflow_metadata};
 use crate::common::owned_objects::{
     self, ApplyError, OwnedObjects, is_already_exists, is_not_found,
 };
@@ -124,7 +124,7 @@ impl StepApplier<'_> {
             Step::RenewCookieKeys { epochs } => self.renew_cookie_keys(epochs).await,
             Step::WriteProxySecret => {
                 let name = proxy_secret::name_for_workflow(owned.name());
-                let metadata = build::metadata(self.workflow, &name, None);
+                let metadata = workflow_metadata(self.workflow, &name, None);
                 let content = owned.ctx.settings.network_env.proxy_secret.content();
                 owned.put_secret(metadata, content).await.map(drop)
             }
@@ -303,7 +303,7 @@ impl StepApplier<'_> {
         .await?;
         let keys = key_material::rotate(existing.and_then(|s| s.data), epochs);
         let keys = keys.into_iter().map(|(name, key)| (name, key.0));
-        let metadata = build::metadata(self.workflow, &name, Some(DESK));
+        let metadata = workflow_metadata(self.workflow, &name, Some(DESK));
         self.owned.put_secret(metadata, keys).await?;
         Ok(())
     }
@@ -354,7 +354,7 @@ impl StepApplier<'_> {
             ("tls.crt", pair.certificate),
             ("tls.key", pair.key),
         ];
-        let metadata = build::metadata(self.workflow, &desired.secret, None);
+        let metadata = workflow_metadata(self.workflow, &desired.secret, None);
         let content = content.map(|(k, v)| (k.to_owned(), v.into_bytes()));
         self.owned.put_secret(metadata, content).await?;
         Ok(())
@@ -367,7 +367,7 @@ impl StepApplier<'_> {
     async fn create_binding(&self, component: Frontend) -> anyhow::Result<()> {
         let (name, namespace) = (self.owned.name(), self.owned.namespace());
         let mut metadata = json!({ "name": component.binding_name(namespace, name) });
-        metadata["labels"] = json!(build::workflow_labels(name, Some(component.label_value())));
+        metadata["labels"] = json!(workflow_labels(name, Some(component.label_value())));
         // A namespaced object cannot own a cluster-scoped one, so the finalizer deletes the
         // binding.
         let value: Value = json!({

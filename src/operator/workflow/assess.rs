@@ -13,7 +13,6 @@ use kube::ResourceExt;
 
 use super::agreement;
 use super::child_kinds::ChildKind;
-use super::components::{DESK, GATEWAY, WORKER};
 use super::coverage;
 use super::desk;
 use super::ledger_summary::{LedgerState, backlog_from_summary};
@@ -22,6 +21,7 @@ use super::targets::{self, TargetIssue};
 use super::validate::ValidatedSpec;
 use super::worker_status;
 use crate::common::effective_policy::{Problem, summarize_problems};
+use crate::common::metadata::{DESK, GATEWAY, WORKER};
 use crate::common::pods::{container_error, is_pod_ready, unschedulable_reason};
 use crate::common::progress::Progress;
 use domicile_api::conditions::{self, ConditionDraft, reasons};

@@ -29,7 +29,7 @@ use crate::common::context::{Context, format_error};
 use crate::common::envelopes::{EnvelopeConfigMap, StoredEnvelopes, entry_key};
 use crate::common::keyring;
 use crate::common::owned_objects::OwnedObjects;
-use crate::topology::ReferenceCaches;
+use crate::common::references::ReferenceCaches;
 use domicile_api::conditions::event_reasons;
 use domicile_api::{RightsWorkflow, labels, names};
 use domicile_ledger::audit_log;

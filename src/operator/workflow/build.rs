@@ -16,21 +16,20 @@ mod mail;
 use kube::ResourceExt;
 use kube::api::DynamicObject;
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
 use super::child_kinds::ChildKind;
-use super::components::{GATEWAY, WORKER};
 pub use super::observe::CONFIG_KEY;
 use super::validate::ValidatedSpec;
+use crate::common::metadata::{GATEWAY, WORKER, workflow_labels, workflow_metadata};
 use crate::common::settings::Settings;
 use crate::common::{manifests, service_accounts};
 use domicile_api::https_service::HttpsService;
 use domicile_api::names::rights::{self as names, paths};
 use domicile_api::rights_workflow::ReplicaRange;
 use domicile_api::secrets::SecretRef;
-use domicile_api::{GROUP, Region, RightsWorkflow, VERSION, labels};
+use domicile_api::{Region, RightsWorkflow, labels};
 
 /// The inputs from which the child objects are built.
 pub struct BuildInput<'a> {
@@ -88,34 +87,6 @@ fn audience(workflow: &RightsWorkflow) -> String {
     )
 }
 
-/// Returns the labels that every object of a workflow carries.
-#[must_use]
-pub fn workflow_labels(workflow: &str, component: Option<&str>) -> BTreeMap<String, String> {
-    let mut result = BTreeMap::from([
-        (
-            labels::MANAGED_BY.to_owned(),
-            labels::MANAGED_BY_VALUE.to_owned(),
-        ),
-        (labels::WORKFLOW.to_owned(), workflow.to_owned()),
-    ]);
-    result.extend(component.map(|c| (labels::COMPONENT.to_owned(), c.to_owned())));
-    result
-}
-
-/// Returns the metadata of an object that the workflow owns.
-#[must_use]
-pub fn metadata(workflow: &RightsWorkflow, name: &str, component: Option<&str>) -> Value {
-    json!({
-        "name": name, "namespace": workflow.namespace().unwrap_or_default(),
-        "labels": workflow_labels(&workflow.name_any(), component),
-        "ownerReferences": [{
-            "apiVersion": format!("{GROUP}/{VERSION}"), "kind": "RightsWorkflow",
-            "name": workflow.name_any(), "uid": workflow.uid().unwrap_or_default(),
-            "controller": true, "blockOwnerDeletion": true,
-        }],
-    })
-}
-
 /// Returns the Service of the gateway or the desk.
 fn https_service(
     mut metadata: Value,
@@ -138,7 +109,7 @@ fn https_service(
 /// (a chaos test's temporary copy) keep their owner reference, so that nothing is left behind.
 #[must_use]
 pub fn retained_metadata(workflow: &RightsWorkflow, name: &str) -> Value {
-    let mut metadata = metadata(workflow, name, None);
+    let mut metadata = workflow_metadata(workflow, name, None);
     if let Value::Object(map) = &mut metadata
         && !workflow.is_shadow()
     {
@@ -161,7 +132,7 @@ pub fn children(input: &BuildInput<'_>) -> Vec<(ChildKind, DynamicObject)> {
     let workflow = input.workflow;
     let name = workflow.name_any();
     let component_metadata =
-        |name: &str, component: &str| metadata(workflow, name, Some(component));
+        |name: &str, component: &str| workflow_metadata(workflow, name, Some(component));
     let (gateway, workers) = (names::gateway(&name), names::workers(&name));
     let mut objects = vec![
         (
@@ -246,7 +217,7 @@ pub fn children(input: &BuildInput<'_>) -> Vec<(ChildKind, DynamicObject)> {
     if let Some(config) = &input.config {
         objects.push((
             ChildKind::ConfigMap,
-            json!({ "metadata": metadata(workflow, &names::config(&name), None), "data": { CONFIG_KEY: config } }),
+            json!({ "metadata": workflow_metadata(workflow, &names::config(&name), None), "data": { CONFIG_KEY: config } }),
         ));
         if !input.validated.gateway_regions.is_empty() {
             objects.push((

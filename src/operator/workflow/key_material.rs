@@ -14,12 +14,11 @@ use k8s_openapi::api::core::v1::Secret;
 use kube::ResourceExt;
 use rand::RngCore;
 
-use super::keys::{HASH_KEY, KEY_LEN, daily_key_name, parse_daily_key_name};
 use super::step::AcceptedKeyLoss;
+use crate::common::key_names::{
+    HASH_KEY, KEY_LEN, NamedKeys, daily_key_name, parse_daily_key_name,
+};
 use domicile_api::labels;
-
-/// Secret data: key material by key name.
-pub type NamedKeys = BTreeMap<String, ByteString>;
 
 /// Generates a hash key and a daily key for each of `epochs`.
 #[must_use]

@@ -20,14 +20,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::ledger_identity::LedgerRecord;
 use super::ledger_summary::{LedgerState, LedgerSummary};
 use super::step::Step;
+use crate::common::key_names::{
+    DAILY_KEY_PREFIX, HASH_KEY, KEY_LEN, daily_key_name, parse_daily_key_name,
+};
 use domicile_api::labels;
 
-/// The name of the key that hashes identifiers, so that a data subject can be recognized again.
-pub const HASH_KEY: &str = "hash";
-/// The name prefix of daily keys.
-pub const DAILY_KEY_PREFIX: &str = "epoch-";
-/// The length of a key, in bytes.
-pub const KEY_LEN: usize = 32;
 /// The minimum age of a daily key before it is destroyed. Clocks differ, and in-flight requests may
 /// still be encrypted with it.
 const MIN_RETENTION_DAYS: i64 = 2;
@@ -95,20 +92,6 @@ impl KeyInventory {
         }
         inventory
     }
-}
-
-/// Returns the name of a daily key in the Secret.
-#[must_use]
-pub fn daily_key_name(day: Date) -> String {
-    format!("{DAILY_KEY_PREFIX}{day}")
-}
-
-/// Returns the day that a daily key's name refers to.
-#[must_use]
-pub fn parse_daily_key_name(name: &str) -> Option<Date> {
-    let day: Date = name.strip_prefix(DAILY_KEY_PREFIX)?.parse().ok()?;
-    // Accept only the canonical format.
-    (daily_key_name(day) == name).then_some(day)
 }
 
 /// The extent of a key loss.

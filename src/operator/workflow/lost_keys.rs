@@ -16,11 +16,12 @@ use jiff::civil::Date;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::ResourceExt;
 
-use super::keys::{self, HASH_KEY, KeyInventory, KeyLoss};
+use super::keys::{self, KeyInventory, KeyLoss};
 use super::ledger_summary::{LedgerState, LedgerSummary};
 use super::observe::ObservedState;
 use super::step::{AcceptedKeyLoss, Step};
 use crate::common::effective_policy::Problem;
+use crate::common::key_names::HASH_KEY;
 use domicile_api::conditions::{self, ConditionDraft, reasons};
 use domicile_api::names::rights as names;
 use domicile_api::{RightsWorkflow, labels};

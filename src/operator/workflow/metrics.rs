@@ -115,7 +115,7 @@ impl Collector for WorkerMetrics {
 mod tests {
     use super::super::scaling::scale::ScaleOutcome;
     use super::*;
-    use crate::metrics::Metrics;
+    use crate::common::metrics::Metrics;
     use domicile_api::RightsWorkflow;
     use domicile_rules::scaling::{
         BacklogError, DeadlineForecast, DesiredWorkers, LateSteps, PoolState, ScalingReason,

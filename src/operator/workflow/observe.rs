@@ -14,14 +14,13 @@ use k8s_openapi::api::core::v1::{Pod, Secret};
 use k8s_openapi::api::rbac::v1::ClusterRoleBinding;
 use kube::api::{DynamicObject, ListParams};
 use kube::{Api, Resource, ResourceExt};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::build::deployments::OWN_LOGINS_ANNOTATION;
 use super::child_kinds::ChildKind;
 use super::child_names::is_child;
 use super::clusters::ObservedClusters;
-use super::components::{DESK, GATEWAY};
 use super::controller_state::WorkflowControllerState;
 use super::keys;
 use super::ledger_identity::LedgerRecord;
@@ -32,16 +31,17 @@ use super::scaling::state::ScalingReport;
 use super::step::Frontend;
 use crate::common::certificates::{self, CaSet, CertificateInfo};
 use crate::common::context::{Context, call_api};
+use crate::common::metadata::{DESK, GATEWAY};
 use crate::common::node_list::NodeList;
 use crate::common::object_cache::Owner;
 use crate::common::owned_objects::{is_forbidden, is_not_found};
 use crate::common::ownership::{LabeledObject, OwnerIdentity, Ownership};
 use crate::common::proxy_secret;
 use crate::common::reader::Reader;
+use crate::common::references::{ReferenceCaches, referenced_stores};
 use crate::coordination::CoordinationError;
+use crate::coordination::local_cluster::select_local_cluster;
 use crate::store::pod::is_pod_finished;
-use crate::store::remote_clusters::select_local_cluster;
-use crate::topology::ReferenceCaches;
 use domicile_api::{PrivacyDataStore, Region, ResidencyPolicy, RightsWorkflow, labels, names};
 use domicile_coordination::ClusterView;
 use domicile_coordination::store_declaration::whole_store;
@@ -122,18 +122,6 @@ pub struct ObservedBinding {
     pub up_to_date: bool,
     /// Whether it carries this workflow's labels.
     pub owned: bool,
-}
-
-/// Returns the names of the stores that hold the workflow's ledger and targets.
-#[must_use]
-pub fn referenced_stores(workflow: &RightsWorkflow) -> BTreeSet<&str> {
-    let targets = workflow.spec.targets.iter();
-    let target_stores = targets
-        .filter_map(|t| t.postgresql.as_ref()?.store_ref.as_ref())
-        .map(|r| r.name.as_str());
-    target_stores
-        .chain(std::iter::once(workflow.spec.ledger_ref.name.as_str()))
-        .collect()
 }
 
 /// Returns whether the plan depends on every submitted request, as deletion and key replacement do.

@@ -14,8 +14,8 @@ use crate::common::context::Context;
 use crate::common::object_cache::Owner;
 use crate::common::owned_objects;
 use crate::common::reader::Reader;
+use crate::common::references::ReferenceCaches;
 use crate::common::work_queue::{ObjectKey, Priority, WorkQueue};
-use crate::topology::ReferenceCaches;
 use domicile_api::labels;
 
 /// Queues the workflows that were removed while no operator ran, and have left a binding.

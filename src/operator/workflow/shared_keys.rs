@@ -7,11 +7,10 @@ use jiff::Timestamp;
 use kube::ResourceExt;
 
 use super::key_material::{generate, loss_annotations};
-use super::keys::{
-    self, HASH_KEY, KeyInventory, KeyLoss, KeyPresence, daily_key_name, parse_daily_key_name,
-};
+use super::keys::{self, KeyInventory, KeyLoss, KeyPresence};
 use super::observe::ObservedState;
 use super::step::{AcceptedKeyLoss, Step};
+use crate::common::key_names::{HASH_KEY, daily_key_name, parse_daily_key_name};
 use crate::coordination::keys::{KeyChange, LossAcceptance, inventory_version};
 use domicile_coordination::ClusterView;
 use domicile_coordination::keys::{KeySetId, KeyStatus};

@@ -16,9 +16,9 @@ use std::sync::Arc;
 
 use super::child_kinds::ChildKind;
 use super::clusters::Withdrawal;
-use super::components::{DESK, GATEWAY};
 use super::ledger_identity::LedgerRecord;
 use crate::common::certificates::CertificateUsage;
+use crate::common::metadata::{DESK, GATEWAY};
 use crate::common::ownership::OwnershipStep;
 use domicile_api::PrivacyDataStore;
 use domicile_api::names::rights as names;

@@ -11,11 +11,12 @@ use std::collections::BTreeSet;
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 
-use super::components::WORKER;
 use super::coverage;
 use super::ledger_summary::TargetFailure;
-use super::observe::{ObservedState, referenced_stores};
+use super::observe::ObservedState;
 use super::referenced_secrets::{mail_secrets, missing_key_message};
+use crate::common::metadata::WORKER;
+use crate::common::references::referenced_stores;
 use crate::store::primary;
 use domicile_api::conditions::{ConditionDraft, reasons};
 use domicile_api::{PrivacyDataStore, RightsWorkflow, conditions, labels};

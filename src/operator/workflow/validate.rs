@@ -17,14 +17,14 @@ use kube::ResourceExt;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::components::WORKER;
 use super::observe::ObservedState;
 use super::referenced_secrets::UrlDatabase;
 use super::rule_checks::check_rules;
 use super::store_copies::resolve_copies;
-use super::store_database::store_database;
 use super::store_residency;
 use crate::common::effective_policy::{PolicyUsage, Problem};
+use crate::common::metadata::WORKER;
+use crate::common::store_database::store_database;
 use crate::coordination::CoordinationError;
 use domicile_api::conditions::reasons;
 use domicile_api::privacy_data_store::DatabaseAccess;

@@ -13,8 +13,8 @@ use kube::{Api, Client, ResourceExt};
 use serde_json::json;
 
 use super::child_kinds::ChildKind;
-use super::components::WORKER;
 use crate::common::context::{Context, watch_config};
+use crate::common::metadata::WORKER;
 use crate::common::work_queue::WorkQueue;
 use domicile_api::labels;
 

@@ -13,9 +13,10 @@ use domicile::backup::layout::{
 };
 use domicile::operator::backup::location::{self, LocationController};
 use domicile::operator::backup::store::{self, BackupController};
-use domicile::operator::common::context::{Context, Metrics};
+use domicile::operator::common::context::Context;
+use domicile::operator::common::metrics::Metrics;
+use domicile::operator::common::references::ReferenceCaches;
 use domicile::operator::common::settings::Settings;
-use domicile::operator::topology::ReferenceCaches;
 use domicile::operator::workflow::backlog::BacklogCache;
 use domicile::operator::workflow::controller_state::WorkflowControllerState;
 use domicile::shared::encryption::{KeyPair, Keyring};

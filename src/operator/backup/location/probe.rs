@@ -3,7 +3,6 @@
 
 use std::time::Duration;
 
-use domicile_api::object_storage::BucketRef;
 use domicile_api::{BackupLocation, Region};
 use domicile_backup::bucket::BackupBucket;
 use domicile_backup::bucket_location::{self, BucketInspection};
@@ -12,7 +11,7 @@ use domicile_shared::target_error::{FailureReason, TargetError};
 use kube::ResourceExt;
 
 use crate::backup::access;
-use crate::backup::credentials::ResolvedCredentials;
+use crate::common::bucket_credentials::{ResolvedCredentials, bucket_folder};
 use crate::common::context::Context;
 use crate::common::effective_policy::Problem;
 
@@ -63,20 +62,6 @@ impl ProbeRequest {
 #[must_use]
 pub fn location_folder(location: &BackupLocation, dir: &str) -> Option<BackupDestination> {
     Some(bucket_folder(&location.spec.bucket()?, dir))
-}
-
-/// Returns a directory in a bucket. `dir` is relative to the prefix and ends with a slash.
-#[must_use]
-pub fn bucket_folder(bucket: &BucketRef<'_>, dir: &str) -> BackupDestination {
-    let prefix = bucket.prefix.map(|prefix| format!("{prefix}/"));
-    BackupDestination {
-        bucket: bucket.config.clone(),
-        folder: prefix.unwrap_or_default() + dir,
-        store_uid: String::new(),
-        tail_seconds: 0,
-        gone_after_days: None,
-        oldest_day: None,
-    }
 }
 
 /// Authorizes the probe and reads the credentials. Fails if the spec has no bucket or the

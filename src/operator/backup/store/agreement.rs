@@ -6,8 +6,9 @@ use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use kube::ResourceExt;
 
-use super::secret::{self, SecretFiles};
+use super::secret;
 use super::target::{self, BackupTarget, TargetRejection};
+use crate::common::bucket_credentials::SecretFiles;
 use crate::common::context::Context;
 use crate::common::effective_policy::Problem;
 use crate::coordination::{CoordinationError, transact};

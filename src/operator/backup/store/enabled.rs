@@ -20,6 +20,7 @@ use super::target::BackupTarget;
 use super::{
     BUCKET_TIMEOUT, BackupController, health, pruning, restore, restore_test, scheduling, secret,
 };
+use crate::common::bucket_credentials::bucket_files;
 use crate::common::context::format_error;
 use crate::common::effective_policy::Problem;
 use crate::common::mounted_files::refresh_mounted_files;
@@ -343,7 +344,7 @@ impl EnabledBackups<'_> {
         folder.tail_seconds = settings.tail_seconds;
         folder.gone_after_days = settings.gone_after_days;
         folder.oldest_day = settings.oldest_day;
-        let mut files = secret::bucket_files(&folder, &target.credentials)?;
+        let mut files = bucket_files(&folder, &target.credentials)?;
         let recipients = format_recipients(&settings.recipients);
         files.insert(RECIPIENTS_FILE.to_owned(), recipients.into_bytes());
         let secret = names::backup_secret(owned.name());

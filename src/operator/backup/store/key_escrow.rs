@@ -30,8 +30,8 @@ use sha2::{Digest as _, Sha256};
 
 use super::keys::BackupKeys;
 use crate::common::context::call_api;
+use crate::common::key_names::{DAILY_KEY_PREFIX, HASH_KEY};
 use crate::common::owned_objects::OwnedObjects;
-use crate::workflow::keys::{DAILY_KEY_PREFIX, HASH_KEY};
 use crate::workflow::lost_keys::current_confirmation_code;
 
 /// Each cluster's declaration of its key sets' identifiers, by the fingerprint of their hash key.

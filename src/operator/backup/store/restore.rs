@@ -31,16 +31,17 @@ use super::erasure_history::{self, Source};
 use super::source_access::{self, SourceAccess};
 use super::target_adoption::{role_targets, targets_for_store};
 use super::{secret, source_journal, target};
-use crate::backup::{access, credentials};
+use crate::backup::access;
+use crate::common::bucket_credentials::{bucket_files, read_credentials};
 use crate::common::context::{call_api, format_error};
 use crate::common::effective_policy::Problem;
 use crate::common::owned_objects::OwnedObjects;
+use crate::common::references::ReferenceCaches;
 use crate::coordination::{self, CoordinationError};
 use crate::store::restore_container::{
     DataSource, NO_EVICTION_ANNOTATIONS, RESTORE_CONTAINER, data_source, has_outdated_keys_secret,
     has_restore_container, keys_secret_name,
 };
-use crate::topology::ReferenceCaches;
 
 /// The key in the restore Secret that holds the name of the `BackupLocation`.
 const LOCATION_KEY: &str = "location";
@@ -224,7 +225,7 @@ pub async fn prepare(
         return Ok(Err(access::missing_bucket(&location)));
     };
     // Only the pod contacts the bucket, so the operator needs no authorization.
-    let credentials = credentials::read_credentials(&owned.ctx.client, namespace, "spec", &bucket);
+    let credentials = read_credentials(&owned.ctx.client, namespace, "spec", &bucket);
     let credentials = match credentials.await? {
         Ok(credentials) => credentials,
         Err(missing) => return Ok(Err(missing)),
@@ -242,7 +243,7 @@ pub async fn prepare(
         );
         return Ok(Err(problem(reasons::CREDENTIALS_MISSING, message)));
     };
-    let mut files = secret::bucket_files(&folder, &credentials)?;
+    let mut files = bucket_files(&folder, &credentials)?;
     let existing = observed.secret.as_ref();
     let earlier = existing.and_then(|existing| {
         serde_json::from_slice::<RestoreRequest>(secret_value(existing, RESTORE_REQUEST_FILE)?).ok()

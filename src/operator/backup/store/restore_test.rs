@@ -29,21 +29,19 @@ use super::restore::{self, RestoreProgress};
 use super::restore_test_volume;
 use super::secret;
 use super::target::BackupTarget;
+use crate::common::bucket_credentials::bucket_files;
 use crate::common::context::call_api;
+use crate::common::metadata::owner_reference;
 use crate::common::owned_objects::OwnedObjects;
 use crate::common::service_accounts;
 use crate::common::settings::Settings;
 use crate::store::build;
+use crate::store::child_names::restore_test_name;
 use crate::store::node_affinity::NodeRequirements;
 use crate::store::restore_container::{self, RESTORE_CONTAINER};
 
 /// A restore test that has no result after this time fails.
 const DEADLINE_SECONDS: i64 = 24 * 3600;
-
-/// Returns the name of the restore test's pod and Secret.
-pub(crate) fn pod_name(store: &str) -> String {
-    format!("{store}-drill")
-}
 
 /// The inputs that determine when the next restore test runs.
 #[derive(Clone, Copy)]
@@ -58,7 +56,7 @@ pub struct RestoreTestInputs<'a> {
 
 async fn find_pod(owned: &OwnedObjects<'_>) -> anyhow::Result<Option<Pod>> {
     let api: Api<Pod> = Api::namespaced(owned.ctx.client.clone(), owned.namespace());
-    let name = pod_name(owned.name());
+    let name = restore_test_name(owned.name());
     let existing = call_api("get the restore test Pod", api.get_opt(&name)).await?;
     let is_owned =
         |pod: &Pod| pod.labels().get(labels::DRILL_OF).map(String::as_str) == Some(owned.name());
@@ -188,12 +186,12 @@ pub async fn reconcile(
             .map(|drill| drill.checks.clone())
             .unwrap_or_default(),
     };
-    let mut files = secret::bucket_files(&inputs.target.folder, &inputs.target.credentials)?;
+    let mut files = bucket_files(&inputs.target.folder, &inputs.target.credentials)?;
     files.insert(
         RESTORE_REQUEST_FILE.to_owned(),
         serde_json::to_vec(&request)?,
     );
-    secret::put(owned, store, &pod_name(owned.name()), files).await?;
+    secret::put(owned, store, &restore_test_name(owned.name()), files).await?;
     let regions = owned.ctx.regions.state();
     let location_signals = NodeRequirements::for_region(&regions, &region, &owned.ctx.settings);
     let mut pod = build_pod(store, &region, &location_signals, &owned.ctx.settings);
@@ -318,10 +316,10 @@ fn build_pod(
         zone: String::new(),
     };
     let store_name = store.name_any();
-    let name = pod_name(&store_name);
+    let name = restore_test_name(&store_name);
     let mut pod = build::pod(store, &placement, settings, false, location_signals);
     pod["metadata"] = json!({
-        "name": name, "namespace": store.namespace(), "ownerReferences": [build::owner_reference(store)],
+        "name": name, "namespace": store.namespace(), "ownerReferences": [owner_reference(store)],
         "labels": { labels::MANAGED_BY: labels::MANAGED_BY_VALUE, labels::COMPONENT: "drill", labels::DRILL_OF: store_name,
                     labels::REGION: region },
     });
@@ -358,8 +356,8 @@ fn build_pod(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::backup::credentials::ResolvedCredentials;
     use crate::backup::store::inventory::WalArchiveEnd;
+    use crate::common::bucket_credentials::ResolvedCredentials;
     use domicile_api::backup_location::BucketSeen;
     use domicile_backup::base_backup::BaseBackup;
     use domicile_backup::mounted_secret::{BackupDestination, BucketCredentials};

@@ -4,8 +4,6 @@
 //!
 //! Each Secret is owned by its store and is garbage-collected with it.
 
-use std::collections::BTreeMap;
-
 use domicile_api::{PrivacyDataStore, names};
 use domicile_backup::mounted_secret::{
     BackupDestination, DESTINATION_FILE, RECIPIENTS_FILE, SUSPENDED_FILE, SuspendedBackups,
@@ -18,23 +16,10 @@ use k8s_openapi::api::core::v1::Secret;
 use kube::ResourceExt;
 use kube::api::ApiResource;
 
-use crate::backup::credentials::ResolvedCredentials;
+use crate::common::bucket_credentials::SecretFiles;
 use crate::common::context::call_api;
+use crate::common::metadata::store_metadata;
 use crate::common::owned_objects::{OwnedObjects, SecretWriteResult};
-use crate::store::build;
-
-/// The contents of a Secret, by file name.
-pub type SecretFiles = BTreeMap<String, Vec<u8>>;
-
-/// Returns the files with the bucket configuration and credentials.
-pub fn bucket_files(
-    folder: &BackupDestination,
-    credentials: &ResolvedCredentials,
-) -> anyhow::Result<SecretFiles> {
-    let mut files = credentials.access.files.clone();
-    files.insert(DESTINATION_FILE.to_owned(), serde_json::to_vec(folder)?);
-    Ok(files)
-}
 
 /// Reads the instances' backup Secret. A missing Secret has no files.
 pub async fn read_backup_files(owned: &OwnedObjects<'_>) -> anyhow::Result<SecretFiles> {
@@ -77,7 +62,7 @@ pub async fn put(
     name: &str,
     files: SecretFiles,
 ) -> anyhow::Result<SecretWriteResult> {
-    let metadata = build::metadata(store, name, &[]);
+    let metadata = store_metadata(store, name, &[]);
     owned.put_secret(metadata, files).await
 }
 
@@ -140,34 +125,4 @@ pub async fn remove(owned: &OwnedObjects<'_>, name: &str) -> anyhow::Result<()> 
     owned
         .delete(&ApiResource::erase::<Secret>(&()), name, &uid)
         .await
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::backup::location::probe::bucket_folder;
-    use domicile_api::privacy_data_store::Witness;
-    use domicile_backup::mounted_secret::BucketCredentials;
-    use serde_json::json;
-
-    /// Instances of an earlier release read these files during an upgrade.
-    #[test]
-    fn files_for_an_access_key_keep_their_released_format() {
-        let spec = json!({ "s3": { "bucket": "b", "prefix": "p" } });
-        let spec: Witness = serde_json::from_value(spec).unwrap();
-        let credentials = ResolvedCredentials {
-            access: BucketCredentials::from_access_key("id", "secret"),
-            versions: Vec::new(),
-        };
-        let place = r#"{"bucket":{"bucket":"b","signingRegion":"us-east-1","prefixes":[],"objects":[]},"folder":"p/n/s/","storeUid":"","tailSeconds":0}"#;
-        let expected = [
-            ("access-key-id", "id"),
-            ("secret-access-key", "secret"),
-            ("place.json", place),
-        ];
-        assert_eq!(
-            bucket_files(&bucket_folder(&spec.bucket(), "n/s/"), &credentials).unwrap(),
-            SecretFiles::from(expected.map(|(name, text)| (name.into(), text.into())))
-        );
-    }
 }

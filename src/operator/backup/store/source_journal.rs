@@ -23,8 +23,8 @@ use kube::Api;
 
 use crate::common::context::{Context, call_api};
 use crate::common::effective_policy::Problem;
-use crate::store::remote_clusters::select_local_cluster;
-use crate::workflow::store_database::store_database;
+use crate::common::store_database::store_database;
+use crate::coordination::local_cluster::select_local_cluster;
 
 /// Timeout for the connection, and again for the queries.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);

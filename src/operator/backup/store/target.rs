@@ -16,9 +16,9 @@ use kube::{Api, ResourceExt};
 
 use super::residency::StorePolicies;
 use crate::backup::access;
-use crate::backup::credentials::ResolvedCredentials;
 use crate::backup::location::assessment::permits_backups;
 use crate::backup::location::probe;
+use crate::common::bucket_credentials::ResolvedCredentials;
 use crate::common::context::{Context, call_api};
 use crate::common::effective_policy::Problem;
 use domicile_rules::residency::ResidencyPermissions;

@@ -26,13 +26,13 @@ use kube::{Api, ResourceExt};
 
 use crate::common::context::call_api;
 use crate::common::effective_policy::Problem;
+use crate::common::metadata::WORKER;
 use crate::common::mounted_files::refresh_mounted_files;
+use crate::common::references::ReferenceCaches;
 use crate::store::recorded_status::is_initialized;
 use crate::store::restore_container::{DataSource, data_source};
-use crate::topology::ReferenceCaches;
 use crate::workflow::backlog::connect_to_ledger;
 use crate::workflow::build::CONFIG_KEY;
-use crate::workflow::components::WORKER;
 use crate::workflow::controller_state::WorkflowControllerState;
 
 /// A primary whose cluster is lost does not close its connections.

@@ -7,9 +7,8 @@ use kube::ResourceExt;
 use serde_json::from_value;
 
 use super::is_replicated;
-use crate::workflow::components::DESK;
-use crate::workflow::keys::{HASH_KEY, KEY_LEN, parse_daily_key_name};
-use crate::{store, workflow};
+use crate::common::key_names::{HASH_KEY, KEY_LEN, parse_daily_key_name};
+use crate::common::metadata::{DESK, store_metadata, workflow_metadata};
 use domicile_api::{PrivacyDataStore, RightsWorkflow, labels, names};
 use domicile_coordination::keys::{KeySetId, Role, SecretKind};
 use domicile_shared::encryption::Keyring;
@@ -69,9 +68,9 @@ impl<'a> KeySet<'a> {
         let name = self.secret_name(kind);
         let owner = self.workflow.context("the workflow does not exist");
         let metadata = match self.id {
-            KeySetId::Backup => store::build::metadata(self.store, &name, &[]),
-            KeySetId::Requests(_) => workflow::build::metadata(owner?, &name, None),
-            KeySetId::Cookies(_) => workflow::build::metadata(owner?, &name, Some(DESK)),
+            KeySetId::Backup => store_metadata(self.store, &name, &[]),
+            KeySetId::Requests(_) => workflow_metadata(owner?, &name, None),
+            KeySetId::Cookies(_) => workflow_metadata(owner?, &name, Some(DESK)),
         };
         let mut secret = Secret {
             metadata: from_value(metadata)?,

@@ -10,8 +10,8 @@ use tokio::time::Instant;
 
 use super::{KeyChange, KeySet, replicate};
 use crate::common::context::{Context, format_error};
+use crate::common::references::ReferenceCaches;
 use crate::coordination::view;
-use crate::topology::ReferenceCaches;
 use domicile_api::{PrivacyDataStore, RightsWorkflow};
 use domicile_coordination::ClusterView;
 use domicile_coordination::keys::{KeySetId, Role};

@@ -15,6 +15,7 @@ use serde_json::json;
 use super::StepExecutor;
 use crate::common::certificates::{self, CertKeyPair, keys, read_secret_text};
 use crate::common::context::call_api;
+use crate::common::metadata::{store_labels, store_metadata};
 use crate::common::owned_objects::NameConflictError;
 use crate::common::proxy_secret;
 use crate::coordination::transact;
@@ -202,7 +203,7 @@ impl StepExecutor<'_> {
         .await?;
         let passwords = role_secrets::passwords(self.store, &store_secrets.items);
         let content = passwords.into_iter().map(|(role, p)| (role, p.0));
-        let metadata = build::metadata(self.store, &names::roles_secret(&self.name), &[]);
+        let metadata = store_metadata(self.store, &names::roles_secret(&self.name), &[]);
         self.owned.put_secret(metadata, content).await?;
         Ok(())
     }
@@ -213,13 +214,13 @@ impl StepExecutor<'_> {
         let desired = witness_secret::desired_content(self.ctx, self.store).await?;
         let files = desired.context("spec.witness does not name a bucket")?;
         let files = files.map_err(|problem| anyhow::Error::msg(problem.message))?;
-        let metadata = build::metadata(self.store, &names::witness(&self.name), &[]);
+        let metadata = store_metadata(self.store, &names::witness(&self.name), &[]);
         self.owned.put_secret(metadata, files).await?;
         Ok(())
     }
 
     pub(super) async fn write_proxy_secret(&self) -> anyhow::Result<()> {
-        let metadata = build::metadata(self.store, &proxy_secret::name_for_store(&self.name), &[]);
+        let metadata = store_metadata(self.store, &proxy_secret::name_for_store(&self.name), &[]);
         let content = self.ctx.settings.network_env.proxy_secret.content();
         self.owned.put_secret(metadata, content).await?;
         Ok(())
@@ -258,7 +259,7 @@ impl StepExecutor<'_> {
         };
         self.ensure_writable(&secret, field)?;
         // Preserve the keys that users have added, and the Secret's type, which is immutable.
-        secret.labels_mut().extend(build::store_labels(self.store));
+        secret.labels_mut().extend(store_labels(self.store));
         secret
             .annotations_mut()
             .insert(build::HASH_ANNOTATION.to_owned(), hash);
@@ -381,7 +382,7 @@ impl StepExecutor<'_> {
         annotation: Option<(&str, &str)>,
         content: &[(&str, String)],
     ) -> anyhow::Result<()> {
-        let mut metadata = build::metadata(self.store, name, extra_labels);
+        let mut metadata = store_metadata(self.store, name, extra_labels);
         if let Some((key, value)) = annotation {
             metadata["annotations"] = json!({ key: value });
         }

@@ -12,7 +12,7 @@ use serde_json::json;
 
 use super::ResidencyViolations;
 use crate::common::manifests;
-use crate::metrics::ResidencySummary;
+use crate::common::metrics::ResidencySummary;
 use crate::store::validate::ValidatedSpec;
 use crate::store::violation_mark::ViolationMark;
 use domicile_api::conditions::{self, reasons};

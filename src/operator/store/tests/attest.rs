@@ -19,8 +19,9 @@ use super::super::attest::Attestor;
 use super::super::controller_state::StoreControllerState;
 use super::super::observed_state::ObservedState;
 use super::world::{World, node, sample_world, settings, store};
-use crate::common::context::{Context, Metrics};
+use crate::common::context::Context;
 use crate::common::envelopes::StoredEnvelopes;
+use crate::common::metrics::Metrics;
 use domicile_api::conditions::{ConditionDraft, reasons};
 use domicile_rules::residency::attestation::chain::{
     AttestationExport, TrustAnchors, VerifiedAttestation, verify_chain,

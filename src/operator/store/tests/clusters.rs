@@ -14,9 +14,10 @@ use serde_json::json;
 use super::super::build;
 use super::super::child_kinds::ChildKind;
 use super::super::pvc::requested_size;
-use super::super::remote_clusters::{allows_disruption, select_local_cluster};
+use super::super::remote_clusters::allows_disruption;
 use super::super::shared_secret::{self, SharedSecretInfo};
 use super::world::World;
+use crate::coordination::local_cluster::select_local_cluster;
 use domicile_api::conditions::{AVAILABLE, DECLARED, DURABLE, READY, STALLED};
 use domicile_api::privacy_data_store::{
     AgreedConfiguration, InstanceElsewhere, InstanceRole, declared_fingerprint,

@@ -11,13 +11,11 @@ use kube::api::DynamicObject;
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 
-use super::{
-    BuildInput, frontend_command, is_autoscaled, metadata, parent_dir, selector, workflow_labels,
-};
+use super::{BuildInput, frontend_command, is_autoscaled, parent_dir, selector};
+use crate::common::metadata::{GATEWAY, WORKER, workflow_labels, workflow_metadata};
 use crate::common::proxy_secret;
 use crate::common::{manifests, service_accounts};
 use crate::store::node_affinity::NodeRequirements;
-use crate::workflow::components::{GATEWAY, WORKER};
 use domicile_api::names::rights::{self as names, paths};
 use domicile_api::names::{HTTP_PORT, HTTP_PORT_NAME};
 use domicile_api::privacy_data_store::Resources;
@@ -218,7 +216,7 @@ pub(super) fn deployment(
     config: &str,
     pod: &Value,
 ) -> Value {
-    let mut metadata = metadata(workflow, name, None);
+    let mut metadata = workflow_metadata(workflow, name, None);
     metadata["labels"] = json!(labels);
     let mut spec = json!({
         "selector": { "matchLabels": labels },

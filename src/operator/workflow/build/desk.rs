@@ -12,13 +12,12 @@ use serde_json::{Value, json};
 
 use super::deployments::{self, ComponentSpec};
 use super::{
-    BuildInput, frontend_command, https_service, metadata, parent_dir, pod_disruption_budget,
-    selector, workflow_labels,
+    BuildInput, frontend_command, https_service, parent_dir, pod_disruption_budget, selector,
 };
 use crate::common::manifests;
+use crate::common::metadata::{DESK, workflow_labels, workflow_metadata};
 use crate::common::proxy_secret;
 use crate::workflow::child_kinds::ChildKind;
-use crate::workflow::components::DESK;
 use domicile_api::labels;
 use domicile_api::names::rights::{self as names, paths};
 use domicile_api::names::{HTTP_PORT, HTTP_PORT_NAME};
@@ -41,9 +40,9 @@ pub fn objects(input: &BuildInput<'_>) -> Vec<(ChildKind, Value)> {
         return Vec::new();
     };
     let name = workflow.name_any();
-    let desk_metadata = metadata(workflow, &names::desk(&name), Some(DESK));
+    let desk_metadata = workflow_metadata(workflow, &names::desk(&name), Some(DESK));
     let pod_selector = selector(&name, DESK, None);
-    let service = metadata(workflow, &names::desk_service(&name), Some(DESK));
+    let service = workflow_metadata(workflow, &names::desk_service(&name), Some(DESK));
     let mut https_rule = json!({ "ports": [manifests::port_rule(names::DESK_PORT)] });
     if desk.url.is_none() {
         // Without an external URL, allow only this namespace. With one, users sign in through an

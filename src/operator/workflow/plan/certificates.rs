@@ -13,9 +13,10 @@ use kube::ResourceExt;
 
 use super::PlanFindings;
 use crate::common::certificates::{CertificateUsage, service_dns_names};
+use crate::common::references::referenced_stores;
 use crate::store::ca_rotation;
 use crate::workflow::desk;
-use crate::workflow::observe::{ObservedState, referenced_stores};
+use crate::workflow::observe::ObservedState;
 use crate::workflow::step::{DesiredCertificate, Step};
 use domicile_api::names::rights::{self as names, Role};
 

@@ -10,11 +10,11 @@ use serde_json::json;
 
 use super::certificates::desired_certificates;
 use crate::common::manifests;
+use crate::common::metadata::{DESK, GATEWAY, WORKER};
 use crate::common::proxy_secret::{self, SecretChange};
 use crate::common::settings::Settings;
 use crate::workflow::build::{self, deployments};
 use crate::workflow::child_kinds::ChildKind;
-use crate::workflow::components::{DESK, GATEWAY, WORKER};
 use crate::workflow::desk;
 use crate::workflow::observe::ObservedState;
 use crate::workflow::step::{ObjectKind, Step};

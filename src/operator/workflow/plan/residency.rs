@@ -7,6 +7,7 @@ use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 
 use super::{Plan, PlanFindings};
+use crate::common::metadata::{DESK, GATEWAY, WORKER};
 use crate::common::owned_objects::needs_fencing;
 use crate::common::selectors;
 use crate::common::settings::Settings;
@@ -14,7 +15,6 @@ use crate::store::pod::is_pod_finished;
 use crate::workflow::assess;
 use crate::workflow::build::NO_EXPORTS_FLAG;
 use crate::workflow::child_kinds::ChildKind;
-use crate::workflow::components::{DESK, GATEWAY, WORKER};
 use crate::workflow::observe::ObservedState;
 use crate::workflow::step::{ObjectKind, Step};
 use crate::workflow::validate::ValidatedSpec;

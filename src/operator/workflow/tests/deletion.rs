@@ -4,11 +4,11 @@
 use kube::ResourceExt;
 
 use super::super::child_names::is_child;
-use super::super::components::GATEWAY;
 use super::super::ledger_summary::{LedgerState, LedgerSummary};
 use super::super::step::Step;
 use super::fake_cluster::FakeCluster;
 use super::{cluster_with_requests, sample_cluster};
+use crate::common::metadata::GATEWAY;
 use crate::common::ownership::OwnershipStep;
 use crate::common::ownership::tests::after_foreground_propagation;
 use domicile_api::conditions::{self, reasons};

@@ -9,13 +9,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::super::child_kinds::ChildKind;
-use super::super::components::{DESK, GATEWAY};
 use super::super::ledger_summary::{LedgerState, LedgerSummary};
 use super::super::observe::{ObservedBinding, ObservedState, StoreCa};
 use super::super::plan::{Plan, plan};
 use super::super::step::{Frontend, ObjectKind, Step};
 use super::super::{keys, report};
 use crate::common::certificates::{CaInfo, CaSet, CertificateInfo};
+use crate::common::metadata::{DESK, GATEWAY};
 use crate::common::selectors;
 use crate::common::settings::Settings;
 use domicile_api::names::rights as names;

@@ -1,5 +1,5 @@
 //! Reads the credentials and the CA bundle of a bucket from the Secrets that a `BackupLocation` or
-//! a store's witness references.
+//! a store's witness references, and builds the files through which pods access the bucket.
 //!
 //! Secret values never appear in messages or `Debug` output. Callers detect changes by the Secrets'
 //! versions.
@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use domicile_api::conditions::reasons;
 use domicile_api::object_storage::BucketRef;
 use domicile_api::secrets::{SecretKeyRef, files};
-use domicile_backup::mounted_secret::BucketCredentials;
+use domicile_backup::mounted_secret::{BackupDestination, BucketCredentials, DESTINATION_FILE};
 use k8s_openapi::api::core::v1::Secret;
 use kube::{Api, Client, ResourceExt};
 
@@ -104,6 +104,33 @@ fn credentials_missing(message: String) -> Problem {
     }
 }
 
+/// The contents of a Secret, by file name.
+pub type SecretFiles = BTreeMap<String, Vec<u8>>;
+
+/// Returns the files with the bucket configuration and credentials.
+pub fn bucket_files(
+    folder: &BackupDestination,
+    credentials: &ResolvedCredentials,
+) -> anyhow::Result<SecretFiles> {
+    let mut files = credentials.access.files.clone();
+    files.insert(DESTINATION_FILE.to_owned(), serde_json::to_vec(folder)?);
+    Ok(files)
+}
+
+/// Returns a directory in a bucket. `dir` is relative to the prefix and ends with a slash.
+#[must_use]
+pub fn bucket_folder(bucket: &BucketRef<'_>, dir: &str) -> BackupDestination {
+    let prefix = bucket.prefix.map(|prefix| format!("{prefix}/"));
+    BackupDestination {
+        bucket: bucket.config.clone(),
+        folder: prefix.unwrap_or_default() + dir,
+        store_uid: String::new(),
+        tail_seconds: 0,
+        gone_after_days: None,
+        oldest_day: None,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -162,6 +189,27 @@ mod tests {
         assert!(
             message.contains("spec.witness.gcs.serviceAccountKeyFrom"),
             "{message}"
+        );
+    }
+
+    /// Instances of an earlier release read these files during an upgrade.
+    #[test]
+    fn files_for_an_access_key_keep_their_released_format() {
+        let spec = json!({ "s3": { "bucket": "b", "prefix": "p" } });
+        let spec: Witness = serde_json::from_value(spec).unwrap();
+        let credentials = ResolvedCredentials {
+            access: BucketCredentials::from_access_key("id", "secret"),
+            versions: Vec::new(),
+        };
+        let place = r#"{"bucket":{"bucket":"b","signingRegion":"us-east-1","prefixes":[],"objects":[]},"folder":"p/n/s/","storeUid":"","tailSeconds":0}"#;
+        let expected = [
+            ("access-key-id", "id"),
+            ("secret-access-key", "secret"),
+            ("place.json", place),
+        ];
+        assert_eq!(
+            bucket_files(&bucket_folder(&spec.bucket(), "n/s/"), &credentials).unwrap(),
+            SecretFiles::from(expected.map(|(name, text)| (name.into(), text.into())))
         );
     }
 }

@@ -407,7 +407,7 @@ mod tests {
 
     #[test]
     fn every_metric_is_documented() {
-        let doc = include_str!("../../docs/metrics.md");
+        let doc = include_str!("../../../docs/metrics.md");
         for name in metric_names() {
             assert!(doc.contains(&name), "{name} is missing in docs/metrics.md");
         }
@@ -416,7 +416,7 @@ mod tests {
     /// An alert on a nonexistent metric would never fire.
     #[test]
     fn alerts_reference_existing_metrics() {
-        let rules = include_str!("../../charts/domicile/templates/prometheusrule.yaml");
+        let rules = include_str!("../../../charts/domicile/templates/prometheusrule.yaml");
         let mut used = 0;
         for token in rules.split(|c: char| !c.is_ascii_alphanumeric() && c != '_') {
             if token.starts_with("domicile_") && !token.starts_with("domicile_instance_") {
@@ -426,7 +426,7 @@ mod tests {
             }
         }
         assert!(used >= 5, "only {used}");
-        let doc = include_str!("../../docs/metrics.md");
+        let doc = include_str!("../../../docs/metrics.md");
         for token in rules.split(|c: char| !c.is_ascii_alphanumeric() && c != '_') {
             if token.starts_with("domicile_instance_") {
                 let name = token.strip_suffix("_total").unwrap_or(token);

@@ -3,7 +3,7 @@
 
 use kube::ResourceExt;
 
-use crate::store::remote_clusters;
+use domicile_api::privacy_data_store::{Cluster, InstanceElsewhere};
 use domicile_api::{PrivacyDataStore, names};
 use domicile_shared::postgres::StoreDatabase;
 
@@ -28,7 +28,7 @@ pub fn store_database(store: &PrivacyDataStore, name: String) -> Option<StoreDat
     if hosts.is_empty() {
         return None;
     }
-    hosts.extend(remote_clusters::hosts(store));
+    hosts.extend(remote_hosts(store));
     let port = names::POSTGRES_PORT;
     Some(StoreDatabase {
         hosts,
@@ -54,6 +54,34 @@ pub fn on_recorded_primary(
         hosts: vec![host.clone()],
         ..database.clone()
     })
+}
+
+/// Returns the host names of the remote instances.
+#[must_use]
+pub fn remote_hosts(store: &PrivacyDataStore) -> Vec<String> {
+    let name = store.name_any();
+    let mut others: Vec<&Cluster> = store.spec.other_clusters().iter().collect();
+    others.sort_by_key(|cluster| cluster.first());
+    let cluster_hosts = |cluster: &&Cluster| {
+        // Prefer the reported instance names, because an instance may have been given another
+        // number.
+        let is_in_cluster = |e: &&InstanceElsewhere| {
+            names::cluster_of(&name, &e.name) == Some(cluster.first() / 100)
+        };
+        let remote = store
+            .status
+            .iter()
+            .flat_map(|s| &s.elsewhere)
+            .filter(is_in_cluster);
+        let mut instance_names: Vec<String> = remote.map(|e| e.name.clone()).collect();
+        if instance_names.is_empty() {
+            instance_names = cluster.instances(&name).collect();
+        }
+        instance_names.sort_by_key(|instance| names::slot(&name, instance));
+        let addresses = instance_names.iter().filter_map(|i| cluster.address_of(i));
+        addresses.collect::<Vec<_>>()
+    };
+    others.iter().flat_map(cluster_hosts).collect()
 }
 
 #[cfg(test)]
