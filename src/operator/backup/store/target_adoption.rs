@@ -6,13 +6,6 @@
 //! ledger is the database of privacy requests. The workflow has *adopted* a target once the ledger
 //! requires every request to run there. The restore waits for each workflow that lists the new
 //! store as a target.
-//!
-//! There are two exceptions, in which the workflow cannot complete any request. The restore does
-//! not wait for adoption if the workflow has no workers, or if its ledger is unavailable. The
-//! ledger may have been lost together with the store that made the backups.
-//!
-//! Neither exception applies to a ledger in a multi-cluster store, because the workers of another
-//! Kubernetes cluster may be completing requests.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -29,6 +22,7 @@ use crate::common::effective_policy::Problem;
 use crate::common::metadata::WORKER;
 use crate::common::mounted_files::refresh_mounted_files;
 use crate::common::references::ReferenceCaches;
+use crate::common::work_queue::object_key;
 use crate::store::recorded_status::is_initialized;
 use crate::store::restore_container::{DataSource, data_source};
 use crate::workflow::backlog::connect_to_ledger;
@@ -37,6 +31,19 @@ use crate::workflow::controller_state::WorkflowControllerState;
 
 /// A primary whose cluster is lost does not close its connections.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
+
+enum Adoption {
+    Adopted,
+    /// The workflow has no workers, or its ledger is unavailable, so the restore does not wait. The
+    /// ledger may have been lost together with the store that made the backups.
+    CannotCompleteRequests,
+    ConfigOutdated,
+    AwaitingWorkers,
+    /// With a ledger in a multi-cluster store, the workers of another Kubernetes cluster may be
+    /// completing requests, even if this one has no workers or cannot reach the ledger.
+    AwaitingSharedLedger,
+    SharedLedgerUnavailable,
+}
 
 /// Returns a problem if a workflow could still complete requests without executing them on `store`.
 pub async fn find_pending_adoption(
@@ -52,71 +59,79 @@ pub async fn find_pending_adoption(
             continue;
         }
         let name = workflow.name_any();
-        let problem = |message| {
-            Ok(Some(Problem {
-                reason: reasons::NOT_A_TARGET,
-                message,
-            }))
-        };
-        if let Some(ledger) = references.ledger_store(&workflow)
-            && ledger.spec.is_multi_cluster()
-        {
-            if ledger.name_any() == store || is_being_restored(&ledger) {
-                continue;
-            }
-            match adopted_targets(workflows, references, &workflow).await {
-                Some(adopted) if store_targets.is_subset(&adopted) => continue,
-                Some(_) => {
-                    return problem(format!(
-                        "waiting for the ledger of RightsWorkflow {name} to list store {store} as a target; if this persists, check the \
-                     workflow's Ready condition"
-                    ));
-                }
-                None => {
-                    return problem(format!(
-                        "failed to read the targets from the ledger of RightsWorkflow {name}, so other clusters may be closing requests \
-                     without store {store}. Make store {} available, or remove its lost clusters from its spec.clusters",
-                        ledger.name_any()
-                    ));
-                }
-            }
-        }
-        let client = &workflows.ctx.client;
-        let config_maps: Api<ConfigMap> = Api::namespaced(client.clone(), namespace);
-        let config = names::rights::config(&name);
-        let config = call_api("get the workflow's ConfigMap", config_maps.get_opt(&config));
-        // A workflow without a ConfigMap has no workers yet, and its first worker will load the
-        // store.
-        let Some(config) = config.await? else {
-            continue;
-        };
-        if !store_targets.is_subset(&configured_targets(&config)) {
-            return problem(format!(
+        let adoption = check_adoption(workflows, references, &workflow, store, &store_targets);
+        let message = match adoption.await? {
+            Adoption::Adopted | Adoption::CannotCompleteRequests => continue,
+            Adoption::AwaitingSharedLedger => format!(
+                "waiting for the ledger of RightsWorkflow {name} to list store {store} as a target; if this persists, check the \
+                 workflow's Ready condition"
+            ),
+            Adoption::SharedLedgerUnavailable => format!(
+                "failed to read the targets from the ledger of RightsWorkflow {name}, so other clusters may be closing requests \
+                 without store {store}. Make store {} available, or remove its lost clusters from its spec.clusters",
+                workflow.spec.ledger_ref.name
+            ),
+            Adoption::ConfigOutdated => format!(
                 "store {store} is a target of RightsWorkflow {name}, but the operator cannot update the configuration of the \
                  workflow's workers. Fix the problem that the workflow's Ready condition reports (for example, remove any target whose \
                  store no longer exists)"
-            ));
-        }
-        let pods: Api<Pod> = Api::namespaced(client.clone(), namespace);
-        let workers = format!("{}={name},{}={WORKER}", labels::WORKFLOW, labels::COMPONENT);
-        let workers = ListParams::default().labels(&workers);
-        let workers = call_api("list worker Pods", pods.list(&workers))
-            .await?
-            .items;
-        if workers.is_empty() {
-            continue;
-        }
-        if let Some(active_targets) = adopted_targets(workflows, references, &workflow).await
-            && !store_targets.is_subset(&active_targets)
-        {
-            let version = config.resource_version().unwrap_or_default();
-            refresh_mounted_files(&pods, &workers, &version).await;
-            return problem(format!(
+            ),
+            Adoption::AwaitingWorkers => format!(
                 "waiting for the workers of RightsWorkflow {name} to load store {store} as a target"
-            ));
-        }
+            ),
+        };
+        let reason = reasons::NOT_A_TARGET;
+        return Ok(Some(Problem { reason, message }));
     }
     Ok(None)
+}
+
+/// Also makes the kubelet refresh the configuration of workers that have not loaded it.
+async fn check_adoption(
+    workflows: &WorkflowControllerState,
+    references: &ReferenceCaches,
+    workflow: &RightsWorkflow,
+    store: &str,
+    store_targets: &BTreeSet<String>,
+) -> anyhow::Result<Adoption> {
+    let ledger = references.ledger_store(workflow);
+    if let Some(shared_ledger) = ledger.filter(|ledger| ledger.spec.is_multi_cluster()) {
+        if shared_ledger.name_any() == store || is_being_restored(&shared_ledger) {
+            return Ok(Adoption::CannotCompleteRequests);
+        }
+        return match adopted_targets(workflows, references, workflow).await {
+            Some(adopted) if store_targets.is_subset(&adopted) => Ok(Adoption::Adopted),
+            Some(_) => Ok(Adoption::AwaitingSharedLedger),
+            None => Ok(Adoption::SharedLedgerUnavailable),
+        };
+    }
+    let (client, (namespace, name)) = (&workflows.ctx.client, object_key(workflow));
+    let config_maps: Api<ConfigMap> = Api::namespaced(client.clone(), &namespace);
+    let config = names::rights::config(&name);
+    let config = call_api("get the workflow's ConfigMap", config_maps.get_opt(&config));
+    // A workflow without a ConfigMap has no workers yet, and its first worker will load the store.
+    let Some(config) = config.await? else {
+        return Ok(Adoption::CannotCompleteRequests);
+    };
+    if !store_targets.is_subset(&configured_targets(&config)) {
+        return Ok(Adoption::ConfigOutdated);
+    }
+    let pods: Api<Pod> = Api::namespaced(client.clone(), &namespace);
+    let workers = format!("{}={name},{}={WORKER}", labels::WORKFLOW, labels::COMPONENT);
+    let workers = ListParams::default().labels(&workers);
+    let workers = call_api("list worker Pods", pods.list(&workers)).await?;
+    if workers.items.is_empty() {
+        return Ok(Adoption::CannotCompleteRequests);
+    }
+    match adopted_targets(workflows, references, workflow).await {
+        Some(adopted) if store_targets.is_subset(&adopted) => Ok(Adoption::Adopted),
+        Some(_) => {
+            let version = config.resource_version().unwrap_or_default();
+            refresh_mounted_files(&pods, &workers.items, &version).await;
+            Ok(Adoption::AwaitingWorkers)
+        }
+        None => Ok(Adoption::CannotCompleteRequests),
+    }
 }
 
 /// Returns whether the store is known to have no data in any cluster yet.
