@@ -6,7 +6,7 @@
 //!
 //! 1. Agree on the settings with the store's other Kubernetes clusters (`agreement`). Resolve the
 //!    bucket, and check that the residency policy permits backups in its region ([`target`]).
-//!    `enabled` runs the remaining steps.
+//!    `enabled` runs the remaining steps, and `plan` makes their decisions.
 //! 2. Create the daily encryption keys ([`keys`]).
 //! 3. List and evaluate the bucket's contents ([`catalog`], [`inventory`], [`spans`]).
 //! 4. Upload encrypted copies of the keys ([`key_escrow`]) and pass the configuration to the
@@ -32,6 +32,7 @@ pub mod health;
 pub mod inventory;
 pub mod key_escrow;
 pub mod keys;
+mod plan;
 mod pruning;
 mod residency;
 pub mod restore;

@@ -5,40 +5,31 @@
 //! annotation on its own store object.
 
 use anyhow::anyhow;
-use jiff::{SignedDuration, Timestamp};
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use kube::{Api, ResourceExt};
 
-use super::agreement::{SharedBackups, undeclared};
+use super::agreement::SharedBackups;
 use super::backup_status::{self, BackupStatusFields};
 use super::catalog::{self, BackupCatalog};
 use super::cluster_health::ClusterHealth;
 use super::inventory::InventoryParams;
 use super::key_escrow::{self, WorkflowKeys};
 use super::keys::BackupKeys;
+use super::plan::{self, ObservedBackups, Proposal, RefreshResult};
 use super::target::BackupTarget;
-use super::{
-    BUCKET_TIMEOUT, BackupController, health, pruning, restore, restore_test, scheduling, secret,
-};
+use super::{BUCKET_TIMEOUT, BackupController, pruning, restore, restore_test, scheduling, secret};
 use crate::common::bucket_credentials::bucket_files;
 use crate::common::context::format_error;
-use crate::common::effective_policy::Problem;
 use crate::common::mounted_files::refresh_mounted_files;
 use crate::common::owned_objects::OwnedObjects;
-use domicile_api::conditions::reasons;
-use domicile_api::store_backup::{Backup, BackupStatus, WantedBackup};
+use domicile_api::store_backup::{Backup, BackupStatus};
 use domicile_api::{PrivacyDataStore, labels, names};
 use domicile_backup::bucket::BackupBucket;
 use domicile_backup::mounted_secret::{RECIPIENTS_FILE, format_recipients};
-use domicile_backup::retention;
 use domicile_coordination::backup::{self, BackupAgreement, InstanceSettings};
 use domicile_coordination::store_declaration::whole_store;
-use domicile_rules::schedule::longest_interval_days;
 use domicile_shared::target_error::{FailureReason, TargetError};
-
-/// The time that new keys need to reach the instances. A base backup that is requested sooner might
-/// be encrypted with a lost key.
-const KEY_PROPAGATION_DELAY: SignedDuration = SignedDuration::from_secs(25);
 
 /// The inputs of one reconcile.
 pub(super) struct EnabledBackups<'a> {
@@ -55,15 +46,8 @@ pub(super) struct EnabledBackups<'a> {
 impl EnabledBackups<'_> {
     /// Runs steps 2 to 7 in the header of the parent module.
     pub async fn reconcile(&self, mut status_update: BackupStatusFields) -> anyhow::Result<()> {
-        let Self {
-            controller,
-            owned,
-            store,
-            spec,
-            target,
-            shared,
-            now,
-        } = *self;
+        let (controller, owned, store) = (self.controller, self.owned, self.store);
+        let (target, shared, now) = (self.target, self.shared, self.now);
         let mut keys = Box::pin(BackupKeys::ensure(
             owned,
             store,
@@ -80,22 +64,69 @@ impl EnabledBackups<'_> {
         let mut status = status_update.backup.take().unwrap_or_default();
         status.region = Some(target.region.clone());
         let whole = Box::new(whole_store(store, &shared.view)?);
-        let clusters = ClusterHealth {
-            store: &whole,
-            shared,
-        };
 
+        let observed = self.observe(&whole, &mut catalog, &keys, &workflows, &status);
+        let observed = Box::pin(observed).await;
+        let inventory = observed.catalog.inventory.as_ref();
+        if let Some(inventory) = inventory {
+            backup_status::fill_from_inventory(&mut status, inventory);
+        }
+        let proposal = observed.propose(&status);
+        let (leads, agreed) = Box::pin(self.commit(&observed, &proposal, &workflows)).await?;
+        let plan = observed.plan(&status, leads, &agreed);
+
+        status.wanted = agreed.wanted;
+        if let Some(settings) = agreed.instances {
+            self.update_instance_secret(settings).await?;
+        }
+        // A restore test that cannot start, for example because of a quota, is reported but does not
+        // block backups.
+        let test_started = match &plan.restore_test {
+            Some(inputs) => restore_test::reconcile(owned, store, inputs, &mut status, now).await,
+            None => restore_test::collect_result(owned, store, inventory, &mut status)
+                .await
+                .map(|_| false),
+        };
+        let handled = observed.handled_annotation(&status, matches!(test_started, Ok(true)));
+        let health = observed.assess(&status, plan.bucket_problem, test_started.err());
+        status_update.backup = Some(status);
+        match health {
+            Ok(note) => status_update.set_healthy(note),
+            Err(problem) => status_update.set_problem(Some(problem)),
+        }
+        backup_status::write(owned.ctx, store, &status_update).await?;
+        if let Some(value) = handled {
+            owned.remove_annotation(labels::BACKUP, value).await?;
+        }
+
+        if let Some(window_start) = plan.prune_window_start {
+            Box::pin(self.prune(&mut catalog, &mut keys, &workflows, window_start)).await?;
+        } else if !leads {
+            catalog.prune_error = None;
+        }
+        controller.put_catalog(&uid, catalog);
+        Ok(())
+    }
+
+    /// Lists the bucket and escrows the keys. `whole` has the instances of all clusters.
+    async fn observe<'a>(
+        &'a self,
+        whole: &'a PrivacyDataStore,
+        catalog: &'a mut BackupCatalog,
+        keys: &BackupKeys,
+        workflows: &WorkflowKeys,
+        status: &BackupStatus,
+    ) -> ObservedBackups<'a> {
+        let (spec, target, shared, now) = (self.spec, self.target, self.shared, self.now);
         let (available_keys, archive) = (keys.available(), &shared.agreement.archive);
         let params = InventoryParams {
             uid: &archive.id,
             store_created_at: archive.created_at.as_ref().map(|at| at.0),
             keep_days: i64::from(spec.keep_days),
             keys: &available_keys,
-            forget: self.annotation() == Some("forget")
-                && keys.is_complete()
-                && self.is_retention_known(),
+            forget: plan::forgets(self.store, shared, keys.is_complete()),
         };
-        let refreshed = refresh_catalog(&mut catalog, target, &params, &status, now);
+        let refreshed = refresh_catalog(catalog, target, &params, status, now);
         let refreshed = tokio::time::timeout(BUCKET_TIMEOUT, refreshed).await;
         let refreshed = refreshed.unwrap_or_else(|_| {
             let message = format!(
@@ -107,236 +138,55 @@ impl EnabledBackups<'_> {
         // Escrow the keys before the instances encrypt anything with them.
         let recipient = spec.recovery_recipient.as_deref();
         let escrowed = match refreshed.is_ok() {
-            true => escrow_keys(&mut catalog, target, recipient, &keys, &workflows).await,
+            true => escrow_keys(catalog, target, recipient, keys, workflows).await,
             false => Ok(()),
         };
-
-        if let Some(inventory) = &catalog.inventory {
-            backup_status::fill_from_inventory(&mut status, inventory);
-        }
-        let blocker = pending_keys_problem(&catalog, &keys)
-            .or_else(|| clusters.backup_blocker(!status.backups.is_empty()));
-        let wanted = refreshed.as_ref().ok().map(|refreshed| {
-            let current = status
-                .wanted
-                .as_ref()
-                .filter(|_| !refreshed.progress.completed);
-            match blocker {
-                Some(_) => current.cloned(),
-                None => self.schedule(current, refreshed, &catalog, &keys, &clusters),
-            }
-        });
-        let proposal = Proposal {
-            can_list: refreshed.is_ok(),
-            wanted: wanted.unwrap_or_else(|| status.wanted.clone()),
-            instances: self.instance_settings(&keys, &catalog),
-            prune_fails: catalog.prune_error.is_some(),
-        };
-        let (leads, agreed) = Box::pin(self.commit(&proposal, &workflows)).await?;
-        let forgets = params.forget && self.has_same_settings(&agreed);
-        status.wanted = agreed.wanted;
-        if let Some(settings) = agreed.instances {
-            self.update_instance_secret(settings).await?;
-        }
-        // A restore test that cannot start, for example because of a quota, is reported but does not
-        // block backups.
-        let requested = self.annotation() == Some("drill");
-        let test_started = match &catalog.inventory {
-            Some(inventory) if refreshed.is_ok() && keys.is_complete() && (leads || requested) => {
-                let test_inputs = restore_test::RestoreTestInputs {
-                    spec: spec.drill.as_ref(),
-                    requested,
-                    target,
-                    inventory,
-                };
-                restore_test::reconcile(owned, store, &test_inputs, &mut status, now).await
-            }
-            inventory => {
-                let collected =
-                    restore_test::collect_result(owned, store, inventory.as_ref(), &mut status);
-                collected.await.map(|_| false)
-            }
-        };
-        let prune_error = match leads {
-            true => catalog.prune_error.clone(),
-            false => {
-                catalog.prune_error = None;
-                agreed.prune_fails_in.map(|cluster| {
-                    format!("cluster {cluster} failed to delete expired backups; see the BackedUp condition in that cluster")
-                })
-            }
-        };
-        let bucket_error = match &refreshed {
-            Err(failure) => Some(format!(
-                "BackupLocation {}: {}",
-                spec.location_ref.name, failure.detail
-            )),
-            Ok(_) => escrowed
-                .err()
-                .map(|error| format_error(&error))
-                .or(prune_error),
-        };
-        let annotation_handled = match self.annotation() {
-            Some("now") => status.wanted.is_some(),
-            Some("drill") => matches!(test_started, Ok(true)),
-            // Once a decryptable backup exists, the undecryptable ones are discarded and the request is
-            // complete.
-            Some("forget") => {
-                let inventory = catalog.inventory.as_ref();
-                inventory.is_some_and(|inventory| inventory.undecryptable.is_none())
-            }
-            _ => false,
-        };
-        let health_inputs = health::HealthInputs {
-            namespace: owned.namespace(),
-            store: owned.name(),
-            spec,
-            inventory: catalog.inventory.as_ref(),
-            status: &status,
-            instances: clusters.instances(),
-            bucket_problem: target
-                .problem
-                .clone()
-                .or(bucket_error.map(bucket_problem))
-                .or(blocker),
-            bucket_config: &target.observed,
-        };
-        let problem = health::find_problem(&health_inputs, now)
-            .or_else(|| test_started.err().map(restore_test_problem));
-        let note = health::warning_message(&health_inputs, clusters.warnings(&target.region), now);
-        status_update.backup = Some(status);
-        match problem {
-            None => status_update.set_healthy(note),
-            problem => status_update.set_problem(problem),
-        }
-        backup_status::write(owned.ctx, store, &status_update).await?;
-        if let Some(value) = self.annotation().filter(|_| annotation_handled) {
-            owned.remove_annotation(labels::BACKUP, value).await?;
-        }
-
-        let may_prune = (leads || forgets) && self.is_retention_known();
-        if may_prune && refreshed.is_ok_and(|refreshed| refreshed.fully_listed) {
-            Box::pin(self.prune(&mut catalog, &mut keys, &workflows)).await?;
-        }
-        controller.put_catalog(&uid, catalog);
-        Ok(())
-    }
-
-    fn annotation(&self) -> Option<&str> {
-        self.store
-            .annotations()
-            .get(labels::BACKUP)
-            .map(String::as_str)
-    }
-
-    /// Listing the bucket can take minutes, during which the settings may have changed.
-    fn has_same_settings(&self, agreed: &BackupAgreement) -> bool {
-        let read = &self.shared.agreement;
-        agreed.spec == read.spec && agreed.bucket == read.bucket
-    }
-
-    fn is_retention_known(&self) -> bool {
-        undeclared(&self.shared.clusters).is_empty()
-    }
-
-    /// Returns the base backup to request, given the `current` request that has not completed.
-    fn schedule(
-        &self,
-        current: Option<&WantedBackup>,
-        refreshed: &RefreshResult,
-        catalog: &BackupCatalog,
-        keys: &BackupKeys,
-        clusters: &ClusterHealth<'_>,
-    ) -> Option<WantedBackup> {
-        let inventory = catalog.inventory.as_ref()?;
-        let keys_propagating = self.now.duration_since(keys.created_at()) < KEY_PROPAGATION_DELAY;
-        if keys_propagating && inventory.undecryptable.is_some() {
-            return current.cloned();
-        }
-        let inputs = scheduling::SchedulingInputs {
-            schedule: &self.spec.schedule,
-            instances: &clusters.backup_candidates(),
-            region: &self.target.region,
-            current,
-            last_chunk_at: refreshed.progress.last_chunk_at,
-            newest: inventory.newest.as_ref().map(|backup| backup.begun_at),
-            has_gap_or_damaged_backup: inventory.has_wal_gap || inventory.damaged_backup.is_some(),
-            requested: self.annotation() == Some("now"),
-        };
-        scheduling::desired_backup(&inputs, self.now)
-    }
-
-    /// Returns the settings for the instances, or `None` until this cluster holds an active key.
-    fn instance_settings(
-        &self,
-        keys: &BackupKeys,
-        catalog: &BackupCatalog,
-    ) -> Option<InstanceSettings> {
-        let mut recipients = keys.recipients(self.now);
+        let mut recipients = keys.recipients(now);
         // Only the local keys have just been escrowed.
         recipients.retain(|day, _| keys.private_keys_by_day().any(|(held, _)| held == day));
-        let oldest = catalog.inventory.as_ref().and_then(|c| c.oldest_backup);
-        // The health check reports an invalid schedule.
-        let interval_days = longest_interval_days(&self.spec.schedule, self.now).ok();
-        let keep_days = u32::try_from(self.spec.keep_days).unwrap_or(u32::MAX);
-        let escrow_days = catalog
-            .key_escrow
-            .residue_days(self.spec, &self.target.observed);
-        (!recipients.is_empty()).then(|| InstanceSettings {
+        ObservedBackups {
+            store: self.store,
+            spec,
+            target,
+            shared,
+            clusters: ClusterHealth {
+                store: whole,
+                shared,
+            },
+            catalog,
+            refreshed,
+            escrow_error: escrowed.err().map(|error| format_error(&error)),
+            has_all_keys: keys.is_complete(),
+            keys_created_at: keys.created_at(),
             recipients,
-            tail_seconds: u64::try_from(self.spec.tail_seconds).unwrap_or(1),
-            gone_after_days: interval_days
-                .map(|days| retention::residue_days(keep_days, days).saturating_add(escrow_days)),
-            oldest_day: oldest
-                .filter(|_| self.is_retention_known())
-                .map(retention::format_day),
-        })
+            now,
+        }
     }
 
-    /// Commits the parts of the proposal that this cluster decides. Returns whether it leads, and
-    /// the resulting agreement.
+    /// Returns whether this cluster leads, and the committed agreement.
     async fn commit(
         &self,
+        observed: &ObservedBackups<'_>,
         proposal: &Proposal,
         workflows: &WorkflowKeys,
     ) -> anyhow::Result<(bool, BackupAgreement)> {
-        let read = &self.shared.agreement;
-        let committed = self
-            .shared
-            .update(self.owned.ctx, self.store, |view, agreed| {
-                // Only a cluster whose own manifest enables backups is a candidate to lead them.
-                match self.store.spec.backup {
-                    Some(_) => view.declare(backup::CANDIDATE_RECORD, &proposal.can_list)?,
-                    None => view.withdraw(backup::CANDIDATE_RECORD),
-                }
-                workflows.declare_set_ids(view)?;
-                let is_current = self.has_same_settings(agreed);
-                let leads = is_current && backup::leads(view)?;
-                if leads {
-                    agreed.instances = proposal.instances.clone().or(agreed.instances.take());
-                    agreed.prune_fails_in = proposal.prune_fails.then(|| view.local().to_owned());
-                }
-                if (leads || is_current && self.annotation() == Some("now"))
-                    && agreed.catalog_revision == read.catalog_revision
-                    && agreed.wanted != proposal.wanted
-                {
-                    agreed.wanted.clone_from(&proposal.wanted);
-                    agreed.catalog_revision += 1;
-                }
-                Ok((leads, agreed.clone()))
-            });
+        let (ctx, can_list) = (self.owned.ctx, observed.refreshed.is_ok());
+        let committed = self.shared.update(ctx, self.store, |view, agreed| {
+            // Only a cluster whose own manifest enables backups is a candidate to lead them.
+            match self.store.spec.backup {
+                Some(_) => view.declare(backup::CANDIDATE_RECORD, &can_list)?,
+                None => view.withdraw(backup::CANDIDATE_RECORD),
+            }
+            workflows.declare_set_ids(view)?;
+            let leads = observed.merge_proposal(proposal, view, agreed)?;
+            Ok((leads, agreed.clone()))
+        });
         Ok(committed.await?)
     }
 
     /// Writes the bucket configuration and the public keys to the instances' backup Secret.
     async fn update_instance_secret(&self, settings: InstanceSettings) -> anyhow::Result<()> {
-        let Self {
-            owned,
-            store,
-            target,
-            now,
-            ..
-        } = *self;
+        let (owned, store, target, now) = (self.owned, self.store, self.target, self.now);
         let mut folder = target.folder.clone();
         folder
             .store_uid
@@ -364,12 +214,8 @@ impl EnabledBackups<'_> {
         catalog: &mut BackupCatalog,
         keys: &mut BackupKeys,
         workflows: &WorkflowKeys,
+        window_start: Timestamp,
     ) -> anyhow::Result<()> {
-        // A different bucket may hold backups from the same days, so keep the keys for the whole
-        // retention window, regardless of what this bucket contains.
-        let interval_days = longest_interval_days(&self.spec.schedule, self.now).unwrap_or(1);
-        let window_days = i64::from(self.spec.keep_days) + i64::from(interval_days);
-        let window_start = retention::days_before(self.now, window_days);
         let backups_before = catalog.base_backup_count();
         let pruned = pruning::prune_expired(
             self.owned,
@@ -394,47 +240,6 @@ impl EnabledBackups<'_> {
         }
         Ok(())
     }
-}
-
-/// The changes to the agreement that this cluster would make as the leader.
-struct Proposal {
-    can_list: bool,
-    wanted: Option<WantedBackup>,
-    instances: Option<InstanceSettings>,
-    prune_fails: bool,
-}
-
-/// A backup's key is not lost while another cluster may still supply it.
-fn pending_keys_problem(catalog: &BackupCatalog, keys: &BackupKeys) -> Option<Problem> {
-    catalog.inventory.as_ref()?.undecryptable?;
-    (!keys.is_complete()).then(|| Problem {
-        reason: reasons::NOT_COORDINATED,
-        message:
-            "waiting for the backup keys of the other clusters; see the KeysReplicated condition"
-                .to_owned(),
-    })
-}
-
-fn bucket_problem(message: String) -> Problem {
-    Problem {
-        reason: reasons::BUCKET_FAILS,
-        message,
-    }
-}
-
-// Takes the error by value for use with `Option::map`.
-#[allow(clippy::needless_pass_by_value)]
-fn restore_test_problem(error: anyhow::Error) -> Problem {
-    Problem {
-        reason: reasons::REFUSED,
-        message: format!("failed to run the restore test: {}", format_error(&error)),
-    }
-}
-
-struct RefreshResult {
-    progress: catalog::BaseBackupProgress,
-    /// Whether the whole directory was listed.
-    fully_listed: bool,
 }
 
 /// Reads the progress of the requested base backup, and refreshes the catalog.
