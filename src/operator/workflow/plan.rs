@@ -6,7 +6,7 @@
 //!
 //! 1. Stop pods in regions that the residency policy forbids (`residency`).
 //! 2. Request database privileges from the stores, which are PostgreSQL clusters (`access`).
-//! 3. Create keys and certificates (`certificates`), before the pods that mount them.
+//! 3. Create keys (`request_keys`) and certificates (`certificates`), before pods mount them.
 //! 4. Create and update the Deployments and other objects, then delete obsolete ones (`children`).
 //! 5. Declare the workflow to the other Kubernetes clusters of its ledger (`shared_config`).
 //!
@@ -21,6 +21,7 @@ mod access;
 mod certificates;
 mod children;
 mod deletion;
+mod request_keys;
 mod residency;
 mod shared_config;
 
@@ -32,23 +33,20 @@ use kube::ResourceExt;
 use super::assess::{self, PlanFindings, StatusDraft};
 use super::child_kinds::ChildKind;
 use super::desk;
-use super::keys;
 use super::ledger_identity;
-use super::ledger_summary::LedgerState;
-use super::lost_keys::{self, LossDecision};
 use super::observe::ObservedState;
 use super::shared_keys;
 use super::step::Step;
-use super::validate::validate;
+use super::validate::{ValidatedSpec, validate};
 use super::worker_status;
-use crate::common::effective_policy::Problem;
 use crate::common::settings::Settings;
 use access::{ensure_bindings, ensure_store_access};
 use certificates::ensure_certificates;
 use children::{ChildOptions, ensure_children};
 use deletion::{can_finalize, finalization_steps, is_blocked, is_draining};
-use domicile_api::conditions::{self, reasons};
+use domicile_api::conditions::reasons;
 use domicile_api::labels;
+use request_keys::{KeyPlan, KeyReadiness, plan_keys};
 use residency::{enforce_namespace_policy, fence_violating_pods, is_grace_expired};
 
 /// The result of planning one reconciliation.
@@ -103,7 +101,6 @@ pub fn plan(observed: &ObservedState, settings: &Settings, now: Timestamp) -> Pl
 /// Plans everything except the finalization and the ownership of the workflow's objects.
 fn plan_objects(observed: &ObservedState, settings: &Settings, now: Timestamp) -> Plan {
     let workflow = &observed.workflow;
-    let deleting = workflow.metadata.deletion_timestamp.is_some();
     let paused = workflow.annotations().get(labels::PAUSE_RECONCILIATION);
     if paused.is_some_and(|v| v == "true") {
         let message = format!(
@@ -117,8 +114,8 @@ fn plan_objects(observed: &ObservedState, settings: &Settings, now: Timestamp) -
         let draft = assess::on_hold(observed, reasons::PAUSED, &message, false);
         return enforce_namespace_policy(Plan { steps, draft }, observed, settings, now);
     }
-    let mut validated = match validate(observed) {
-        Ok(validated) => validated,
+    match validate(observed) {
+        Ok(validated) => plan_phases(observed, validated, settings, now),
         Err(problem) => {
             // A briefly missing policy (renamed or re-applied) must not take anything down, and the
             // running pods still need a new key every day.
@@ -126,43 +123,47 @@ fn plan_objects(observed: &ObservedState, settings: &Settings, now: Timestamp) -
                 steps: plan_renewals(observed, now),
                 draft: assess::stalled(observed, &[problem]),
             };
-            return enforce_namespace_policy(plan, observed, settings, now);
+            enforce_namespace_policy(plan, observed, settings, now)
         }
-    };
-    let mut steps = Vec::new();
+    }
+}
+
+/// Runs the phases in the order in which their steps must be applied.
+fn plan_phases(
+    observed: &ObservedState,
+    mut validated: ValidatedSpec<'_>,
+    settings: &Settings,
+    now: Timestamp,
+) -> Plan {
+    let workflow = &observed.workflow;
+    let deleting = workflow.metadata.deletion_timestamp.is_some();
+    let may_create = validated.problems.is_empty();
+    let grace_expired = is_grace_expired(observed, settings, now);
+    let mut problems = validated.problems.clone();
+    problems.extend(desk::issuer_problem(workflow, settings));
     let mut findings = PlanFindings {
         deleting,
         ..PlanFindings::default()
     };
-    let mut problems = validated.problems.clone();
-    if !workflow
-        .finalizers()
-        .iter()
-        .any(|f| f == labels::RIGHTS_FINALIZER)
-        && !deleting
-    {
+
+    let mut all_steps = Vec::new();
+    let steps = &mut all_steps;
+    let finalizers = workflow.finalizers();
+    if !deleting && !finalizers.iter().any(|f| f == labels::RIGHTS_FINALIZER) {
         steps.push(Step::AddFinalizer);
     }
-    let (grace_expired, no_pods) = (is_grace_expired(observed, settings, now), BTreeSet::new());
-    fence_violating_pods(
-        observed,
-        &validated,
-        grace_expired,
-        &mut findings,
-        &mut steps,
-    );
-    let may_create = problems.is_empty();
-    problems.extend(desk::issuer_problem(workflow, settings));
+    fence_violating_pods(observed, &validated, grace_expired, &mut findings, steps);
     if may_create {
-        ensure_store_access(observed, &validated, &mut steps);
+        ensure_store_access(observed, &validated, steps);
     }
-    let (keys_ready, stop_frontends) = if may_create || observed.keys.is_some() {
-        ensure_keys(observed, now, &mut findings, &mut problems, &mut steps)
-    } else {
-        (false, false)
+    let keys = match may_create || observed.keys.is_some() {
+        true => plan_keys(observed, now, steps),
+        false => KeyPlan::default(),
     };
-    let certificates_ready =
-        ensure_certificates(observed, may_create, now, &mut findings, &mut steps);
+    findings.keys_condition = keys.condition;
+    findings.waiting_for.extend(keys.waiting_for);
+    problems.extend(keys.problem);
+    let certificates_ready = ensure_certificates(observed, may_create, now, &mut findings, steps);
     if may_create || observed.cookie_keys.is_some() {
         steps.extend(desk::plan_cookie_keys(observed, now));
     }
@@ -180,134 +181,41 @@ fn plan_objects(observed: &ObservedState, settings: &Settings, now: Timestamp) -
             )),
         }
     }
-    ensure_children(
-        observed,
-        &validated,
-        settings,
-        ChildOptions {
-            may_create: may_create && keys_ready && certificates_ready,
-            frontends_stopped: stop_frontends || deleting && !is_blocked(observed),
-            draining: is_draining(observed),
-            spared_pods: if grace_expired {
-                &no_pods
-            } else {
-                &findings.spared_pods
-            },
+    let options = ChildOptions {
+        may_create: may_create && keys.readiness == KeyReadiness::Ready && certificates_ready,
+        frontends_stopped: keys.readiness == KeyReadiness::StopFrontends
+            || deleting && !is_blocked(observed),
+        draining: is_draining(observed),
+        spared_pods: match grace_expired {
+            true => &BTreeSet::new(),
+            false => &findings.spared_pods,
         },
-        &mut steps,
-    );
+    };
+    ensure_children(observed, &validated, settings, options, steps);
     if may_create {
-        ensure_bindings(observed, &mut problems, &mut steps);
+        ensure_bindings(observed, &mut problems, steps);
     }
-    let takeover = workflow.annotations().get(labels::TAKE_REPLICAS);
-    if let Some(regions) =
-        takeover.filter(|regions| worker_status::is_takeover_complete(observed, regions))
-    {
-        steps.push(Step::RemoveAnnotation {
-            name: labels::TAKE_REPLICAS,
-            value: regions.clone(),
-        });
-    }
+    steps.extend(finish_takeover(observed));
     if observed.keys.is_some() {
         steps.extend(ledger_identity::plan_record(observed, None));
     }
     problems.extend(ledger_identity::problem(observed));
     // Last, so that a failover of the store does not hold up the other steps.
     steps.extend(declaration);
+
     findings.missing_objects = steps.iter().filter_map(describe_required_object).collect();
-    let draft = assess::assess(observed, &validated, &findings, &problems);
-    Plan { steps, draft }
+    Plan {
+        steps: all_steps,
+        draft: assess::assess(observed, &validated, &findings, &problems),
+    }
 }
 
-/// Plans the encryption keys. Returns `(keys_ready, stop_frontends)`: whether pods can start with
-/// the available keys, and whether gateways and desks must stop until lost keys are replaced.
-fn ensure_keys(
-    observed: &ObservedState,
-    now: Timestamp,
-    findings: &mut PlanFindings,
-    problems: &mut Vec<Problem>,
-    steps: &mut Vec<Step>,
-) -> (bool, bool) {
-    let workflow = &observed.workflow;
-    let (name, ledger) = (workflow.name_any(), &workflow.spec.ledger_ref.name);
-    let waiting_message = || {
-        let cause = match &observed.ledger {
-            LedgerState::Failed { cause, .. } => format!(": {cause}"),
-            _ => String::new(),
-        };
-        format!("waiting for the ledger in store {ledger}{cause}")
-    };
-    if observed.keys.is_none() && observed.keys_unlabeled {
-        let problem = lost_keys::unlabeled_secret_problem(&name);
-        let (reason, message) = (problem.reason, problem.message.clone());
-        findings.keys_condition = Some(conditions::ConditionDraft::new(
-            conditions::KEYS_PRESENT,
-            false,
-            reason,
-            message,
-        ));
-        problems.push(problem);
-        return (false, false);
-    }
-    let is_mounted = !shared_keys::awaits_replication(observed, now);
-    let (presence, inventory) = match shared_keys::plan_request_keys(observed, now, steps) {
-        Ok(planned) => planned,
-        Err(error) => {
-            if !is_mounted {
-                findings
-                    .waiting_for
-                    .push(format!("waiting for the encryption keys: {error:#}"));
-            }
-            return (is_mounted, false);
-        }
-    };
-    let inventory = inventory.as_ref();
-    match presence {
-        keys::KeyPresence::Present => {
-            // Only the ledger knows which keys the open requests need.
-            if observed.ledger.summary().is_some() {
-                findings.keys_condition =
-                    Some(lost_keys::keys_present_condition(&name, inventory, None));
-                lost_keys::clear_stale_confirmation(observed, steps);
-            }
-            if !is_mounted {
-                let message = "waiting for the clusters to exchange the encryption keys; see the KeysReplicated condition of the ledger's store";
-                findings.waiting_for.push(message.to_owned());
-            }
-            (is_mounted, false)
-        }
-        keys::KeyPresence::AwaitingLedger => {
-            findings.waiting_for.push(waiting_message());
-            (false, false)
-        }
-        keys::KeyPresence::Lost(loss) => {
-            findings.keys_condition = Some(lost_keys::keys_present_condition(
-                &name,
-                inventory,
-                Some(&loss),
-            ));
-            match lost_keys::plan_recovery(observed, inventory, &loss, now, steps) {
-                LossDecision::Undecided => {
-                    if loss.blocks_startup() {
-                        problems.push(loss.to_problem(&name));
-                    }
-                    // Running pods keep the keys of a deleted Secret, and an administrator can
-                    // accept the loss in another cluster at any time.
-                    let must_stop = observed.shared_view().is_some() && observed.keys.is_none();
-                    (!loss.blocks_startup() && !must_stop, must_stop)
-                }
-                LossDecision::Accepted => {
-                    findings.waiting_for.push(if matches!(observed.ledger, LedgerState::Known(_)) {
-                        "waiting for the gateways to stop before replacing the lost encryption keys"
-                            .to_owned()
-                    } else {
-                        waiting_message()
-                    });
-                    (false, true)
-                }
-            }
-        }
-    }
+fn finish_takeover(observed: &ObservedState) -> Option<Step> {
+    let regions = observed.workflow.annotations().get(labels::TAKE_REPLICAS)?;
+    worker_status::is_takeover_complete(observed, regions).then(|| Step::RemoveAnnotation {
+        name: labels::TAKE_REPLICAS,
+        value: regions.clone(),
+    })
 }
 
 /// Describes the object that `step` creates, if request processing depends on it.
