@@ -1,5 +1,5 @@
-//! The operator's part in backing up stores (replicated PostgreSQL clusters) to object storage:
-//! validating the buckets, scheduling base backups, reporting status and enforcing retention.
+//! The operator's part in backing up stores to object storage: validating the buckets, scheduling
+//! base backups, reporting status and enforcing retention.
 //!
 //! - [`location`]: the `BackupLocation` controller
 //! - [`store`]: the controller for stores' backups and restores

@@ -2,7 +2,7 @@
 //!
 //! - `allowed_buckets`: the buckets for which the operator may use its own cloud identity
 //! - `bucket_credentials`: reads a bucket's credentials, and builds the files that pods mount
-//! - `certificates`: issues and inspects the TLS certificates of a store (a PostgreSQL cluster)
+//! - `certificates`: issues and inspects the TLS certificates of a store
 //! - `client_identity`: issues the operator's own client certificates
 //! - `context`: the Kubernetes client, shared caches and API call timeout
 //! - `effective_policy`: computes the regions in which a resource may keep data

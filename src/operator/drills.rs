@@ -1,6 +1,6 @@
 //! The controller for `FailoverDrill`. A drill is a chaos test, run once or on a schedule, that
-//! injects a fault into a store (a PostgreSQL cluster) under write load, measures downtime and data
-//! loss, and cleans up afterwards. A *run* is one execution of a drill.
+//! injects a fault into a store under write load, measures downtime and data loss, and cleans up
+//! afterwards. A *run* is one execution of a drill.
 //!
 //! Only one run is active in the Kubernetes cluster at a time. It is a single task from preparation
 //! through cleanup. Every run ends with the same cleanup, after which a separate task saves its

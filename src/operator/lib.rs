@@ -1,14 +1,19 @@
 //! Domicile's Kubernetes operator, run as `domicile operator`. It runs highly available PostgreSQL
 //! clusters for personal data, and keeps that data in permitted regions.
 //!
-//! - [`topology`]: Regions (named locations), residency policies and node locations
-//! - [`store`]: the controller for `PrivacyDataStore`, a *store*: one PostgreSQL cluster
-//! - [`workflow`]: the controller for `RightsWorkflow`, which processes data subjects' erasure and
-//!   access requests, and the autoscaling of its workers
-//! - [`backup`]: the `BackupLocation` controller and backup scheduling
-//! - [`drills`]: failover drills (chaos tests of a store) and their reports
-//! - [`coordination`]: the state that the operators of a multi-cluster store share
-//! - [`common`]: code that the controllers share
+//! The modules form layers, listed from the bottom up, and import only from lower ones:
+//!
+//! - [`common`]: code that the controllers share.
+//! - [`coordination`]: the state that the operators of a multi-cluster store share.
+//! - [`topology`]: node locations, *Regions* (named sets of nodes) and *residency policies*, which
+//!   list the Regions permitted for each kind of data.
+//! - [`store`]: a *store* (`PrivacyDataStore`) is one replicated PostgreSQL cluster, whose servers
+//!   are its *instances*. An *attestation* is a signed statement of where its data is located.
+//! - [`workflow`]: a *workflow* (`RightsWorkflow`) processes data subjects' requests. Its *gateways*
+//!   (an HTTPS API) and its *desk* (the web console) accept them into its *ledger*, a database in a
+//!   store. Its *workers*, one pool per region, execute them on its *targets*: the systems that hold
+//!   personal data.
+//! - [`backup`] and [`drills`]: backups and restores, and *drills* (chaos tests of a store).
 //!
 //! This file sets up the client, the caches, leader election and the health server. The operator
 //! never decides a failover and never holds personal data, and stores keep serving without it.

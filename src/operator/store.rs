@@ -1,5 +1,4 @@
-//! The operator's controller for `PrivacyDataStore` resources ("stores"), each of which is one
-//! replicated PostgreSQL cluster.
+//! The operator's controller for `PrivacyDataStore`.
 //!
 //! Each reconciliation runs these stages:
 //!

@@ -2,9 +2,6 @@
 //! cluster-scoped ones. The watches fill the shared caches of nodes, Regions, residency policies,
 //! stores and workflows.
 //!
-//! A `Region` is a named set of nodes, and a `ResidencyPolicy` lists the Regions permitted for each
-//! kind of data. A store is a PostgreSQL cluster, and a workflow processes privacy requests.
-//!
 //! The controller maintains the verified region label on nodes (which names the one Region that a
 //! node matches), the status of each `Region` and `ResidencyPolicy`, and the admission policy
 //! bindings that read those statuses. A Region or policy that cannot be parsed is treated as

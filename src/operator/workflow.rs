@@ -1,6 +1,4 @@
-//! The controller for `RightsWorkflow`. A *workflow* processes data subjects' erasure and access
-//! requests. Its gateways (an HTTPS API) and its optional desk (the web console) accept the
-//! requests, and its worker pods execute them. Its ledger is the database of privacy requests.
+//! The controller for `RightsWorkflow`.
 //!
 //! A reconciliation runs [`observe`] → [`plan`] (which starts with [`validate`]) → [`apply`] →
 //! [`report`]. Planning is pure, and the other phases call the API server. In the background,

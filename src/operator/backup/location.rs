@@ -5,7 +5,7 @@
 //! configuration, and writes a test object) and writes the resulting conditions ([`assessment`]). A
 //! healthy bucket gets a full probe every few minutes, and immediately if the location, its Region
 //! or its Secrets change, or if the credentials are rejected. An unresponsive bucket never blocks
-//! another location or a store (a PostgreSQL cluster).
+//! another location or a store.
 
 pub mod assessment;
 pub mod probe;

@@ -1,6 +1,5 @@
-//! The operator's Prometheus metrics for the backups and automated restore tests of each store
-//! (PostgreSQL cluster). In the metric names, `backup_trouble` means unhealthy backups, and `drill`
-//! means restore test.
+//! The operator's Prometheus metrics for the backups and automated restore tests of each store. In
+//! the metric names, `backup_trouble` means unhealthy backups, and `drill` means restore test.
 //!
 //! The values are computed from the stores' statuses at scrape time, so they always agree with
 //! `kubectl`. Only the leader exports them.

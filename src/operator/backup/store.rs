@@ -1,6 +1,5 @@
-//! The controller for the backups and restores of stores (replicated PostgreSQL clusters). A
-//! store's instances (its PostgreSQL pods) upload the backups; this controller configures and
-//! checks them.
+//! The controller for the backups and restores of stores. A store's instances upload the backups;
+//! this controller configures and checks them.
 //!
 //! A reconcile of a store with backups has these steps:
 //!
@@ -16,9 +15,9 @@
 //! 6. Write the status ([`health`], `cluster_health`, [`backup_status`]).
 //! 7. Delete expired backups and destroy their keys (`pruning`).
 //!
-//! [`restore`] bootstraps a store from a backup. It waits until the workflows (which execute
-//! erasure requests) also erase from the new store ([`target_adoption`]), and collects the records
-//! of past erasures that are not in the bucket yet ([`source_journal`]).
+//! [`restore`] bootstraps a store from a backup. It waits until the workflows also erase from the
+//! new store ([`target_adoption`]), and collects the records of past erasures that are not in the
+//! bucket yet ([`source_journal`]).
 //!
 //! A slow bucket never blocks the store controller or the backups of another store.
 

@@ -1,5 +1,5 @@
-//! Issues and inspects the TLS certificates of a store (PostgreSQL cluster): its own CA, and the
-//! leaf certificates of its instances and their clients.
+//! Issues and inspects the TLS certificates of a store: its own CA, and the leaf certificates of
+//! its instances and their clients.
 //!
 //! This module decides when to renew a leaf certificate. The store controller's `rotation` module
 //! decides when to rotate the CA. Each store has its own CA, so its certificates are not valid at

@@ -1,6 +1,5 @@
 //! State and helpers that all of the operator's controllers share: the Kubernetes client, the
-//! caches of nodes, Regions (named locations) and residency policies, the API call timeout and the
-//! retry backoff.
+//! caches of nodes, Regions and residency policies, the API call timeout and the retry backoff.
 //!
 //! Every call that the operator makes to the API server goes through [`call_api`].
 

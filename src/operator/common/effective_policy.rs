@@ -1,7 +1,6 @@
 //! Computes the regions in which a store or workflow may keep data. Two policies must permit a
-//! region: the `ResidencyPolicy` that the resource references, and the policy of its namespace. A
-//! store is a PostgreSQL cluster, and a workflow processes privacy requests. Also defines
-//! `Problem`, the reason and message of a failed condition.
+//! region: the `ResidencyPolicy` that the resource references, and the policy of its namespace.
+//! Also defines `Problem`, the reason and message of a failed condition.
 //!
 //! The checks run in this order: the referenced policy exists, the namespace may use it, and it
 //! permits no more than the namespace's policy. Violations use the same messages as admission.

@@ -2,8 +2,7 @@
 //! the documents describe.
 //!
 //! An *envelope* is one JSON document with the operator's signature. Envelopes hold attestations of
-//! where a database's data was stored, reports of failover drills (chaos tests), or checkpoints of
-//! an audit log.
+//! where a database's data was stored, reports of failover drills, or checkpoints of an audit log.
 //!
 //! Each envelope is stored under its sequence number, next to the public keys that verify it. Every
 //! write carries the `resourceVersion` that was read, so a concurrent write is never overwritten.

@@ -1,5 +1,5 @@
 //! Resolves the hosts through which the operator and the pods of a `RightsWorkflow` reach a
-//! database in a store (PostgreSQL cluster).
+//! database in a store.
 
 use kube::ResourceExt;
 

@@ -1,6 +1,6 @@
-//! Cleans up after one run of a failover drill, however the run ended. A drill is a chaos test of a
-//! store (a PostgreSQL cluster). Cleanup removes the run's client pod, Secrets, NetworkPolicy,
-//! scratch database and shadow workflow (a temporary copy of a `RightsWorkflow`).
+//! Cleans up after one run of a failover drill, however the run ended. Cleanup removes the run's
+//! client pod, Secrets, NetworkPolicy, scratch database and shadow workflow (a temporary copy of a
+//! `RightsWorkflow`).
 //!
 //! A run requests its database, a switchover or a freeze by patching the store's status or
 //! annotations. This module applies those patches, and withdraws them during cleanup.

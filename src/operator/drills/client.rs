@@ -1,6 +1,6 @@
-//! The operator's connection to the client pod of a failover drill (a chaos test of a PostgreSQL
-//! cluster). That pod generates write load and measures downtime. This module sends it the
-//! heartbeats that keep it running, and fetches its measurements.
+//! The operator's connection to the client pod of a failover drill. That pod generates write load
+//! and measures downtime. This module sends it the heartbeats that keep it running, and fetches its
+//! measurements.
 //!
 //! The heartbeats keep their own interval, regardless of how slow the Kubernetes API server is.
 

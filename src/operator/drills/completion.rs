@@ -1,7 +1,6 @@
 //! Completes one run of a failover drill, regardless of why the run ended, and publishes its
-//! verdict, such as `Passed` or `Failed`. A drill is a chaos test of a store: one replicated
-//! PostgreSQL cluster. In the status and the report, `broken` is the primary that received the
-//! fault, and `proved_at` the end of the last run that passed or failed.
+//! verdict, such as `Passed` or `Failed`. In the status and the report, `broken` is the primary
+//! that received the fault, and `proved_at` the end of the last run that passed or failed.
 //!
 //! The order is fixed: read the measurements, clean up, save the report, write the final status,
 //! and remove the finalizer. The next drill can start right after the cleanup. It need not wait for

@@ -1,5 +1,5 @@
-//! Starts a new run of a failover drill, or the cleanup of an interrupted run. A drill is a chaos
-//! test of a PostgreSQL cluster. The controller's queue selects the drill.
+//! Starts a new run of a failover drill, or the cleanup of an interrupted run. The controller's
+//! queue selects the drill.
 //!
 //! Either way, the run finishes through [`completion`]. A run that another operator process started
 //! is never resumed.

@@ -1,5 +1,5 @@
 //! Injects the fault of a failover drill: kills the primary's pod, requests a switchover, or
-//! freezes instances. A drill is a chaos test of a store: one replicated PostgreSQL cluster.
+//! freezes instances.
 //!
 //! The injection has three steps: check the drill's preconditions again, record the current primary
 //! (the *victim*) in the drill's status, and inject the fault. If either of the first two steps

@@ -1,6 +1,5 @@
 //! The operator's Prometheus metrics for failover drills: whether a drill is running or overdue,
-//! and the age and verdict of its latest run. A drill is a chaos test of a store: one replicated
-//! PostgreSQL cluster.
+//! and the age and verdict of its latest run.
 //!
 //! The values are computed from the drills' statuses at scrape time, so they always agree with
 //! `kubectl`. Only the leader exports them.

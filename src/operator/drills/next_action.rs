@@ -1,9 +1,8 @@
 //! Decides the controller's next action for a failover drill: idle, start a run, or clean up after
-//! a run. The inputs are the drill's spec and status. A drill is a chaos test of a PostgreSQL
-//! cluster, run once or on a schedule.
+//! a run. The inputs are the drill's spec and status.
 //!
 //! Cleanup takes precedence over suspension, and suspension over starting a run. The state of the
-//! PostgreSQL cluster is not considered here. Performs no I/O.
+//! store is not considered here. Performs no I/O.
 
 use domicile_api::failover_drill::DrillPhase;
 use domicile_api::{FailoverDrill, labels};

@@ -1,6 +1,5 @@
 //! Builds the manifests for one run of a failover drill: the client pod, its NetworkPolicy, and
-//! their common metadata. A drill is a chaos test of a store (a PostgreSQL cluster). The client pod
-//! generates write load and measures downtime.
+//! their common metadata. The client pod generates write load and measures downtime.
 //!
 //! The client gets no Kubernetes API credentials and no access to application data. Performs no
 //! I/O.

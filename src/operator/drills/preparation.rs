@@ -1,6 +1,6 @@
 //! Prepares one run of a failover drill before its fault is injected: requests a scratch database
 //! from the store, issues a certificate, and creates and connects to the client pod that generates
-//! write load. A drill is a chaos test of a store: one replicated PostgreSQL cluster.
+//! write load.
 //!
 //! The finalizer and the run's name are written before anything is created. Private keys are never
 //! logged or cached.

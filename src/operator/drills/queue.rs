@@ -1,6 +1,5 @@
 //! Selects the next failover drill to run, and writes to the other drills' statuses what they are
-//! waiting for. Only one drill may run in the Kubernetes cluster at a time. A drill is a chaos test
-//! of a store (a PostgreSQL cluster).
+//! waiting for. Only one drill may run in the Kubernetes cluster at a time.
 //!
 //! Runs that another operator process started are cleaned up first. Next comes the drill that has
 //! been due the longest, among those whose preconditions hold. This module never injects a fault.

@@ -1,5 +1,5 @@
-//! Stores the reports of a failover drill (a chaos test of a PostgreSQL cluster), one per run, as a
-//! hash chain of signed records in the ConfigMap `DRILL-reports`.
+//! Stores the reports of a failover drill, one per run, as a hash chain of signed records in the
+//! ConfigMap `DRILL-reports`.
 //!
 //! The ConfigMap has no owner reference, so it outlives the drill, and a new drill of the same name
 //! continues the chain. [`domicile_rules::drill::reports`] defines how records are linked.

@@ -1,7 +1,7 @@
-//! Executes one run of a failover drill, which is a chaos test of a store (a PostgreSQL cluster):
-//! starts a client pod that generates write load, injects the fault, waits for the failover, and
-//! has the client check that no acknowledged commit was lost. A drill that names a workflow also
-//! sends synthetic erasure requests to a temporary copy of it, the *shadow workflow*.
+//! Executes one run of a failover drill: starts a client pod that generates write load, injects the
+//! fault, waits for the failover, and has the client check that no acknowledged commit was lost. A
+//! drill that names a workflow also sends synthetic erasure requests to a temporary copy of it, the
+//! *shadow workflow*.
 //!
 //! A run can be aborted at any stage, and always finishes through [`super::completion`]. It never
 //! injects a fault that the store would not survive.

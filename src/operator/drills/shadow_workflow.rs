@@ -1,13 +1,12 @@
-//! Creates the *shadow workflow* of a failover drill: a temporary copy of a `RightsWorkflow`. A
-//! drill is a chaos test of a PostgreSQL cluster. The copy executes erasure requests for synthetic
-//! data subjects, to test that requests survive the fault.
+//! Creates the *shadow workflow* of a failover drill: a temporary copy of a `RightsWorkflow`. The
+//! copy executes erasure requests for synthetic data subjects, to test that requests survive the
+//! fault.
 //!
-//! The copy has the same privacy laws, limits, gateways (intake API), workers and regions as the
-//! original. Its ledger, the database of privacy requests, is in the same PostgreSQL cluster. The
-//! copy erases from one target only: the table of synthetic data subjects in the drill's scratch
-//! database. It never references the original's targets or their Secrets. The drill does not start
-//! until the copy accepts requests. Other code recognizes the copy with
-//! `RightsWorkflow::is_shadow`.
+//! The copy has the same privacy laws, limits, gateways, workers and regions as the original. Its
+//! ledger is in the tested store. The copy erases from one target only: the table of synthetic data
+//! subjects in the drill's scratch database. It never references the original's targets or their
+//! Secrets. The drill does not start until the copy accepts requests. Other code recognizes the
+//! copy with `RightsWorkflow::is_shadow`.
 
 use std::collections::BTreeSet;
 

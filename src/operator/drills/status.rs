@@ -1,5 +1,5 @@
-//! Writes the status of a `FailoverDrill` (a chaos test of a PostgreSQL cluster) and derives its
-//! `Ended` condition, whose reason is the verdict of the last run.
+//! Writes the status of a `FailoverDrill` and derives its `Ended` condition, whose reason is the
+//! verdict of the last run.
 //!
 //! An unchanged status is not written, and a write never applies to a recreated drill of the same
 //! name.

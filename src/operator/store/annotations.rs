@@ -1,5 +1,5 @@
-//! Removes the request annotations of a store (PostgreSQL cluster) once they are fulfilled or
-//! cannot be fulfilled. Users make two such requests:
+//! Removes the request annotations of a store once they are fulfilled or cannot be fulfilled. Users
+//! make two such requests:
 //!
 //! - `domicile.dev/promote` requests a switchover.
 //! - `domicile.dev/accept-data-loss` promotes an instance without a quorum.

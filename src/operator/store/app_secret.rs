@@ -1,5 +1,5 @@
-//! Builds and validates the Secret with which applications connect to a store (PostgreSQL cluster):
-//! credentials, hosts and connection URIs.
+//! Builds and validates the Secret with which applications connect to a store: credentials, hosts
+//! and connection URIs.
 //!
 //! This module is pure. It never generates a password and never includes one in a hash.
 

@@ -1,5 +1,5 @@
-//! Executes, in order, the steps that the operator has planned for one reconciliation of a store
-//! (PostgreSQL cluster). Each step is a write to the Kubernetes API.
+//! Executes, in order, the steps that the operator has planned for one reconciliation of a store.
+//! Each step is a write to the Kubernetes API.
 //!
 //! All writes to a store's child objects happen here. The submodule `secrets` has the writes that
 //! need private keys or randomness. This module makes no planning decisions, always deletes with a

@@ -1,5 +1,5 @@
 //! Computes the operator's part of a store's status: conditions, instance counts and instance
-//! locations. A store is one replicated PostgreSQL cluster.
+//! locations.
 //!
 //! - `ready`: the `Ready`, `Reconciling` and `Stalled` conditions
 //! - `available`: the `Available` and `Durable` conditions

@@ -1,6 +1,6 @@
-//! Writes residency attestations for a store (PostgreSQL cluster): signed statements, for auditors,
-//! of the regions in which the operator observed its data. One is written when the observed state
-//! changes, and at least hourly.
+//! Writes residency attestations for a store: signed statements, for auditors, of the regions in
+//! which the operator observed its data. One is written when the observed state changes, and at
+//! least hourly.
 //!
 //! Attestations form a hash chain in the ConfigMap `STORE-attestations`; `residency::attestation`
 //! defines their content.

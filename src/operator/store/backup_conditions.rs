@@ -1,5 +1,5 @@
-//! Derives the `BackedUp` condition of a store (a replicated PostgreSQL cluster). During a restore,
-//! also derives the store's Ready, Reconciling and Stalled conditions.
+//! Derives the `BackedUp` condition of a store. During a restore, also derives the store's Ready,
+//! Reconciling and Stalled conditions.
 //!
 //! The only input is the store itself: the backup controller writes its findings to
 //! `status.backup`, so the store controller never has to contact the bucket. Performs no I/O.

@@ -1,5 +1,5 @@
 //! Builds the desired Kubernetes objects of a store: pods, PVCs, Services, RBAC objects,
-//! NetworkPolicies and the PodDisruptionBudget. A store is one replicated PostgreSQL cluster.
+//! NetworkPolicies and the PodDisruptionBudget.
 //!
 //! A `SlotAssignment` gives an instance's number (its slot, the N in `STORE-N`), region and zone.
 //!

@@ -1,6 +1,6 @@
-//! Plans the rotation of the CA that signs the TLS certificates of a store (PostgreSQL cluster),
-//! without locking out any instance or client, and computes the `Certified` condition. In
-//! annotation and event names, `authority` means this CA.
+//! Plans the rotation of the CA that signs the TLS certificates of a store, without locking out any
+//! instance or client, and computes the `Certified` condition. In annotation and event names,
+//! `authority` means this CA.
 //!
 //! A rotation has three stages:
 //!

@@ -1,5 +1,5 @@
-//! Lists the kinds of Kubernetes objects that the operator creates for a store (PostgreSQL
-//! cluster), other than pods, PVCs and Secrets.
+//! Lists the kinds of Kubernetes objects that the operator creates for a store, other than pods,
+//! PVCs and Secrets.
 
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::{ConfigMap, Service, ServiceAccount};

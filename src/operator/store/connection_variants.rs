@@ -1,5 +1,5 @@
-//! Builds the connection Secrets for clients that reach a store (PostgreSQL cluster) through
-//! PgBouncer or from outside the Kubernetes cluster.
+//! Builds the connection Secrets for clients that reach a store through PgBouncer or from outside
+//! the Kubernetes cluster.
 //!
 //! These Secrets have the same role and password as the application Secret, but different hosts.
 

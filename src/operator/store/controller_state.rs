@@ -1,5 +1,5 @@
-//! Holds the in-memory state that the operator's controller for stores (PostgreSQL clusters) keeps
-//! between reconciliations.
+//! Holds the in-memory state that the operator's controller for stores keeps between
+//! reconciliations.
 //!
 //! All of it may be lost on a restart, because the next operator process recovers it from the
 //! cluster.

@@ -1,5 +1,5 @@
-//! Computes the `Declared` condition of a store (PostgreSQL cluster): whether the databases, roles
-//! and extensions that its spec declares exist. The primary creates them.
+//! Computes the `Declared` condition of a store: whether the databases, roles and extensions that
+//! its spec declares exist. The primary creates them.
 //!
 //! The result is based on the primary's report and also feeds into the `Ready` condition. It never
 //! causes a pod replacement or delays other steps.

@@ -1,5 +1,5 @@
 //! Derives the spec that the operator reconciles toward from the spec that the user wrote for a
-//! store. A store is one replicated PostgreSQL cluster.
+//! store.
 //!
 //! The operator overrides the spec in two cases: it keeps the running image if the requested one is
 //! incompatible, and it adds an instance during a node drain. Neither is written to the API server.

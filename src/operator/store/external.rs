@@ -1,5 +1,5 @@
 //! Builds the Services through which clients outside the Kubernetes cluster reach the instances of
-//! a store (PostgreSQL cluster), and checks that the Services have addresses.
+//! a store, and checks that the Services have addresses.
 //!
 //! Instances are exposed only if the store requests it. The operator never chooses a load balancer
 //! type, because the default is public in most clouds.

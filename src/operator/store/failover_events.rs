@@ -1,5 +1,5 @@
-//! Builds the Kubernetes event for a failover or switchover of a store (PostgreSQL cluster), with
-//! the new primary, the reason and the time of each phase.
+//! Builds the Kubernetes event for a failover or switchover of a store, with the new primary, the
+//! reason and the time of each phase.
 //!
 //! Each failover is reported once: the event name contains the term (election number, as in Raft),
 //! and a failover whose event may already have expired is not reported.

@@ -1,5 +1,5 @@
-//! Chooses the first primary of a new store (PostgreSQL cluster), which may adopt the PVCs of a
-//! deleted one. The instances elect all later primaries themselves.
+//! Chooses the first primary of a new store, which may adopt the PVCs of a deleted one. The
+//! instances elect all later primaries themselves.
 //!
 //! The operator never guesses which of several volumes has the latest data, and never chooses a
 //! region in which the residency policy does not permit a primary.

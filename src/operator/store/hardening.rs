@@ -1,5 +1,5 @@
-//! Computes the `Hardened` condition of a store (PostgreSQL cluster): whether a known vulnerability,
-//! or something that is kept for compatibility, weakens its access boundaries.
+//! Computes the `Hardened` condition of a store: whether a known vulnerability, or something that
+//! is kept for compatibility, weakens its access boundaries.
 //!
 //! The condition does not affect `Ready`, because the store works.
 

@@ -1,5 +1,5 @@
 //! Detects a `spec.postgres.image` whose PostgreSQL major version does not match the existing data
-//! of a store (PostgreSQL cluster).
+//! of a store.
 //!
 //! An instance cannot start with such an image, so the store keeps its current image and reports
 //! the problem instead of replacing more pods. The version is taken from the image tag or, failing

@@ -1,5 +1,5 @@
-//! Matches each desired instance (PostgreSQL server) of a `PrivacyDataStore` with its existing pod
-//! and PVC, for planning a reconciliation.
+//! Matches each desired instance of a `PrivacyDataStore` with its existing pod and PVC, for
+//! planning a reconciliation.
 
 use std::cell::OnceCell;
 

@@ -1,5 +1,5 @@
-//! Plans the creation, maintenance and rolling replacement of the instances of a store (PostgreSQL
-//! cluster): their certificates, PVCs and pods. `removal` plans their removal.
+//! Plans the creation, maintenance and rolling replacement of the instances of a store: their
+//! certificates, PVCs and pods. `removal` plans their removal.
 //!
 //! The primary's pod is never deleted while its PVC is terminating, and no instance is created in a
 //! region that the store's residency policy does not permit.

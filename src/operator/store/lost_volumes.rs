@@ -1,5 +1,5 @@
-//! Detects the volumes of a store (PostgreSQL cluster) whose node or PersistentVolume no longer
-//! exists, and plans to re-clone their instances from the primary.
+//! Detects the volumes of a store whose node or PersistentVolume no longer exists, and plans to
+//! re-clone their instances from the primary.
 //!
 //! An unreachable volume may still be the last good copy. The primary's volume is therefore never
 //! deleted. A standby's volume is deleted only if the remaining instances hold every commit.

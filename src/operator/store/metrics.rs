@@ -1,4 +1,4 @@
-//! Exports the operator's Prometheus gauges for each store (PostgreSQL cluster):
+//! Exports the operator's Prometheus gauges for each store:
 //!
 //! - `store_instances_wanted`: the desired instances
 //! - `store_instances_ready`: the ready instances

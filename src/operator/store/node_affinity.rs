@@ -1,5 +1,5 @@
 //! Builds the scheduling affinity that keeps each PostgreSQL pod of a `PrivacyDataStore` in its
-//! assigned `Region` (a resource that defines a location by its nodes).
+//! assigned `Region`.
 //!
 //! A node must have the labels that the Region requires. It must also have the *verified region
 //! label*, which the operator sets once it has determined the node's Region. If the required labels

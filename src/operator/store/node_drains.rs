@@ -1,4 +1,4 @@
-//! Detects which nodes of a store (PostgreSQL cluster) are being drained, or are waiting to be.
+//! Detects which nodes of a store are being drained, or are waiting to be.
 //!
 //! The PodDisruptionBudget (PDB) of some stores allows no eviction until the operator has detected
 //! a drain. `kubectl drain` and managed node upgrades cordon the node, whereas node autoscalers

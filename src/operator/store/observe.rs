@@ -1,5 +1,5 @@
-//! Reads everything that the operator needs to plan one reconciliation of a store (a
-//! `PrivacyDataStore`: one replicated PostgreSQL cluster) into a plain struct.
+//! Reads everything that the operator needs to plan one reconciliation of a store into a plain
+//! struct.
 //!
 //! Nodes, Regions and policies always come from the watch caches. [`Freshness`] selects the source
 //! of the other objects. Secrets that the spec references are not watched, and are always read live.

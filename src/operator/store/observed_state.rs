@@ -1,6 +1,6 @@
-//! Defines the snapshot of a store (PostgreSQL cluster) and its environment from which the operator
-//! plans a reconciliation. The fields are grouped by topic, so that each phase of the plan takes
-//! only the groups that it needs.
+//! Defines the snapshot of a store and its environment from which the operator plans a
+//! reconciliation. The fields are grouped by topic, so that each phase of the plan takes only the
+//! groups that it needs.
 //!
 //! The state contains no keys or passwords, only whether they exist and when they expire.
 

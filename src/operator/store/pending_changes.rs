@@ -1,5 +1,5 @@
-//! Determines which spec changes a serving instance of a store (PostgreSQL cluster) has not applied
-//! yet, and whether the operator must replace its pod for them.
+//! Determines which spec changes a serving instance of a store has not applied yet, and whether the
+//! operator must replace its pod for them.
 //!
 //! If new parameters prevent PostgreSQL from starting on one instance, the other pods are not
 //! replaced for them.

@@ -1,5 +1,4 @@
-//! Computes the region and zone of each instance of a store (PostgreSQL cluster) from its spec, its
-//! PVCs and the nodes.
+//! Computes the region and zone of each instance of a store from its spec, its PVCs and the nodes.
 //!
 //! A slot is an instance's number, the N in `STORE-N`. The verified region label is the label that
 //! the operator sets on a node once it has determined the node's `Region`.

@@ -1,5 +1,5 @@
-//! Plans the steps and the status for one reconciliation of a store (PostgreSQL cluster). Each step
-//! is a write to the Kubernetes API.
+//! Plans the steps and the status for one reconciliation of a store. Each step is a write to the
+//! Kubernetes API.
 //!
 //! [`plan`] is a pure function of the observed state and the current time: it performs no I/O and
 //! uses no randomness. Once all steps have been applied and the store is observed again, it returns

@@ -1,5 +1,5 @@
-//! Computes the `PoolsFit` condition of a store (PostgreSQL cluster): whether the connections that
-//! its PgBouncer poolers can open stay below PostgreSQL's `max_connections`.
+//! Computes the `PoolsFit` condition of a store: whether the connections that its PgBouncer poolers
+//! can open stay below PostgreSQL's `max_connections`.
 //!
 //! The condition does not affect `Ready`: oversized pools do no harm until they are all busy at the
 //! same time. A limit that Domicile's own connections exhaust does affect it.

@@ -1,5 +1,4 @@
-//! Builds the Kubernetes objects of the PgBouncer poolers of a store (PostgreSQL cluster) and
-//! checks their readiness.
+//! Builds the Kubernetes objects of the PgBouncer poolers of a store and checks their readiness.
 //!
 //! Rows pass through the poolers, so they run only in regions where the store's residency policy
 //! permits a standby. Their labels differ from those of the PostgreSQL instances, so that a pooler

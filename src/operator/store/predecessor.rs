@@ -1,6 +1,5 @@
-//! Detects the objects that a new store (PostgreSQL cluster) finds left over from its predecessor,
-//! a deleted store of the same name. Kubernetes garbage-collects them only after the predecessor is
-//! gone.
+//! Detects the objects that a new store finds left over from its predecessor, a deleted store of
+//! the same name. Kubernetes garbage-collects them only after the predecessor is gone.
 //!
 //! A new store must not start on PVCs that are being deleted, or next to old pods that act as its
 //! instances.

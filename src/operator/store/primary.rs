@@ -1,5 +1,4 @@
-//! Determines the current primary of a store (PostgreSQL cluster) from the status that its
-//! instances report.
+//! Determines the current primary of a store from the status that its instances report.
 //!
 //! The operator chooses only the first primary of a store. After that, it records what the
 //! instances have elected. The term (election number, as in Raft) never decreases, and a missing

@@ -1,6 +1,6 @@
-//! Looks up facts in the status of a store (PostgreSQL cluster): what an instance last reported,
-//! whether the database is initialized, and which instances are in the quorum. An instance is in
-//! the quorum if it votes in primary elections or is a synchronous standby.
+//! Looks up facts in the status of a store: what an instance last reported, whether the database is
+//! initialized, and which instances are in the quorum. An instance is in the quorum if it votes in
+//! primary elections or is a synchronous standby.
 
 use super::primary::{Leader, instance_name};
 use domicile_api::PrivacyDataStore;

@@ -1,7 +1,6 @@
-//! Gives the operator its view of the other Kubernetes clusters when a store (PostgreSQL cluster)
-//! spans several. `status.elsewhere` lists the instances in those clusters. Each Kubernetes cluster
-//! has a range of 100 instance numbers. The bootstrap cluster is the Kubernetes cluster that runs
-//! `initdb`.
+//! Gives the operator its view of the other Kubernetes clusters when a store spans several.
+//! `status.elsewhere` lists the instances in those clusters. Each Kubernetes cluster has a range of
+//! 100 instance numbers. The bootstrap cluster is the Kubernetes cluster that runs `initdb`.
 //!
 //! Each operator manages only the instances in its own cluster, and knows remote instances only
 //! from what the local ones report. It never creates, assesses or removes anything in another

@@ -1,5 +1,5 @@
-//! Plans the removal of the instances that the spec of a store (PostgreSQL cluster) no longer asks
-//! for, and the cleanup when a store is deleted.
+//! Plans the removal of the instances that the spec of a store no longer asks for, and the cleanup
+//! when a store is deleted.
 //!
 //! An instance is removed only after all remaining and new instances are ready and it has left the
 //! quorum (it is no longer a voter in primary elections or a synchronous standby). The primary is

@@ -1,5 +1,5 @@
-//! Writes the operator's part of the status of a store (PostgreSQL cluster), and emits Kubernetes
-//! events for condition changes.
+//! Writes the operator's part of the status of a store, and emits Kubernetes events for condition
+//! changes.
 //!
 //! An unchanged status is not written, so a failing store does not cause a hot loop and an idle
 //! store causes no API writes. The fields that instances report about themselves are never written

@@ -1,6 +1,6 @@
-//! Enforces the residency policy of one store (PostgreSQL cluster). It plans the eviction of
-//! instances, and the deletion of volumes, in regions that the policy forbids. `detection` finds
-//! these violations, and `reporting` turns them into the `Resident` condition and metrics.
+//! Enforces the residency policy of one store. It plans the eviction of instances, and the deletion
+//! of volumes, in regions that the policy forbids. `detection` finds these violations, and
+//! `reporting` turns them into the `Resident` condition and metrics.
 //!
 //! Enforcement proceeds in this order:
 //!

@@ -1,5 +1,5 @@
 //! Builds the init container that restores a backup into the volume of the first primary of a new
-//! store (PostgreSQL cluster) before PostgreSQL starts.
+//! store before PostgreSQL starts.
 //!
 //! This is the only container of a store that mounts the private backup keys and the restore
 //! request. It is excluded from the pod hash, so it never causes a restart after the restore has

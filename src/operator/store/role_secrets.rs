@@ -1,5 +1,5 @@
-//! Observes and plans the connection Secrets of the roles in `spec.roles` of a store (PostgreSQL
-//! cluster), and the Secret that passes their passwords to the instances.
+//! Observes and plans the connection Secrets of the roles in `spec.roles` of a store, and the
+//! Secret that passes their passwords to the instances.
 //!
 //! Passwords are only compared here and never become part of the observed state or the plan. A role
 //! with an unusable password blocks neither the store nor other roles.

@@ -1,6 +1,6 @@
-//! Reads the Secret that users apply in every Kubernetes cluster when a store (PostgreSQL cluster)
-//! spans several. `spec.sharedSecretRef` names the Secret. It holds the CA and a seed for
-//! passwords, and the next CA during a rotation.
+//! Reads the Secret that users apply in every Kubernetes cluster when a store spans several.
+//! `spec.sharedSecretRef` names the Secret. It holds the CA and a seed for passwords, and the next
+//! CA during a rotation.
 //!
 //! With it, each operator signs certificates with the same CA and derives the same role passwords,
 //! without contacting the others. The contents of the Secret are never logged.

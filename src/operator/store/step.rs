@@ -1,5 +1,5 @@
-//! Defines the steps of which the reconciliation plan of a store (PostgreSQL cluster) consists.
-//! Each is a write to the Kubernetes API, such as creating a pod or issuing a certificate.
+//! Defines the steps of which the reconciliation plan of a store consists. Each is a write to the
+//! Kubernetes API, such as creating a pod or issuing a certificate.
 //!
 //! A step is plain, printable data. `plan` produces steps and `apply` executes them.
 

@@ -1,5 +1,5 @@
-//! Rate-limits how many serving stores (PostgreSQL clusters) the operator stops for being in a
-//! region that their `ResidencyPolicy` forbids.
+//! Rate-limits how many serving stores the operator stops for being in a region that their
+//! `ResidencyPolicy` forbids.
 //!
 //! A controller that relabels every node, or a mistaken policy change, must not take down all
 //! databases of a cluster at once. The limit applies only to stops that cause an outage. If the

@@ -1,6 +1,5 @@
-//! Reconciles the PVCs of a store (PostgreSQL cluster) with `spec.storage`, and computes the
-//! `Provisioned` condition: whether every instance has a volume of the requested size and
-//! StorageClass.
+//! Reconciles the PVCs of a store with `spec.storage`, and computes the `Provisioned` condition:
+//! whether every instance has a volume of the requested size and StorageClass.
 //!
 //! A volume is never shrunk, and a volume that holds data is only ever expanded. A new volume is
 //! always large enough for the existing data.

@@ -1,5 +1,5 @@
-//! Selects the standby to propose as the new primary in a switchover of a store (PostgreSQL
-//! cluster), from its status alone.
+//! Selects the standby to propose as the new primary in a switchover of a store, from its status
+//! alone.
 //!
 //! The choice is only a proposal: the instances reject a switchover that is unsafe.
 

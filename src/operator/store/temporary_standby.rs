@@ -1,4 +1,4 @@
-//! Adds a temporary standby to a store (PostgreSQL cluster) so that a node can be drained.
+//! Adds a temporary standby to a store so that a node can be drained.
 //!
 //! In a two-instance store with `Required` durability, each commit needs both instances, so neither
 //! can be evicted. The operator therefore creates a third instance and marks its PVC with

@@ -1,7 +1,7 @@
-//! Decides how long instances of a store (PostgreSQL cluster) keep running after their region
-//! becomes forbidden. The cause can be a change to the residency policy, a Region or the
-//! namespace's residency label. Such instances are *tolerated*. An instance that itself moved to a
-//! forbidden region is never tolerated.
+//! Decides how long instances of a store keep running after their region becomes forbidden. The
+//! cause can be a change to the residency policy, a Region or the namespace's residency label. Such
+//! instances are *tolerated*. An instance that itself moved to a forbidden region is never
+//! tolerated.
 //!
 //! A primary switches over immediately if there is an eligible successor. Other instances keep
 //! running for a grace period, in which an administrator can correct a mistake, and are then

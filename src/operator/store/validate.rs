@@ -1,5 +1,5 @@
-//! Validates the spec of a store (PostgreSQL cluster) against its residency policy, before the
-//! operator plans a reconciliation. The policy lists the regions in which data is permitted.
+//! Validates the spec of a store against its residency policy, before the operator plans a
+//! reconciliation. The policy lists the regions in which data is permitted.
 //!
 //! In addition to the policy checks shared with `RightsWorkflow`s, this verifies that the policy
 //! permits the requested regions and that the StorageClass cannot place volumes outside them.

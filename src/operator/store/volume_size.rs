@@ -1,5 +1,5 @@
-//! Computes the desired size of the volumes of a store (PostgreSQL cluster): `spec.storage.size`,
-//! or more with automatic growth up to `spec.storage.growTo`.
+//! Computes the desired size of the volumes of a store: `spec.storage.size`, or more with automatic
+//! growth up to `spec.storage.growTo`.
 //!
 //! The primary reports the size that it needs, because only it knows how fast its volume fills.
 //! With `growTo` set, all volumes grow to the size of the largest one, because they hold the same

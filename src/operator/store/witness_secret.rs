@@ -1,6 +1,6 @@
-//! Builds the Secret that gives the instances of a store (PostgreSQL cluster) access to the
-//! bucket of its witness. The witness is a tie-breaking voter in primary elections. It holds no
-//! database data and keeps its state in that bucket.
+//! Builds the Secret that gives the instances of a store access to the bucket of its witness. The
+//! witness is a tie-breaking voter in primary elections. It holds no database data and keeps its
+//! state in that bucket.
 //!
 //! The directory in the bucket depends only on the namespace and the store name, so it is the same
 //! in every Kubernetes cluster. Credentials are never logged or reported.

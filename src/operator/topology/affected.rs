@@ -1,6 +1,5 @@
 //! Determines which stores and workflows the operator must reconcile after a change to stores or to
-//! the *topology*: the nodes, Regions and residency policies. A store is a PostgreSQL cluster, and
-//! a workflow processes privacy requests.
+//! the *topology*: the nodes, Regions and residency policies.
 //!
 //! Each object has a fingerprint (a hash) of the topology that affects it, so a node change
 //! triggers reconciliation only for the stores in its region. This is an optimization: every object

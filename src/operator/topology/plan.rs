@@ -1,7 +1,6 @@
 //! Plans the operator's writes to cluster-scoped objects: node labels, the status of each `Region`
-//! and `ResidencyPolicy`, and admission policy bindings. A Region is a named set of nodes, and a
-//! policy lists the Regions permitted for each kind of data. The statuses count the stores
-//! (PostgreSQL clusters) and workflows (processors of privacy requests) that use them.
+//! and `ResidencyPolicy`, and admission policy bindings. The statuses count the stores and
+//! workflows that use them.
 //!
 //! Planning is pure. The *verified region label*, on which pods are scheduled, names a node's
 //! Region only while the node's location is certain. The label is removed as soon as one of the

@@ -1,6 +1,6 @@
-//! Executes the plan that the operator made for a workflow (a `RightsWorkflow`, which processes
-//! privacy requests). Each step of the plan is one write to the Kubernetes API, such as creating a
-//! Deployment, issuing a certificate or adding an encryption key.
+//! Executes the plan that the operator made for a workflow. Each step of the plan is one write to
+//! the Kubernetes API, such as creating a Deployment, issuing a certificate or adding an encryption
+//! key.
 //!
 //! This module performs the plan's writes and all operations that need key material, but makes no
 //! decisions. It deletes only with a UID precondition and never adopts an object that does not

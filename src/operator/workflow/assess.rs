@@ -1,7 +1,6 @@
-//! Derives the status of a workflow (a `RightsWorkflow`, which processes privacy requests) from the
-//! observed state: its conditions, worker pools and backlog of open requests. The inputs include
-//! the pods of its gateways (the requests API), workers and desk (the web console), and the last
-//! read of its ledger (the database of requests).
+//! Derives the status of a workflow from the observed state: its conditions, worker pools and
+//! backlog of open requests. The inputs include the pods of its gateways, workers and desk, and the
+//! last read of its ledger.
 //!
 //! This module does no I/O. Messages contain no timestamps or request counts, so that an unchanged
 //! state yields identical messages and a busy ledger does not cause a status write per request.

@@ -1,7 +1,6 @@
 //! Signs the head of each workflow's audit log once a minute if it has new entries, which makes
-//! tampering detectable. A workflow processes privacy requests. Its audit log is a hash chain of
-//! users' actions on those requests. The log is kept in the workflow's ledger, the database of
-//! privacy requests.
+//! tampering detectable. The log is a hash chain of users' actions on privacy requests. It is
+//! kept in the workflow's ledger.
 //!
 //! A *checkpoint* is a signed head. The latest one is stored in the ConfigMap `WORKFLOW-record`,
 //! out of reach of an attacker who controls the ledger. Public names call the audit log "record".

@@ -1,6 +1,5 @@
-//! Polls the ledger (the PostgreSQL database of privacy requests) of each `RightsWorkflow` for its
-//! backlog of open requests, and provides the operator's connections to ledgers. A *store* is the
-//! PostgreSQL cluster that hosts a ledger.
+//! Polls the ledger of each `RightsWorkflow` for its backlog of open requests, and provides the
+//! operator's connections to ledgers.
 //!
 //! Polling runs in the background every few seconds, with a timeout, so that it does not block
 //! reconciliation. `cache` holds the latest result, which reconciliations use. A significant change

@@ -1,10 +1,9 @@
 //! Builds the desired Deployments, Services and supporting objects of a workflow's gateways,
-//! workers and desk. A workflow is a `RightsWorkflow`, which processes privacy requests. The
-//! gateway is the requests API, and the desk is the web console.
+//! workers and desk.
 //!
 //! The functions are pure and deterministic, and take validated input. Names, labels and
 //! annotations never contain secrets or personal data. Gateways never receive the credentials of
-//! targets (the systems to erase from), and workers never receive the gateway's certificate.
+//! targets, and workers never receive the gateway's certificate.
 //!
 //! - `deployments`: the Deployments of the gateways and the workers
 //! - `desk`: the objects of the desk

@@ -1,5 +1,5 @@
 //! The kinds of Kubernetes objects, other than Secrets, that the operator creates for a
-//! `RightsWorkflow`, which processes privacy requests.
+//! `RightsWorkflow`.
 
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;

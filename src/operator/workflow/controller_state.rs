@@ -1,5 +1,4 @@
-//! The in-memory state that the controller for `RightsWorkflow` (which processes privacy requests)
-//! shares with its background tasks.
+//! The in-memory state that the controller for `RightsWorkflow` shares with its background tasks.
 
 use std::sync::Arc;
 

@@ -1,7 +1,6 @@
 //! Derives the `RulesComplete` condition of a `RightsWorkflow`: whether its erasure rules cover all
-//! personal data in its targets (the systems to erase from). The input is the findings of the
-//! workers' coverage scans of the targets, as read from the ledger (the database of privacy
-//! requests).
+//! personal data in its targets. The input is the findings of the workers' coverage scans of the
+//! targets, as read from the ledger.
 //!
 //! An *omission* (a table or other part of a target that no rule covers) makes the condition false
 //! unless the spec accepts it. Advisory findings do not affect it. The `targets` module reports

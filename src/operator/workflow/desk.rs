@@ -1,5 +1,5 @@
 //! Checks that the desk's Secrets exist, and plans the daily rotation of the keys for its session
-//! cookies. The desk is the web console of a `RightsWorkflow`.
+//! cookies.
 //!
 //! This module does no I/O. [`super::build`] builds the desk's objects.
 

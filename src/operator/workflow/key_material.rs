@@ -1,7 +1,6 @@
 //! Generates, replaces and destroys the random keys in two Secrets of a `RightsWorkflow`: the keys
-//! for the identifiers in privacy requests, and the cookie keys of its desk (web console). Each
-//! Secret holds one hash key, and one encryption key per day. `epochs` is always a set of such
-//! days.
+//! for the identifiers in privacy requests, and the cookie keys of its desk. Each Secret holds one
+//! hash key, and one encryption key per day. `epochs` is always a set of such days.
 //!
 //! The `keys`, `lost_keys` and `desk` modules decide when to do so. A valid key is never
 //! overwritten, and no key is ever logged.

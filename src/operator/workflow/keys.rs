@@ -1,7 +1,6 @@
 //! Plans the lifecycle of the keys with which a `RightsWorkflow` protects data subjects'
-//! identifiers in its ledger (the database of privacy requests). There is one hash key, and one
-//! encryption key per day. The code calls such a day an *epoch*. A daily key is destroyed when no
-//! open request needs it.
+//! identifiers in its ledger. There is one hash key, and one encryption key per day. The code calls
+//! such a day an *epoch*. A daily key is destroyed when no open request needs it.
 //!
 //! A request's identifiers are readable only while the key of its submission day exists. Destroying
 //! that key therefore erases them from every standby, WAL segment and backup of the ledger at once.

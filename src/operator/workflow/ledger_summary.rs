@@ -1,9 +1,7 @@
-//! Defines `LedgerSummary`, what the `RightsWorkflow` controller knows of a ledger (the database of
-//! privacy requests), and `LedgerState`, which tracks whether that summary is still current after
-//! failed reads.
+//! Defines `LedgerSummary`, what the `RightsWorkflow` controller knows of a ledger, and
+//! `LedgerState`, which tracks whether that summary is still current after failed reads.
 //!
-//! A summary holds counts, the names of targets (the systems to erase from) and messages about
-//! them, and never personal data.
+//! A summary holds counts, the names of targets and messages about them, and never personal data.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,6 +1,6 @@
 //! Decides which Kubernetes cluster runs each worker pool of a `RightsWorkflow`, and which clusters
-//! access each target (system to erase from). A workflow spans the clusters of the store that holds
-//! its ledger. With a single-cluster ledger, everything is local.
+//! access each target. A workflow spans the clusters of the store that holds its ledger. With a
+//! single-cluster ledger, everything is local.
 //!
 //! This module is pure and uses only the manifests, so an outage never moves a pool or a target.
 

@@ -2,9 +2,9 @@
 //! plans new keys once an administrator accepts the loss. The administrator does so by annotating
 //! the workflow with a confirmation code.
 //!
-//! The gateways (the requests API) stop before the new keys are created, because they still encrypt
-//! with the old ones. The time of the loss is then taken from the clock of the ledger (the database
-//! of requests). Earlier requests that used a lost key are unreadable, and the workers close them.
+//! The gateways stop before the new keys are created, because they still encrypt with the old ones.
+//! The time of the loss is then taken from the clock of the ledger. Earlier requests that used a
+//! lost key are unreadable, and the workers close them.
 //!
 //! This module does no I/O. It never accepts a loss automatically, never applies an earlier
 //! confirmation code to a later loss, and never changes a valid key.

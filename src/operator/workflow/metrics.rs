@@ -1,6 +1,5 @@
-//! Exports the operator's Prometheus metrics on the autoscaling of workers: the pods that execute
-//! the privacy requests of a `RightsWorkflow`, in one pool per region. In the metrics, a *step* is
-//! the work for one request at one target (a system that holds personal data).
+//! Exports the operator's Prometheus metrics on the autoscaling of workers. In the metrics, a
+//! *step* is the work for one request at one target.
 //!
 //! Values come from the latest scaling decisions and are read at scrape time. Unknown values and
 //! deleted or paused workflows have no series. Label values are always names of Kubernetes objects.

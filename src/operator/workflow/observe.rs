@@ -1,14 +1,11 @@
 //! Reads everything that the operator needs to reconcile one workflow into a plain struct: its pods
-//! and other objects, the stores in its namespace, and the state of its ledger. A workflow is a
-//! `RightsWorkflow`, which processes privacy requests. A store is a PostgreSQL cluster, and the
-//! ledger is the database of requests.
+//! and other objects, the stores in its namespace, and the state of its ledger.
 //!
 //! Nodes, Regions and policies come from reflector caches, and the ledger state comes from
 //! `backlog`. The caller's `Reader` is the source of the workflow's own objects.
 //!
 //! This module never writes. From a user's Secret it keeps only the key names, never the values.
-//! The credentials of targets (the systems to erase from) go directly from their Secret to the
-//! worker pods.
+//! The credentials of targets go directly from their Secret to the worker pods.
 
 use k8s_openapi::api::core::v1::{Pod, Secret};
 use k8s_openapi::api::rbac::v1::ClusterRoleBinding;

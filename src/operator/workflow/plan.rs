@@ -1,11 +1,9 @@
-//! Plans the steps (writes to the Kubernetes API) that bring one workflow to its desired state. A
-//! workflow is a `RightsWorkflow`: it processes privacy requests with gateways (the requests API),
-//! workers, a desk (the web console) and a ledger (the database of requests).
+//! Plans the steps (writes to the Kubernetes API) that bring one workflow to its desired state.
 //!
 //! The steps have this order:
 //!
 //! 1. Stop pods in regions that the residency policy forbids (`residency`).
-//! 2. Request database privileges from the stores, which are PostgreSQL clusters (`access`).
+//! 2. Request database privileges from the stores (`access`).
 //! 3. Create keys (`request_keys`) and certificates (`certificates`), before pods mount them.
 //! 4. Create and update the Deployments and other objects, then delete obsolete ones (`children`).
 //! 5. Declare the workflow to the other Kubernetes clusters of its ledger (`shared_config`).

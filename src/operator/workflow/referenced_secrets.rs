@@ -1,5 +1,5 @@
 //! Lists the user-provided Secrets that a `RightsWorkflow` references, and describes their missing
-//! keys. They belong to its targets (the systems to erase from) and to its web console, the desk.
+//! keys. They belong to its targets and to its desk.
 //!
 //! This module does no I/O. Of the Secrets' values, it keeps only the user and database of
 //! PostgreSQL URLs.

@@ -1,5 +1,4 @@
-//! Writes the status of a workflow (a `RightsWorkflow`, which processes privacy requests), and
-//! records Kubernetes events for changes of its conditions.
+//! Writes the status of a workflow, and records Kubernetes events for changes of its conditions.
 //!
 //! An unchanged status is not written, and changes that only affect the counters of open requests
 //! (the backlog) are written at most twice a minute. This limits the load on the API server from a

@@ -1,6 +1,5 @@
 //! Autoscales the workers of each `RightsWorkflow`, so that its open privacy requests meet their
-//! legal deadlines. Workers are the pods that execute the requests, in one pool per region. The
-//! ledger is the database of requests.
+//! legal deadlines.
 //!
 //! - [`ledger_client`]: reads the backlog and receives notifications of new requests
 //! - [`domicile_rules::scaling`]: computes the desired worker counts, without I/O

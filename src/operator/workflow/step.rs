@@ -1,9 +1,7 @@
-//! Defines `Step`: one write to the Kubernetes API in the operator's plan for a workflow (a
-//! `RightsWorkflow`, which processes privacy requests). Steps are plain, printable data. `plan`
-//! produces them and `apply` executes them.
+//! Defines `Step`: one write to the Kubernetes API in the operator's plan for a workflow. Steps are
+//! plain, printable data. `plan` produces them and `apply` executes them.
 //!
-//! Here a *store* is a PostgreSQL cluster, the *gateway* is the workflow's requests API, the *desk*
-//! is its web console, and `epochs` are the days that daily keys belong to.
+//! `epochs` are the days that daily keys belong to.
 
 use jiff::Timestamp;
 use jiff::civil::Date;

@@ -1,10 +1,9 @@
 //! Collects the known issues that keep privacy requests from completing at the targets of a
-//! `RightsWorkflow` (the systems that it erases or exports personal data from), and derives the
-//! workflow's `TargetsReady` condition.
+//! `RightsWorkflow`, and derives the workflow's `TargetsReady` condition.
 //!
-//! Issues come from three sources: the referenced Secrets, the primaries of the referenced stores
-//! (PostgreSQL clusters), and the workers (the pods that execute requests). This module does no
-//! I/O, and sees only the key names of Secrets, never their values.
+//! Issues come from three sources: the referenced Secrets, the primaries of the referenced stores,
+//! and the workers. This module does no I/O, and sees only the key names of Secrets, never their
+//! values.
 
 use std::collections::BTreeSet;
 

@@ -1,12 +1,11 @@
 //! Validates the spec of a workflow against its residency policy and the stores that it references,
-//! and resolves the configuration file that its pods read. A workflow is a `RightsWorkflow`, which
-//! processes privacy requests. A store is one replicated PostgreSQL cluster.
+//! and resolves the configuration file that its pods read.
 //!
 //! Besides the checks that also apply to stores, this module verifies that:
 //!
-//! - the policy permits a gateway (the requests API), and the exports that it serves, in some region
+//! - the policy permits a gateway, and the exports that it serves, in some region
 //! - the policy permits workers in each pool's region
-//! - every target (system to erase from) has a worker pool that may access it
+//! - every target has a worker pool that may access it
 //! - the policies of the target stores permit the workflow's locations (`store_residency`)
 //!
 //! Validation does no I/O. If the spec requests any forbidden region, the operator stops creating

@@ -1,6 +1,6 @@
 //! Watches the Kubernetes child objects of each `RightsWorkflow`, so that the operator corrects an
 //! edit or a deletion immediately and not at the next resync. Also caches the Deployments of the
-//! workers (the pods that execute privacy requests) for the autoscaler.
+//! workers for the autoscaler.
 
 use futures::StreamExt;
 use k8s_openapi::api::apps::v1::{Deployment, DeploymentSpec};

@@ -1,6 +1,6 @@
-//! Derives the parts of the status of a `RightsWorkflow` that describe its workers (the pods that
-//! execute privacy requests): the pool in each region, and the `Scaled` and `DeadlinesFeasible`
-//! conditions, which report whether autoscaling works and whether legal deadlines can be met.
+//! Derives the parts of the status of a `RightsWorkflow` that describe its workers: the pool in
+//! each region, and the `Scaled` and `DeadlinesFeasible` conditions, which report whether
+//! autoscaling works and whether legal deadlines can be met.
 //!
 //! This module does no I/O. Counters that change with every read go in status fields and not in
 //! messages, so that an unchanged state yields identical messages.

@@ -1,6 +1,6 @@
 //! Derives the conditions of a `BackupLocation` (a bucket for backups) from the result of the
 //! operator's test of the bucket. The bucket is *resident* if it is verified to be in the Region
-//! (the geographic location) that the spec declares, and is not replicated.
+//! that the spec declares, and is not replicated.
 //!
 //! Google Cloud Storage does not report replication. Unless the spec declares that there is none,
 //! `Resident` is unknown for such a bucket, but the bucket is still used: stopping backups would

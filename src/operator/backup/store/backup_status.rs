@@ -1,6 +1,5 @@
-//! Writes the backup controller's part of the status of a store (PostgreSQL cluster).
-//! `status.backup` holds base backups, restorable time ranges and problems, and `status.restored`
-//! the result of a restore.
+//! Writes the backup controller's part of the status of a store. `status.backup` holds base
+//! backups, restorable time ranges and problems, and `status.restored` the result of a restore.
 //!
 //! The fields have their own field manager, so that this controller and the store controller never
 //! overwrite each other. An unchanged status is not written.

@@ -1,6 +1,6 @@
 //! Caches the listing of a store's backup directory between reconciles, and deletes expired backup
-//! objects. A store is a PostgreSQL cluster. The directory has one subdirectory for each lineage:
-//! one unforked WAL history with its base backups.
+//! objects. The directory has one subdirectory for each lineage: one unforked WAL history with its
+//! base backups.
 //!
 //! The whole directory is listed once an hour, after a base backup completes, and when the
 //! encryption keys change. In between, only new WAL objects are listed. Listings are summarized

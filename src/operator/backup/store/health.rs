@@ -1,7 +1,7 @@
-//! Diagnoses problems with the backups of a store (a PostgreSQL cluster), such as failing WAL
-//! archiving, a missing base backup, lost encryption keys or a failed restore test. The result
-//! appears in the store's `BackedUp` condition. In API names, `LOG_*` refers to the WAL archive,
-//! and `drill` to the restore test.
+//! Diagnoses problems with the backups of a store, such as failing WAL archiving, a missing base
+//! backup, lost encryption keys or a failed restore test. The result appears in the store's
+//! `BackedUp` condition. In API names, `LOG_*` refers to the WAL archive, and `drill` to the
+//! restore test.
 //!
 //! If there are several problems, the one that the user must fix first is reported. Performs no
 //! I/O.

@@ -1,6 +1,5 @@
-//! Computes what can be restored from a store's backups, and which objects have expired. A store is
-//! a PostgreSQL cluster, and the input is a listing of its directory in the backup bucket. Performs
-//! no I/O.
+//! Computes what can be restored from a store's backups, and which objects have expired. The input
+//! is a listing of its directory in the backup bucket. Performs no I/O.
 //!
 //! The directory has one subdirectory for each *lineage*: one unforked WAL history, with its base
 //! backups (uploaded in chunks) and its erasure journal (the erasures that a restore re-applies).

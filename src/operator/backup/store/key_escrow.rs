@@ -1,11 +1,10 @@
-//! Uploads copies of the encryption keys of a store (a PostgreSQL cluster) to its backup bucket,
-//! and deletes them when they expire. The copies (the *escrow*) are encrypted for an
-//! administrator's public key, `spec.backup.recoveryRecipient`.
+//! Uploads copies of the encryption keys of a store to its backup bucket, and deletes them when
+//! they expire. The copies (the *escrow*) are encrypted for an administrator's public key,
+//! `spec.backup.recoveryRecipient`.
 //!
-//! The escrow holds the store's backup keys. It also holds the keys of each workflow
-//! (`RightsWorkflow`) whose ledger, the database of privacy requests, is in the store. If the
-//! Kubernetes cluster is lost, an administrator needs these keys to decrypt the backups and execute
-//! the requests in them.
+//! The escrow holds the store's backup keys. It also holds the keys of each workflow whose ledger
+//! is in the store. If the Kubernetes cluster is lost, an administrator needs these keys to decrypt
+//! the backups and execute the requests in them.
 //!
 //! Each key is uploaded before anything that it decrypts. Losing a Secret does not delete the
 //! escrowed copies of its keys, because that is when they are needed.

@@ -1,6 +1,6 @@
-//! Generates and destroys the keys that encrypt the backups of a store (a PostgreSQL cluster).
-//! There is one key pair per day. The private keys are in the Secret `STORE-backup-keys`, and the
-//! instances encrypt with the public keys, which are called *recipients*.
+//! Generates and destroys the keys that encrypt the backups of a store. There is one key pair per
+//! day. The private keys are in the Secret `STORE-backup-keys`, and the instances encrypt with the
+//! public keys, which are called *recipients*.
 //!
 //! The Secret has no owner reference, because it must outlive the store. Deleting it makes the
 //! backups and all copies of them unreadable. If it is overwritten, for example with an old copy,

@@ -1,6 +1,6 @@
-//! Prepares and monitors the restore of a new store (a PostgreSQL cluster) from the backups of a
-//! *source* store. A container in the new store's first pod runs the restore. This module
-//! configures that container through the Secret `STORE-restore`, and reads its result.
+//! Prepares and monitors the restore of a new store from the backups of a *source* store. A
+//! container in the new store's first pod runs the restore. This module configures that container
+//! through the Secret `STORE-restore`, and reads its result.
 //!
 //! Erased personal data must stay erased, so the restore re-applies past erasures from the *erasure
 //! journal* in the bucket. The Secret carries the journal entries that are not uploaded yet.

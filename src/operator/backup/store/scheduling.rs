@@ -1,6 +1,6 @@
-//! Decides when the operator requests a base backup of a store (PostgreSQL cluster), and which
-//! instance takes it. The request is a `WantedBackup` in the store's status, and its ID is the time
-//! of the request. Performs no I/O.
+//! Decides when the operator requests a base backup of a store, and which instance takes it. The
+//! request is a `WantedBackup` in the store's status, and its ID is the time of the request.
+//! Performs no I/O.
 
 use domicile_api::privacy_data_store::{InstanceRole, InstanceStatus};
 use domicile_api::store_backup::WantedBackup;

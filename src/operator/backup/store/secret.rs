@@ -1,6 +1,6 @@
 //! Writes the Secrets that give a store's pods the configuration and credentials of the backup
-//! bucket. A store is a PostgreSQL cluster. To suspend uploads, this module removes the
-//! configuration and credentials from the Secret.
+//! bucket. To suspend uploads, this module removes the configuration and credentials from the
+//! Secret.
 //!
 //! Each Secret is owned by its store and is garbage-collected with it.
 

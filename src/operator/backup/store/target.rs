@@ -1,5 +1,5 @@
-//! Resolves the bucket to which a store (PostgreSQL cluster) uploads its backups, and checks that
-//! the store's residency policy permits that bucket.
+//! Resolves the bucket to which a store uploads its backups, and checks that the store's residency
+//! policy permits that bucket.
 //!
 //! The checks run in this order: the `BackupLocation` exists, the residency policy permits backups
 //! in its Region, and the bucket is verified to be in that Region. No bucket is passed to the

@@ -1,11 +1,10 @@
-//! Delays the restore of a new store (a PostgreSQL cluster) until erasure requests are certain to
-//! reach it. The restore re-applies only past erasures. Later ones are executed by the worker pods
-//! of a workflow (a `RightsWorkflow`), so the workers must know the store first.
+//! Delays the restore of a new store until erasure requests are certain to reach it. The restore
+//! re-applies only past erasures. Later ones are executed by the worker pods of a workflow, so the
+//! workers must know the store first.
 //!
-//! Here a *target* is a system that a workflow erases from, not a backup bucket. The workflow's
-//! ledger is the database of privacy requests. The workflow has *adopted* a target once the ledger
-//! requires every request to run there. The restore waits for each workflow that lists the new
-//! store as a target.
+//! Here a *target* is a system that a workflow erases from, not a backup bucket. The workflow has
+//! *adopted* a target once the ledger requires every request to run there. The restore waits for
+//! each workflow that lists the new store as a target.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! Executes the operator's reconciliation steps that write the Secrets of a store (PostgreSQL
-//! cluster): the CAs, the instance certificates and the connection credentials.
+//! Executes the operator's reconciliation steps that write the Secrets of a store: the CAs, the
+//! instance certificates and the connection credentials.
 //!
 //! These are the steps that need key material. Key material is never logged or kept beyond a call,
 //! and an existing password is never replaced with a generated one.

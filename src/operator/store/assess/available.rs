@@ -1,6 +1,6 @@
-//! Computes the `Available` and `Durable` conditions of a store (PostgreSQL cluster). It is
-//! available if it accepts writes, and durable if commits are replicated to enough synchronous
-//! standbys. The operator reports both even while reconciliation is on hold.
+//! Computes the `Available` and `Durable` conditions of a store. It is available if it accepts
+//! writes, and durable if commits are replicated to enough synchronous standbys. The operator
+//! reports both even while reconciliation is on hold.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,5 @@
-//! Computes the `FaultTolerant` condition of a store (PostgreSQL cluster): whether it would keep
-//! accepting writes after the loss of any one node or zone of this Kubernetes cluster.
+//! Computes the `FaultTolerant` condition of a store: whether it would keep accepting writes after
+//! the loss of any one node or zone of this Kubernetes cluster.
 //!
 //! The condition judges the placement, so it assumes that all other voters are healthy. It does not
 //! affect `Ready`, because a store on a single node can be what its user wants.

@@ -1,6 +1,6 @@
-//! Computes the operator's fields of each entry in `status.instances` of a store (PostgreSQL
-//! cluster): where the instance runs, whether it may become primary, and whether it is being
-//! removed. The instances report the other fields themselves.
+//! Computes the operator's fields of each entry in `status.instances` of a store: where the
+//! instance runs, whether it may become primary, and whether it is being removed. The instances
+//! report the other fields themselves.
 
 use kube::ResourceExt;
 

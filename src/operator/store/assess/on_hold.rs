@@ -1,5 +1,5 @@
-//! Computes the status of a store (PostgreSQL cluster) whose reconciliation by the operator is on
-//! hold: it is being deleted, is paused, or is waiting for a node or for user action.
+//! Computes the status of a store whose reconciliation by the operator is on hold: it is being
+//! deleted, is paused, or is waiting for a node or for user action.
 //!
 //! Previously recorded facts are preserved, because nothing is known to have changed them.
 

@@ -1,5 +1,5 @@
-//! Collects the issues that keep a store (PostgreSQL cluster) from matching its spec, and derives
-//! its `Ready`, `Reconciling` and `Stalled` status conditions from them.
+//! Collects the issues that keep a store from matching its spec, and derives its `Ready`,
+//! `Reconciling` and `Stalled` status conditions from them.
 
 use k8s_openapi::api::core::v1::Pod;
 

@@ -1,5 +1,5 @@
-//! Finds the PVCs that remain after instances were removed from a store (PostgreSQL cluster), and
-//! describes them for its status.
+//! Finds the PVCs that remain after instances were removed from a store, and describes them for its
+//! status.
 //!
 //! These volumes hold old data, including that of data subjects who are erased later. The message
 //! advises deleting them only while the store itself has all committed data.

@@ -1,5 +1,4 @@
-//! Converts the observed state of a store (PostgreSQL cluster) into the content of an attestation:
-//! a signed statement, for auditors, of the regions that hold its data.
+//! Converts the observed state of a store into the content of an attestation.
 //!
 //! This module also fetches the instance reports (the replication clients and slots of each
 //! PostgreSQL instance), which only attestations need. It never fails: a failed read is itself

@@ -1,5 +1,5 @@
-//! Exchanges the latest attestations between the Kubernetes clusters of a store (PostgreSQL
-//! cluster), so that an export from any cluster covers all of them.
+//! Exchanges the latest attestations between the Kubernetes clusters of a store, so that an export
+//! from any cluster covers all of them.
 //!
 //! Each operator declares its latest entry in the coordination database, and copies the others'
 //! entries into its own ConfigMap. Receiving an entry never causes a new one, so the clusters do

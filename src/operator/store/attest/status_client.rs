@@ -1,5 +1,5 @@
 //! Fetches a PostgreSQL instance's `/status` from its pod IP, with a time limit and a size limit.
-//! The operator uses it as evidence in attestations (signed statements of where data is located).
+//! The operator uses it as evidence in attestations.
 //!
 //! Like the kubelet's probes, this uses plain HTTP. The response is therefore unauthenticated, and
 //! attestations state that.

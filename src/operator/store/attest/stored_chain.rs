@@ -1,6 +1,5 @@
 //! Verifies, extends and prunes the hash chain of attestations in the ConfigMap
-//! `STORE-attestations`. An attestation is a signed statement of where the data of a PostgreSQL
-//! cluster is located.
+//! `STORE-attestations`.
 //!
 //! A *full* entry contains the attested content. While that content is unchanged, later entries
 //! only refer to the full one. The *tail* of a chain describes its last entry.

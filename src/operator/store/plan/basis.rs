@@ -1,6 +1,6 @@
 //! Makes the decisions on which every phase of a store's reconciliation plan depends: which
 //! instances violate its residency policy, where the instances are placed, and which one is the
-//! primary. A store is one replicated PostgreSQL cluster.
+//! primary.
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};

@@ -1,5 +1,5 @@
-//! Plans the objects that a store (PostgreSQL cluster) needs in addition to its pods and PVCs: RBAC
-//! objects, Services, PgBouncer poolers, the CA and the connection Secrets.
+//! Plans the objects that a store needs in addition to its pods and PVCs: RBAC objects, Services,
+//! PgBouncer poolers, the CA and the connection Secrets.
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;

@@ -1,6 +1,6 @@
-//! The phases that plan one reconciliation of a store (PostgreSQL cluster): initialize the store,
-//! fence instances in forbidden regions, create instances, maintain volumes, update pods, remove
-//! surplus instances, keep or delete PVCs, and report outcomes.
+//! The phases that plan one reconciliation of a store: initialize the store, fence instances in
+//! forbidden regions, create instances, maintain volumes, update pods, remove surplus instances,
+//! keep or delete PVCs, and report outcomes.
 //!
 //! They run in that order, and each appends its Kubernetes API writes to `steps`. The phases for
 //! child objects and CA rotation have modules of their own.

@@ -1,6 +1,5 @@
 //! Detects instances and volumes in a region that their `ResidencyPolicy` forbids, and unauthorized
-//! replication clients, for one store (PostgreSQL cluster). The status calls such clients
-//! `strangers`.
+//! replication clients, for one store. The status calls such clients `strangers`.
 //!
 //! Each instance and volume is classified as compliant, violating, temporarily tolerated, or in a
 //! location that cannot be verified. Performs no I/O.

@@ -1,7 +1,6 @@
-//! Reports the residency violations of a store (PostgreSQL cluster) as the `Resident` condition and
-//! as metrics. A violation is an instance or volume in a region that the `ResidencyPolicy` forbids.
-//! Also computes the token with which a user confirms that the violating instances are to be
-//! stopped.
+//! Reports the residency violations of a store as the `Resident` condition and as metrics. A
+//! violation is an instance or volume in a region that the `ResidencyPolicy` forbids. Also computes
+//! the token with which a user confirms that the violating instances are to be stopped.
 
 use std::collections::BTreeMap;
 

@@ -1,6 +1,6 @@
 //! Plans the ValidatingAdmissionPolicyBindings that enforce data residency. A namespace's label can
-//! name a `ResidencyPolicy` (the regions in which data may be kept). The API server then lets that
-//! namespace's pods be scheduled only to nodes that the ResidencyPolicy permits.
+//! name a `ResidencyPolicy`. The API server then lets that namespace's pods be scheduled only to
+//! nodes that the ResidencyPolicy permits.
 //!
 //! Two ValidatingAdmissionPolicies are installed with Domicile. The operator manages their
 //! bindings: one per ResidencyPolicy, and a *catch-all* that rejects all pods in namespaces that

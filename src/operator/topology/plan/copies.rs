@@ -1,7 +1,6 @@
-//! Summarizes where the primaries and standbys of all stores run. A store is a PostgreSQL cluster,
-//! and the API calls each primary or standby a *copy*. The summaries go into the status of each
-//! `Region` (a named set of nodes) and `ResidencyPolicy`, so that admission control can report
-//! which stores a change to either would affect.
+//! Summarizes where the primaries and standbys of all stores run. The API calls each primary or
+//! standby a *copy*. The summaries go into the status of each `Region` and `ResidencyPolicy`, so
+//! that admission control can report which stores a change to either would affect.
 //!
 //! The summaries are bounded, because an object is transferred in full on every change. Only copies
 //! on nodes that match exactly one Region are counted. Stores appear by namespace and name, never

@@ -1,5 +1,4 @@
-//! Caches the operator's latest read of each workflow's ledger. A workflow is a `RightsWorkflow`,
-//! and its ledger is the database of privacy requests.
+//! Caches the operator's latest read of each workflow's ledger.
 //!
 //! The cache also decides when the next poll is due, and when the next status write is due.
 

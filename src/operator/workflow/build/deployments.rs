@@ -1,6 +1,6 @@
 //! Builds the Deployments of a `RightsWorkflow`: one for its gateways, and one per region for its
 //! workers. Gateways serve the API for privacy requests, and workers execute the requests. Also
-//! provides the parts that the Deployment of the desk (the web console) shares with them.
+//! provides the parts that the Deployment of the desk shares with them.
 //!
 //! This module does no I/O. Node affinity combines the operator's verified region label (set on
 //! nodes that match exactly one `Region`) with the node labels that the Region specifies, so that a

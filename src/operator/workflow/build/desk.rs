@@ -1,9 +1,7 @@
-//! Builds the Deployment, Service and supporting objects of the desk: the web console in which
-//! staff handle the privacy requests of a `RightsWorkflow`.
+//! Builds the Deployment, Service and supporting objects of the desk of a `RightsWorkflow`.
 //!
-//! The desk runs in the regions that the residency policy permits for `Gateway` (the requests API).
-//! It never receives the credentials of targets (the systems to erase from), and its own secrets
-//! are never written to a ConfigMap.
+//! The desk runs in the regions that the residency policy permits for `Gateway`. It never receives
+//! the credentials of targets, and its own secrets are never written to a ConfigMap.
 
 use std::collections::BTreeMap;
 

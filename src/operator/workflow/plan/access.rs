@@ -1,9 +1,9 @@
-//! Plans the permissions of a `RightsWorkflow`, which processes privacy requests:
+//! Plans the permissions of a `RightsWorkflow`:
 //!
-//! - SQL privileges in the stores (PostgreSQL clusters) that it uses. It requests them with an
-//!   entry in each store's `status.rights`.
-//! - The ClusterRoleBindings that let its gateway (the requests API) and its desk (the web console)
-//!   authenticate and authorize users through the API server.
+//! - SQL privileges in the stores that it uses. It requests them with an entry in each store's
+//!   `status.rights`.
+//! - The ClusterRoleBindings that let its gateway and its desk authenticate and authorize users
+//!   through the API server.
 
 use kube::ResourceExt;
 

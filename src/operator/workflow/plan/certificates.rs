@@ -1,10 +1,8 @@
 //! Plans the TLS certificates of a `RightsWorkflow`: the PostgreSQL client certificates of its
-//! gateways, workers and desk, and the HTTPS certificates of the gateway and the desk. The gateway
-//! is the API for privacy requests, and the desk is the web console.
+//! gateways, workers and desk, and the HTTPS certificates of the gateway and the desk.
 //!
-//! The CA of a store (a PostgreSQL cluster) signs each certificate. Normally that is the store that
-//! holds the ledger, the database of privacy requests. Workers also get a client certificate from
-//! every other store that they erase from.
+//! The CA of a store signs each certificate. Normally that is the store that holds the ledger.
+//! Workers also get a client certificate from every other store that they erase from.
 
 use std::collections::BTreeSet;
 

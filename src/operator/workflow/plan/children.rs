@@ -1,5 +1,5 @@
 //! Plans the creation, update and deletion of the Deployments, Services and supporting objects of a
-//! `RightsWorkflow`, which processes privacy requests.
+//! `RightsWorkflow`.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,8 +1,8 @@
 //! Decides when a `RightsWorkflow` that is being deleted may be finalized, and plans the cleanup.
 //!
-//! The finalizer is not removed while the workflow's ledger (its database of privacy requests) has
-//! open requests, unless an administrator abandons them with an annotation. The *frontends*, which
-//! can submit new requests, are the gateways (the requests API) and the desk (the web console).
+//! The finalizer is not removed while the workflow's ledger has open requests, unless an
+//! administrator abandons them with an annotation. The *frontends*, which can submit new requests,
+//! are the gateways and the desk.
 //!
 //! A blocked deletion may be a mistake, so the frontends keep accepting requests. They stop once
 //! nothing blocks it, and the ledger is then read again. If that read finds a request, they restart.

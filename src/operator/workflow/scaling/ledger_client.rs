@@ -1,6 +1,5 @@
-//! The worker autoscaler's connection to the ledger (the PostgreSQL database of privacy requests)
-//! of one `RightsWorkflow`: reads the backlog of pending work, and receives notifications of new
-//! requests.
+//! The worker autoscaler's connection to the ledger of one `RightsWorkflow`: reads the backlog of
+//! pending work, and receives notifications of new requests.
 //!
 //! This module only sets up the operator's connection. [`demand`] implements the query.
 

@@ -1,7 +1,5 @@
 //! Explains, for events and the status of a `RightsWorkflow`, why the autoscaler chose a number of
-//! workers (the pods that execute privacy requests). In the messages, a *target* is a system that
-//! holds personal data, a *step* is the work for one request at one target, and the *ledger* is the
-//! database of requests.
+//! workers. In the messages, a *step* is the work for one request at one target.
 //!
 //! Explanations contain only names of targets and regions, counts and times, and never personal
 //! data.

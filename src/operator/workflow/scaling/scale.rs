@@ -1,5 +1,5 @@
-//! Applies the autoscaler's decision for one region's workers (the pods that execute privacy
-//! requests) by writing the replica count of their Deployment.
+//! Applies the autoscaler's decision for one region's workers by writing the replica count of their
+//! Deployment.
 //!
 //! A scale-down removes idle workers before busy ones. The write is conditional on the resource
 //! version, so it never overwrites a concurrent change.

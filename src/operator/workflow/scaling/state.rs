@@ -1,6 +1,6 @@
-//! Caches the autoscaler's latest decision on the number of workers (the pods that execute privacy
-//! requests) of each `RightsWorkflow`. The reconciler and the metrics read the cache, and an update
-//! reports whether the workflow's status must be rewritten.
+//! Caches the autoscaler's latest decision on the number of workers of each `RightsWorkflow`. The
+//! reconciler and the metrics read the cache, and an update reports whether the workflow's status
+//! must be rewritten.
 //!
 //! The cache holds no personal data.
 
