@@ -69,3 +69,9 @@ pub mod store_database;
 pub mod triggers;
 pub mod unparsable;
 pub mod work_queue;
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -21,7 +21,7 @@ pub mod poll;
 mod released;
 
 use std::collections::{BTreeSet, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use kube::ResourceExt;
@@ -29,6 +29,7 @@ use kube::runtime::reflector::ObjectRef;
 
 use self::connection::Connection;
 use crate::common::context::{Context, format_error};
+use crate::common::lock;
 use crate::coordination::local_cluster::{ClusterMismatchError, select_local_cluster};
 use domicile_api::PrivacyDataStore;
 use domicile_coordination::{ClusterView, Document, RecordError};
@@ -109,10 +110,6 @@ struct LatestRead {
     document: Option<Arc<Document>>,
     connected: BTreeSet<String>,
     error: Option<CoordinationError>,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Returns the store with the operator's cluster first in `spec.clusters`.

@@ -30,6 +30,7 @@ use std::time::Duration;
 use self::plan::admission_bindings;
 use self::reflector::{Change, strip_metadata};
 use super::common::context::{Context, call_api, node_facts, watch_config};
+use super::common::owned_objects::is_not_found;
 use super::common::references::ReferenceCaches;
 use super::common::triggers::{ReconcileTrigger, Triggers};
 use super::common::work_queue::{Priority, WorkQueue};
@@ -436,8 +437,4 @@ async fn execute_write(client: &Client, write: &plan::TopologyWrite) -> anyhow::
 
 fn is_forbidden(error: &anyhow::Error) -> bool {
     matches!(error.downcast_ref(), Some(kube::Error::Api(status)) if status.code == 403)
-}
-
-fn is_not_found(error: &anyhow::Error) -> bool {
-    matches!(error.downcast_ref(), Some(kube::Error::Api(status)) if status.is_not_found())
 }

@@ -80,6 +80,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::common::context::{Context, backoff, call_api, format_error};
+use super::common::metadata::is_paused;
 use super::common::owned_objects::{ApplyError, report_apply_error};
 use super::common::ownership::apply::delete_remaining_anchor;
 use super::common::reader::Reader;
@@ -219,7 +220,7 @@ async fn check_cached(
         return Ok(None);
     }
     if job.is_initial
-        && !scaling::is_paused(&observed.workflow)
+        && !is_paused(&*observed.workflow)
         && (matches!(observed.ledger, LedgerState::Unread)
             || observed.scaling.is_none()
             || observed.shared_view().is_some_and(|view| view.is_err()))

@@ -11,7 +11,7 @@ pub mod assessment;
 pub mod probe;
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use futures::StreamExt;
@@ -27,6 +27,7 @@ use tracing::Instrument as _;
 use super::BackupReconcileError;
 use crate::common::context::{Context, backoff, call_api, format_error, reconcile_span};
 use crate::common::events::readiness_event;
+use crate::common::lock;
 use crate::common::owned_objects::{is_conflict, is_not_found};
 use crate::common::status_patch::apply_status;
 use crate::common::triggers::ReconcileTrigger;
@@ -71,12 +72,6 @@ impl LocationController {
             ctx,
             last_probes: Mutex::default(),
         }
-    }
-
-    fn last_probes(&self) -> MutexGuard<'_, HashMap<String, LastProbe>> {
-        self.last_probes
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -141,7 +136,7 @@ pub async fn reconcile_location(
     let ctx = &controller.ctx;
     let uid = location.uid().unwrap_or_default();
     if location.metadata.deletion_timestamp.is_some() {
-        controller.last_probes().remove(&uid);
+        lock(&controller.last_probes).remove(&uid);
         return Ok(());
     }
     let regions = ctx.regions.state();
@@ -151,7 +146,7 @@ pub async fn reconcile_location(
     let region = region.map(AsRef::as_ref);
     let request = probe::prepare_probe(ctx, location, region).await?;
     let fingerprint = request.fingerprint();
-    let last = controller.last_probes().get(&uid).cloned();
+    let last = lock(&controller.last_probes).get(&uid).cloned();
     let unchanged = last
         .as_ref()
         .is_some_and(|last| last.fingerprint == fingerprint);
@@ -171,7 +166,7 @@ pub async fn reconcile_location(
         ready,
         writable,
     };
-    controller.last_probes().insert(uid, last_probe);
+    lock(&controller.last_probes).insert(uid, last_probe);
     Ok(())
 }
 

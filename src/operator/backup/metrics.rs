@@ -11,9 +11,10 @@ use domicile_rules::schedule::last_due;
 use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
 use prometheus_client::collector::Collector;
-use prometheus_client::encoding::{DescriptorEncoder, EncodeLabelSet};
+use prometheus_client::encoding::DescriptorEncoder;
 
 use crate::common::gauges::write_gauges;
+use crate::common::metrics::{StoreLabels, store_labels};
 use crate::common::references::SharedStoreCache;
 use crate::store::backup_conditions::restore_conditions;
 
@@ -28,19 +29,6 @@ impl fmt::Debug for BackupMetrics {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("BackupMetrics(..)")
     }
-}
-
-#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
-struct StoreLabels {
-    namespace: String,
-    store: String,
-}
-
-#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
-struct ReasonLabels {
-    namespace: String,
-    store: String,
-    reason: String,
 }
 
 /// The metric values of one store.
@@ -77,10 +65,7 @@ fn sample_store(store: &PrivacyDataStore, now: Timestamp) -> Option<BackupSample
         )
     });
     Some(BackupSample {
-        labels: StoreLabels {
-            namespace: store.namespace().unwrap_or_default(),
-            store: store.name_any(),
-        },
+        labels: store_labels(&store.namespace().unwrap_or_default(), &store.name_any()),
         // While a restore is pending, the reason describes the restore. No backup is at risk yet.
         reason: status
             .reason
@@ -106,14 +91,9 @@ impl Collector for BackupMetrics {
 }
 
 fn encode(samples: &[BackupSample], encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
-    let unhealthy = samples.iter().filter_map(|sample| {
-        let labels = ReasonLabels {
-            namespace: sample.labels.namespace.clone(),
-            store: sample.labels.store.clone(),
-            reason: sample.reason.clone()?,
-        };
-        Some((labels, 1))
-    });
+    let unhealthy = samples
+        .iter()
+        .filter_map(|s| Some((s.labels.with_reason(s.reason.clone()?), 1)));
     let help = "1 while the store's backups are unhealthy; the reason label gives the cause, as in the store's BackedUp condition";
     write_gauges(encoder, "backup_trouble", help, unhealthy)?;
     let ages = samples

@@ -46,7 +46,7 @@ pub mod target;
 pub mod target_adoption;
 
 use std::collections::{HashMap, HashSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
@@ -55,6 +55,8 @@ use kube::{Api, ResourceExt};
 
 use crate::common::context::{Context, backoff, call_api, format_error};
 use crate::common::effective_policy::Problem;
+use crate::common::lock;
+use crate::common::metadata::is_paused;
 use crate::common::owned_objects::{OwnedObjects, is_conflict};
 use crate::common::references::ReferenceCaches;
 use crate::common::work_queue::{ObjectKey, QueueConfig, Requeue, WorkQueue};
@@ -116,36 +118,20 @@ impl BackupController {
         }
     }
 
-    /// Takes a store's catalog out of the cache. The caller puts it back unless the reconcile
-    /// fails.
-    fn take_catalog(&self, uid: &str) -> BackupCatalog {
-        let mut catalogs = self.catalogs.lock().unwrap_or_else(PoisonError::into_inner);
-        catalogs.remove(uid).unwrap_or_default()
-    }
-
-    fn put_catalog(&self, uid: &str, catalog: BackupCatalog) {
-        let mut catalogs = self.catalogs.lock().unwrap_or_else(PoisonError::into_inner);
-        catalogs.insert(uid.to_owned(), catalog);
-    }
-
     /// Returns the keys that the store had in the last reconcile.
     fn cached_keys(&self, owned: &OwnedObjects<'_>) -> PrivateKeys {
-        let keys = self.keys.lock().unwrap_or_else(PoisonError::into_inner);
+        let keys = lock(&self.keys);
         let cache_key = format!("{}/{}", owned.namespace(), owned.name());
         keys.get(&cache_key).cloned().unwrap_or_default()
     }
 
     fn cache_keys(&self, owned: &OwnedObjects<'_>, private_keys: PrivateKeys) {
-        let mut keys = self.keys.lock().unwrap_or_else(PoisonError::into_inner);
-        keys.insert(
-            format!("{}/{}", owned.namespace(), owned.name()),
-            private_keys,
-        );
+        let cache_key = format!("{}/{}", owned.namespace(), owned.name());
+        lock(&self.keys).insert(cache_key, private_keys);
     }
 
     fn evict_keys(&self, namespace: &str, name: &str) {
-        let mut keys = self.keys.lock().unwrap_or_else(PoisonError::into_inner);
-        keys.remove(&format!("{namespace}/{name}"));
+        lock(&self.keys).remove(&format!("{namespace}/{name}"));
     }
 
     /// Drops the keys of a deleted store, which would survive the deletion of their Secret, and the
@@ -154,8 +140,7 @@ impl BackupController {
         self.evict_keys(namespace, name);
         let stores = self.references.stores.state();
         let uids: HashSet<_> = stores.iter().flat_map(|s| &s.metadata.uid).collect();
-        let mut catalogs = self.catalogs.lock().unwrap_or_else(PoisonError::into_inner);
-        catalogs.retain(|uid, _| uids.contains(uid));
+        lock(&self.catalogs).retain(|uid, _| uids.contains(uid));
     }
 }
 
@@ -170,11 +155,6 @@ pub async fn run(controller: Arc<BackupController>, queue: WorkQueue) {
             }
         })
         .await;
-}
-
-fn is_paused(store: &PrivacyDataStore) -> bool {
-    let value = store.annotations().get(labels::PAUSE_RECONCILIATION);
-    value.is_some_and(|value| value == "true")
 }
 
 /// Stops the uploads and the restore test of a paused store if its namespace's policy forbids them.
@@ -235,7 +215,7 @@ async fn reconcile(
     let result = match needs_reconcile(&cached) {
         true => Box::pin(reconcile_latest(controller, namespace, name)).await,
         false
-            if is_paused(&cached)
+            if is_paused(&*cached)
                 && !is_shutting_down(&cached)
                 && backed_up_condition(&cached).is_some() =>
         {
@@ -511,7 +491,7 @@ mod tests {
         let controller = BackupController::new(Arc::new(references), Arc::new(workflows));
         let cached = ["ns/deleted", "ns/other"].map(|key| (key.to_owned(), PrivateKeys::new()));
         controller.keys.lock().unwrap().extend(cached);
-        controller.put_catalog("deleted-uid", BackupCatalog::default());
+        lock(&controller.catalogs).insert("deleted-uid".into(), BackupCatalog::default());
         let key = ("ns".to_owned(), "deleted".to_owned());
         Box::pin(reconcile(&controller, &key)).await.unwrap();
         assert!(controller.keys.lock().unwrap().keys().eq(["ns/other"]));

@@ -98,10 +98,7 @@ fn secret_value(
 }
 
 fn credentials_missing(message: String) -> Problem {
-    Problem {
-        reason: reasons::CREDENTIALS_MISSING,
-        message,
-    }
+    Problem::new(reasons::CREDENTIALS_MISSING, message)
 }
 
 /// The contents of a Secret, by file name.

@@ -23,6 +23,12 @@ pub struct Problem {
     pub message: String,
 }
 
+impl Problem {
+    pub fn new(reason: &'static str, message: String) -> Self {
+        Self { reason, message }
+    }
+}
+
 /// Returns the reason of the first problem, and the messages of all problems joined together.
 #[must_use]
 pub fn summarize_problems(problems: &[Problem]) -> (&'static str, String) {

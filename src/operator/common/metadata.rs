@@ -1,4 +1,4 @@
-//! The labels and owner references of the objects that stores and workflows own.
+//! The labels, annotations and owner references of stores, workflows and the objects that they own.
 
 use std::collections::BTreeMap;
 
@@ -75,4 +75,9 @@ pub fn workflow_metadata(workflow: &RightsWorkflow, name: &str, component: Optio
         "labels": workflow_labels(&workflow.name_any(), component),
         "ownerReferences": [owner_reference(workflow)],
     })
+}
+
+pub fn is_paused(owner: &impl ResourceExt) -> bool {
+    let value = owner.annotations().get(labels::PAUSE_RECONCILIATION);
+    value.is_some_and(|value| value == "true")
 }

@@ -6,7 +6,7 @@
 //! are Kubernetes object names or fixed strings, so no data from a store can leak into metrics.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use jiff::Timestamp;
 use prometheus_client::collector::Collector;
@@ -17,12 +17,24 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::{Registry, Unit};
 
+use super::lock;
 use domicile_api::residency_policy::Basis;
 
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
-struct StoreLabels {
+pub(crate) struct StoreLabels {
     namespace: String,
     store: String,
+}
+
+impl StoreLabels {
+    pub fn with_reason(&self, reason: String) -> [(&'static str, String); 3] {
+        let Self { namespace, store } = self.clone();
+        [
+            ("namespace", namespace),
+            ("store", store),
+            ("reason", reason),
+        ]
+    }
 }
 
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
@@ -188,7 +200,7 @@ fn basis_label(basis: Basis) -> &'static str {
     }
 }
 
-fn store_labels(namespace: &str, name: &str) -> StoreLabels {
+pub(crate) fn store_labels(namespace: &str, name: &str) -> StoreLabels {
     StoreLabels {
         namespace: namespace.to_owned(),
         store: name.to_owned(),
@@ -196,10 +208,6 @@ fn store_labels(namespace: &str, name: &str) -> StoreLabels {
 }
 
 impl Metrics {
-    fn lock_stores(&self) -> MutexGuard<'_, StoreStates> {
-        self.stores.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Records that this replica has become the leader.
     pub fn set_leader(&self) {
         self.is_leader.set(1);
@@ -212,7 +220,7 @@ impl Metrics {
             .get_or_create(&ReconcileLabels { outcome })
             .inc();
         let key = (namespace.to_owned(), name.to_owned());
-        self.lock_stores().failures.remove(&key);
+        lock(&self.stores).failures.remove(&key);
     }
 
     /// Counts a failed reconciliation and returns the store's number of consecutive failures.
@@ -222,7 +230,7 @@ impl Metrics {
             .get_or_create(&ReconcileLabels { outcome })
             .inc();
         let key = (namespace.to_owned(), name.to_owned());
-        let mut stores = self.lock_stores();
+        let mut stores = lock(&self.stores);
         let count = stores.failures.entry(key).or_default();
         *count = count.saturating_add(1);
         *count
@@ -231,7 +239,7 @@ impl Metrics {
     /// Records the result of a store's residency check.
     pub fn record_residency(&self, namespace: &str, name: &str, summary: Option<ResidencySummary>) {
         let key = (namespace.to_owned(), name.to_owned());
-        self.lock_stores().residency.insert(key, summary);
+        lock(&self.stores).residency.insert(key, summary);
     }
 
     /// Counts the instance pods and PVCs that were deleted for residency violations.
@@ -250,7 +258,7 @@ impl Metrics {
         let labels = store_labels(namespace, name);
         self.fenced.remove(&labels);
         self.erased.remove(&labels);
-        let mut stores = self.lock_stores();
+        let mut stores = lock(&self.stores);
         stores.failures.remove(&key);
         stores.residency.remove(&key);
     }
@@ -259,7 +267,7 @@ impl Metrics {
     #[must_use]
     pub fn render(&self, now: Timestamp) -> String {
         // Hold the lock until the end, or concurrent scrapes would clear each other's series.
-        let stores = self.lock_stores();
+        let stores = lock(&self.stores);
         for ((namespace, name), summary) in &stores.residency {
             let checked = self
                 .residency_checked

@@ -1,10 +1,11 @@
 //! Shares the placement-relevant properties of all nodes among reconciliations, so that they are
 //! computed once for each change to the nodes.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use k8s_openapi::api::core::v1::Node;
 
+use super::lock;
 use domicile_api::scheduling::Toleration;
 use domicile_rules::residency::NodeFacts;
 
@@ -54,7 +55,7 @@ impl NodeListCache {
         tolerations: &[Toleration],
         facts: fn(&Node, &[Toleration]) -> NodeFacts,
     ) -> NodeList {
-        let mut computed = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut computed = lock(&self.0);
         let is_current = nodes
             .iter()
             .map(Arc::as_ptr)

@@ -13,7 +13,7 @@ mod events;
 mod index;
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::StreamExt;
@@ -26,6 +26,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::context::watch_config;
+use super::lock;
 use super::work_queue::{ObjectKey, Priority, WorkQueue};
 use compact::RawObject;
 use index::KindIndex;
@@ -59,10 +60,6 @@ struct KindWatch {
     /// Canceled once the first list has finished or failed.
     first_list: CancellationToken,
     _task: AbortOnDropHandle<()>,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// The watched kinds. Dropping the cache stops the watches.

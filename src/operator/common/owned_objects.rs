@@ -196,29 +196,9 @@ impl<'a> OwnedObjects<'a> {
     /// An owner that was deleted or changed is not an error, because a change triggers another
     /// reconcile.
     pub async fn remove_finalizer(&self, finalizer: &str) -> anyhow::Result<()> {
-        let remaining: Vec<&String> = self
-            .meta
-            .finalizers
-            .iter()
-            .flatten()
-            .filter(|f| *f != finalizer)
-            .collect();
-        let patch = json!({ "metadata": {
-            "uid": self.meta.uid, "resourceVersion": self.meta.resource_version, "finalizers": remaining,
-        } });
-        let result = call_api(
-            "remove the finalizer",
-            self.api(&self.resource).patch(
-                self.name(),
-                &PatchParams::default(),
-                &Patch::Merge(patch),
-            ),
-        )
-        .await;
-        match result {
-            Err(error) if !is_not_found(&error) && !is_conflict(&error) => Err(error),
-            _ => Ok(()),
-        }
+        let patch = finalizer_removal(self.meta, finalizer);
+        let api = self.api(&self.resource);
+        ignore_stale(merge_patch("remove the finalizer", &api, self.name(), patch).await)
     }
 
     /// Removes an annotation from the owner, if it still has the value that was handled.
@@ -238,16 +218,7 @@ impl<'a> OwnedObjects<'a> {
         let patch = json!({ "metadata": {
             "uid": current.uid(), "resourceVersion": current.resource_version(), "annotations": { name: null },
         } });
-        let patch = Patch::Merge(patch);
-        let result = call_api(
-            "remove the annotation",
-            api.patch(self.name(), &PatchParams::default(), &patch),
-        )
-        .await;
-        match result {
-            Err(error) if !is_not_found(&error) && !is_conflict(&error) => Err(error),
-            _ => Ok(()),
-        }
+        ignore_stale(merge_patch("remove the annotation", &api, self.name(), patch).await)
     }
 
     /// Creates an object. An existing object with that name is an error only if it belongs to
@@ -549,6 +520,30 @@ pub fn is_conflict(error: &anyhow::Error) -> bool {
     matches!(error.downcast_ref::<kube::Error>(), Some(kube::Error::Api(status)) if status.is_conflict())
 }
 
+pub async fn merge_patch(
+    action: &'static str,
+    api: &Api<DynamicObject>,
+    name: &str,
+    patch: Value,
+) -> anyhow::Result<()> {
+    let (params, patch) = (PatchParams::default(), Patch::Merge(patch));
+    call_api(action, api.patch(name, &params, &patch)).await?;
+    Ok(())
+}
+
+/// Ignores the failure of a write to an object that was deleted or changed since it was read.
+pub fn ignore_stale<T>(result: anyhow::Result<T>) -> anyhow::Result<()> {
+    match result {
+        Err(error) if !is_not_found(&error) && !is_conflict(&error) => Err(error),
+        _ => Ok(()),
+    }
+}
+
+pub(super) fn finalizer_removal(meta: &ObjectMeta, finalizer: &str) -> Value {
+    let finalizers = meta.finalizers.iter().flatten();
+    let remaining: Vec<&String> = finalizers.filter(|f| *f != finalizer).collect();
+    json!({ "metadata": { "uid": meta.uid, "resourceVersion": meta.resource_version, "finalizers": remaining } })
+}
 #[cfg(test)]
 mod tests {
     use super::ApplyError;

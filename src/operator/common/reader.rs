@@ -3,6 +3,7 @@
 //! The caches can be stale. They decide whether a reconciliation has work to do, but never that an
 //! object is deleted or changed: such plans are made from live reads.
 
+use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::sync::Arc;
 
@@ -56,15 +57,21 @@ impl<'a> Reader<'a> {
         self.list_from(action, &K::kind(&()), owner, api).await
     }
 
-    /// Like [`Self::list`], for a kind that is known only at run time.
-    pub async fn list_dynamic(
+    /// Lists the objects of several kinds concurrently, by kind and name.
+    pub async fn list_kinds<K: Copy + Ord>(
         self,
         action: &'static str,
-        resource: &ApiResource,
+        kinds: Vec<(K, ApiResource)>,
         owner: Owner<'_>,
-    ) -> anyhow::Result<Vec<DynamicObject>> {
-        let api = || Api::namespaced_with(self.ctx.client.clone(), owner.namespace, resource);
-        self.list_from(action, &resource.kind, owner, api).await
+    ) -> anyhow::Result<BTreeMap<(K, String), DynamicObject>> {
+        let lists = kinds.into_iter().map(|(kind, resource)| async move {
+            let api = || Api::namespaced_with(self.ctx.client.clone(), owner.namespace, &resource);
+            let objects = self.list_from(action, &resource.kind, owner, api).await?;
+            let keyed = |object: DynamicObject| ((kind, object.name_any()), object);
+            anyhow::Ok(Vec::from_iter(objects.into_iter().map(keyed)))
+        });
+        let lists = futures::future::try_join_all(lists).await?;
+        Ok(lists.into_iter().flatten().collect())
     }
 
     async fn list_from<K>(

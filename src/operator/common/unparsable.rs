@@ -11,6 +11,7 @@ use kube::{Api, Resource, ResourceExt};
 use serde_json::json;
 
 use super::context::{Context, call_api};
+use super::owned_objects::{finalizer_removal, merge_patch};
 use domicile_api::conditions::{self, ConditionDraft, reasons};
 
 /// Reports the parse error in the object's conditions. If the object is being deleted and
@@ -69,19 +70,6 @@ async fn remove_finalizer(
     if !object.finalizers().iter().any(|f| f == finalizer) {
         return Ok(());
     }
-    let remaining: Vec<&String> = object
-        .finalizers()
-        .iter()
-        .filter(|f| *f != finalizer)
-        .collect();
-    let patch = json!({ "metadata": {
-        "uid": object.uid(), "resourceVersion": object.resource_version(), "finalizers": remaining,
-    } });
-    let name = object.name_any();
-    call_api(
-        "remove the finalizer",
-        api.patch(&name, &PatchParams::default(), &Patch::Merge(patch)),
-    )
-    .await?;
-    Ok(())
+    let patch = finalizer_removal(&object.metadata, finalizer);
+    merge_patch("remove the finalizer", api, &object.name_any(), patch).await
 }

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use kube::ResourceExt;
@@ -16,6 +16,7 @@ use tokio::time::Instant;
 use tracing::Instrument as _;
 
 use super::context::reconcile_span;
+use super::lock;
 
 /// How long other reconciliations wait for urgent ones, with which they compete for the API server.
 const MAX_YIELD: Duration = Duration::from_secs(1);
@@ -182,13 +183,9 @@ pub struct WorkQueue {
 }
 
 impl WorkQueue {
-    fn lock(&self) -> MutexGuard<'_, Schedule> {
-        self.schedule.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Requests a reconciliation. [`Priority::Urgent`] applies only if the object is settled.
     pub fn add(&self, key: ObjectKey, priority: Priority) {
-        let mut schedule = self.lock();
+        let mut schedule = lock(&self.schedule);
         if let Some(config) = schedule.config {
             schedule.request(key, priority, Instant::now() + config.debounce);
             self.requested.notify_one();
@@ -200,10 +197,10 @@ impl WorkQueue {
     /// Requests the last reconciliation of a deleted object. A replica that is not the leader
     /// forgets the object instead.
     pub fn add_deleted(&self, key: ObjectKey) {
-        if self.lock().config.is_some() {
+        if lock(&self.schedule).config.is_some() {
             self.add(key, Priority::Converging);
         } else {
-            self.lock().initial.remove(&key);
+            lock(&self.schedule).initial.remove(&key);
         }
     }
 
@@ -214,7 +211,7 @@ impl WorkQueue {
     {
         let started_at = Instant::now();
         {
-            let mut schedule = self.lock();
+            let mut schedule = lock(&self.schedule);
             schedule.config = Some(config);
             for key in schedule.initial.clone() {
                 schedule.request(key, Priority::Routine, started_at);
@@ -222,21 +219,21 @@ impl WorkQueue {
         }
         let (mut tasks, mut starting) = (JoinSet::new(), true);
         loop {
-            if starting && self.lock().initial.is_empty() {
+            if starting && lock(&self.schedule).initial.is_empty() {
                 starting = false;
                 tracing::info!(
                     controller = config.controller,
                     "finished the initial reconciliation"
                 );
             }
-            for job in std::iter::from_fn(|| self.lock().start_next(config.limits, Instant::now()))
-            {
+            for job in std::iter::from_fn(|| {
+                lock(&self.schedule).start_next(config.limits, Instant::now())
+            }) {
                 let span = reconcile_span(config.name_field, &job.key);
                 let work = reconcile(job.clone()).instrument(span);
                 tasks.spawn(async move { (job, work.await) });
             }
-            let next_due = self
-                .lock()
+            let next_due = lock(&self.schedule)
                 .startable(config.limits)
                 .map(|(_, due)| due)
                 .min();
@@ -247,7 +244,7 @@ impl WorkQueue {
                     Ok((job, requeue)) => {
                         let now = Instant::now();
                         let resync_at = now + resync_delay(&job.key, config.resync_interval, now - started_at);
-                        self.lock().finish(&job, requeue, now, resync_at);
+                        lock(&self.schedule).finish(&job, requeue, now, resync_at);
                     }
                     Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
                     // The runtime is shutting down.

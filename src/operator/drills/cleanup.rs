@@ -123,14 +123,7 @@ impl RunCleanup {
     /// Deletes the pods, Secrets, NetworkPolicies and shadow workflows of all runs of the drill,
     /// and returns those that still existed.
     async fn delete_objects(&self, owned: &OwnedObjects<'_>) -> anyhow::Result<Vec<String>> {
-        let selector = format!(
-            "{}={},{}={}",
-            labels::MANAGED_BY,
-            labels::MANAGED_BY_VALUE,
-            labels::FAILOVER_DRILL,
-            owned.name()
-        );
-        let selector = ListParams::default().labels(&selector);
+        let selector = managed_selector(labels::FAILOVER_DRILL, owned.name());
         let mut remaining = Vec::new();
         for resource in [
             ApiResource::erase::<Pod>(&()),
@@ -267,13 +260,7 @@ async fn reap_shadow_workflow_objects(
     owned: &OwnedObjects<'_>,
     run: &str,
 ) -> anyhow::Result<Vec<String>> {
-    let selector = format!(
-        "{}={},{}={run}",
-        labels::MANAGED_BY,
-        labels::MANAGED_BY_VALUE,
-        labels::WORKFLOW
-    );
-    let selector = ListParams::default().labels(&selector);
+    let selector = managed_selector(labels::WORKFLOW, run);
     let mut remaining = Vec::new();
     for resource in [
         ApiResource::erase::<Pod>(&()),
@@ -294,4 +281,9 @@ async fn reap_shadow_workflow_objects(
         }
     }
     Ok(remaining)
+}
+
+fn managed_selector(label: &str, value: &str) -> ListParams {
+    let managed = format!("{}={}", labels::MANAGED_BY, labels::MANAGED_BY_VALUE);
+    ListParams::default().labels(&format!("{managed},{label}={value}"))
 }

@@ -24,8 +24,8 @@ use super::violation_mark::ViolationMark;
 use crate::common::context::{Context, call_api, format_error};
 use crate::common::manifests::hash;
 use crate::common::owned_objects::{
-    EVENT_ACTION, EVENT_REPORTER, OwnedObjects, is_already_exists, is_conflict, is_invalid,
-    is_not_found, truncate_note,
+    EVENT_ACTION, EVENT_REPORTER, OwnedObjects, ignore_stale, is_already_exists, is_invalid,
+    is_not_found, merge_patch, truncate_note,
 };
 use domicile_api::conditions::{event_reasons, reasons};
 use domicile_api::{PrivacyDataStore, labels, names};
@@ -270,12 +270,7 @@ impl StepExecutor<'_> {
     async fn annotate_primary_pvc(&self, name: &str, uid: &str, term: i64) -> anyhow::Result<()> {
         let patch = json!({ "metadata": { "uid": uid, "annotations": { labels::PRIMARY_TERM: term.to_string() } } });
         let api = self.api(ObjectKind::Pvc);
-        call_api(
-            "annotate the PVC of the primary",
-            api.patch(name, &PatchParams::default(), &Patch::Merge(patch)),
-        )
-        .await?;
-        Ok(())
+        merge_patch("annotate the PVC of the primary", &api, name, patch).await
     }
 
     /// Sets annotations on a PVC. A value of `None` removes the annotation.
@@ -287,12 +282,7 @@ impl StepExecutor<'_> {
     ) -> anyhow::Result<()> {
         let patch = json!({ "metadata": { "uid": uid, "annotations": annotations } });
         let api = self.api(ObjectKind::Pvc);
-        call_api(
-            "annotate the PVC",
-            api.patch(name, &PatchParams::default(), &Patch::Merge(patch)),
-        )
-        .await?;
-        Ok(())
+        merge_patch("annotate the PVC", &api, name, patch).await
     }
 
     async fn revoke_safe_to_evict(&self, name: &str, uid: &str) -> anyhow::Result<()> {
@@ -317,12 +307,7 @@ impl StepExecutor<'_> {
             "metadata": { "uid": uid, "resourceVersion": version, "labels": { labels::ZONE: zone } },
         });
         let api = self.api(ObjectKind::Pvc);
-        call_api(
-            "update the zone label of the PVC",
-            api.patch(name, &PatchParams::default(), &Patch::Merge(patch)),
-        )
-        .await?;
-        Ok(())
+        merge_patch("update the zone label of the PVC", &api, name, patch).await
     }
 
     async fn delete_unbound_pvc(&self, name: &str, uid: &str, version: &str) -> anyhow::Result<()> {
@@ -333,16 +318,9 @@ impl StepExecutor<'_> {
             }),
             ..DeleteParams::default()
         };
-        let result = call_api(
-            "delete the unbound PVC",
-            self.api(ObjectKind::Pvc).delete(name, &params),
-        )
-        .await;
-        match result {
-            // A conflict can mean that the PVC has just been bound, in which case it is kept.
-            Err(error) if !is_not_found(&error) && !is_conflict(&error) => Err(error),
-            _ => Ok(()),
-        }
+        let api = self.api(ObjectKind::Pvc);
+        // A conflict can mean that the PVC has just been bound, in which case it is kept.
+        ignore_stale(call_api("delete the unbound PVC", api.delete(name, &params)).await)
     }
 
     /// Requests a larger size for a PVC. A failure, for example from a quota or a driver without
@@ -353,11 +331,7 @@ impl StepExecutor<'_> {
             "metadata": { "uid": uid }, "spec": { "resources": { "requests": { "storage": size } } },
         });
         let api = self.api(ObjectKind::Pvc);
-        let result = call_api(
-            "update the storage request",
-            api.patch(name, &PatchParams::default(), &Patch::Merge(patch)),
-        )
-        .await;
+        let result = merge_patch("update the storage request", &api, name, patch).await;
         if let Err(error) = result {
             let note = format!(
                 "failed to expand PVC {name} to {size}: {}",

@@ -22,7 +22,7 @@ mod status_client;
 mod stored_chain;
 
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 
 use anyhow::Context as _;
 use jiff::Timestamp;
@@ -37,6 +37,7 @@ use crate::common::envelopes::{
     is_concurrent_write,
 };
 use crate::common::keyring::{self, Keyring};
+use crate::common::lock;
 use crate::common::owned_objects::truncate_note;
 use domicile_api::conditions::{self, ConditionDraft, event_reasons, reasons};
 use domicile_api::{labels, names};
@@ -60,17 +61,11 @@ pub struct Attestor {
 impl Attestor {
     /// Drops the last exchange of a deleted store.
     pub fn forget_exchange(&self, store: &(String, String)) {
-        self.exchanged().remove(store);
-    }
-
-    fn exchanged(&self) -> MutexGuard<'_, HashMap<(String, String), String>> {
-        self.exchanged
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        lock(&self.exchanged).remove(store);
     }
 
     fn with_tails<T>(&self, f: impl FnOnce(&mut HashMap<(String, String), ChainTail>) -> T) -> T {
-        f(&mut self.tails.lock().unwrap_or_else(PoisonError::into_inner))
+        f(&mut lock(&self.tails))
     }
 }
 
@@ -215,14 +210,14 @@ impl<'a> AttestationWriter<'a> {
             let result = Box::pin(exchange.run(self.ctx, &self.config_map, &tail)).await;
             result.context("failed to exchange attestations with the other clusters")?;
             let fingerprint = exchange.fingerprint(&tail);
-            self.attestor.exchanged().insert(self.key(), fingerprint);
+            lock(&self.attestor.exchanged).insert(self.key(), fingerprint);
         }
         Ok(())
     }
 
     fn is_exchange_due(&self, tail: &ChainTail) -> bool {
         let fingerprint = self.exchange.as_ref().map(|e| e.fingerprint(tail));
-        fingerprint.is_some_and(|f| self.attestor.exchanged().get(&self.key()) != Some(&f))
+        fingerprint.is_some_and(|f| lock(&self.attestor.exchanged).get(&self.key()) != Some(&f))
     }
 
     /// Appends an entry if one is due according to the stored chain.

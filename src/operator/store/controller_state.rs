@@ -5,7 +5,7 @@
 //! cluster.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use jiff::Timestamp;
 use kube::ResourceExt;
@@ -16,6 +16,7 @@ use super::evidence_retries::EvidenceRetries;
 use super::residency_violations;
 use super::stop_limiter::{StopLimiter, StopMode, StoreId};
 use crate::common::context::Context;
+use crate::common::lock;
 use domicile_api::PrivacyDataStore;
 
 /// The state shared by the reconciliations of all stores.
@@ -50,16 +51,12 @@ impl StoreControllerState {
     /// Returns the term of the last failover that was reported for the store with this UID.
     #[must_use]
     pub fn reported_failover_term(&self, uid: &str) -> Option<i64> {
-        let reported = self.reported_failovers.lock();
-        let reported = reported.unwrap_or_else(PoisonError::into_inner);
-        reported.get(uid).copied()
+        lock(&self.reported_failovers).get(uid).copied()
     }
 
     /// Records that the failover of this term has been reported.
     pub fn record_reported_failover(&self, uid: &str, term: i64) {
-        let reported = self.reported_failovers.lock();
-        let mut reported = reported.unwrap_or_else(PoisonError::into_inner);
-        reported.insert(uid.to_owned(), term);
+        lock(&self.reported_failovers).insert(uid.to_owned(), term);
     }
 
     /// Returns whether a serving store may be stopped now for a residency violation. If so, the
@@ -71,10 +68,7 @@ impl StoreControllerState {
         mode: StopMode,
         now: Timestamp,
     ) -> bool {
-        let mut limiter = self
-            .stop_limiter
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut limiter = lock(&self.stop_limiter);
         let stores = self.cache.state();
         let id = |store: &PrivacyDataStore| StoreId {
             namespace: store.namespace().unwrap_or_default(),

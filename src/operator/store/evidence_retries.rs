@@ -5,8 +5,9 @@
 //! cluster that keeps refusing the write must not block it forever.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
+use crate::common::lock;
 use jiff::{SignedDuration, Timestamp};
 
 const RETRY_PERIOD: SignedDuration = SignedDuration::from_mins(1);
@@ -20,7 +21,7 @@ pub struct EvidenceRetries(Mutex<HashMap<String, Timestamp>>);
 impl EvidenceRetries {
     /// Records a failed write, and returns whether the deletion waits for another attempt.
     pub fn should_retry(&self, key: &str, now: Timestamp) -> bool {
-        let mut failures = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut failures = lock(&self.0);
         failures.retain(|_, first| now.duration_since(*first) < RETENTION);
         now.duration_since(*failures.entry(key.to_owned()).or_insert(now)) < RETRY_PERIOD
     }

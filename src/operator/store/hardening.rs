@@ -29,10 +29,12 @@ pub fn condition(store: &PrivacyDataStore, primary: &str) -> Option<ConditionDra
         });
     }
     let findings = instance_status(store, primary).and_then(|i| i.security_findings.as_ref());
-    problems.extend(findings.into_iter().flatten().map(|message| Problem {
-        reason: reasons::UNSAFE_PRIVILEGES,
-        message: message.clone(),
-    }));
+    problems.extend(
+        findings
+            .into_iter()
+            .flatten()
+            .map(|message| Problem::new(reasons::UNSAFE_PRIVILEGES, message.clone())),
+    );
     if store.spec.database.owner.starts_with("domicile_") {
         problems.push(Problem {
             reason: reasons::RESERVED_NAME,

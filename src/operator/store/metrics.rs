@@ -15,10 +15,11 @@ use domicile_api::conditions::{AVAILABLE, KEYS_DESTROYED, KEYS_REPLICATED, reaso
 use jiff::Timestamp;
 use kube::ResourceExt;
 use prometheus_client::collector::Collector;
-use prometheus_client::encoding::{DescriptorEncoder, EncodeLabelSet};
+use prometheus_client::encoding::DescriptorEncoder;
 
 use super::recorded_status::is_shutting_down;
 use crate::common::gauges::write_gauges;
+use crate::common::metrics::{StoreLabels, store_labels};
 use crate::common::references::SharedStoreCache;
 
 /// The Prometheus collector for store metrics.
@@ -29,19 +30,6 @@ impl fmt::Debug for StoreMetrics {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("StoreMetrics(..)")
     }
-}
-
-#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
-struct StoreLabels {
-    namespace: String,
-    store: String,
-}
-
-#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
-struct UnavailableLabels {
-    namespace: String,
-    store: String,
-    reason: String,
 }
 
 /// The metric values of one store.
@@ -63,10 +51,7 @@ fn sample_store(store: &PrivacyDataStore, now: Timestamp) -> StoreSample {
     let conditions = store.status.iter().flat_map(|s| &s.conditions);
     let false_conditions = conditions.filter(|c| c.status == "False");
     StoreSample {
-        labels: StoreLabels {
-            namespace: store.namespace().unwrap_or_default(),
-            store: store.name_any(),
-        },
+        labels: store_labels(&store.namespace().unwrap_or_default(), &store.name_any()),
         desired_instances: placement.map(|p| i64::from(p.instances)).sum(),
         ready_instances: summary.and_then(|s| s.split_once('/')?.0.parse().ok()),
         unavailable: unavailability(store, now),
@@ -141,12 +126,7 @@ fn encode_samples(samples: &[StoreSample], encoder: &mut DescriptorEncoder<'_>) 
     )?;
     let unavailable = samples.iter().filter_map(|sample| {
         let (reason, seconds) = sample.unavailable.clone()?;
-        let labels = UnavailableLabels {
-            namespace: sample.labels.namespace.clone(),
-            store: sample.labels.store.clone(),
-            reason,
-        };
-        Some((labels, seconds))
+        Some((sample.labels.with_reason(reason), seconds))
     });
     let help = "Seconds for which the store has not accepted writes, with the reason as a label. Absent while the store accepts writes";
     write_gauges(encoder, "store_unavailable_seconds", help, unavailable)

@@ -98,18 +98,9 @@ pub async fn observe(
         None => None,
     };
 
-    let kinds = ChildKind::ALL.into_iter().map(|kind| async move {
-        let action = "list the objects that the store owns";
-        anyhow::Ok((
-            kind,
-            reader.list_dynamic(action, &kind.resource(), owner).await?,
-        ))
-    });
-    let lists = futures::future::try_join_all(kinds).await?;
-    let children: ChildObjects = lists
-        .into_iter()
-        .flat_map(|(kind, items)| items.into_iter().map(move |o| ((kind, o.name_any()), o)))
-        .collect();
+    let action = "list the objects that the store owns";
+    let kinds = Vec::from(ChildKind::ALL.map(|kind| (kind, kind.resource())));
+    let children = reader.list_kinds(action, kinds, owner).await?;
 
     let namespace_labels = namespace_object
         .as_ref()

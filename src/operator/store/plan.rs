@@ -23,7 +23,6 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
-use kube::ResourceExt;
 
 use super::assess::available::AvailabilityInput;
 use super::assess::{self, StatusDraft};
@@ -37,11 +36,12 @@ use super::removal::deletion_steps;
 use super::step::Step;
 use super::stop_limiter::StopMode;
 use super::validate::{ValidationInput, validate};
+use crate::common::metadata::is_paused;
 use crate::common::metrics::ResidencySummary;
 use crate::common::settings::Settings;
 use basis::{HoldReason, PlanBasis};
 use children::{ChildrenInput, ensure_children};
-use domicile_api::{PrivacyDataStore, labels};
+use domicile_api::PrivacyDataStore;
 
 /// The result of planning one reconciliation.
 #[derive(Clone, Debug)]
@@ -180,8 +180,7 @@ fn plan_if_on_hold(observed: &ObservedState, now: Timestamp) -> Option<Plan> {
     if blockers.namespace_terminating {
         return Some(Plan::on_hold(Vec::new(), assess::deleting(&availability)));
     }
-    let pause = store.annotations().get(labels::PAUSE_RECONCILIATION);
-    if pause.is_some_and(|value| value == "true") {
+    if is_paused(store) {
         let draft = assess::paused(&availability);
         let plan = Plan::certificates_only(store, &workload.pods, secrets, now, draft);
         return Some(namespace_policy::enforce(plan, observed, now));

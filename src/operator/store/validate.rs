@@ -90,10 +90,7 @@ pub fn validate(
         secrets,
     } = *input;
     if let Some(message) = cluster_mismatch {
-        return Err(Problem {
-            reason: reasons::INVALID,
-            message: message.to_owned(),
-        });
+        return Err(Problem::new(reasons::INVALID, message.to_owned()));
     }
     let spec = &store.spec;
     let name = &spec.residency_policy_ref.name;
@@ -125,10 +122,10 @@ pub fn validate(
                 zones: placement.zones.clone(),
             }),
             Err(refusal) => {
-                validated.problems.push(Problem {
-                    reason: reasons::REGION_NOT_PERMITTED,
-                    message: refusal.to_string(),
-                });
+                validated.problems.push(Problem::new(
+                    reasons::REGION_NOT_PERMITTED,
+                    refusal.to_string(),
+                ));
                 continue;
             }
         }
@@ -179,10 +176,9 @@ pub fn validate(
     let witness = secrets.witness.as_ref().and_then(|w| w.as_ref().err());
     validated.problems.extend(witness.cloned());
     let unusable = secrets.unusable_password.iter().filter(|u| !u.has_fallback);
-    validated.problems.extend(unusable.map(|u| Problem {
-        reason: reasons::PASSWORD_UNUSABLE,
-        message: u.message.clone(),
-    }));
+    validated
+        .problems
+        .extend(unusable.map(|u| Problem::new(reasons::PASSWORD_UNUSABLE, u.message.clone())));
     Ok(validated)
 }
 
@@ -192,12 +188,7 @@ fn check_multi_cluster(
     pvcs: &[PersistentVolumeClaim],
     secrets: &ObservedSecrets,
 ) -> Option<Problem> {
-    let problem = |message: String| {
-        Some(Problem {
-            reason: reasons::INVALID,
-            message,
-        })
-    };
+    let problem = |message: String| Some(Problem::new(reasons::INVALID, message));
     let name = store.name_any();
     let pvc_names = pvcs.iter().map(ResourceExt::name_any);
     let mut foreign = pvc_names

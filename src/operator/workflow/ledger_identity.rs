@@ -232,10 +232,7 @@ pub fn problem(observed: &ObservedState) -> Option<Problem> {
          annotation {}={confirmation}",
         labels::ACCEPT_LOST_LEDGER
     );
-    Some(Problem {
-        reason: reasons::LEDGER_REPLACED,
-        message,
-    })
+    Some(Problem::new(reasons::LEDGER_REPLACED, message))
 }
 
 /// Returns the step that records a ledger that has data, or that replaces a recorded one. The last call

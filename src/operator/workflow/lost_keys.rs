@@ -100,10 +100,7 @@ impl KeyLoss {
     /// Converts the loss to a problem that stalls the workflow.
     #[must_use]
     pub fn to_problem(&self, workflow: &str) -> Problem {
-        Problem {
-            reason: reasons::KEYS_LOST,
-            message: self.message(workflow),
-        }
+        Problem::new(reasons::KEYS_LOST, self.message(workflow))
     }
 }
 

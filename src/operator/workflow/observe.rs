@@ -183,18 +183,9 @@ pub async fn observe(
         get_binding(Frontend::Gateway),
         get_binding(Frontend::Desk),
     )?;
-    let kinds = ChildKind::ALL.into_iter().map(|kind| async move {
-        let action = "list the workflow's child resources";
-        anyhow::Ok((
-            kind,
-            reader.list_dynamic(action, &kind.resource(), owner).await?,
-        ))
-    });
-    let lists = futures::future::try_join_all(kinds).await?;
-    let children = lists
-        .into_iter()
-        .flat_map(|(kind, objects)| objects.into_iter().map(move |o| ((kind, o.name_any()), o)))
-        .collect();
+    let action = "list the workflow's child resources";
+    let kinds = Vec::from(ChildKind::ALL.map(|kind| (kind, kind.resource())));
+    let children = reader.list_kinds(action, kinds, owner).await?;
     // This precedes the ledger read below, which then includes every request of a cluster that has
     // withdrawn.
     let clusters = ObservedClusters::read(ctx, &workflow, &stores);

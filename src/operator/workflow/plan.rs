@@ -37,6 +37,7 @@ use super::shared_keys;
 use super::step::Step;
 use super::validate::{ValidatedSpec, validate};
 use super::worker_status;
+use crate::common::metadata::is_paused;
 use crate::common::settings::Settings;
 use access::{ensure_bindings, ensure_store_access};
 use certificates::ensure_certificates;
@@ -98,9 +99,7 @@ pub fn plan(observed: &ObservedState, settings: &Settings, now: Timestamp) -> Pl
 
 /// Plans everything except the finalization and the ownership of the workflow's objects.
 fn plan_objects(observed: &ObservedState, settings: &Settings, now: Timestamp) -> Plan {
-    let workflow = &observed.workflow;
-    let paused = workflow.annotations().get(labels::PAUSE_RECONCILIATION);
-    if paused.is_some_and(|v| v == "true") {
+    if is_paused(&*observed.workflow) {
         let message = format!(
             "reconciliation is paused while the annotation {} is \"true\"",
             labels::PAUSE_RECONCILIATION

@@ -47,10 +47,7 @@ pub(super) fn check_rules(spec: &RightsWorkflowSpec) -> Vec<Problem> {
             results.push(result.with_context(|| location("retain", &rule.table)));
         }
     }
-    let to_problem = |error| Problem {
-        reason: reasons::INVALID,
-        message: format!("{error:#}"),
-    };
+    let to_problem = |error| Problem::new(reasons::INVALID, format!("{error:#}"));
     results
         .into_iter()
         .filter_map(Result::err)

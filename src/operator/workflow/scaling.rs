@@ -35,6 +35,7 @@ use self::ledger_client::LedgerClient;
 use self::pools::ObservedPool;
 use self::scale::ScaleOutcome;
 use self::state::{PoolScalingState, WorkflowScalingState};
+use crate::common::metadata::is_paused;
 use crate::common::references::ReferenceCaches;
 use crate::common::work_queue::{Priority, WorkQueue, object_key};
 use crate::workflow::clusters::connected_view;
@@ -154,7 +155,7 @@ impl WorkflowScaler {
                 return;
             };
             let mut cooldown = MIN_COOLDOWN;
-            if is_paused(&workflow) {
+            if is_paused(&*workflow) {
                 self.controller_state.scaling.remove(&self.uid);
             } else {
                 let sample = Box::pin(self.read(&workflow)).await;
@@ -383,9 +384,4 @@ pub(super) fn connections_per_worker(workflow: &RightsWorkflow) -> u32 {
     });
     // A worker that resolves identities also sends notifications.
     LEDGER_CONNECTIONS + u32::from(resolve_target.is_some()) + to_targets.sum::<u32>()
-}
-
-pub(super) fn is_paused(workflow: &RightsWorkflow) -> bool {
-    let paused = workflow.annotations().get(labels::PAUSE_RECONCILIATION);
-    paused.is_some_and(|v| v == "true")
 }

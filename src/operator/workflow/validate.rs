@@ -109,10 +109,10 @@ pub fn validate(observed: &ObservedState) -> Result<ValidatedSpec<'_>, Problem> 
     let mut pools = Vec::new();
     for pool in spec.workers.pools.iter().filter(|p| locality.has_pool(p)) {
         if let Err(refusal) = permissions.check(Data::Worker, &pool.region) {
-            problems.push(Problem {
-                reason: reasons::REGION_NOT_PERMITTED,
-                message: refusal.to_string(),
-            });
+            problems.push(Problem::new(
+                reasons::REGION_NOT_PERMITTED,
+                refusal.to_string(),
+            ));
             continue;
         }
         pools.push(pool);
@@ -156,10 +156,11 @@ pub fn validate(observed: &ObservedState) -> Result<ValidatedSpec<'_>, Problem> 
     let mut is_refused = false;
     for conflict in store_residency::find_conflicts(observed, &validated) {
         is_refused |= conflict.is_new;
-        validated.problems.extend(conflict.is_new.then(|| Problem {
-            reason: reasons::LAXER_THAN_STORE,
-            message: conflict.message.clone(),
-        }));
+        validated.problems.extend(
+            conflict
+                .is_new
+                .then(|| Problem::new(reasons::LAXER_THAN_STORE, conflict.message.clone())),
+        );
         validated.store_conflicts.push(conflict.message);
     }
     match resolve_config(observed, &mut validated.access) {

@@ -21,6 +21,7 @@ use super::target::BackupTarget;
 use super::{BUCKET_TIMEOUT, BackupController, pruning, restore, restore_test, scheduling, secret};
 use crate::common::bucket_credentials::bucket_files;
 use crate::common::context::format_error;
+use crate::common::lock;
 use crate::common::mounted_files::refresh_mounted_files;
 use crate::common::owned_objects::OwnedObjects;
 use domicile_api::store_backup::{Backup, BackupStatus};
@@ -48,18 +49,15 @@ impl EnabledBackups<'_> {
     pub async fn reconcile(&self, mut status_update: BackupStatusFields) -> anyhow::Result<()> {
         let (controller, owned, store) = (self.controller, self.owned, self.store);
         let (target, shared, now) = (self.target, self.shared, self.now);
-        let mut keys = Box::pin(BackupKeys::ensure(
-            owned,
-            store,
-            &controller.cached_keys(owned),
-            now,
-        ))
-        .await?;
+        let previous = controller.cached_keys(owned);
+        let mut keys = Box::pin(BackupKeys::ensure(owned, store, &previous, now)).await?;
         controller.cache_keys(owned, keys.private_keys());
         let workflows = controller.references.workflows.state();
         let workflows = key_escrow::read_workflow_keys(owned, &workflows, &shared.view).await?;
         let uid = store.uid().unwrap_or_default();
-        let mut catalog = controller.take_catalog(&uid).for_folder(&target.folder);
+        // The catalog returns to the cache unless the reconcile fails.
+        let cached = lock(&controller.catalogs).remove(&uid);
+        let mut catalog = cached.unwrap_or_default().for_folder(&target.folder);
         catalog.set_revision(shared.agreement.catalog_revision);
         let mut status = status_update.backup.take().unwrap_or_default();
         status.region = Some(target.region.clone());
@@ -104,7 +102,7 @@ impl EnabledBackups<'_> {
         } else if !leads {
             catalog.prune_error = None;
         }
-        controller.put_catalog(&uid, catalog);
+        lock(&controller.catalogs).insert(uid, catalog);
         Ok(())
     }
 

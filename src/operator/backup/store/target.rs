@@ -138,10 +138,7 @@ fn check_backup_region(
     permissions
         .check(Data::Backup, region)
         .map_err(|rejection| TargetRejection {
-            problem: Problem {
-                reason: reasons::REGION_NOT_PERMITTED,
-                message: rejection.to_string(),
-            },
+            problem: Problem::new(reasons::REGION_NOT_PERMITTED, rejection.to_string()),
             stop_uploads: true,
         })
 }

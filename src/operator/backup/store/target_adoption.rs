@@ -79,8 +79,7 @@ pub async fn find_pending_adoption(
                 "waiting for the workers of RightsWorkflow {name} to load store {store} as a target"
             ),
         };
-        let reason = reasons::NOT_A_TARGET;
-        return Ok(Some(Problem { reason, message }));
+        return Ok(Some(Problem::new(reasons::NOT_A_TARGET, message)));
     }
     Ok(None)
 }

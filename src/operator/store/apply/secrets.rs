@@ -49,12 +49,7 @@ impl StepExecutor<'_> {
                 None,
             ),
         };
-        let selector = ListParams::default().labels(&format!("{}={}", labels::STORE, self.name));
-        let store_secrets = call_api(
-            "list the Secrets of the store",
-            self.secrets().list(&selector),
-        )
-        .await?;
+        let store_secrets = self.list_secrets().await?;
         let trusted: String = store_secrets
             .iter()
             .filter(|s| s.labels().contains_key(labels::INSTANCE))
@@ -195,13 +190,8 @@ impl StepExecutor<'_> {
 
     /// Copies the current passwords of the declared roles into the Secret that the instances mount.
     pub(super) async fn sync_role_passwords(&self) -> anyhow::Result<()> {
-        let selector = ListParams::default().labels(&format!("{}={}", labels::STORE, self.name));
-        let store_secrets = call_api(
-            "list the Secrets of the store",
-            self.secrets().list(&selector),
-        )
-        .await?;
-        let passwords = role_secrets::passwords(self.store, &store_secrets.items);
+        let store_secrets = self.list_secrets().await?;
+        let passwords = role_secrets::passwords(self.store, &store_secrets);
         let content = passwords.into_iter().map(|(role, p)| (role, p.0));
         let metadata = store_metadata(self.store, &names::roles_secret(&self.name), &[]);
         self.owned.put_secret(metadata, content).await?;
@@ -356,6 +346,12 @@ impl StepExecutor<'_> {
         let switch_after = switch_after.map(|at| at.to_string());
         let annotation = switch_after.as_deref().map(|at| (keys::SWITCH_AFTER, at));
         self.put_secret(&name, &[], annotation, content).await
+    }
+
+    async fn list_secrets(&self) -> anyhow::Result<Vec<Secret>> {
+        let selector = ListParams::default().labels(&format!("{}={}", labels::STORE, self.name));
+        let (action, api) = ("list the Secrets of the store", self.secrets());
+        Ok(call_api(action, api.list(&selector)).await?.items)
     }
 
     async fn put_certificate(

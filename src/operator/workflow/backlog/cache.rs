@@ -6,6 +6,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use crate::common::lock;
 use crate::workflow::ledger_summary::{
     LedgerReadError, LedgerState, LedgerSummary, TargetFailure, backlog_from_summary,
 };
@@ -177,10 +178,7 @@ pub struct BacklogCache {
 
 impl BacklogCache {
     pub(super) fn with_entry<T>(&self, uid: &str, f: impl FnOnce(&mut PollState) -> T) -> T {
-        let mut entries = self
-            .entries
-            .lock()
-            .unwrap_or_else(std::sync::PoisonError::into_inner);
+        let mut entries = lock(&self.entries);
         f(entries.entry(uid.to_owned()).or_default())
     }
 
@@ -227,11 +225,7 @@ impl BacklogCache {
 
     /// Drops the state of all workflows whose UID is not in `uids`.
     pub(super) fn retain(&self, uids: &BTreeSet<String>) {
-        let mut entries = self
-            .entries
-            .lock()
-            .unwrap_or_else(std::sync::PoisonError::into_inner);
-        entries.retain(|uid, _| uids.contains(uid));
+        lock(&self.entries).retain(|uid, _| uids.contains(uid));
     }
 }
 

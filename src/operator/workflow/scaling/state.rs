@@ -6,13 +6,14 @@
 
 use std::collections::HashMap;
 use std::mem::{Discriminant, discriminant};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use kube::ResourceExt;
 
 use super::reasons;
 use super::scale::ScaleOutcome;
+use crate::common::lock;
 use domicile_api::RightsWorkflow;
 use domicile_rules::scaling::{
     BacklogError, DeadlineForecast, DesiredWorkers, PoolState, ScalingReason,
@@ -83,10 +84,6 @@ pub struct ScalingCache {
 }
 
 impl ScalingCache {
-    fn entries(&self) -> MutexGuard<'_, HashMap<String, CacheEntry>> {
-        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Stores a decision, and returns whether the status must be updated.
     pub fn update(
         &self,
@@ -94,7 +91,7 @@ impl ScalingCache {
         workflow: &RightsWorkflow,
         state: WorkflowScalingState,
     ) -> bool {
-        let mut entries = self.entries();
+        let mut entries = lock(&self.entries);
         let entry = entries.entry(uid.to_owned()).or_default();
         entry.workflow = (
             workflow.namespace().unwrap_or_default(),
@@ -107,7 +104,7 @@ impl ScalingCache {
     /// Returns the latest decision for a workflow.
     #[must_use]
     pub fn get(&self, uid: Option<&str>) -> Option<ScalingReport> {
-        let entries = self.entries();
+        let entries = lock(&self.entries);
         let entry = entries.get(uid?)?;
         let reasons = entry.reasons.iter();
         Some(ScalingReport {
@@ -122,7 +119,7 @@ impl ScalingCache {
     /// excluded, because alerts and dashboards aggregate these values.
     #[must_use]
     pub fn snapshot(&self) -> Vec<((String, String), WorkflowScalingState)> {
-        let entries = self.entries();
+        let entries = lock(&self.entries);
         let real_workflows = entries.values().filter(|e| !e.is_shadow);
         real_workflows
             .map(|e| (e.workflow.clone(), e.state.clone()))
@@ -131,7 +128,7 @@ impl ScalingCache {
 
     /// Removes the state of a deleted or paused workflow.
     pub fn remove(&self, uid: &str) {
-        self.entries().remove(uid);
+        lock(&self.entries).remove(uid);
     }
 }
 
