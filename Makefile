@@ -49,7 +49,7 @@ plugin: ## Build the kubectl plugin as target/kubectl-domicile
 release: ## Write the image, chart, install.yaml, plugin archives, SBOM and checksums to target/release-VERSION (IMAGE=…, OUT=…, ARCHES=…)
 	@scripts/release
 
-generate: ## Regenerate the CRDs in crds/, their copies for the chart and Kustomize, and the API reference in docs/api
+generate: ## Regenerate the CRDs in crds/, their copies for the chart, and the API reference in docs/api
 	@scripts/setup rust
 	@scripts/generate
 

@@ -63,9 +63,10 @@ fn file_names(dir: &str, suffix: &str) -> Vec<String> {
 
 /// Builds a kustomization like `kustomize build`, but supports only `resources` and `patches`.
 fn kustomize(dir: &str) -> Vec<Value> {
-    let kustomization: Value =
-        serde_yaml::from_str(&read_repo_file(&format!("{dir}/kustomization.yaml")))
-            .expect("a kustomization is YAML");
+    let files = ["kustomization.yaml", "Kustomization"].map(|name| format!("{dir}/{name}"));
+    let file = files.iter().find(|file| repo_path(file).exists());
+    let text = read_repo_file(file.expect("the directory has a kustomization"));
+    let kustomization: Value = serde_yaml::from_str(&text).expect("a kustomization is YAML");
     let resources = kustomization["resources"].as_array().expect("resources");
     let mut objects: Vec<Value> = resources
         .iter()
@@ -105,17 +106,15 @@ fn kustomize(dir: &str) -> Vec<Value> {
 fn chart_and_config_contain_generated_crds() {
     let generated = file_names("crds", ".yaml");
     assert_eq!(generated.len(), 6);
-    for dir in ["charts/domicile/files/crds", "config/crds"] {
-        let mut present = file_names(dir, ".yaml");
-        present.retain(|name| name != "kustomization.yaml");
-        assert_eq!(present, generated, "{dir}: run `make generate`");
-        for name in &generated {
-            assert_eq!(
-                read_repo_file(&format!("{dir}/{name}")),
-                read_repo_file(&format!("crds/{name}")),
-                "{dir}/{name} is not what the types generate: run `make generate`"
-            );
-        }
+    let dir = "charts/domicile/files/crds";
+    let present = file_names(dir, ".yaml");
+    assert_eq!(present, generated, "{dir}: run `make generate`");
+    for name in &generated {
+        assert_eq!(
+            read_repo_file(&format!("{dir}/{name}")),
+            read_repo_file(&format!("crds/{name}")),
+            "{dir}/{name} is not what the types generate: run `make generate`"
+        );
     }
     let listed: BTreeSet<String> = kustomize("config/crds")
         .iter()
@@ -124,7 +123,7 @@ fn chart_and_config_contain_generated_crds() {
     assert_eq!(
         listed.len(),
         generated.len(),
-        "config/crds/kustomization.yaml lists them all"
+        "crds/Kustomization lists them all"
     );
 }
 
