@@ -1,14 +1,19 @@
 //! Domicile's Kubernetes operator, run as `domicile operator`. It runs highly available PostgreSQL
 //! clusters for personal data, and keeps that data in permitted regions.
 //!
-//! - [`topology`]: Regions (named locations), residency policies and node locations
-//! - [`store`]: the controller for `PrivacyDataStore`, a *store*: one PostgreSQL cluster
-//! - [`workflow`]: the controller for `RightsWorkflow`, which processes data subjects' erasure and
-//!   access requests, and the autoscaling of its workers
-//! - [`backup`]: the `BackupLocation` controller and backup scheduling
-//! - [`drills`]: failover drills (chaos tests of a store) and their reports
-//! - [`coordination`]: the state that the operators of a multi-cluster store share
-//! - [`common`]: code that the controllers share
+//! The modules form layers, listed from the bottom up, and import only from lower ones:
+//!
+//! - [`common`]: code that the controllers share.
+//! - [`coordination`]: the state that the operators of a multi-cluster store share.
+//! - [`topology`]: node locations, *Regions* (named sets of nodes) and *residency policies*, which
+//!   list the Regions permitted for each kind of data.
+//! - [`store`]: a *store* (`PrivacyDataStore`) is one replicated PostgreSQL cluster, whose servers
+//!   are its *instances*. An *attestation* is a signed statement of where its data is located.
+//! - [`workflow`]: a *workflow* (`RightsWorkflow`) processes data subjects' requests. Its *gateways*
+//!   (an HTTPS API) and its *desk* (the web console) accept them into its *ledger*, a database in a
+//!   store. Its *workers*, one pool per region, execute them on its *targets*: the systems that hold
+//!   personal data.
+//! - [`backup`] and [`drills`]: backups and restores, and *drills* (chaos tests of a store).
 //!
 //! This file sets up the client, the caches, leader election and the health server. The operator
 //! never decides a failover and never holds personal data, and stores keep serving without it.
@@ -18,7 +23,6 @@ pub mod common;
 pub mod coordination;
 pub mod drills;
 mod health;
-pub mod metrics;
 pub mod store;
 pub mod topology;
 pub mod workflow;
@@ -34,12 +38,15 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
 use backup::location::LocationController;
-use backup::metrics::{BackupMetrics, SharedStoreCache};
+use backup::metrics::BackupMetrics;
 use backup::store::BackupController;
 use common::allowed_buckets::AllowedBucket;
-use common::context::{Caches, Context, Metrics, call_api};
+use common::context::{Caches, Context, call_api};
+use common::metrics::Metrics;
 use common::network_env::NetworkEnv;
+use common::references::SharedStoreCache;
 use common::settings::{EnforcementLimits, Settings};
+use common::triggers::Triggers;
 use domicile_api::secrets::SecretRef;
 use drills::metrics::{DrillMetrics, SharedDrillCache};
 use store::attest::Attestor;
@@ -165,7 +172,7 @@ impl Operator {
     /// Fills the caches that every replica keeps, and returns a future that runs the controllers.
     /// Only the leader may poll it.
     pub async fn start(self, client: Client) -> anyhow::Result<impl Future<Output = ()>> {
-        let (args, triggers) = (&self.args, topology::Triggers::default());
+        let (args, triggers) = (&self.args, Triggers::default());
         let caches = topology::start_watches(&client, &args.cluster, &triggers).await?;
         let references = Arc::new(caches.references);
         let service_host = std::env::var("KUBERNETES_SERVICE_HOST").unwrap_or_default();
@@ -285,3 +292,6 @@ pub async fn run(args: Args, stop: CancellationToken) -> anyhow::Result<()> {
         server_result = server => server_result.context("the health and metrics server failed"),
     }
 }
+
+#[cfg(test)]
+mod layers;

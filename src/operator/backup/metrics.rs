@@ -1,29 +1,25 @@
-//! The operator's Prometheus metrics for the backups and automated restore tests of each store
-//! (PostgreSQL cluster). In the metric names, `backup_trouble` means unhealthy backups, and `drill`
-//! means restore test.
+//! The operator's Prometheus metrics for the backups and automated restore tests of each store. In
+//! the metric names, `backup_trouble` means unhealthy backups, and `drill` means restore test.
 //!
 //! The values are computed from the stores' statuses at scrape time, so they always agree with
 //! `kubectl`. Only the leader exports them.
 
 use std::fmt;
-use std::sync::{Arc, OnceLock};
 
 use domicile_api::PrivacyDataStore;
 use domicile_rules::schedule::last_due;
 use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
-use kube::runtime::reflector::Store;
 use prometheus_client::collector::Collector;
-use prometheus_client::encoding::{DescriptorEncoder, EncodeLabelSet};
+use prometheus_client::encoding::DescriptorEncoder;
 
-use super::condition::restore_conditions;
 use crate::common::gauges::write_gauges;
+use crate::common::metrics::{StoreLabels, store_labels};
+use crate::common::references::SharedStoreCache;
+use crate::store::backup_conditions::restore_conditions;
 
 /// A restore test is overdue if it has no result this long after its scheduled time.
 const RESTORE_TEST_OVERDUE_AFTER: SignedDuration = SignedDuration::from_hours(24);
-
-/// The cache of all stores, which is set once this process becomes the leader.
-pub type SharedStoreCache = Arc<OnceLock<Store<PrivacyDataStore>>>;
 
 /// The Prometheus collector for backup metrics.
 #[derive(Clone, Default)]
@@ -33,19 +29,6 @@ impl fmt::Debug for BackupMetrics {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("BackupMetrics(..)")
     }
-}
-
-#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
-struct StoreLabels {
-    namespace: String,
-    store: String,
-}
-
-#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
-struct ReasonLabels {
-    namespace: String,
-    store: String,
-    reason: String,
 }
 
 /// The metric values of one store.
@@ -82,10 +65,7 @@ fn sample_store(store: &PrivacyDataStore, now: Timestamp) -> Option<BackupSample
         )
     });
     Some(BackupSample {
-        labels: StoreLabels {
-            namespace: store.namespace().unwrap_or_default(),
-            store: store.name_any(),
-        },
+        labels: store_labels(&store.namespace().unwrap_or_default(), &store.name_any()),
         // While a restore is pending, the reason describes the restore. No backup is at risk yet.
         reason: status
             .reason
@@ -111,14 +91,9 @@ impl Collector for BackupMetrics {
 }
 
 fn encode(samples: &[BackupSample], encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
-    let unhealthy = samples.iter().filter_map(|sample| {
-        let labels = ReasonLabels {
-            namespace: sample.labels.namespace.clone(),
-            store: sample.labels.store.clone(),
-            reason: sample.reason.clone()?,
-        };
-        Some((labels, 1))
-    });
+    let unhealthy = samples
+        .iter()
+        .filter_map(|s| Some((s.labels.with_reason(s.reason.clone()?), 1)));
     let help = "1 while the store's backups are unhealthy; the reason label gives the cause, as in the store's BackedUp condition";
     write_gauges(encoder, "backup_trouble", help, unhealthy)?;
     let ages = samples
@@ -223,9 +198,10 @@ mod tests {
         writer.apply_watcher_event(&Event::Apply(store(&status)));
         let cache = SharedStoreCache::default();
         assert!(cache.set(reader).is_ok());
-        let metrics = crate::metrics::Metrics::with_collectors([
-            Box::new(BackupMetrics(cache)) as Box<dyn Collector>
-        ]);
+        let metrics =
+            crate::common::metrics::Metrics::with_collectors([
+                Box::new(BackupMetrics(cache)) as Box<dyn Collector>
+            ]);
         let text = metrics.render(Timestamp::now());
         let expected = r#"domicile_backup_trouble{namespace="n",store="s",reason="LogGap"} 1"#;
         assert!(text.contains(expected), "{text}");

@@ -1,6 +1,6 @@
-//! Cleans up after one run of a failover drill, however the run ended. A drill is a chaos test of a
-//! store (a PostgreSQL cluster). Cleanup removes the run's client pod, Secrets, NetworkPolicy,
-//! scratch database and shadow workflow (a temporary copy of a `RightsWorkflow`).
+//! Cleans up after one run of a failover drill, however the run ended. Cleanup removes the run's
+//! client pod, Secrets, NetworkPolicy, scratch database and shadow workflow (a temporary copy of a
+//! `RightsWorkflow`).
 //!
 //! A run requests its database, a switchover or a freeze by patching the store's status or
 //! annotations. This module applies those patches, and withdraws them during cleanup.
@@ -123,14 +123,7 @@ impl RunCleanup {
     /// Deletes the pods, Secrets, NetworkPolicies and shadow workflows of all runs of the drill,
     /// and returns those that still existed.
     async fn delete_objects(&self, owned: &OwnedObjects<'_>) -> anyhow::Result<Vec<String>> {
-        let selector = format!(
-            "{}={},{}={}",
-            labels::MANAGED_BY,
-            labels::MANAGED_BY_VALUE,
-            labels::FAILOVER_DRILL,
-            owned.name()
-        );
-        let selector = ListParams::default().labels(&selector);
+        let selector = managed_selector(labels::FAILOVER_DRILL, owned.name());
         let mut remaining = Vec::new();
         for resource in [
             ApiResource::erase::<Pod>(&()),
@@ -267,13 +260,7 @@ async fn reap_shadow_workflow_objects(
     owned: &OwnedObjects<'_>,
     run: &str,
 ) -> anyhow::Result<Vec<String>> {
-    let selector = format!(
-        "{}={},{}={run}",
-        labels::MANAGED_BY,
-        labels::MANAGED_BY_VALUE,
-        labels::WORKFLOW
-    );
-    let selector = ListParams::default().labels(&selector);
+    let selector = managed_selector(labels::WORKFLOW, run);
     let mut remaining = Vec::new();
     for resource in [
         ApiResource::erase::<Pod>(&()),
@@ -294,4 +281,9 @@ async fn reap_shadow_workflow_objects(
         }
     }
     Ok(remaining)
+}
+
+fn managed_selector(label: &str, value: &str) -> ListParams {
+    let managed = format!("{}={}", labels::MANAGED_BY, labels::MANAGED_BY_VALUE);
+    ListParams::default().labels(&format!("{managed},{label}={value}"))
 }

@@ -1,6 +1,5 @@
 //! The operator's Prometheus metrics for failover drills: whether a drill is running or overdue,
-//! and the age and verdict of its latest run. A drill is a chaos test of a store: one replicated
-//! PostgreSQL cluster.
+//! and the age and verdict of its latest run.
 //!
 //! The values are computed from the drills' statuses at scrape time, so they always agree with
 //! `kubectl`. Only the leader exports them.
@@ -238,9 +237,10 @@ mod tests {
         writer.apply_watcher_event(&Event::Apply(DeserializeGuard(Ok(drill))));
         let cache = SharedDrillCache::default();
         assert!(cache.set(reader).is_ok());
-        let metrics = crate::metrics::Metrics::with_collectors([
-            Box::new(DrillMetrics(cache)) as Box<dyn Collector>
-        ]);
+        let metrics =
+            crate::common::metrics::Metrics::with_collectors([
+                Box::new(DrillMetrics(cache)) as Box<dyn Collector>
+            ]);
         let text = metrics.render(Timestamp::now());
         let expected = r#"domicile_failover_drill_verdict{namespace="n",store="s",drill="monthly",verdict="Stopped"} 1"#;
         assert!(text.contains(expected), "{text}");

@@ -1,4 +1,4 @@
-//! Exports the operator's Prometheus gauges for each store (PostgreSQL cluster):
+//! Exports the operator's Prometheus gauges for each store:
 //!
 //! - `store_instances_wanted`: the desired instances
 //! - `store_instances_ready`: the ready instances
@@ -15,11 +15,12 @@ use domicile_api::conditions::{AVAILABLE, KEYS_DESTROYED, KEYS_REPLICATED, reaso
 use jiff::Timestamp;
 use kube::ResourceExt;
 use prometheus_client::collector::Collector;
-use prometheus_client::encoding::{DescriptorEncoder, EncodeLabelSet};
+use prometheus_client::encoding::DescriptorEncoder;
 
 use super::recorded_status::is_shutting_down;
-use crate::backup::metrics::SharedStoreCache;
 use crate::common::gauges::write_gauges;
+use crate::common::metrics::{StoreLabels, store_labels};
+use crate::common::references::SharedStoreCache;
 
 /// The Prometheus collector for store metrics.
 #[derive(Clone, Default)]
@@ -29,19 +30,6 @@ impl fmt::Debug for StoreMetrics {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("StoreMetrics(..)")
     }
-}
-
-#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
-struct StoreLabels {
-    namespace: String,
-    store: String,
-}
-
-#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
-struct UnavailableLabels {
-    namespace: String,
-    store: String,
-    reason: String,
 }
 
 /// The metric values of one store.
@@ -63,10 +51,7 @@ fn sample_store(store: &PrivacyDataStore, now: Timestamp) -> StoreSample {
     let conditions = store.status.iter().flat_map(|s| &s.conditions);
     let false_conditions = conditions.filter(|c| c.status == "False");
     StoreSample {
-        labels: StoreLabels {
-            namespace: store.namespace().unwrap_or_default(),
-            store: store.name_any(),
-        },
+        labels: store_labels(&store.namespace().unwrap_or_default(), &store.name_any()),
         desired_instances: placement.map(|p| i64::from(p.instances)).sum(),
         ready_instances: summary.and_then(|s| s.split_once('/')?.0.parse().ok()),
         unavailable: unavailability(store, now),
@@ -141,12 +126,7 @@ fn encode_samples(samples: &[StoreSample], encoder: &mut DescriptorEncoder<'_>) 
     )?;
     let unavailable = samples.iter().filter_map(|sample| {
         let (reason, seconds) = sample.unavailable.clone()?;
-        let labels = UnavailableLabels {
-            namespace: sample.labels.namespace.clone(),
-            store: sample.labels.store.clone(),
-            reason,
-        };
-        Some((labels, seconds))
+        Some((sample.labels.with_reason(reason), seconds))
     });
     let help = "Seconds for which the store has not accepted writes, with the reason as a label. Absent while the store accepts writes";
     write_gauges(encoder, "store_unavailable_seconds", help, unavailable)
@@ -230,9 +210,10 @@ mod tests {
         writer.apply_watcher_event(&Event::Apply(store(&status)));
         let store_cache = SharedStoreCache::default();
         assert!(store_cache.set(reader).is_ok());
-        let metrics = crate::metrics::Metrics::with_collectors([
-            Box::new(StoreMetrics(store_cache)) as Box<dyn Collector>,
-        ]);
+        let metrics =
+            crate::common::metrics::Metrics::with_collectors([
+                Box::new(StoreMetrics(store_cache)) as Box<dyn Collector>
+            ]);
         let text = metrics.render(Timestamp::now());
         for line in [
             r#"domicile_store_instances_wanted{namespace="n",store="s"} 3"#,

@@ -1,5 +1,5 @@
 //! Builds the scheduling affinity that keeps each PostgreSQL pod of a `PrivacyDataStore` in its
-//! assigned `Region` (a resource that defines a location by its nodes).
+//! assigned `Region`.
 //!
 //! A node must have the labels that the Region requires. It must also have the *verified region
 //! label*, which the operator sets once it has determined the node's Region. If the required labels
@@ -96,16 +96,6 @@ impl NodeRequirements {
         }
         terms
     }
-}
-
-/// Explains why no pod can be scheduled in a Region while the operator does not label nodes.
-#[must_use]
-pub fn unidentified_region_message(region: &str) -> String {
-    format!(
-        "no pod can be scheduled in Region {region}, because node labels alone do not identify it and the operator does not label \
-         nodes: remove its providerIDPrefix and exceptLabels and give every Region a different value of the same label, or set the \
-         Helm value residency.labelNodes to true"
-    )
 }
 
 fn label_equals(key: &str, value: &str) -> Value {

@@ -1,5 +1,5 @@
-//! Reads everything that the operator needs to plan one reconciliation of a store (a
-//! `PrivacyDataStore`: one replicated PostgreSQL cluster) into a plain struct.
+//! Reads everything that the operator needs to plan one reconciliation of a store into a plain
+//! struct.
 //!
 //! Nodes, Regions and policies always come from the watch caches. [`Freshness`] selects the source
 //! of the other objects. Secrets that the spec references are not watched, and are always read live.
@@ -27,7 +27,6 @@ use super::observed_state::{
     Blockers, ChildObjects, NodeTopology, ObservedSecrets, ObservedState, ObservedStorageClass,
     ResidencyInputs, StorageClasses, Workload,
 };
-use super::remote_clusters::select_local_cluster;
 use super::removal::blocks_deletion;
 use super::role_secrets::RoleSecrets;
 use super::shared_secret;
@@ -40,8 +39,9 @@ use crate::common::object_cache::Owner;
 use crate::common::ownership::{LabeledObject, OwnerIdentity, Ownership};
 use crate::common::proxy_secret;
 use crate::common::reader::Reader;
+use crate::common::references::ReferenceCaches;
 use crate::coordination;
-use crate::topology::ReferenceCaches;
+use crate::coordination::local_cluster::select_local_cluster;
 use domicile_api::privacy_data_store::DeclaredRole;
 use domicile_api::secrets::PasswordRef;
 use domicile_api::{PrivacyDataStore, Region, RightsWorkflow, labels, names};
@@ -98,18 +98,9 @@ pub async fn observe(
         None => None,
     };
 
-    let kinds = ChildKind::ALL.into_iter().map(|kind| async move {
-        let action = "list the objects that the store owns";
-        anyhow::Ok((
-            kind,
-            reader.list_dynamic(action, &kind.resource(), owner).await?,
-        ))
-    });
-    let lists = futures::future::try_join_all(kinds).await?;
-    let children: ChildObjects = lists
-        .into_iter()
-        .flat_map(|(kind, items)| items.into_iter().map(move |o| ((kind, o.name_any()), o)))
-        .collect();
+    let action = "list the objects that the store owns";
+    let kinds = Vec::from(ChildKind::ALL.map(|kind| (kind, kind.resource())));
+    let children = reader.list_kinds(action, kinds, owner).await?;
 
     let namespace_labels = namespace_object
         .as_ref()

@@ -1,5 +1,5 @@
-//! Plans the steps and the status for one reconciliation of a store (PostgreSQL cluster). Each step
-//! is a write to the Kubernetes API.
+//! Plans the steps and the status for one reconciliation of a store. Each step is a write to the
+//! Kubernetes API.
 //!
 //! [`plan`] is a pure function of the observed state and the current time: it performs no I/O and
 //! uses no randomness. Once all steps have been applied and the store is observed again, it returns
@@ -23,7 +23,6 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
-use kube::ResourceExt;
 
 use super::assess::available::AvailabilityInput;
 use super::assess::{self, StatusDraft};
@@ -32,15 +31,17 @@ use super::effective_store::EffectiveStore;
 use super::lifecycle::{ensure_certificate, revoke_safe_to_evict};
 use super::observed_state::{ObservedSecrets, ObservedState};
 use super::predecessor::PredecessorLeftovers;
+use super::remote_clusters::drill_blocks_disruption;
 use super::removal::deletion_steps;
 use super::step::Step;
 use super::stop_limiter::StopMode;
 use super::validate::{ValidationInput, validate};
+use crate::common::metadata::is_paused;
+use crate::common::metrics::ResidencySummary;
 use crate::common::settings::Settings;
-use crate::metrics::ResidencySummary;
 use basis::{HoldReason, PlanBasis};
 use children::{ChildrenInput, ensure_children};
-use domicile_api::{PrivacyDataStore, labels};
+use domicile_api::PrivacyDataStore;
 
 /// The result of planning one reconciliation.
 #[derive(Clone, Debug)]
@@ -179,8 +180,7 @@ fn plan_if_on_hold(observed: &ObservedState, now: Timestamp) -> Option<Plan> {
     if blockers.namespace_terminating {
         return Some(Plan::on_hold(Vec::new(), assess::deleting(&availability)));
     }
-    let pause = store.annotations().get(labels::PAUSE_RECONCILIATION);
-    if pause.is_some_and(|value| value == "true") {
+    if is_paused(store) {
         let draft = assess::paused(&availability);
         let plan = Plan::certificates_only(store, &workload.pods, secrets, now, draft);
         return Some(namespace_policy::enforce(plan, observed, now));
@@ -208,7 +208,7 @@ fn plan_phases(
         ..
     } = observed;
     let (store, pods, violations) = (basis.store, &workload.pods, &basis.violations);
-    let drill_running = crate::drills::clusters::blocks_disruption(&observed.clusters, now);
+    let drill_running = drill_blocks_disruption(&observed.clusters, now);
     let lifecycle = basis.lifecycle_input(workload, topology, settings, drill_running);
     let children_input = ChildrenInput {
         drill_running,

@@ -1,5 +1,5 @@
-//! Writes the operator's part of the status of a store (PostgreSQL cluster), and emits Kubernetes
-//! events for condition changes.
+//! Writes the operator's part of the status of a store, and emits Kubernetes events for condition
+//! changes.
 //!
 //! An unchanged status is not written, so a failing store does not cause a hot loop and an idle
 //! store causes no API writes. The fields that instances report about themselves are never written
@@ -13,11 +13,11 @@ use serde_json::json;
 use super::assess::StatusDraft;
 use super::declared;
 use super::pool_capacity;
-use crate::backup::condition::backed_up_condition;
 use crate::common::context::{Context, call_api, format_error};
 use crate::common::events::readiness_event;
 use crate::common::owned_objects::{is_conflict, is_not_found};
 use crate::common::status_patch::{apply_status, apply_status_by_name};
+use crate::store::backup_conditions::backed_up_condition;
 use domicile_api::conditions::reasons;
 use domicile_api::privacy_data_store::{InstanceStatus, PrivacyDataStoreStatus};
 use domicile_api::{PrivacyDataStore, conditions, labels, names};

@@ -1,6 +1,5 @@
 //! Determines which stores and workflows the operator must reconcile after a change to stores or to
-//! the *topology*: the nodes, Regions and residency policies. A store is a PostgreSQL cluster, and
-//! a workflow processes privacy requests.
+//! the *topology*: the nodes, Regions and residency policies.
 //!
 //! Each object has a fingerprint (a hash) of the topology that affects it, so a node change
 //! triggers reconciliation only for the stores in its region. This is an optimization: every object
@@ -14,8 +13,9 @@ use std::sync::Arc;
 use futures::{Stream, StreamExt};
 use kube::ResourceExt;
 
-use super::{ReferenceCaches, spec_version};
+use super::spec_version;
 use crate::common::context::Context;
+use crate::common::references::ReferenceCaches;
 use crate::common::work_queue::{ObjectKey, Priority, WorkQueue};
 use domicile_api::{PrivacyDataStore, Region, ResidencyPolicy, RightsWorkflow, labels};
 use domicile_rules::residency::{NodeFacts, RegionMatch, is_identified_by_labels, locate_node};

@@ -1,7 +1,6 @@
 //! Plans the operator's writes to cluster-scoped objects: node labels, the status of each `Region`
-//! and `ResidencyPolicy`, and admission policy bindings. A Region is a named set of nodes, and a
-//! policy lists the Regions permitted for each kind of data. The statuses count the stores
-//! (PostgreSQL clusters) and workflows (processors of privacy requests) that use them.
+//! and `ResidencyPolicy`, and admission policy bindings. The statuses count the stores and
+//! workflows that use them.
 //!
 //! Planning is pure. The *verified region label*, on which pods are scheduled, names a node's
 //! Region only while the node's location is certain. The label is removed as soon as one of the
@@ -21,7 +20,6 @@ use std::sync::Arc;
 
 use self::admission_bindings::AdmissionSupport;
 use self::copies::DataCopies;
-use crate::store::node_affinity::unidentified_region_message;
 use domicile_api::conditions::{self, ConditionDraft, reasons};
 use domicile_api::region::RegionStatus;
 use domicile_api::residency_policy::{Data, ResidencyPolicyStatus};
@@ -390,6 +388,16 @@ fn respected_condition(policy: &ResidencyPolicy, snapshot: &ClusterSnapshot) -> 
         false,
         reasons::OUTSIDE,
         violations.join("; "),
+    )
+}
+
+/// Explains why no pod can be scheduled in a Region while the operator does not label nodes.
+#[must_use]
+pub fn unidentified_region_message(region: &str) -> String {
+    format!(
+        "no pod can be scheduled in Region {region}, because node labels alone do not identify it and the operator does not label \
+         nodes: remove its providerIDPrefix and exceptLabels and give every Region a different value of the same label, or set the \
+         Helm value residency.labelNodes to true"
     )
 }
 

@@ -1,7 +1,6 @@
-//! Derives the status of a workflow (a `RightsWorkflow`, which processes privacy requests) from the
-//! observed state: its conditions, worker pools and backlog of open requests. The inputs include
-//! the pods of its gateways (the requests API), workers and desk (the web console), and the last
-//! read of its ledger (the database of requests).
+//! Derives the status of a workflow from the observed state: its conditions, worker pools and
+//! backlog of open requests. The inputs include the pods of its gateways, workers and desk, and the
+//! last read of its ledger.
 //!
 //! This module does no I/O. Messages contain no timestamps or request counts, so that an unchanged
 //! state yields identical messages and a busy ledger does not cause a status write per request.
@@ -13,7 +12,6 @@ use kube::ResourceExt;
 
 use super::agreement;
 use super::child_kinds::ChildKind;
-use super::components::{DESK, GATEWAY, WORKER};
 use super::coverage;
 use super::desk;
 use super::ledger_summary::{LedgerState, backlog_from_summary};
@@ -22,6 +20,7 @@ use super::targets::{self, TargetIssue};
 use super::validate::ValidatedSpec;
 use super::worker_status;
 use crate::common::effective_policy::{Problem, summarize_problems};
+use crate::common::metadata::{DESK, GATEWAY, WORKER};
 use crate::common::pods::{container_error, is_pod_ready, unschedulable_reason};
 use crate::common::progress::Progress;
 use domicile_api::conditions::{self, ConditionDraft, reasons};

@@ -1,6 +1,5 @@
-//! Polls the ledger (the PostgreSQL database of privacy requests) of each `RightsWorkflow` for its
-//! backlog of open requests, and provides the operator's connections to ledgers. A *store* is the
-//! PostgreSQL cluster that hosts a ledger.
+//! Polls the ledger of each `RightsWorkflow` for its backlog of open requests, and provides the
+//! operator's connections to ledgers.
 //!
 //! Polling runs in the background every few seconds, with a timeout, so that it does not block
 //! reconciliation. `cache` holds the latest result, which reconciliations use. A significant change
@@ -24,11 +23,11 @@ use super::clusters;
 use super::controller_state::WorkflowControllerState;
 use super::key_pins::update_key_pins;
 use super::ledger_summary::{LedgerReadError, LedgerSummary};
-use super::store_database::{on_recorded_primary, store_database};
 use crate::common::context::{Context, format_error};
+use crate::common::references::ReferenceCaches;
+use crate::common::store_database::{on_recorded_primary, store_database};
 use crate::common::work_queue::{Priority, WorkQueue, object_key};
 use crate::common::{certificates, client_identity};
-use crate::topology::ReferenceCaches;
 use domicile_api::names::rights::{Role, role};
 use domicile_api::{PrivacyDataStore, RightsWorkflow};
 use domicile_ledger::LedgerCounts;

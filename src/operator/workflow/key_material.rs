@@ -1,7 +1,6 @@
 //! Generates, replaces and destroys the random keys in two Secrets of a `RightsWorkflow`: the keys
-//! for the identifiers in privacy requests, and the cookie keys of its desk (web console). Each
-//! Secret holds one hash key, and one encryption key per day. `epochs` is always a set of such
-//! days.
+//! for the identifiers in privacy requests, and the cookie keys of its desk. Each Secret holds one
+//! hash key, and one encryption key per day. `epochs` is always a set of such days.
 //!
 //! The `keys`, `lost_keys` and `desk` modules decide when to do so. A valid key is never
 //! overwritten, and no key is ever logged.
@@ -14,12 +13,11 @@ use k8s_openapi::api::core::v1::Secret;
 use kube::ResourceExt;
 use rand::RngCore;
 
-use super::keys::{HASH_KEY, KEY_LEN, daily_key_name, parse_daily_key_name};
 use super::step::AcceptedKeyLoss;
+use crate::common::key_names::{
+    HASH_KEY, KEY_LEN, NamedKeys, daily_key_name, parse_daily_key_name,
+};
 use domicile_api::labels;
-
-/// Secret data: key material by key name.
-pub type NamedKeys = BTreeMap<String, ByteString>;
 
 /// Generates a hash key and a daily key for each of `epochs`.
 #[must_use]

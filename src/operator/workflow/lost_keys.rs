@@ -2,9 +2,9 @@
 //! plans new keys once an administrator accepts the loss. The administrator does so by annotating
 //! the workflow with a confirmation code.
 //!
-//! The gateways (the requests API) stop before the new keys are created, because they still encrypt
-//! with the old ones. The time of the loss is then taken from the clock of the ledger (the database
-//! of requests). Earlier requests that used a lost key are unreadable, and the workers close them.
+//! The gateways stop before the new keys are created, because they still encrypt with the old ones.
+//! The time of the loss is then taken from the clock of the ledger. Earlier requests that used a
+//! lost key are unreadable, and the workers close them.
 //!
 //! This module does no I/O. It never accepts a loss automatically, never applies an earlier
 //! confirmation code to a later loss, and never changes a valid key.
@@ -16,11 +16,12 @@ use jiff::civil::Date;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::ResourceExt;
 
-use super::keys::{self, HASH_KEY, KeyInventory, KeyLoss};
+use super::keys::{self, KeyInventory, KeyLoss};
 use super::ledger_summary::{LedgerState, LedgerSummary};
 use super::observe::ObservedState;
 use super::step::{AcceptedKeyLoss, Step};
 use crate::common::effective_policy::Problem;
+use crate::common::key_names::HASH_KEY;
 use domicile_api::conditions::{self, ConditionDraft, reasons};
 use domicile_api::names::rights as names;
 use domicile_api::{RightsWorkflow, labels};
@@ -99,10 +100,7 @@ impl KeyLoss {
     /// Converts the loss to a problem that stalls the workflow.
     #[must_use]
     pub fn to_problem(&self, workflow: &str) -> Problem {
-        Problem {
-            reason: reasons::KEYS_LOST,
-            message: self.message(workflow),
-        }
+        Problem::new(reasons::KEYS_LOST, self.message(workflow))
     }
 }
 

@@ -1,6 +1,5 @@
-//! Exports the operator's Prometheus metrics on the autoscaling of workers: the pods that execute
-//! the privacy requests of a `RightsWorkflow`, in one pool per region. In the metrics, a *step* is
-//! the work for one request at one target (a system that holds personal data).
+//! Exports the operator's Prometheus metrics on the autoscaling of workers. In the metrics, a
+//! *step* is the work for one request at one target.
 //!
 //! Values come from the latest scaling decisions and are read at scrape time. Unknown values and
 //! deleted or paused workflows have no series. Label values are always names of Kubernetes objects.
@@ -115,7 +114,7 @@ impl Collector for WorkerMetrics {
 mod tests {
     use super::super::scaling::scale::ScaleOutcome;
     use super::*;
-    use crate::metrics::Metrics;
+    use crate::common::metrics::Metrics;
     use domicile_api::RightsWorkflow;
     use domicile_rules::scaling::{
         BacklogError, DeadlineForecast, DesiredWorkers, LateSteps, PoolState, ScalingReason,

@@ -1,27 +1,23 @@
 //! Reads everything that the operator needs to reconcile one workflow into a plain struct: its pods
-//! and other objects, the stores in its namespace, and the state of its ledger. A workflow is a
-//! `RightsWorkflow`, which processes privacy requests. A store is a PostgreSQL cluster, and the
-//! ledger is the database of requests.
+//! and other objects, the stores in its namespace, and the state of its ledger.
 //!
 //! Nodes, Regions and policies come from reflector caches, and the ledger state comes from
 //! `backlog`. The caller's `Reader` is the source of the workflow's own objects.
 //!
 //! This module never writes. From a user's Secret it keeps only the key names, never the values.
-//! The credentials of targets (the systems to erase from) go directly from their Secret to the
-//! worker pods.
+//! The credentials of targets go directly from their Secret to the worker pods.
 
 use k8s_openapi::api::core::v1::{Pod, Secret};
 use k8s_openapi::api::rbac::v1::ClusterRoleBinding;
 use kube::api::{DynamicObject, ListParams};
 use kube::{Api, Resource, ResourceExt};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::build::deployments::OWN_LOGINS_ANNOTATION;
 use super::child_kinds::ChildKind;
 use super::child_names::is_child;
 use super::clusters::ObservedClusters;
-use super::components::{DESK, GATEWAY};
 use super::controller_state::WorkflowControllerState;
 use super::keys;
 use super::ledger_identity::LedgerRecord;
@@ -32,16 +28,17 @@ use super::scaling::state::ScalingReport;
 use super::step::Frontend;
 use crate::common::certificates::{self, CaSet, CertificateInfo};
 use crate::common::context::{Context, call_api};
+use crate::common::metadata::{DESK, GATEWAY};
 use crate::common::node_list::NodeList;
 use crate::common::object_cache::Owner;
 use crate::common::owned_objects::{is_forbidden, is_not_found};
 use crate::common::ownership::{LabeledObject, OwnerIdentity, Ownership};
 use crate::common::proxy_secret;
 use crate::common::reader::Reader;
+use crate::common::references::{ReferenceCaches, referenced_stores};
 use crate::coordination::CoordinationError;
+use crate::coordination::local_cluster::select_local_cluster;
 use crate::store::pod::is_pod_finished;
-use crate::store::remote_clusters::select_local_cluster;
-use crate::topology::ReferenceCaches;
 use domicile_api::{PrivacyDataStore, Region, ResidencyPolicy, RightsWorkflow, labels, names};
 use domicile_coordination::ClusterView;
 use domicile_coordination::store_declaration::whole_store;
@@ -124,18 +121,6 @@ pub struct ObservedBinding {
     pub owned: bool,
 }
 
-/// Returns the names of the stores that hold the workflow's ledger and targets.
-#[must_use]
-pub fn referenced_stores(workflow: &RightsWorkflow) -> BTreeSet<&str> {
-    let targets = workflow.spec.targets.iter();
-    let target_stores = targets
-        .filter_map(|t| t.postgresql.as_ref()?.store_ref.as_ref())
-        .map(|r| r.name.as_str());
-    target_stores
-        .chain(std::iter::once(workflow.spec.ledger_ref.name.as_str()))
-        .collect()
-}
-
 /// Returns whether the plan depends on every submitted request, as deletion and key replacement do.
 #[must_use]
 pub fn needs_fresh_ledger(workflow: &RightsWorkflow) -> bool {
@@ -198,18 +183,9 @@ pub async fn observe(
         get_binding(Frontend::Gateway),
         get_binding(Frontend::Desk),
     )?;
-    let kinds = ChildKind::ALL.into_iter().map(|kind| async move {
-        let action = "list the workflow's child resources";
-        anyhow::Ok((
-            kind,
-            reader.list_dynamic(action, &kind.resource(), owner).await?,
-        ))
-    });
-    let lists = futures::future::try_join_all(kinds).await?;
-    let children = lists
-        .into_iter()
-        .flat_map(|(kind, objects)| objects.into_iter().map(move |o| ((kind, o.name_any()), o)))
-        .collect();
+    let action = "list the workflow's child resources";
+    let kinds = Vec::from(ChildKind::ALL.map(|kind| (kind, kind.resource())));
+    let children = reader.list_kinds(action, kinds, owner).await?;
     // This precedes the ledger read below, which then includes every request of a cluster that has
     // withdrawn.
     let clusters = ObservedClusters::read(ctx, &workflow, &stores);

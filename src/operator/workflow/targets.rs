@@ -1,21 +1,21 @@
 //! Collects the known issues that keep privacy requests from completing at the targets of a
-//! `RightsWorkflow` (the systems that it erases or exports personal data from), and derives the
-//! workflow's `TargetsReady` condition.
+//! `RightsWorkflow`, and derives the workflow's `TargetsReady` condition.
 //!
-//! Issues come from three sources: the referenced Secrets, the primaries of the referenced stores
-//! (PostgreSQL clusters), and the workers (the pods that execute requests). This module does no
-//! I/O, and sees only the key names of Secrets, never their values.
+//! Issues come from three sources: the referenced Secrets, the primaries of the referenced stores,
+//! and the workers. This module does no I/O, and sees only the key names of Secrets, never their
+//! values.
 
 use std::collections::BTreeSet;
 
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 
-use super::components::WORKER;
 use super::coverage;
 use super::ledger_summary::TargetFailure;
-use super::observe::{ObservedState, referenced_stores};
+use super::observe::ObservedState;
 use super::referenced_secrets::{mail_secrets, missing_key_message};
+use crate::common::metadata::WORKER;
+use crate::common::references::referenced_stores;
 use crate::store::primary;
 use domicile_api::conditions::{ConditionDraft, reasons};
 use domicile_api::{PrivacyDataStore, RightsWorkflow, conditions, labels};

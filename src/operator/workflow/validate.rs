@@ -1,12 +1,11 @@
 //! Validates the spec of a workflow against its residency policy and the stores that it references,
-//! and resolves the configuration file that its pods read. A workflow is a `RightsWorkflow`, which
-//! processes privacy requests. A store is one replicated PostgreSQL cluster.
+//! and resolves the configuration file that its pods read.
 //!
 //! Besides the checks that also apply to stores, this module verifies that:
 //!
-//! - the policy permits a gateway (the requests API), and the exports that it serves, in some region
+//! - the policy permits a gateway, and the exports that it serves, in some region
 //! - the policy permits workers in each pool's region
-//! - every target (system to erase from) has a worker pool that may access it
+//! - every target has a worker pool that may access it
 //! - the policies of the target stores permit the workflow's locations (`store_residency`)
 //!
 //! Validation does no I/O. If the spec requests any forbidden region, the operator stops creating
@@ -17,14 +16,14 @@ use kube::ResourceExt;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::components::WORKER;
 use super::observe::ObservedState;
 use super::referenced_secrets::UrlDatabase;
 use super::rule_checks::check_rules;
 use super::store_copies::resolve_copies;
-use super::store_database::store_database;
 use super::store_residency;
 use crate::common::effective_policy::{PolicyUsage, Problem};
+use crate::common::metadata::WORKER;
+use crate::common::store_database::store_database;
 use crate::coordination::CoordinationError;
 use domicile_api::conditions::reasons;
 use domicile_api::privacy_data_store::DatabaseAccess;
@@ -110,10 +109,10 @@ pub fn validate(observed: &ObservedState) -> Result<ValidatedSpec<'_>, Problem> 
     let mut pools = Vec::new();
     for pool in spec.workers.pools.iter().filter(|p| locality.has_pool(p)) {
         if let Err(refusal) = permissions.check(Data::Worker, &pool.region) {
-            problems.push(Problem {
-                reason: reasons::REGION_NOT_PERMITTED,
-                message: refusal.to_string(),
-            });
+            problems.push(Problem::new(
+                reasons::REGION_NOT_PERMITTED,
+                refusal.to_string(),
+            ));
             continue;
         }
         pools.push(pool);
@@ -157,10 +156,11 @@ pub fn validate(observed: &ObservedState) -> Result<ValidatedSpec<'_>, Problem> 
     let mut is_refused = false;
     for conflict in store_residency::find_conflicts(observed, &validated) {
         is_refused |= conflict.is_new;
-        validated.problems.extend(conflict.is_new.then(|| Problem {
-            reason: reasons::LAXER_THAN_STORE,
-            message: conflict.message.clone(),
-        }));
+        validated.problems.extend(
+            conflict
+                .is_new
+                .then(|| Problem::new(reasons::LAXER_THAN_STORE, conflict.message.clone())),
+        );
         validated.store_conflicts.push(conflict.message);
     }
     match resolve_config(observed, &mut validated.access) {

@@ -1,6 +1,6 @@
 //! Watches the Kubernetes child objects of each `RightsWorkflow`, so that the operator corrects an
 //! edit or a deletion immediately and not at the next resync. Also caches the Deployments of the
-//! workers (the pods that execute privacy requests) for the autoscaler.
+//! workers for the autoscaler.
 
 use futures::StreamExt;
 use k8s_openapi::api::apps::v1::{Deployment, DeploymentSpec};
@@ -13,8 +13,8 @@ use kube::{Api, Client, ResourceExt};
 use serde_json::json;
 
 use super::child_kinds::ChildKind;
-use super::components::WORKER;
 use crate::common::context::{Context, watch_config};
+use crate::common::metadata::WORKER;
 use crate::common::work_queue::WorkQueue;
 use domicile_api::labels;
 

@@ -1,5 +1,5 @@
-//! Resolves the bucket to which a store (PostgreSQL cluster) uploads its backups, and checks that
-//! the store's residency policy permits that bucket.
+//! Resolves the bucket to which a store uploads its backups, and checks that the store's residency
+//! policy permits that bucket.
 //!
 //! The checks run in this order: the `BackupLocation` exists, the residency policy permits backups
 //! in its Region, and the bucket is verified to be in that Region. No bucket is passed to the
@@ -16,9 +16,9 @@ use kube::{Api, ResourceExt};
 
 use super::residency::StorePolicies;
 use crate::backup::access;
-use crate::backup::credentials::ResolvedCredentials;
 use crate::backup::location::assessment::permits_backups;
 use crate::backup::location::probe;
+use crate::common::bucket_credentials::ResolvedCredentials;
 use crate::common::context::{Context, call_api};
 use crate::common::effective_policy::Problem;
 use domicile_rules::residency::ResidencyPermissions;
@@ -138,10 +138,7 @@ fn check_backup_region(
     permissions
         .check(Data::Backup, region)
         .map_err(|rejection| TargetRejection {
-            problem: Problem {
-                reason: reasons::REGION_NOT_PERMITTED,
-                message: rejection.to_string(),
-            },
+            problem: Problem::new(reasons::REGION_NOT_PERMITTED, rejection.to_string()),
             stop_uploads: true,
         })
 }

@@ -1,5 +1,5 @@
-//! Executes the operator's reconciliation steps that write the Secrets of a store (PostgreSQL
-//! cluster): the CAs, the instance certificates and the connection credentials.
+//! Executes the operator's reconciliation steps that write the Secrets of a store: the CAs, the
+//! instance certificates and the connection credentials.
 //!
 //! These are the steps that need key material. Key material is never logged or kept beyond a call,
 //! and an existing password is never replaced with a generated one.
@@ -15,6 +15,7 @@ use serde_json::json;
 use super::StepExecutor;
 use crate::common::certificates::{self, CertKeyPair, keys, read_secret_text};
 use crate::common::context::call_api;
+use crate::common::metadata::{store_labels, store_metadata};
 use crate::common::owned_objects::NameConflictError;
 use crate::common::proxy_secret;
 use crate::coordination::transact;
@@ -48,12 +49,7 @@ impl StepExecutor<'_> {
                 None,
             ),
         };
-        let selector = ListParams::default().labels(&format!("{}={}", labels::STORE, self.name));
-        let store_secrets = call_api(
-            "list the Secrets of the store",
-            self.secrets().list(&selector),
-        )
-        .await?;
+        let store_secrets = self.list_secrets().await?;
         let trusted: String = store_secrets
             .iter()
             .filter(|s| s.labels().contains_key(labels::INSTANCE))
@@ -194,15 +190,10 @@ impl StepExecutor<'_> {
 
     /// Copies the current passwords of the declared roles into the Secret that the instances mount.
     pub(super) async fn sync_role_passwords(&self) -> anyhow::Result<()> {
-        let selector = ListParams::default().labels(&format!("{}={}", labels::STORE, self.name));
-        let store_secrets = call_api(
-            "list the Secrets of the store",
-            self.secrets().list(&selector),
-        )
-        .await?;
-        let passwords = role_secrets::passwords(self.store, &store_secrets.items);
+        let store_secrets = self.list_secrets().await?;
+        let passwords = role_secrets::passwords(self.store, &store_secrets);
         let content = passwords.into_iter().map(|(role, p)| (role, p.0));
-        let metadata = build::metadata(self.store, &names::roles_secret(&self.name), &[]);
+        let metadata = store_metadata(self.store, &names::roles_secret(&self.name), &[]);
         self.owned.put_secret(metadata, content).await?;
         Ok(())
     }
@@ -213,13 +204,13 @@ impl StepExecutor<'_> {
         let desired = witness_secret::desired_content(self.ctx, self.store).await?;
         let files = desired.context("spec.witness does not name a bucket")?;
         let files = files.map_err(|problem| anyhow::Error::msg(problem.message))?;
-        let metadata = build::metadata(self.store, &names::witness(&self.name), &[]);
+        let metadata = store_metadata(self.store, &names::witness(&self.name), &[]);
         self.owned.put_secret(metadata, files).await?;
         Ok(())
     }
 
     pub(super) async fn write_proxy_secret(&self) -> anyhow::Result<()> {
-        let metadata = build::metadata(self.store, &proxy_secret::name_for_store(&self.name), &[]);
+        let metadata = store_metadata(self.store, &proxy_secret::name_for_store(&self.name), &[]);
         let content = self.ctx.settings.network_env.proxy_secret.content();
         self.owned.put_secret(metadata, content).await?;
         Ok(())
@@ -258,7 +249,7 @@ impl StepExecutor<'_> {
         };
         self.ensure_writable(&secret, field)?;
         // Preserve the keys that users have added, and the Secret's type, which is immutable.
-        secret.labels_mut().extend(build::store_labels(self.store));
+        secret.labels_mut().extend(store_labels(self.store));
         secret
             .annotations_mut()
             .insert(build::HASH_ANNOTATION.to_owned(), hash);
@@ -357,6 +348,12 @@ impl StepExecutor<'_> {
         self.put_secret(&name, &[], annotation, content).await
     }
 
+    async fn list_secrets(&self) -> anyhow::Result<Vec<Secret>> {
+        let selector = ListParams::default().labels(&format!("{}={}", labels::STORE, self.name));
+        let (action, api) = ("list the Secrets of the store", self.secrets());
+        Ok(call_api(action, api.list(&selector)).await?.items)
+    }
+
     async fn put_certificate(
         &self,
         instance: &str,
@@ -381,7 +378,7 @@ impl StepExecutor<'_> {
         annotation: Option<(&str, &str)>,
         content: &[(&str, String)],
     ) -> anyhow::Result<()> {
-        let mut metadata = build::metadata(self.store, name, extra_labels);
+        let mut metadata = store_metadata(self.store, name, extra_labels);
         if let Some((key, value)) = annotation {
             metadata["annotations"] = json!({ key: value });
         }

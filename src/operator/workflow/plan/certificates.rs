@@ -1,10 +1,8 @@
 //! Plans the TLS certificates of a `RightsWorkflow`: the PostgreSQL client certificates of its
-//! gateways, workers and desk, and the HTTPS certificates of the gateway and the desk. The gateway
-//! is the API for privacy requests, and the desk is the web console.
+//! gateways, workers and desk, and the HTTPS certificates of the gateway and the desk.
 //!
-//! The CA of a store (a PostgreSQL cluster) signs each certificate. Normally that is the store that
-//! holds the ledger, the database of privacy requests. Workers also get a client certificate from
-//! every other store that they erase from.
+//! The CA of a store signs each certificate. Normally that is the store that holds the ledger.
+//! Workers also get a client certificate from every other store that they erase from.
 
 use std::collections::BTreeSet;
 
@@ -13,9 +11,10 @@ use kube::ResourceExt;
 
 use super::PlanFindings;
 use crate::common::certificates::{CertificateUsage, service_dns_names};
+use crate::common::references::referenced_stores;
 use crate::store::ca_rotation;
 use crate::workflow::desk;
-use crate::workflow::observe::{ObservedState, referenced_stores};
+use crate::workflow::observe::ObservedState;
 use crate::workflow::step::{DesiredCertificate, Step};
 use domicile_api::names::rights::{self as names, Role};
 

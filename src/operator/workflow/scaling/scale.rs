@@ -1,5 +1,5 @@
-//! Applies the autoscaler's decision for one region's workers (the pods that execute privacy
-//! requests) by writing the replica count of their Deployment.
+//! Applies the autoscaler's decision for one region's workers by writing the replica count of their
+//! Deployment.
 //!
 //! A scale-down removes idle workers before busy ones. The write is conditional on the resource
 //! version, so it never overwrites a concurrent change.
@@ -16,8 +16,8 @@ use serde_json::json;
 use super::pools::{self, ObservedPool};
 use super::reasons;
 use crate::common::context::{call_api, format_error};
+use crate::common::metadata::WORKER;
 use crate::common::owned_objects::{is_conflict, is_forbidden, is_not_found, truncate_note};
-use crate::workflow::components::WORKER;
 use domicile_api::conditions::event_reasons;
 use domicile_api::names::OPERATOR_FIELD_MANAGER;
 use domicile_api::{RightsWorkflow, labels};
