@@ -19,7 +19,7 @@ use super::desk::RequestRow;
 use super::error::LedgerError;
 use super::json::{decode_error, decode_json};
 use super::pool::Query;
-use super::types::{ExportArchive, KeyedHash};
+use super::{ExportArchive, KeyedHash};
 
 /// Logs one access to a data subject's identifiers. Returns the ticket, -1 if the user is
 /// rate-limited, or NULL if there is no such data.

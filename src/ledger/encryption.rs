@@ -39,7 +39,7 @@ use zeroize::Zeroizing;
 
 use super::json::variant_name;
 use super::key_pins::{KeyFingerprint, fingerprint};
-use super::types::{EncryptedSubmission, KeyedHash};
+use super::{EncryptedSubmission, KeyedHash};
 pub(crate) use casework::WrappedKey;
 pub use chunks::ChunkKey;
 use domicile_requests::identifier_scheme::IdentifierScheme;

@@ -11,25 +11,23 @@ use std::fmt;
 use std::time::Duration;
 
 use bytes::BytesMut;
+use jiff::Timestamp;
+use jiff::civil::Date;
+use serde::Deserialize;
 use tokio_postgres::types::{IsNull, Json, ToSql, Type, to_sql_checked};
 use uuid::Uuid;
 
 use super::Ledger;
 use super::error::LedgerError;
 use super::json::{decode_error, decode_json};
+use super::leases::{Lease, StepId};
+use super::maintenance::update_batch_size;
 use super::pool::Query;
-use super::types::{ClaimedStep, ExportArchive, Lease, StepId, StoreChunkResult};
-use super::worker::{parse_claimed_step, update_batch_size};
 use domicile_requests::evidence::Evidence;
 
 /// The maximum number of chunks that one query returns.
 pub const CHUNKS_PER_READ: u32 = 4;
 
-const CLAIM_EXPORT_QUERY: Query = Query {
-    sql: "SELECT * FROM worker.claim_steps($1, $2, 'export', $3, 1, $4, NULL)",
-    types: &[Type::TEXT, Type::TEXT, Type::TEXT, Type::FLOAT8],
-    timeout: Duration::from_secs(5),
-};
 const STORE_CHUNK_QUERY: Query = Query {
     sql: "SELECT worker.store_export_chunk($1, $2, $3, $4, $5)",
     types: &[Type::UUID, Type::INT4, Type::UUID, Type::INT4, Type::BYTEA],
@@ -86,22 +84,52 @@ impl ToSql for RedactedBytes<'_> {
     to_sql_checked!();
 }
 
-impl Ledger {
-    /// Leases one export step at `target` to `worker` for `lease_duration`. Returns `None` if no
-    /// step can be claimed. [`Ledger::claim_erasures`] is the counterpart for erasures.
-    pub async fn claim_export(
-        &self,
-        target: &str,
-        region: &str,
-        worker: &str,
-        lease_duration: Duration,
-    ) -> Result<Option<ClaimedStep>, LedgerError> {
-        let params: [&(dyn ToSql + Sync); 4] =
-            [&target, &region, &worker, &lease_duration.as_secs_f64()];
-        let rows = self.pool.query(&CLAIM_EXPORT_QUERY, &params).await?;
-        rows.first().map(parse_claimed_step).transpose()
-    }
+/// The metadata that is needed to read a finished export.
+#[derive(Clone, PartialEq, Eq)]
+pub struct ExportArchive {
+    /// With `wrapped_key`, the input for
+    /// [`Keyring::chunk_key`](crate::encryption::Keyring::chunk_key).
+    pub key_epoch: Date,
+    pub wrapped_key: Vec<u8>,
+    /// When the export became ready for download.
+    pub ready_at: Timestamp,
+    /// The exported data, ordered by target name.
+    pub parts: Vec<ArchivePart>,
+}
 
+impl fmt::Debug for ExportArchive {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "ExportArchive({} parts)", self.parts.len())
+    }
+}
+
+/// The part of an export that came from one target.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+pub struct ArchivePart {
+    pub target: String,
+    /// Identifies the part within its export, as the `part_id` for reading and decrypting chunks.
+    /// It is the [queue](StepId::queue) of the step that exported the part.
+    #[serde(rename = "lane")]
+    pub queue: i32,
+    #[serde(rename = "pieces")]
+    pub chunk_count: i32,
+    pub exported_at: Timestamp,
+    /// The evidence that the connector reported for the export.
+    pub evidence: Evidence,
+}
+
+/// The result of storing an export chunk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StoreChunkResult {
+    Stored,
+    /// Another worker has claimed the step, or a failover lost earlier chunks. The export must
+    /// restart.
+    LeaseLost,
+    /// The request's export has reached the limit of 1 GiB.
+    TooLarge,
+}
+
+impl Ledger {
     /// Stores the next chunk of an export. Storing the last chunk again is harmless, so the call
     /// can be retried after an error. Chunk 0 replaces all chunks from earlier claims.
     pub async fn store_chunk(

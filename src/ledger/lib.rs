@@ -15,7 +15,7 @@
 //!
 //! Types and formats:
 //!
-//! - [`types`]: parameters and results of queries
+//! - [`types`]: types that several queries share
 //! - [`error`]: errors from the ledger, classified by how the caller should react
 //! - [`encryption`]: per-request encryption and keyed hashes of identifiers
 //! - [`log_fields`]: the tracing spans that identify a request in the logs
@@ -24,9 +24,9 @@
 //!
 //! - `submission`, `requests`: submitting, reading and listing requests
 //! - [`actions`]: user actions on requests
-//! - `worker`, `exports`: claiming and finishing steps; storing and reading exports
+//! - `leases`, `step_results`, `exports`: claiming and finishing steps; storing and reading exports
 //! - [`outbox`]: letters that are sent by email
-//! - [`operations`]: claiming resolutions, opt-outs and corrections
+//! - `targets`, `maintenance`: the workers' reports on targets; their bulk updates
 //! - `account_lookups`, `account_selection`: the results of identity resolution
 //! - `contacts`: contact addresses that are kept for the final response
 //! - [`desk`], [`data_access`]: the web console's lists; audited access to personal data
@@ -37,7 +37,7 @@
 //! - [`audit_log`]: reading and signing the hash-chained audit log
 //! - [`compliance_metrics`]: yearly statistics and the request register
 //! - [`key_pins`]: the keys that the clusters of a multi-cluster store have agreed on
-//! - [`demand`]: the autoscaler's inputs
+//! - `counts`, [`demand`]: counts of requests and steps; the autoscaler's inputs
 //! - [`store_load`]: the inputs of the workers' throttle
 //! - `json`: encoding of parameters and decoding of results
 //!
@@ -70,7 +70,6 @@ pub mod manual_tasks;
 pub mod migrate;
 pub mod notes;
 pub mod notify;
-pub mod operations;
 pub mod outbox;
 pub mod roles;
 pub mod standby_reads;
@@ -82,28 +81,36 @@ mod account_lookups;
 mod account_selection;
 mod connect;
 mod contacts;
+mod counts;
 mod exports;
 mod functions;
 mod json;
+mod leases;
+mod maintenance;
 mod pool;
 mod requests;
 mod retry;
+mod step_results;
 mod submission;
-mod worker;
+mod targets;
 
 use std::path::Path;
 use std::sync::Arc;
 
+pub use counts::{ClosedCount, KindCount, LedgerCounts, RequestCount, RuleFinding, StepCount};
 pub use error::LedgerError;
-pub use exports::CHUNKS_PER_READ;
+pub use exports::{ArchivePart, CHUNKS_PER_READ, ExportArchive, StoreChunkResult};
 pub use key_pins::key_fingerprint;
+pub use leases::{Claim, ClaimedBatch, ClaimedStep, Lease, StepId};
+pub use maintenance::UPDATE_BATCH_SIZE;
 pub use migrate::{MigrationOutcome, migrate};
 pub use notify::{WorkListener, WorkNotifier};
-pub use requests::MAX_PAGE_SIZE;
+pub use requests::{ListFilter, MAX_PAGE_SIZE, RequestSummary};
 pub use retry::retry_while_unavailable;
-pub use submission::MAX_SUBMISSIONS_PER_BATCH;
+pub use step_results::{AttemptResult, FinishedStep};
+pub use submission::{EncryptedSubmission, MAX_SUBMISSIONS_PER_BATCH, SubmitResult};
+pub use targets::BatchStats;
 pub use types::*;
-pub use worker::UPDATE_BATCH_SIZE;
 
 use anyhow::Context as _;
 use domicile_api::names::rights::{Role, ledger_login, role};

@@ -7,6 +7,7 @@
 
 use std::time::Duration;
 
+use jiff::Timestamp;
 use tokio_postgres::Row;
 use tokio_postgres::types::{ToSql, Type};
 use uuid::Uuid;
@@ -15,8 +16,8 @@ use super::Ledger;
 use super::error::LedgerError;
 use super::json::{decode_error, decode_json, parse_variant, variant_name};
 use super::pool::Query;
-use super::types::{Cursor, ListFilter, RequestSummary};
-use domicile_requests::model::RequestState;
+use super::types::Cursor;
+use domicile_requests::model::{Channel, PrivacyRequestKind, RequestState};
 use domicile_requests::view::RequestView;
 use domicile_requests::workflow_file::Target;
 
@@ -51,6 +52,54 @@ const LIST_CLOSED_QUERY: Query = Query {
     types: &[Type::TEXT, Type::TIMESTAMPTZ, Type::UUID, Type::INT4],
     timeout: Duration::from_secs(5),
 };
+
+/// A filter for the gateway's request list.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ListFilter {
+    /// The state to list. Defaults to all non-terminal states. Terminal states can be listed only
+    /// one at a time.
+    pub state: Option<RequestState>,
+    /// If set, only requests whose deadline is before this time. Ignored for terminal states.
+    pub due_before: Option<Timestamp>,
+}
+
+/// A request in the gateway's list.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RequestSummary {
+    pub id: Uuid,
+    pub kind: PrivacyRequestKind,
+    /// The applicable laws. Kept as strings, because a newer gateway may use a regime that this
+    /// release does not know.
+    pub regimes: Vec<String>,
+    pub channel: Channel,
+    pub state: RequestState,
+    /// The time of receipt, from which the deadlines are computed.
+    pub received_at: Timestamp,
+    /// The deadline for acknowledging receipt, if a law sets one.
+    pub acknowledge_by: Option<Timestamp>,
+    /// The legal deadline, including any extension.
+    pub deadline: Timestamp,
+    /// Whether the deadline was extended.
+    pub extended: bool,
+    pub closed_at: Option<Timestamp>,
+    /// The total number of steps.
+    pub steps: u32,
+    /// The number of finished steps. Always 0 for a withdrawn or unreadable request.
+    pub steps_done: u32,
+    /// The number of unfinished steps that have failed.
+    pub steps_failing: u32,
+}
+
+impl RequestSummary {
+    /// Returns the pagination cursor that continues after this row.
+    #[must_use]
+    pub fn cursor(&self) -> Cursor {
+        Cursor {
+            at: self.closed_at.unwrap_or(self.deadline),
+            id: self.id,
+        }
+    }
+}
 
 impl Ledger {
     /// Returns a request, or `None` if it does not exist.

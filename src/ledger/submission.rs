@@ -5,8 +5,11 @@
 //! This module only encodes the batch. `functions/submission.sql` detects duplicates and conflicts.
 
 use std::collections::BTreeSet;
+use std::fmt;
 use std::time::Duration;
 
+use jiff::Timestamp;
+use jiff::civil::Date;
 use serde_json::{Value, json};
 use tokio_postgres::Row;
 use tokio_postgres::types::{ToSql, Type};
@@ -15,8 +18,11 @@ use uuid::Uuid;
 use super::Ledger;
 use super::error::LedgerError;
 use super::json::{encode_bytea, encode_time};
+use super::key_pins::KeyFingerprint;
 use super::pool::Query;
-use super::types::{EncryptedSubmission, SubmitResult};
+use super::types::KeyedHash;
+use domicile_api::rights_workflow::Regime;
+use domicile_requests::model::{Channel, PrivacyRequestKind};
 use domicile_requests::operations::TargetCapabilities;
 use domicile_requests::workflow_file::Target;
 
@@ -43,6 +49,72 @@ macro_rules! submit_query {
 }
 const GATEWAY_SUBMIT_QUERY: Query = submit_query!("gateway");
 const DESK_SUBMIT_QUERY: Query = submit_query!("desk");
+
+/// A submission as the ledger stores it, with computed deadlines and encrypted identifiers. Created
+/// by [`Keyring::encrypt_submission`](crate::encryption::Keyring::encrypt_submission).
+#[derive(Clone, PartialEq, Eq)]
+pub struct EncryptedSubmission {
+    /// A UUIDv7.
+    pub id: Uuid,
+    pub kind: PrivacyRequestKind,
+    /// The applicable laws.
+    pub regimes: Vec<Regime>,
+    pub channel: Channel,
+    /// The time of receipt, from which the deadlines are computed.
+    pub received_at: Timestamp,
+    /// Whether a user must approve the request before it is executed.
+    pub needs_approval: bool,
+    /// The deadline for acknowledging receipt, if a law sets one.
+    pub acknowledge_by: Option<Timestamp>,
+    /// The legal response deadline.
+    pub answer_by: Timestamp,
+    /// Keyed hash of all identifiers together.
+    pub subject_hash: KeyedHash,
+    /// Keyed hash of the idempotency key.
+    pub idempotency_hash: Option<KeyedHash>,
+    /// Keyed hash of the request's content, which distinguishes a duplicate from a conflict.
+    pub content_hash: KeyedHash,
+    /// The fingerprints of the hash key and of the day's key.
+    pub key_fingerprints: [KeyFingerprint; 2],
+    /// The day whose key wraps the request key.
+    pub key_epoch: Date,
+    /// The wrapped request key.
+    pub wrapped_key: Vec<u8>,
+    /// The encrypted identifiers.
+    pub ciphertext: Vec<u8>,
+    /// The data subject's encrypted message.
+    pub message: Option<Vec<u8>>,
+    /// Whether the request goes to review if no target has a match.
+    pub review_if_no_match: bool,
+    /// The name and keyed hash of each identifier value.
+    pub hashes: Vec<(String, KeyedHash)>,
+    /// For each identifier value, the first 16 bytes of the keyed hash of its normalized form. The
+    /// desk searches by these.
+    pub search_hashes: Vec<[u8; 16]>,
+    /// The same for any [folded](domicile_requests::identifier_variants::fold) forms, for legal holds.
+    pub folded_hashes: Vec<[u8; 16]>,
+    /// The serialized [options](domicile_requests::model::SubmissionOptions).
+    pub options: serde_json::Map<String, Value>,
+}
+
+impl fmt::Debug for EncryptedSubmission {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "EncryptedSubmission({})", self.id)
+    }
+}
+
+/// The result of one submission. In every case, the underlying data is replicated to the quorum.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SubmitResult {
+    /// The request was stored.
+    Created,
+    /// The request with this ID has the same idempotency key or ID, and the same content. A retry
+    /// after a lost response gets this result with its own ID.
+    Duplicate(Uuid),
+    /// The request with this ID has the same idempotency key or ID, but different content. Nothing
+    /// was stored.
+    Conflict(Uuid),
+}
 
 impl Ledger {
     /// Submits requests in one transaction, each with a step for every target. On return, they are

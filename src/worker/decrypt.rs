@@ -73,6 +73,8 @@ mod tests {
             key_epoch: day.parse().unwrap(),
             wrapped_key: vec![1; 61],
             ciphertext: vec![1; 93],
+            purposes: Vec::new(),
+            correction: None,
         }
     }
 

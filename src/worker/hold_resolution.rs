@@ -13,7 +13,7 @@ use domicile_requests::resolution::{AccountSearch, FoundAccounts, account_key, s
 use tracing::warn;
 
 use super::breaker::MAX_LOGIN_RETRY_INTERVAL;
-use super::operation_batch::OperationExecutor;
+use super::executors::operation::OperationExecutor;
 use super::resolution::search_accounts;
 
 /// Shorter than the poll interval of an idle loop, so that each of its polls includes the holds.
@@ -36,7 +36,7 @@ async fn look_up(resolver: &OperationExecutor) -> anyhow::Result<()> {
     let Some(resolution) = &resolver.workflow.resolve else {
         return Ok(());
     };
-    let (ledger, keys) = (&resolver.ledger, &resolver.keys);
+    let (ledger, keys) = (&resolver.context.ledger, &resolver.context.keys);
     let mut holds = ledger.unresolved_holds(keys).await?;
     if holds.is_empty() {
         return Ok(());

@@ -34,6 +34,8 @@ pub struct LeaseExpiredError;
 /// The worker's view of a batch's lease.
 #[derive(Debug)]
 pub struct LocalLease {
+    /// The time just before the claim was sent.
+    pub claim_sent_at: BootInstant,
     /// The local expiry in milliseconds since boot, as in `BootInstant`, or `ABANDONED`.
     expires_at: AtomicU64,
     abandoned: CancellationToken,
@@ -47,6 +49,7 @@ impl LocalLease {
     #[must_use]
     pub fn new(sent_at: BootInstant) -> Self {
         Self {
+            claim_sent_at: sent_at,
             expires_at: AtomicU64::new(local_expiry(sent_at)),
             abandoned: CancellationToken::new(),
         }

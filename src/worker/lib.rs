@@ -3,9 +3,8 @@
 //! the results. A step is the work for one privacy request at one target, a system that holds
 //! personal data. A worker's configuration is that of one workflow, a `RightsWorkflow` resource.
 //!
-//! - [`erasure_loop`], [`export_loop`]: the two loops of each target; [`target_diff`]: which loops
-//!   to start and stop
-//! - [`operation_loop`], [`operation_batch`]: identity resolutions, opt-outs and corrections
+//! - `step_loop`, `executors`: the loop of each operation at each target
+//! - [`target_diff`]: which loops to start and stop
 //! - [`decrypt`]: the identifiers of a claimed step
 //! - [`mod@erase_and_verify`], [`bisection`]: batch execution and isolation of poison items
 //! - [`chunk_writer`]: storage of exported data in the ledger
@@ -32,9 +31,8 @@ pub mod chunk_writer;
 pub mod clock;
 pub mod decrypt;
 pub mod erase_and_verify;
-pub mod erasure_loop;
 pub mod evidence;
-pub mod export_loop;
+mod executors;
 pub mod failing_connector;
 pub mod guards;
 mod hold_resolution;
@@ -44,14 +42,13 @@ pub mod load_monitor;
 pub mod mail;
 pub mod maintenance;
 pub mod metrics;
-pub mod operation_batch;
-pub mod operation_loop;
 pub mod polling;
 pub mod renewal;
 pub mod resolution;
 pub mod results;
 pub mod rule_check;
 mod scan_gate;
+mod step_loop;
 pub mod step_outcome;
 pub mod target_diff;
 pub mod throttle;
@@ -72,14 +69,15 @@ use tokio_util::sync::CancellationToken;
 use tracing::{Instrument as _, info, warn};
 
 use self::clock::BootInstant;
-use self::erasure_loop::ErasureLoop;
-use self::export_loop::ExportLoop;
+use self::executors::erasure::{ErasureExecutor, TargetState};
+use self::executors::export::{ExportAttempt, ExportExecutor};
+use self::executors::operation::OperationExecutor;
 use self::failing_connector::FailingConnector;
 use self::http::{HealthError, ProbeState, WorkerHealth};
 use self::load_monitor::LoadMonitor;
 use self::metrics::Metrics;
-use self::operation_batch::OperationExecutor;
-use self::operation_loop::OperationLoop;
+use self::rule_check::RuleChecker;
+use self::step_loop::LoopContext;
 use self::wakeups::WakeupReceiver;
 use domicile_api::names::HTTP_PORT;
 use domicile_api::names::rights::{Role, paths, role};
@@ -321,12 +319,7 @@ impl Worker {
             }
         }
         for target in changes.to_start {
-            let span = target_span(&target.name);
-            span.in_scope(|| info!("started processing the target"));
-            let erasures = self.new_erasure_loop(active, target, keys);
-            let exports = self.new_export_loop(active, &erasures);
-            tasks.spawn(exports.run().instrument(span.clone()));
-            tasks.spawn(erasures.run().instrument(span));
+            self.start_target(active, target, keys, tasks);
         }
         active.workflow_tx.send_replace(workflow.clone());
         active.workflow = workflow;
@@ -355,26 +348,19 @@ impl Worker {
                     .iter()
                     .filter(|_| operation == Operation::Resolve);
                 let copies = copies.filter_map(|name| active.running.get(name));
-                let operation_loop = OperationLoop {
-                    executor: OperationExecutor {
-                        operation,
-                        target: target.clone(),
-                        workflow: workflow.clone(),
-                        ledger: active.ledger.clone(),
-                        connector: self.new_connector(&workflow.name, target),
-                        copies: copies
-                            .map(|(copy, _)| self.new_connector(&workflow.name, copy))
-                            .collect(),
-                        keys: keys.clone(),
-                    },
-                    region: self.args.region.clone(),
-                    worker: self.args.name.clone(),
-                    metrics: self.metrics.clone(),
-                    wakeups: active.wakeups.clone(),
+                let stop = &active.stop_operations;
+                let executor = OperationExecutor {
+                    context: self.new_context(active, operation, target, keys, stop),
+                    workflow: workflow.clone(),
+                    connector: self.new_connector(&workflow.name, target),
+                    copies: copies
+                        .map(|(copy, _)| self.new_connector(&workflow.name, copy))
+                        .collect(),
                     notifier: active.ledger.work_notifier(),
-                    stop: active.stop_operations.clone(),
+                    holds_due_at: BootInstant::now(),
                 };
-                tasks.spawn(operation_loop.run().instrument(target_span(&target.name)));
+                let task = step_loop::run(executor.context.clone(), executor);
+                tasks.spawn(task.instrument(target_span(&target.name)));
             }
         }
     }
@@ -451,55 +437,73 @@ impl Worker {
             .unwrap_or_else(|error| Box::new(FailingConnector::new(&format!("{error:#}"))))
     }
 
-    fn new_erasure_loop(
+    /// Starts a target's rule checker, and its erasure and export loops.
+    fn start_target(
         &self,
         active: &mut ActiveWorkflow,
         target: Target,
         keys: &Keyring,
-    ) -> ErasureLoop {
-        let connector = self.new_connector(&active.workflow.name, &target);
+        tasks: &mut JoinSet<()>,
+    ) {
+        let span = target_span(&target.name);
+        span.in_scope(|| info!("started processing the target"));
         let stop = active.stop.child_token();
-        active
-            .running
-            .insert(target.name.clone(), (target.clone(), stop.clone()));
-        ErasureLoop {
+        let context = self.new_context(active, Operation::Erase, &target, keys, &stop);
+        let checker = RuleChecker {
+            target: target.clone(),
             workflow: active.workflow_tx.subscribe(),
+            // Operators of earlier releases set no revision.
+            rules_digest: (active.workflow.revision > 0).then(|| context.rules_digest.clone()),
+            region: context.region.clone(),
             credentials_dir: self.args.targets.join(&target.name),
-            rules_digest: target.rules_digest().into(),
-            has_revision: active.workflow.revision > 0,
-            rules_checked: watch::channel(false).0,
-            signals: Arc::default(),
-            target,
-            region: self.args.region.as_str().into(),
-            worker: self.args.name.as_str().into(),
             ledger: active.ledger.clone(),
-            connector: connector.into(),
+            connector: self.new_connector(&active.workflow.name, &target).into(),
+            metrics: self.metrics.clone(),
+            signals: Arc::default(),
+            rules_checked: watch::channel(false).0,
+        };
+        let erasures = ErasureExecutor {
+            context,
+            workflow: checker.workflow.clone(),
+            connector: checker.connector.clone(),
+            signals: checker.signals.clone(),
+            load_monitor: active.load_monitor.clone(),
+            ledger_reachable: active.ledger_reachable.clone(),
+            target_state: TargetState::default(),
+        };
+        let exports = ExportExecutor {
+            context: self.new_context(active, Operation::Export, &target, keys, &stop),
+            chunk_write_permits: active.chunk_write_permits.clone(),
+            connector: self.new_connector(&active.workflow.name, &target),
+            signals: checker.signals.clone(),
+            attempt: ExportAttempt::default(),
+        };
+        let rules_checked = checker.rules_checked.subscribe();
+        tasks.spawn(exports.run(rules_checked).instrument(span.clone()));
+        tasks.spawn(erasures.run(checker).instrument(span));
+        active.running.insert(target.name.clone(), (target, stop));
+    }
+
+    fn new_context(
+        &self,
+        active: &ActiveWorkflow,
+        operation: Operation,
+        target: &Target,
+        keys: &Keyring,
+        stop: &CancellationToken,
+    ) -> Arc<LoopContext> {
+        Arc::new(LoopContext {
+            operation,
+            target: target.clone(),
+            rules_digest: target.rules_digest().into(),
+            region: self.args.region.as_str().into(),
+            worker: self.args.name.clone(),
+            ledger: active.ledger.clone(),
             keys: keys.clone(),
             metrics: self.metrics.clone(),
             wakeups: active.wakeups.clone(),
-            load_monitor: active.load_monitor.clone(),
-            ledger_reachable: active.ledger_reachable.clone(),
-            stop,
-        }
-    }
-
-    /// Creates the export loop for the same target as `erasures`.
-    fn new_export_loop(&self, active: &ActiveWorkflow, erasures: &ErasureLoop) -> ExportLoop {
-        ExportLoop {
-            target: erasures.target.clone(),
-            region: erasures.region.clone(),
-            worker: erasures.worker.clone(),
-            ledger: erasures.ledger.clone(),
-            chunk_write_permits: active.chunk_write_permits.clone(),
-            connector: self.new_connector(&active.workflow.name, &erasures.target),
-            rules_digest: erasures.rules_digest.clone(),
-            keys: erasures.keys.clone(),
-            metrics: erasures.metrics.clone(),
-            wakeups: erasures.wakeups.clone(),
-            rules_checked: erasures.rules_checked.subscribe(),
-            signals: erasures.signals.clone(),
-            stop: erasures.stop.clone(),
-        }
+            stop: stop.clone(),
+        })
     }
 }
 

@@ -15,15 +15,10 @@ use super::backoff::LEDGER_RETRY_DELAY;
 use super::clock::BootInstant;
 use super::lease::{self, LocalLease};
 use super::metrics::TargetMetrics;
-use domicile_ledger::{ClaimedStep, Ledger, StepId};
+use domicile_ledger::{Ledger, StepId};
 
 /// How long running work may continue after shutdown begins.
 pub const SHUTDOWN_GRACE_PERIOD: Duration = Duration::from_secs(8);
-
-/// Returns the ID and the lease token of each step.
-pub fn step_leases(steps: &[ClaimedStep]) -> Vec<(StepId, domicile_ledger::Lease)> {
-    steps.iter().map(|step| (step.step, step.lease)).collect()
-}
 
 /// Periodically renews `held_leases`, the ledger's leases on the steps of a batch. `lease` is the
 /// worker's local view of all of them. It is extended after each renewal, and abandoned if the

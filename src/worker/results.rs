@@ -1,4 +1,4 @@
-//! Records the results of a worker's steps, and its batch statistics, in the ledger (the database
+//! Records the results of a worker's steps in the ledger (the database
 //! of privacy requests). A step is the work for one privacy request at one target (a system that
 //! holds personal data).
 //!
@@ -20,7 +20,7 @@ use super::metrics::TargetMetrics;
 use super::step_outcome::{StepOutcome, estimate_database_time};
 use domicile_connectors::TargetError;
 use domicile_ledger::log_fields::RequestIds;
-use domicile_ledger::{AttemptResult, BatchStats, ClaimedStep, FinishedStep, Ledger, LedgerError};
+use domicile_ledger::{AttemptResult, ClaimedStep, FinishedStep, Ledger, LedgerError};
 use domicile_requests::evidence::Evidence;
 
 /// How long to retry while the ledger is unavailable. This exceeds the lease duration, because a
@@ -47,14 +47,6 @@ impl Borrow<FinishedStep> for StepReport {
     fn borrow(&self) -> &FinishedStep {
         &self.finished
     }
-}
-
-/// The results of one batch.
-#[derive(Debug)]
-pub struct BatchReport {
-    pub results: Vec<StepReport>,
-    /// The time just before the claim was sent.
-    pub claim_sent_at: BootInstant,
 }
 
 /// Converts a step's outcome to its result for the ledger. `now` is the ledger's time. `unverified`
@@ -108,10 +100,14 @@ pub fn claimed_at(step: &ClaimedStep) -> Timestamp {
 
 /// Records a batch's results in the ledger. If that does not succeed in time, the steps are claimed
 /// again, and the next attempt finds the data still absent.
-pub async fn report_results(ledger: &Ledger, batch: BatchReport, metrics: TargetMetrics<'_>) {
-    let claim_sent_at = batch.claim_sent_at;
+pub async fn report_results(
+    ledger: &Ledger,
+    results: Vec<StepReport>,
+    claim_sent_at: BootInstant,
+    metrics: TargetMetrics<'_>,
+) {
     let deadline = BootInstant::now().saturating_add(RETRY_TIMEOUT);
-    let mut parts = vec![batch.results];
+    let mut parts = vec![results];
     while let Some(mut part) = parts.pop() {
         if part.is_empty() {
             continue;
@@ -194,15 +190,5 @@ fn log_results(part: &[StepReport], accepted: &[bool]) {
         ids_where(|result| matches!(result, AttemptResult::Retry { .. } | AttemptResult::Release));
     if !waiting.is_empty() {
         debug!(request = %waiting, "step not completed; it will be retried");
-    }
-}
-
-/// Records batch statistics in the ledger, if there are any.
-pub async fn report_stats(ledger: &Ledger, target: &str, region: &str, stats: Option<BatchStats>) {
-    if let Some(stats) = stats
-        && let Err(error) = ledger.report_batch_stats(target, region, stats).await
-    {
-        // No retry is needed, because the next report is equally representative.
-        debug!(%error, "failed to record batch durations in the ledger");
     }
 }

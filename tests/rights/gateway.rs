@@ -26,6 +26,7 @@ use jiff::{Timestamp, ToSpan as _};
 use serde_json::{Value, json};
 
 use self::fixture::{CANARY, GatewayFixture};
+use crate::claiming::Claiming as _;
 use crate::gateway_client::GatewayResponse;
 use crate::log::captured_logs;
 use crate::with_timeout;

@@ -39,6 +39,8 @@ use domicile::ledger::{AttemptResult, ClaimedStep, FinishedStep, Ledger};
 use domicile::requests::evidence::{Evidence, Fact};
 use domicile::requests::model::FinalOutcome;
 
+use crate::claiming::Claiming as _;
+
 /// Longer than the test timeout, so that no lease expires by accident.
 const LEASE_DURATION: Duration = Duration::from_secs(600);
 /// The region of the test targets and workers.

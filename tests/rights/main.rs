@@ -11,6 +11,7 @@
 )]
 
 mod benchmarks;
+mod claiming;
 mod cloud;
 mod connectors;
 mod desk;

@@ -8,7 +8,7 @@ use uuid::Uuid;
 
 use super::{CryptoError, Keyring, RELOAD_INTERVAL, associated_data, decrypt, encrypt, pad};
 use crate::account_lookups::CANDIDATES_PURPOSE;
-use crate::types::{ClaimedStep, KeyedHash};
+use crate::{ClaimedStep, KeyedHash};
 use domicile_requests::evidence::{Evidence, Fact, FactKind};
 use domicile_requests::model::Identifiers;
 

@@ -18,6 +18,7 @@ use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
 use super::{env_or, is_selected, write_results};
+use crate::claiming::Claiming as _;
 use crate::desk::browser::driver::Browser;
 use crate::desk::browser::scenario::{DeskServer, sample_targets};
 use crate::desk::fixture::{new_desk, read_only_user};

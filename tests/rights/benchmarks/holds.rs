@@ -19,6 +19,7 @@ use tokio::sync::watch;
 use uuid::Uuid;
 
 use super::write_results;
+use crate::claiming::Claiming as _;
 use crate::gateway::fixture::{GatewayFixture, WORKFLOW};
 use crate::ledger::failover_pair::FailoverPair;
 use crate::ledger::fixture::{encrypt_submission, new_deletion};

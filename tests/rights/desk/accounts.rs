@@ -20,6 +20,7 @@ use super::canary_submission;
 use super::casework::{assert_contains, post};
 use super::fixture::{CANARY, DeskFixture, desk_with_resolution, team_lead};
 use super::submission::{form_fields, submitted_id};
+use crate::claiming::Claiming as _;
 use crate::ledger::fixture::target;
 use crate::ledger::ledger_fixture::LedgerFixture;
 
@@ -58,7 +59,7 @@ async fn finish_lookup(ledger: &LedgerFixture, found: &FoundAccounts) {
         Duration::from_secs(60),
     );
     let claimed = claimed.await.unwrap();
-    let lookups = [(&claimed[0].claim, found)];
+    let lookups = [(&claimed[0], found)];
     // The second call repeats one whose response was lost.
     for _ in 0..2 {
         let results = ledger

@@ -13,6 +13,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::fixture::{GatewayFixture, RunningGateway, targets};
 use super::{CANARY, assert_no_leak};
+use crate::claiming::Claiming as _;
 use crate::servers::wait_until;
 use crate::with_timeout;
 

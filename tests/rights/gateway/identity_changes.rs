@@ -13,6 +13,7 @@ use serde_json::{Value, from_value, json};
 
 use super::fixture::{GatewayFixture, RunningGateway, targets};
 use super::resolution::{done_result, finish_steps};
+use crate::claiming::Claiming as _;
 use crate::gateway_client::GatewayClient;
 use crate::ledger::fixture::{encrypt_submission, new_deletion};
 use crate::with_timeout;

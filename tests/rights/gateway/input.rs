@@ -15,6 +15,7 @@ use super::fixture::{CANARY, GatewayFixture, RunningGateway};
 use super::{
     assert_no_leak, canary_request, count_open_requests, deletion_request, validation_error,
 };
+use crate::claiming::Claiming as _;
 use crate::gateway_client::post_request;
 use crate::servers::wait_until;
 use crate::with_timeout;

@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 
 use super::fixture::{CANARY, GatewayFixture};
 use super::{assert_no_leak, count_open_requests, deletion_request};
+use crate::claiming::Claiming as _;
 use crate::gateway_client::{GatewayClient, GatewayResponse, post_request};
 use crate::with_timeout;
 

@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 
 use super::deletion_request;
 use super::fixture::{GatewayFixture, RunningGateway};
+use crate::claiming::Claiming as _;
 use crate::gateway_client::GatewayClient;
 use crate::servers::wait_until;
 use crate::with_timeout;

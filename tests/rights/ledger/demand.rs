@@ -17,6 +17,7 @@ use uuid::Uuid;
 use super::fixture::*;
 use super::ledger_fixture::LedgerFixture;
 use super::{LEASE_DURATION, REGION, absent_result, claim_steps, scale, step_result};
+use crate::claiming::Claiming as _;
 use crate::servers::wait_until;
 use crate::with_timeout;
 

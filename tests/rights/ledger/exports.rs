@@ -11,6 +11,7 @@ use uuid::Uuid;
 use super::fixture::*;
 use super::ledger_fixture::{LedgerFixture, found_evidence, two_targets, unique_deletion};
 use super::{LEASE_DURATION, REGION, claim_steps};
+use crate::claiming::Claiming as _;
 use crate::with_timeout;
 
 fn request_of_kind(kind: PrivacyRequestKind) -> Submission {

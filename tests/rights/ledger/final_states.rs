@@ -13,6 +13,7 @@ use jiff::tz::TimeZone;
 use super::fixture::*;
 use super::ledger_fixture::*;
 use super::{REGION, claim_steps, step_result};
+use crate::claiming::Claiming as _;
 use crate::servers::wait_until;
 use crate::with_timeout;
 

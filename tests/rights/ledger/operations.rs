@@ -1,8 +1,7 @@
 //! Tests which steps a request gets for each operation, when they start, and how the request ends.
 
 use domicile::api::rights_targets::OptOutPurpose;
-use domicile::ledger::operations::OperationStep;
-use domicile::ledger::{ActionOutcome, AttemptResult, FinishedStep};
+use domicile::ledger::{ActionOutcome, AttemptResult, ClaimedStep, FinishedStep};
 use domicile::requests::actions::RequestAction;
 use domicile::requests::model::{FinalOutcome, PrivacyRequestKind, RequestState, Submission};
 use domicile::requests::operations::{Operation, WaitingFor};
@@ -14,6 +13,7 @@ use uuid::Uuid;
 use super::fixture::{manual_target, target};
 use super::ledger_fixture::{LedgerFixture, found_evidence, two_targets, unique_deletion};
 use super::{LEASE_DURATION, REGION, claim_steps, step_result};
+use crate::claiming::Claiming as _;
 use crate::with_timeout;
 
 /// Returns the target `a` with an opt-out rule for the purpose `sale`.
@@ -47,7 +47,7 @@ async fn act(fixture: &LedgerFixture, id: Uuid, action: RequestAction) -> Action
         .unwrap()
 }
 
-async fn claim(fixture: &LedgerFixture, operation: Operation, target: &str) -> Vec<OperationStep> {
+async fn claim(fixture: &LedgerFixture, operation: Operation, target: &str) -> Vec<ClaimedStep> {
     let claim =
         fixture
             .worker
@@ -179,7 +179,7 @@ async fn opt_out_has_steps_only_at_targets_with_rule_for_its_purposes() {
         let unmatched = AttemptResult::Done(FinalOutcome::Applied, found_evidence(Some(false)));
         let result = FinishedStep {
             rules_digest: Some(targets[0].rules_digest().into()),
-            ..step_result(&step.claim, unmatched)
+            ..step_result(&step, unmatched)
         };
         fixture.report_result(result).await;
         let view = fixture.get_request(id).await;

@@ -14,6 +14,7 @@ use uuid::Uuid;
 
 use super::fixture::*;
 use super::{REGION, absent_result, claim_steps, sample_evidence, step_result};
+use crate::claiming::Claiming as _;
 use crate::servers::wait_until;
 use crate::with_timeout;
 

@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 
 use super::fixture::*;
 use super::{REGION, absent_result, claim_steps};
+use crate::claiming::Claiming as _;
 use crate::with_timeout;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

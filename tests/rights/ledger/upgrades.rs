@@ -13,6 +13,7 @@ use super::fixture::*;
 use super::ledger_fixture::found_evidence;
 use super::released_clients::{PUBLISH_TARGETS_SQL, erase_sql, execute, submit_sql};
 use super::{LEASE_DURATION, REGION, step_result};
+use crate::claiming::Claiming as _;
 use crate::with_timeout;
 
 /// The SQL functions that each release calls, by schema version (commits 1344a96, 79ec0e4,

@@ -3,40 +3,26 @@
 //! never blocks the others.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use jiff::SignedDuration;
 
-use super::bisection::{BatchBisector, FailureScope, SubjectVerdict, TargetHealth};
-use super::decrypt::{decrypt_identifiers, decryption_failure};
-use super::lease::{LocalLease, while_held};
-use super::resolution::resolve_batch;
-use super::results::claimed_at;
-use super::step_outcome::{StepOutcome, failure_scope};
+use super::operation::OperationExecutor;
+use crate::bisection::{BatchBisector, FailureScope, SubjectVerdict, TargetHealth};
+use crate::decrypt::{decrypt_identifiers, decryption_failure};
+use crate::lease::{LocalLease, while_held};
+use crate::resolution::resolve_batch;
+use crate::results::claimed_at;
+use crate::step_outcome::{StepOutcome, failure_scope};
 use domicile_api::rights_targets::OptOutPurpose;
-use domicile_connectors::{Connector, FailureReason, Subject, SubjectResults, TargetError};
-use domicile_ledger::encryption::Keyring;
-use domicile_ledger::operations::OperationStep;
-use domicile_ledger::{ClaimedStep, Ledger};
+use domicile_connectors::{FailureReason, Subject, SubjectResults, TargetError};
+use domicile_ledger::ClaimedStep;
 use domicile_requests::erasure_journal::REQUEST_ID_NAME;
 use domicile_requests::evidence::{Evidence, Fact, RetirementReason};
 use domicile_requests::model::{CorrectionValues, FinalOutcome, Identifiers, PrivacyRequestKind};
 use domicile_requests::operations::{Operation, TargetCapabilities};
-use domicile_requests::workflow_file::{Target, Workflow};
 
 /// How long a worker's configuration may lag behind that of the gateway that accepted a request.
 const MAX_CONFIG_LAG: SignedDuration = SignedDuration::from_mins(5);
-
-pub struct OperationExecutor {
-    pub operation: Operation,
-    pub target: Target,
-    pub workflow: Arc<Workflow>,
-    pub ledger: Ledger,
-    pub connector: Box<dyn Connector>,
-    /// See [`resolve_batch`].
-    pub copies: Vec<Box<dyn Connector>>,
-    pub keys: Keyring,
-}
 
 #[derive(Default)]
 pub struct BatchResult<'a> {
@@ -57,30 +43,26 @@ struct DecryptedStep<'a> {
 
 impl OperationExecutor {
     /// `was_healthy` is whether the operation worked when it was last tried.
-    pub async fn execute<'a>(
+    pub(super) async fn execute_steps<'a>(
         &self,
-        steps: &'a [OperationStep],
+        steps: &'a [ClaimedStep],
         lease: &LocalLease,
         was_healthy: bool,
     ) -> BatchResult<'a> {
         let mut batch = BatchResult::default();
-        let capabilities = TargetCapabilities::new(&self.target, None);
-        let is_opt_out = self.operation == Operation::OptOut;
+        let capabilities = TargetCapabilities::new(&self.context.target, None);
+        let is_opt_out = self.context.operation == Operation::OptOut;
         // The subjects of one call share their purposes.
         let mut groups: BTreeMap<&[OptOutPurpose], Vec<DecryptedStep<'a>>> = BTreeMap::new();
         for step in steps {
             let purposes: &[OptOutPurpose] = if is_opt_out { &step.purposes } else { &[] };
             if is_opt_out && !capabilities.carries_out(purposes) {
-                batch
-                    .outcomes
-                    .push((&step.claim, outcome_without_rule(&step.claim)));
+                batch.outcomes.push((step, outcome_without_rule(step)));
                 continue;
             }
             match self.decrypt(step) {
                 Ok(step) => groups.entry(purposes).or_default().push(step),
-                Err(failure) => batch
-                    .outcomes
-                    .push((&step.claim, StepOutcome::Retry(failure))),
+                Err(failure) => batch.outcomes.push((step, StepOutcome::Retry(failure))),
             }
         }
         for (purposes, group) in groups {
@@ -90,12 +72,12 @@ impl OperationExecutor {
         batch
     }
 
-    fn decrypt<'a>(&self, step: &'a OperationStep) -> Result<DecryptedStep<'a>, TargetError> {
-        let claim = &step.claim;
-        let (kind, values) = match self.operation {
+    fn decrypt<'a>(&self, claim: &'a ClaimedStep) -> Result<DecryptedStep<'a>, TargetError> {
+        let (kind, values) = match self.context.operation {
             Operation::Correct => {
-                let ciphertext = step.correction.as_deref().unwrap_or_default();
+                let ciphertext = claim.correction.as_deref().unwrap_or_default();
                 let values = self
+                    .context
                     .keys
                     .decrypt_correction(
                         claim.step.request,
@@ -109,7 +91,7 @@ impl OperationExecutor {
             Operation::OptOut => (PrivacyRequestKind::OptOut, CorrectionValues::default()),
             _ => (claim.kind, CorrectionValues::default()),
         };
-        let identifiers = decrypt_identifiers(&self.keys, claim, kind)?;
+        let identifiers = decrypt_identifiers(&self.context.keys, claim, kind)?;
         Ok(DecryptedStep {
             claim,
             identifiers,
@@ -184,12 +166,12 @@ impl OperationExecutor {
                 identifiers: &step.identifiers,
             })
             .collect();
-        let results = match self.operation {
+        let results = match self.context.operation {
             Operation::Resolve => {
                 let steps: Vec<_> = steps.iter().map(|s| s.claim).collect();
                 resolve_batch(
-                    &self.ledger,
-                    &self.keys,
+                    &self.context.ledger,
+                    &self.context.keys,
                     (&*self.connector, &self.copies),
                     &self.workflow,
                     &steps,
@@ -213,7 +195,7 @@ impl OperationExecutor {
                 let values: Vec<_> = steps.iter().map(|step| step.values.clone()).collect();
                 self.connector.correct(&subjects, &values).await?
             }
-            // These have their own loops.
+            // These have their own executors.
             Operation::Erase | Operation::Export => Vec::new(),
         };
         if results.len() != steps.len() {
