@@ -1,6 +1,4 @@
-//! Computes the worker's retry delays for failed steps and for failed calls to the ledger (the
-//! database of privacy requests). A step is the work for one privacy request at one target (a
-//! system that holds personal data).
+//! Computes the worker's retry delays for failed steps and for failed calls to the ledger.
 //!
 //! A step's backoff is exponential with full jitter. It is capped so that several retries still fit
 //! before the legal deadline.

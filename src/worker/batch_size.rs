@@ -1,10 +1,9 @@
-//! Adapts the number of steps that a worker claims at once from the ledger (the database of privacy
-//! requests), and the interval between claims. A step is the work for one privacy request at one
-//! target (a system that holds personal data).
+//! Adapts the number of steps that a worker claims at once from the ledger, and the interval
+//! between claims.
 //!
 //! The size grows while full batches are fast, and shrinks when batches are slow or fail. A batch
-//! therefore stays well within its lease (the time for which the claim is exclusive), and a poison
-//! item (a data subject that makes its whole batch fail) is soon isolated.
+//! therefore stays well within its lease, and a poison item (a data subject that makes its whole
+//! batch fail) is soon isolated.
 
 use std::time::Duration;
 

@@ -1,10 +1,9 @@
 //! Accumulates the durations of a worker's batches, and counts the steps that complete soon after
 //! submission. From these, the operator's autoscaler estimates the service time per step and the
-//! arrival rate. A step is the work for one privacy request at one target (a system that holds
-//! personal data).
+//! arrival rate.
 //!
-//! The statistics are reported to the ledger (the database of privacy requests) on a best-effort
-//! basis. A report that fails is dropped.
+//! The statistics are reported to the ledger on a best-effort basis. A report that fails is
+//! dropped.
 
 use std::time::Duration;
 

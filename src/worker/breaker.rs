@@ -1,6 +1,5 @@
 //! Implements the worker's circuit breaker for a target. While the target as a whole is failing,
-//! the worker leaves its steps unclaimed in the ledger database. A step is the work for one privacy
-//! request at one target, a system that holds personal data.
+//! the worker leaves its steps unclaimed in the ledger.
 //!
 //! The caller supplies the time and the jitter. An unreachable target is retried at least every
 //! [`MAX_TRIAL_INTERVAL`], so that latency returns to normal within five seconds after a fault

@@ -1,9 +1,8 @@
-//! Stores the data that a connector exports for an access request as encrypted chunks in the ledger
-//! database. The API gateway builds the export ZIP from them.
+//! Stores the data that a connector exports for an access request as encrypted chunks in the
+//! ledger. The API gateway builds the export ZIP from them.
 //!
 //! The writer buffers at most one chunk and one record. It fails as soon as the ledger reports that
-//! the worker has lost its lease (its exclusive, time-limited claim) on the step, which is the
-//! export of one request from one target system.
+//! the worker has lost its lease on the step.
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;

@@ -1,8 +1,8 @@
 //! Provides the worker's monotonic clock.
 //!
 //! The worker never reads the wall clock, which may be wrong or jump backward. The PostgreSQL
-//! server of the ledger (the database of privacy requests) decides when work is due and when a
-//! worker's claim on it expires. This clock only measures elapsed time.
+//! server of the ledger decides when work is due and when a worker's claim on it expires. This
+//! clock only measures elapsed time.
 
 use std::time::Duration;
 

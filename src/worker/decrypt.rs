@@ -1,6 +1,5 @@
 //! Decrypts the data subject's identifiers, such as an email address, in a step that the worker has
-//! claimed. A step is the work for one privacy request at one target, a system that holds personal
-//! data. Errors and logs never contain an identifier.
+//! claimed. Errors and logs never contain an identifier.
 
 use tracing::warn;
 

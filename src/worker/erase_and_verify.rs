@@ -1,11 +1,9 @@
-//! Executes a batch of erasure steps. A step is the work for one privacy request at one target, a
-//! system that holds personal data. The target's connector erases each data subject's data, and
+//! Executes a batch of erasure steps. The target's connector erases each data subject's data, and
 //! then probes (reads back) to verify that it is gone.
 //!
-//! No connector call starts after the worker's lease (its time-limited claim on the steps) has
-//! expired, and no further part of the batch starts after shutdown has begun. A missing result is
-//! never treated as success. This module does not access the ledger (the database of privacy
-//! requests).
+//! No connector call starts after the worker's lease has expired, and no further part of the batch
+//! starts after shutdown has begun. A missing result is never treated as success. This module does
+//! not access the ledger.
 
 use std::time::Duration;
 

@@ -1,10 +1,9 @@
 //! Serves the worker's Kubernetes health probes and metrics over HTTP. The endpoints are read-only
 //! and expose no personal data.
 //!
-//! The handlers never call the ledger (the database of privacy requests) or a target (a system that
-//! the worker erases from), so a probe cannot hang. An outage of the ledger or a target does not
-//! fail the liveness probe, because a restart would not help. An unreachable ledger makes the
-//! worker unready.
+//! The handlers never call the ledger or a target, so a probe cannot hang. An outage of the ledger
+//! or a target does not fail the liveness probe, because a restart would not help. An unreachable
+//! ledger makes the worker unready.
 
 use std::sync::Arc;
 use std::time::Duration;

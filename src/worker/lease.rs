@@ -1,6 +1,5 @@
-//! Tracks a worker's lease: its exclusive, time-limited claim on a batch of erasure or export work
-//! in the ledger (the database of privacy requests). The worker's own view of the lease always
-//! expires earlier than the ledger's.
+//! Tracks a worker's lease on a batch. The worker's own view of the lease always expires earlier
+//! than the ledger's.
 //!
 //! The local lease is measured from before the claim was sent. [`while_held`] checks the clock
 //! before each poll of the work, so no work continues after expiry.

@@ -1,7 +1,9 @@
-//! Runs the worker (`domicile worker`), which executes erasure and access requests in the targets
-//! of its region. It claims steps from the ledger database, erases or exports the data, and records
-//! the results. A step is the work for one privacy request at one target, a system that holds
-//! personal data. A worker's configuration is that of one workflow, a `RightsWorkflow` resource.
+//! Runs the worker (`domicile worker`), which executes the privacy requests of one workflow (a
+//! `RightsWorkflow` resource) in the targets of its region.
+//!
+//! The *ledger* is the database of privacy requests. A *target* is a system that holds personal
+//! data. A *step* is the work for one request at one target, and a *lease* is a worker's exclusive,
+//! time-limited claim on a step.
 //!
 //! - `step_loop`, `executors`: the loop of each operation at each target
 //! - [`target_diff`]: which loops to start and stop

@@ -1,7 +1,7 @@
-//! Runs the worker's background maintenance of the ledger (the database of privacy requests).
+//! Runs the worker's background maintenance of the ledger.
 //!
-//! A target is a system that holds personal data. An omission is data in a target that no erasure
-//! rule covers. It holds requests open until an administrator accepts it or adds a rule. The tasks:
+//! An omission is data in a target that no erasure rule covers. It holds requests open until an
+//! administrator accepts it or adds a rule. The tasks:
 //!
 //! - publish the configured targets and the accepted omissions
 //! - resume requests that were held open by an omission

@@ -3,8 +3,8 @@
 //! Metric and label names must not change, because dashboards and alerts use them. Some differ from
 //! the terms in the code:
 //!
-//! - `sink`: a target (a system that the worker erases from or exports from)
-//! - `task`: one batch of steps (a step is the work for one privacy request at one target)
+//! - `sink`: a target
+//! - `task`: one batch of steps
 //! - `propagation`: the time from accepting a request until its erasure is verified
 //! - `resurrections`: erased data that was found again
 //! - `residual_bound`: how long erased bytes can remain in files, replicas or snapshots

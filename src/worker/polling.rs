@@ -1,6 +1,4 @@
-//! Decides when a worker's erasure loop polls the ledger (the database of privacy requests) for due
-//! steps without having been notified. A step is the work for one privacy request at one target (a
-//! system that holds personal data).
+//! Decides when a step loop polls the ledger for due steps without having been notified.
 //!
 //! Steps that the loop itself deferred become due at known times. A slow poll finds all other work,
 //! such as the steps of a worker that died.

@@ -1,6 +1,4 @@
-//! Renews a worker's leases in the ledger database while a batch runs, and abandons them at
-//! shutdown. A lease is an exclusive, time-limited claim on a step. A step is the work for one
-//! privacy request at one target, a system that holds personal data.
+//! Renews a worker's leases in the ledger while a batch runs, and abandons them at shutdown.
 //!
 //! The futures here never complete. Callers race them against the work, which either finishes or
 //! observes that its lease has ended.

@@ -1,11 +1,9 @@
-//! Records the results of a worker's steps in the ledger (the database
-//! of privacy requests). A step is the work for one privacy request at one target (a system that
-//! holds personal data).
+//! Records the results of a worker's steps in the ledger.
 //!
-//! Ledger writes are retried, so that a failover does not lose verified erasures. Retrying is
-//! safe, because the ledger accepts a result only once, and only from the worker that holds the
-//! step's lease (its exclusive claim). If the ledger rejects a batch, the batch is split, so that
-//! one bad result does not block the others.
+//! Ledger writes are retried, so that a failover does not lose verified erasures. Retrying is safe,
+//! because the ledger accepts a result only once, and only from the worker that holds the step's
+//! lease. If the ledger rejects a batch, the batch is split, so that one bad result does not block
+//! the others.
 
 use std::borrow::Borrow;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! Periodically checks the rules of a target system, and reports the findings to the ledger
-//! database. Rules are the configured entries that select a data subject's data.
+//! Periodically checks the rules of a target system, and reports the findings to the ledger. Rules
+//! are the configured entries that select a data subject's data.
 //!
 //! The check finds unusable rules early, before they make a request miss its deadline. It also
 //! finds omissions (data that no rule covers), which keep requests open until the user covers or

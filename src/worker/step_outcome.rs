@@ -1,6 +1,5 @@
 //! Decides what the worker does with an erasure step after an attempt: complete it, verify it again
-//! later, or retry it. A step is the work for one privacy request at one target (a system that
-//! holds personal data).
+//! later, or retry it.
 //!
 //! A step completes only after a probe (a read-back from the target) has found no data. To settle
 //! means to probe once more after a delay, which catches data that a concurrent writer put back.

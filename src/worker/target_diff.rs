@@ -1,5 +1,5 @@
-//! Computes for which targets (systems that hold personal data) the worker must start or stop its
-//! erasure and export loops, so that it processes exactly the configured targets of its region.
+//! Computes for which targets the worker must start or stop its erasure and export loops, so that
+//! it processes exactly the configured targets of its region.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! Broadcasts the ledger database's notifications of new work (`LISTEN`/`NOTIFY`) to all erasure
-//! and export loops of a worker.
+//! Broadcasts the ledger's notifications of new work (`LISTEN`/`NOTIFY`) to all step loops of a
+//! worker.
 //!
 //! One connection listens on behalf of all loops. Notifications are only hints: a missed one delays
 //! work until the next poll. A notification that arrives while a loop is busy is retained, and

@@ -1,6 +1,5 @@
-//! Executes a claimed batch of identity resolutions, opt-outs or corrections at one target (a system
-//! that holds personal data). A call that fails as a whole is bisected, so that one data subject
-//! never blocks the others.
+//! Executes a claimed batch of identity resolutions, opt-outs or corrections at one target. A call
+//! that fails as a whole is bisected, so that one data subject never blocks the others.
 
 use std::collections::BTreeMap;
 
