@@ -99,6 +99,10 @@ pub struct ImportArgs {
     /// VALUE=TYPE, for example "Suppression=deletion".
     #[arg(long, value_name = "[WORD=]KIND", value_parser = settings::parse_kind_setting, help_heading = SPREADSHEET_HEADING)]
     pub kind: Vec<(Option<String>, PrivacyRequestKind)>,
+    /// Comma-separated purposes of the opt-outs that name none: sale, advertising, profiling, sensitive, marketing or processing. To set
+    /// the purposes for a value in the spreadsheet instead, use VALUE=PURPOSES, for example "Objection=marketing".
+    #[arg(long, value_name = "[VALUE=]PURPOSES", value_parser = settings::parse_purpose_setting, help_heading = SPREADSHEET_HEADING)]
+    pub purposes: Vec<settings::PurposeSetting>,
     /// Privacy law for all rows, such as us-ca-ccpa. Defaults to the law in each row. Rows without one get all of the workflow's laws.
     #[arg(long, value_name = "LAW", value_delimiter = ',', help_heading = SPREADSHEET_HEADING)]
     pub regime: Vec<String>,
@@ -159,6 +163,7 @@ impl ImportArgs {
             columns: self.column.clone(),
             kind: default_kind.map(|(_, kind)| *kind),
             kind_labels: kind_mappings.collect(),
+            purposes: self.purposes.clone(),
             laws: self.regime.clone(),
             date_order: self.dates,
             received: self.received,

@@ -4,7 +4,7 @@
 //! - [`file_format`]: detects the file format and reads the file into a [`grid`]
 //! - [`header`]: finds the header row
 //! - [`column_roles`]: assigns roles to the [`columns`], using the multilingual [`column_names`]
-//! - [`dates`], [`request_types`], [`regimes`], [`identifiers`]: parse cell values
+//! - [`dates`], [`request_types`], [`purposes`], [`regimes`], [`identifiers`]: parse cell values
 //! - [`rows`]: converts rows to [`requests`]
 //! - [`exclusions`]: finds rows that a status, strikethrough or heading may exclude
 //! - [`summary`], [`samples`]: row counts and sample requests for the preview
@@ -30,6 +30,7 @@ pub mod file_format;
 pub mod grid;
 pub mod header;
 pub mod identifiers;
+pub mod purposes;
 pub mod regimes;
 pub mod request_types;
 pub mod requests;

@@ -13,7 +13,7 @@ use crate::columns::ColumnRole;
 
 /// Limits on the length and number of the unrecognized labels that the user is asked to map.
 const MAX_UNKNOWN_LABEL_BYTES: usize = 60;
-const MAX_UNKNOWN_LABELS: usize = 12;
+pub(crate) const MAX_UNKNOWN_LABELS: usize = 12;
 /// Text with more words is a sentence, not a label. "Right to erasure (right to be forgotten)" has
 /// seven.
 const MAX_LABEL_WORDS: usize = 8;
@@ -77,7 +77,7 @@ static NORMALIZED_STEMS: LazyLock<Vec<(PrivacyRequestKind, Vec<String>)>> = Lazy
 });
 
 /// Splits text into normalized words.
-fn normalized_words(text: &str) -> Vec<String> {
+pub(crate) fn normalized_words(text: &str) -> Vec<String> {
     // Compose first, because some applications store a letter and its accent as separate code
     // points.
     let text: String = text.nfkc().collect();
@@ -205,6 +205,11 @@ pub fn recognized_labels(
         .collect()
 }
 
+/// Returns whether text is short enough to be a label rather than a sentence.
+pub(crate) fn is_label(text: &str) -> bool {
+    text.len() <= MAX_UNKNOWN_LABEL_BYTES && !text.contains(['\n', '\r'])
+}
+
 /// Iterates over the non-blank values in the request type column.
 fn request_type_cells(spreadsheet: &ParsedSpreadsheet) -> impl Iterator<Item = &str> {
     let mut columns = spreadsheet.columns.iter();
@@ -228,14 +233,12 @@ pub fn unrecognized_labels(
     let header = header.map(normalize).unwrap_or_default();
     let mut labels: Vec<(String, String)> = Vec::new();
     for text in request_type_cells(spreadsheet) {
-        // Longer text is a sentence, not a label.
-        let is_label = text.len() <= MAX_UNKNOWN_LABEL_BYTES && !text.contains(['\n', '\r']);
         let normalized = normalize(text);
         let is_known = normalized.is_empty()
             || normalized == header
             || labels.iter().any(|(_, existing)| *existing == normalized)
             || !parse_request_types(text, overrides).is_empty();
-        if is_label && !is_known {
+        if is_label(text) && !is_known {
             labels.push((text.to_owned(), normalized));
         }
         if labels.len() == MAX_UNKNOWN_LABELS {

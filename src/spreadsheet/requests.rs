@@ -1,11 +1,13 @@
 //! Defines a privacy request that was imported from a spreadsheet row, its idempotency key, and its
 //! JSON body for the gateway (the HTTPS API that accepts requests).
 //!
-//! The key is derived from the request type, identifiers, laws and date received. Importing the
-//! same row again therefore does not create a second request.
+//! The key is derived from the request type, purposes, identifiers, laws and date received.
+//! Importing the same row again therefore does not create a second request.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Deref;
 
+use domicile_api::rights_targets::OptOutPurpose;
 use domicile_api::rights_workflow::Regime;
 use domicile_rules::deadlines::{rules, rules::PrivacyRequestKind};
 use jiff::Timestamp;
@@ -46,7 +48,7 @@ impl Identifiers {
     }
 }
 
-/// A privacy request parsed from a spreadsheet row.
+/// The fields that all types of request have, from a spreadsheet row or the desk's form.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ImportedRequest {
     pub kind: PrivacyRequestKind,
@@ -59,7 +61,30 @@ pub struct ImportedRequest {
     pub message: Option<String>,
 }
 
-impl ImportedRequest {
+/// A privacy request parsed from a spreadsheet row.
+#[derive(Clone, PartialEq, Eq)]
+pub struct RowRequest {
+    pub(crate) common: ImportedRequest,
+    /// The sorted purposes of an opt-out. Empty for other types.
+    pub purposes: Vec<OptOutPurpose>,
+}
+
+impl Deref for RowRequest {
+    type Target = ImportedRequest;
+
+    fn deref(&self) -> &ImportedRequest {
+        &self.common
+    }
+}
+
+impl RowRequest {
+    /// Earlier releases submitted every opt-out with the default purposes, so these are omitted
+    /// from the key and the body. Other purposes were never submitted, and need a key of their own.
+    fn explicit_purposes(&self) -> Option<Value> {
+        let is_default = self.purposes.is_empty() || self.purposes == OptOutPurpose::DEFAULT;
+        (!is_default).then(|| json!(self.purposes))
+    }
+
     /// Returns the key by which the gateway recognizes a repeated submission.
     #[must_use]
     pub fn idempotency_key(&self) -> String {
@@ -76,10 +101,24 @@ impl ImportedRequest {
     pub fn digest(&self) -> [u8; 32] {
         let laws: Vec<&str> = self.laws.iter().map(|law| rules(*law).id).collect();
         let received = self.received.to_string();
-        let text = json!([1, self.kind, laws, self.identifiers.to_json(), received]).to_string();
+        let mut text =
+            json!([1, self.kind, laws, self.identifiers.to_json(), received]).to_string();
+        text.extend(self.explicit_purposes().map(|list| list.to_string()));
         Sha256::digest(text).into()
     }
 
+    /// Returns [`ImportedRequest::to_gateway_body`] with the purposes.
+    #[must_use]
+    pub fn to_gateway_body(&self, channel: &str, regimes: &[Regime], now: Timestamp) -> Value {
+        let mut body = self.common.to_gateway_body(channel, regimes, now);
+        if let Some(purposes) = self.explicit_purposes() {
+            body["purposes"] = purposes;
+        }
+        body
+    }
+}
+
+impl ImportedRequest {
     /// Returns the JSON body for submitting the request to the gateway. `channel` is how the
     /// request reached the organization. `workflow_regimes` are all configured privacy laws, which
     /// apply if the request names none.

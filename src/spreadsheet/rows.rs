@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
+use domicile_api::rights_targets::OptOutPurpose;
 use domicile_api::rights_workflow::Regime;
 use domicile_rules::deadlines::{rules, rules::PrivacyRequestKind};
 use jiff::ToSpan as _;
@@ -15,9 +16,10 @@ use crate::columns::{Column, ColumnRole};
 use crate::dates::{self, ParsedDate, ReceiptTime};
 use crate::grid::{Grid, Row};
 use crate::identifiers::{parse_identifier_values, strip_apostrophe};
+use crate::purposes::parse_purposes;
 use crate::regimes::parse_regimes;
-use crate::request_types::parse_request_types;
-use crate::requests::ImportedRequest;
+use crate::request_types::{MAX_UNKNOWN_LABELS, parse_request_types};
+use crate::requests::{ImportedRequest, RowRequest};
 use crate::settings::{
     Ambiguity, DateOrder, DigitCount, ImportSettings, RowAction, WorkflowContext,
 };
@@ -30,7 +32,7 @@ pub const MAX_MESSAGE_CHARS: usize = 4_000;
 #[derive(Clone, PartialEq, Eq)]
 pub enum RowDisposition {
     /// The row is submitted as this request.
-    Submit(ImportedRequest),
+    Submit(RowRequest),
     /// The row repeats the request of this type in the earlier row with this number.
     Duplicate(u32, PrivacyRequestKind),
     /// The row cannot be submitted. Holds the index of the offending column, if any, and the error
@@ -174,6 +176,7 @@ impl<'t> RowParser<'t> {
             ambiguities,
         );
         let (mut dispositions, mut first_by_digest) = (Vec::new(), HashMap::new());
+        let mut questions = BTreeMap::new();
         for row in data_rows {
             let reason = if is_skipped_hidden(row) {
                 Some(exclusions::HIDDEN_REASON)
@@ -193,7 +196,7 @@ impl<'t> RowParser<'t> {
                 dispositions.push((row.number, disposition));
                 continue;
             }
-            match self.parse_requests(row) {
+            match self.parse_requests(row, &mut questions) {
                 Ok(requests) => {
                     for request in requests {
                         let disposition =
@@ -206,6 +209,7 @@ impl<'t> RowParser<'t> {
                 }
             }
         }
+        ambiguities.extend(questions.into_values().take(MAX_UNKNOWN_LABELS));
         dispositions
     }
 
@@ -216,7 +220,11 @@ impl<'t> RowParser<'t> {
     }
 
     /// Parses a row into one request per request type.
-    fn parse_requests(&self, row: &Row) -> Result<Vec<ImportedRequest>, RowError> {
+    fn parse_requests(
+        &self,
+        row: &Row,
+        questions: &mut BTreeMap<String, Ambiguity>,
+    ) -> Result<Vec<RowRequest>, RowError> {
         let identifiers = self.parse_identifiers(row)?;
         let kinds = self.request_types(row)?;
         if kinds.iter().any(|kind| !kind.is_manual()) {
@@ -238,14 +246,40 @@ impl<'t> RowParser<'t> {
             self.parse_receipt_time(row)?,
             self.parse_message(row)?,
         );
-        let requests = kinds.iter().map(|kind| ImportedRequest {
-            kind: *kind,
-            laws: laws.clone(),
-            identifiers: identifiers.clone().into(),
-            received,
-            message: message.clone(),
+        let requests = kinds.iter().map(|&kind| {
+            let purposes = match kind {
+                PrivacyRequestKind::OptOut => self.parse_purposes(row, questions)?,
+                _ => Vec::new(),
+            };
+            let common = ImportedRequest {
+                kind,
+                laws: laws.clone(),
+                identifiers: identifiers.clone().into(),
+                received,
+                message: message.clone(),
+            };
+            Ok(RowRequest { common, purposes })
         });
-        Ok(requests.collect())
+        requests.collect()
+    }
+
+    /// Returns the purposes of a row's opt-out. If they are unclear, adds to `questions`, which has
+    /// one entry per normalized label.
+    fn parse_purposes(
+        &self,
+        row: &Row,
+        questions: &mut BTreeMap<String, Ambiguity>,
+    ) -> Result<Vec<OptOutPurpose>, RowError> {
+        let column = self.column_index(&ColumnRole::RequestType);
+        let cell = column.and_then(|column| row.cell(column));
+        let text = cell.map_or("", |cell| cell.text.trim());
+        parse_purposes(text, self.settings).map_err(|unclear| {
+            if let Some(question) = unclear.to_ambiguity(text) {
+                questions.entry(normalize(text)).or_insert(question);
+            }
+            let message = "the purpose is unclear: name it, as in \"Opt out of marketing\"";
+            RowError::new(column, message)
+        })
     }
 
     fn parse_message(&self, row: &Row) -> Result<Option<String>, RowError> {
@@ -383,7 +417,7 @@ impl<'t> RowParser<'t> {
 /// `first_by_digest` maps the digests of earlier requests to their indexes in `dispositions`. The
 /// caller must push the result to `dispositions` next.
 fn deduplicate(
-    request: ImportedRequest,
+    request: RowRequest,
     first_by_digest: &mut HashMap<[u8; 32], usize>,
     dispositions: &mut [(u32, RowDisposition)],
 ) -> RowDisposition {
@@ -393,7 +427,7 @@ fn deduplicate(
     let Some((row, RowDisposition::Submit(earlier))) = dispositions.get_mut(index) else {
         return RowDisposition::Submit(request);
     };
-    match (&mut earlier.message, request.message) {
+    match (&mut earlier.common.message, request.common.message) {
         (Some(text), Some(new_message)) if !text.contains(&new_message) => {
             if text.chars().count() + 2 + new_message.chars().count() > MAX_MESSAGE_CHARS {
                 let error = format!(
@@ -407,7 +441,7 @@ fn deduplicate(
         (text @ None, new_message) => *text = new_message,
         (Some(_), _) => {}
     }
-    RowDisposition::Duplicate(*row, request.kind)
+    RowDisposition::Duplicate(*row, request.common.kind)
 }
 
 /// Parses each distinct value of a column once, and returns the results by cell text.

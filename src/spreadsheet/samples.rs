@@ -6,7 +6,8 @@ use std::collections::BTreeSet;
 use domicile_rules::deadlines::rules;
 
 use crate::ParsedSpreadsheet;
-use crate::requests::ImportedRequest;
+use crate::purposes::join_purposes;
+use crate::requests::RowRequest;
 
 const MAX_SAMPLES: usize = 5;
 /// Longer messages are abbreviated in the preview.
@@ -16,7 +17,7 @@ const MAX_MESSAGE_PREVIEW_CHARS: usize = 60;
 pub struct RequestSample {
     /// The row number in the spreadsheet.
     pub row: u32,
-    /// The request type, identifiers, date of receipt, laws and message, on one line.
+    /// The request type, purposes, identifiers, date of receipt, laws and message, on one line.
     pub text: String,
 }
 
@@ -46,15 +47,18 @@ impl ParsedSpreadsheet {
 }
 
 /// Returns the length of each identifier value. All email addresses count as equally long.
-fn value_lengths(request: &ImportedRequest) -> Vec<usize> {
+fn value_lengths(request: &RowRequest) -> Vec<usize> {
     let values = request.identifiers.iter().flat_map(|(_, values)| values);
     values
         .map(|value| if value.contains('@') { 0 } else { value.len() })
         .collect()
 }
 
-fn describe_request(request: &ImportedRequest) -> String {
+fn describe_request(request: &RowRequest) -> String {
     let mut parts = vec![request.kind.to_string()];
+    if !request.purposes.is_empty() {
+        parts.push(format!("purposes {}", join_purposes(&request.purposes)));
+    }
     for (name, values) in request.identifiers.iter() {
         parts.extend(values.iter().map(|value| format!("{name} \"{value}\"")));
     }

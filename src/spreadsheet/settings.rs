@@ -4,13 +4,16 @@
 //!
 //! Command-line options and web forms share the setting syntax that is parsed here.
 
-use domicile_api::rights_targets::IdentifierRequirements;
+use std::collections::BTreeSet;
+
+use domicile_api::rights_targets::{IdentifierRequirements, OptOutPurpose};
 use domicile_api::rights_workflow::Regime;
 use domicile_rules::deadlines::rules::PrivacyRequestKind;
 use jiff::Timestamp;
 use jiff::civil::Date;
 
 use crate::grid::parse_column_letters;
+use crate::purposes::is_valid_combination;
 
 /// The order of day and month in numeric dates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,6 +52,15 @@ pub enum DigitCount {
     Exactly(usize),
 }
 
+/// The purposes that the user has chosen for some opt-outs.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PurposeSetting {
+    /// A label in the request type column. `None` selects the opt-outs that name no purpose.
+    pub label: Option<String>,
+    /// Sorted, and never empty.
+    pub purposes: Vec<OptOutPurpose>,
+}
+
 /// A setting is unknown, or its value is invalid. The message describes the expected values.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SettingError {
@@ -60,6 +72,10 @@ pub enum SettingError {
         "expected deletion, access, correction or opt-out, or VALUE=TYPE, such as Suppression=deletion"
     )]
     RequestType,
+    #[error(
+        "expected processing or a comma-separated list of sale, advertising, profiling, sensitive and marketing, or VALUE=PURPOSES, such as Objection=marketing"
+    )]
+    Purposes,
     #[error("expected COLUMN=FIELD, such as \"E-Mail=email\"")]
     ColumnMapping,
     #[error(
@@ -96,6 +112,7 @@ pub struct ImportSettings {
     pub kind: Option<PrivacyRequestKind>,
     /// Maps labels in the request type column to request types.
     pub kind_labels: Vec<(String, PrivacyRequestKind)>,
+    pub purposes: Vec<PurposeSetting>,
     /// The laws of every row, regardless of the row's content.
     pub laws: Vec<String>,
     pub date_order: Option<DateOrder>,
@@ -124,6 +141,7 @@ impl ImportSettings {
                 (Some(label), kind) => self.kind_labels.push((label, kind)),
                 (None, kind) => self.kind = Some(kind),
             },
+            "purposes" => self.purposes.push(parse_purpose_setting(value)?),
             "regime" => self.laws.push(value.to_owned()),
             "dates" => self.date_order = Some(parse_date_order(value)?),
             "received" => {
@@ -144,10 +162,7 @@ impl ImportSettings {
 pub fn parse_kind_setting(
     text: &str,
 ) -> Result<(Option<String>, PrivacyRequestKind), SettingError> {
-    let (label, name) = match text.rsplit_once('=') {
-        Some((label, name)) => (Some(label.to_owned()), name),
-        None => (None, text),
-    };
+    let (label, name) = split_label(text);
     let kinds = [
         PrivacyRequestKind::Deletion,
         PrivacyRequestKind::Access,
@@ -159,6 +174,29 @@ pub fn parse_kind_setting(
         .find(|kind| kind.to_string() == name)
         .ok_or(SettingError::RequestType)?;
     Ok((label, kind))
+}
+
+/// Parses the `purposes` setting, such as `sale,profiling` or `Objection=marketing`.
+pub fn parse_purpose_setting(text: &str) -> Result<PurposeSetting, SettingError> {
+    let (label, names) = split_label(text);
+    let purposes: Option<BTreeSet<_>> = names
+        .split(',')
+        .map(|name| OptOutPurpose::parse(name.trim()))
+        .collect();
+    let purposes = purposes
+        .filter(is_valid_combination)
+        .ok_or(SettingError::Purposes)?;
+    Ok(PurposeSetting {
+        label,
+        purposes: Vec::from_iter(purposes),
+    })
+}
+
+fn split_label(text: &str) -> (Option<String>, &str) {
+    match text.rsplit_once('=') {
+        Some((label, value)) => (Some(label.to_owned()), value),
+        None => (None, text),
+    }
 }
 
 /// Parses a column and its role, such as `E-Mail=email`.
@@ -295,6 +333,8 @@ mod tests {
         assert_eq!(settings.hidden_rows, Some(RowAction::Skip));
         for (setting, value) in [
             ("kind", "erase"),
+            ("purposes", "Objection="),
+            ("purposes", "sale,processing"),
             ("digits", "customerId=0"),
             ("column", "email"),
             ("dates", "iso"),

@@ -5,10 +5,12 @@
 
 use std::collections::BTreeMap;
 
+use domicile_api::rights_targets::OptOutPurpose;
+
 use crate::ParsedSpreadsheet;
 use crate::columns::Column;
 use crate::dates::ReceiptTime;
-use crate::requests::ImportedRequest;
+use crate::requests::RowRequest;
 use crate::rows::RowDisposition;
 
 /// Rows that cannot be submitted for the same reason.
@@ -26,6 +28,8 @@ pub struct InvalidRows<'u> {
 pub struct ImportSummary<'u> {
     /// The number of requests to submit, by request type.
     pub requests_by_type: BTreeMap<String, usize>,
+    /// The number of opt-outs to submit, by their purposes.
+    pub opt_outs: BTreeMap<&'u [OptOutPurpose], usize>,
     /// The number of requests that repeat an earlier row.
     pub duplicates: usize,
     /// The number of rows that are headings or repeated headers, or that the user excluded.
@@ -60,7 +64,7 @@ impl ParsedSpreadsheet {
 
     /// Returns the requests to submit, each with its row number.
     #[must_use]
-    pub fn requests(&self) -> Vec<(u32, &ImportedRequest)> {
+    pub fn requests(&self) -> Vec<(u32, &RowRequest)> {
         let rows = self.rows.iter();
         let requests = rows.filter_map(|(row, disposition)| match disposition {
             RowDisposition::Submit(request) => Some((*row, request)),
@@ -82,6 +86,9 @@ impl ParsedSpreadsheet {
                         .requests_by_type
                         .entry(request.kind.to_string())
                         .or_default() += 1;
+                    if !request.purposes.is_empty() {
+                        *summary.opt_outs.entry(&request.purposes).or_default() += 1;
+                    }
                     let day = Some(match request.received {
                         ReceiptTime::Date(day) => day.to_string(),
                         ReceiptTime::Timestamp(timestamp) => {

@@ -43,7 +43,7 @@ pub(super) fn document(
             "error": report.stopped,
         })
     });
-    json!({
+    let mut document = json!({
         "file": file,
         "readAs": parsed.format_details,
         "headerRow": parsed.header,
@@ -57,7 +57,14 @@ pub(super) fn document(
         "invalid": invalid,
         "ambiguities": ambiguities,
         "result": result,
-    })
+    });
+    if !summary.opt_outs.is_empty() {
+        let groups = summary.opt_outs.iter();
+        document["optOuts"] = groups
+            .map(|(purposes, count)| json!({ "purposes": purposes, "count": count }))
+            .collect();
+    }
+    document
 }
 
 fn column_json(column: &Column) -> Option<Value> {

@@ -9,6 +9,7 @@ use super::submission::SubmissionReport;
 use crate::terminal_text::TerminalText;
 use domicile_spreadsheet::ParsedSpreadsheet;
 use domicile_spreadsheet::columns::ColumnRole;
+use domicile_spreadsheet::purposes::join_purposes;
 use domicile_spreadsheet::rows::RowDisposition;
 use domicile_spreadsheet::settings::Ambiguity;
 use domicile_spreadsheet::summary::ImportSummary;
@@ -87,6 +88,10 @@ pub fn render(file: &str, parsed: &ParsedSpreadsheet, with_samples: bool) -> Str
             kinds.join(", ")
         }
     ));
+    for (purposes, count) in &summary.opt_outs {
+        let purposes = join_purposes(*purposes);
+        out.push_line(format!("  opt-outs        {count} for {purposes}"));
+    }
     if summary.duplicates > 0 {
         out.push_line(format!(
             "  duplicates      {} (each request is submitted once)",

@@ -9,12 +9,12 @@
 //! - `say.SETTING.N`: the answer to a question on this page
 
 use domicile_spreadsheet::exclusions::describe_row_group;
-use domicile_spreadsheet::settings::{ImportSettings, SettingError};
+use domicile_spreadsheet::settings::{ImportSettings, SettingError, parse_purpose_setting};
 use domicile_spreadsheet::{ParsedSpreadsheet, grid::column_letters};
 use sha2::{Digest as _, Sha256};
 
 use crate::dates::format_iso_date;
-use crate::ui_text::IdentifierLabels;
+use crate::ui_text::{IdentifierLabels, purposes_label};
 
 /// The user's choices, as pairs of setting and value.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -121,6 +121,10 @@ pub(super) fn describe_choice(
             format!("Request type for all rows: {}", kind_label(selection))
         }
         ("kind", _) => format!("\"{key}\" means {}", kind_label(selection)),
+        ("purposes", _) => match parse_purpose_setting(value) {
+            Ok(setting) => format!("\"{key}\" stops: {}", purposes_label(&setting.purposes)),
+            Err(_) => value.to_owned(),
+        },
         ("digits", _) if selection == "any" => format!("No leading zeros are missing in {key}"),
         ("digits", _) => format!("{key} has {selection} digits: restore the leading zeros"),
         ("column", _) => {

@@ -91,6 +91,8 @@ pub(super) struct SheetPreview {
     pub(super) known_kinds: Vec<Question>,
     pub(super) submittable_count: usize,
     pub(super) kind_counts: String,
+    /// The number of opt-outs for each combination of purposes, formatted.
+    pub(super) purpose_counts: Vec<String>,
     /// The earliest and latest date received, formatted.
     pub(super) date_range: Option<(String, String)>,
     pub(super) samples: Vec<RequestSample>,
@@ -151,6 +153,11 @@ impl SheetPreview {
                 .collect(),
             submittable_count: summary.request_count(),
             kind_counts: kinds.join(", "),
+            purpose_counts: summary
+                .opt_outs
+                .iter()
+                .map(|(purposes, n)| format!("{}: {n}", ui_text::purposes_label(purposes)))
+                .collect(),
             samples: sheet.samples(),
             duplicate_count: summary.duplicates,
             skipped_count: summary.skipped,
