@@ -3,7 +3,6 @@
 //! `users.password_hash`, by replacing them with a marker. It also flags exported fields whose
 //! names suggest a secret.
 //!
-//! - [`selectors`]: parses the entries and validates them against the target
 //! - [`redaction`]: replaces the selected values in a record
 //! - [`secrets`]: recognizes names that suggest a secret
 //!
@@ -12,7 +11,6 @@
 
 mod redaction;
 mod secrets;
-mod selectors;
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
@@ -20,9 +18,9 @@ use serde_json::Value;
 
 use self::redaction::{Redactor, covers};
 use self::secrets::{SecretScanner, unwithheld_secrets};
-use self::selectors::{Layout, Selector, cursors, resolve, table_names};
 use domicile_erasure::export::{ExportWriter, TableColumns};
 use domicile_erasure::guards::ErasureGuards;
+use domicile_erasure::withhold::{Layout, Selector, cursors, resolve, table_names};
 use domicile_erasure::{Connector, Presence, Residue, Subject, SubjectResults};
 use domicile_requests::evidence::{Evidence, Fact};
 use domicile_requests::export_omissions::WITHHOLD_ALL;

@@ -5,6 +5,7 @@
 //! - [`connector`]: the trait that every connector implements, and its result types
 //! - [`identifiers`]: validation of a request's identifiers
 //! - [`export`] and [`export_values`]: the sink for an access request's data, and its JSON encoding
+//! - [`withhold`]: parses and validates the list of fields to keep out of exports
 //! - [`resolution`]: collects the accounts that match a data subject
 //! - [`opt_out`]: applies opt-outs in a SQL database
 //! - [`tenants`]: rules for the same table in many schemas
@@ -59,6 +60,7 @@ pub mod row_keys;
 pub mod rule_graph;
 pub mod secret_names;
 pub mod tenants;
+pub mod withhold;
 
 mod legacy_text;
 mod postgresql;

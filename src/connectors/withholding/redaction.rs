@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value};
 
-use super::selectors::{Cursor, WILDCARD, matches};
 use domicile_erasure::export_values::{is_opaque, parse_json_lossless};
+use domicile_erasure::withhold::{Cursor, WILDCARD, matches};
 use domicile_requests::export_omissions::withheld_marker;
 
 /// Moves the cursors into the field `name`, and drops those that do not match it.

@@ -10,10 +10,10 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 
 use super::redaction::embedded_json;
-use super::selectors::{Layout, Selector, WILDCARD};
 use domicile_api::table_name::split;
 use domicile_erasure::export::TableColumns;
 use domicile_erasure::secret_names::is_secret_name;
+use domicile_erasure::withhold::{Layout, Selector, WILDCARD};
 use domicile_requests::model::{Finding, Identifiers, Severity};
 
 /// Bounds the size of the evidence and of the advice.

@@ -10,8 +10,8 @@
 
 use std::collections::BTreeSet;
 
+use crate::export::TableColumns;
 use domicile_api::table_name::{split, split_path};
-use domicile_erasure::export::TableColumns;
 use domicile_requests::export_omissions::WITHHOLD_ALL;
 use domicile_requests::workflow_file::System;
 use domicile_shared::target_error::{FailureReason, TargetError};
@@ -41,6 +41,7 @@ pub enum Layout {
 
 impl Layout {
     /// Returns the layout of a system's exports.
+    #[must_use]
     pub fn from_system(system: &System) -> Self {
         match system {
             System::PostgreSql { .. } | System::MySql { .. } => Self::Tables,
@@ -125,6 +126,7 @@ pub struct Selector<'a> {
 }
 
 /// Returns whether one name of an entry matches a name in the target.
+#[must_use]
 pub fn matches(pattern: &str, name: &str) -> bool {
     pattern == WILDCARD || pattern == name
 }
@@ -143,6 +145,7 @@ impl Selector<'_> {
     }
 
     /// Returns whether the selector names this column or a field in it.
+    #[must_use]
     pub fn matches_column(&self, table: &TableColumns, column: &str) -> bool {
         self.matches_table(Some(&table.schema), &table.table) && self.starts_with(column)
     }
@@ -213,6 +216,7 @@ fn interpretations<'a>(entry: &'a str, layout: &Layout) -> Vec<Selector<'a>> {
 }
 
 /// Returns the names that the entries may use for tables.
+#[must_use]
 pub fn table_names(entries: &[String]) -> Vec<String> {
     let selectors = entries
         .iter()
@@ -255,6 +259,7 @@ pub struct Cursor<'a> {
 }
 
 /// Returns a cursor at the record's root for each selector of this collection.
+#[must_use]
 pub fn cursors<'a>(
     selectors: &'a [Selector<'a>],
     layout: &Layout,
