@@ -13,7 +13,7 @@ mod render;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use anyhow::{Context as _, anyhow, ensure};
+use anyhow::{Context as _, anyhow, bail, ensure};
 
 use self::database::{Database, DatabaseArgs};
 use self::manifests::DeclaredTarget;
@@ -22,8 +22,9 @@ use super::explain::read_manifests;
 use super::identifier_args::read_identifiers;
 use super::output::print_text;
 use super::terminal_text::TerminalText;
-use domicile_erasure::{Subject, discovery};
-use domicile_requests::model::Finding;
+use domicile_api::rights_targets::RetainRule;
+use domicile_erasure::{Connector as _, Subject, discovery, withhold};
+use domicile_requests::model::{Finding, Severity};
 
 /// The exit status if a check finds drift, or a dry run finds that the erasure would fail.
 const EXIT_RULES_INCOMPLETE: u8 = 3;
@@ -117,6 +118,9 @@ impl DiscoverCommand {
             "standard input cannot supply both the manifests and an identifier; pass a file to --dry-run"
         );
         let targets = self.read_targets(path)?;
+        if let Some(message) = targets.iter().find_map(|t| t.unknown_fields.first()) {
+            bail!("{message}");
+        }
         let erase = targets.iter().flat_map(|target| &target.postgresql.erase);
         let retain = targets.iter().flat_map(|target| &target.postgresql.retain);
         let names = erase
@@ -163,7 +167,18 @@ async fn check_target(
         c.check_drift(&target.name, &rules.retain, &target.accepted)
             .await
     });
-    let mut findings = drift.await?;
+    let blocking = |detail: String| Finding::new(Severity::Blocking, detail);
+    let mut findings = Vec::from_iter(target.unknown_fields.iter().cloned().map(blocking));
+    findings.extend(drift.await?);
+    if !target.withhold.is_empty() {
+        let mut exported = rules.erase.clone();
+        exported.extend(rules.retain.iter().map(RetainRule::to_table_rule));
+        let tables = withhold::table_names(&target.withhold);
+        let catalog = database.inspect(&exported, async |c| c.table_columns(&tables).await);
+        let catalog = catalog.await?;
+        let resolved = withhold::resolve(&target.withhold, &withhold::Layout::Tables, &catalog);
+        findings.extend(resolved.err().map(|error| blocking(error.detail)));
+    }
     if let Some(resolution) = &target.resolution {
         let finding = database.inspect(&[], async |c| c.check_resolution(resolution).await);
         findings.extend(finding.await?);

@@ -6,6 +6,7 @@
 //! - `cluster`: connects to the Kubernetes cluster
 //! - `lookup`: fetches the resource that a command names
 //! - `identifier_args`: reads the identifiers of a data subject
+//! - `yaml_stream`: parses manifests
 //! - `annotations`: requests an action by annotating a resource
 //! - `watch`: waits until a resource meets a condition
 //! - `availability`: checks for a serving primary
@@ -71,6 +72,7 @@ mod port_forward;
 mod terminal_text;
 mod text_table;
 mod watch;
+mod yaml_stream;
 
 pub use cluster::ClusterArgs;
 pub use command::Command;

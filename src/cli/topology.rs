@@ -137,7 +137,7 @@ impl TopologySnapshot {
     pub fn with_manifests(&self, manifests: &str) -> anyhow::Result<Self> {
         let mut proposed = self.clone();
         let mut found = false;
-        let objects: Vec<serde_json::Value> = serde_yaml::from_multiple(manifests)
+        let objects = crate::yaml_stream::parse_manifests(manifests)
             .context("failed to parse the --if file as YAML")?;
         for object in objects {
             match object["kind"].as_str() {

@@ -1,12 +1,15 @@
 //! Finds the PostgreSQL targets of the `RightsWorkflow`s in a YAML stream, and selects those of one
-//! database. Other kinds and fields are ignored, so that a Kustomize base can be checked too.
+//! database. Other kinds and missing fields are ignored, so that a Kustomize base can be checked.
 
 use std::fmt;
 
-use anyhow::{Context as _, anyhow, bail, ensure};
+use anyhow::{Context as _, bail, ensure};
+use kube::CustomResourceExt as _;
 use serde::Deserialize as _;
-use serde_json::{Value, json};
+use serde_json::Value;
 
+use crate::yaml_stream::parse_manifests;
+use domicile_api::RightsWorkflow;
 use domicile_api::rights_targets::{PostgreSqlTarget, Resolution};
 use domicile_api::rights_workflow::AcceptedOmission;
 
@@ -20,6 +23,10 @@ pub struct DeclaredTarget {
     pub resolution: Option<Resolution>,
     /// The accepted omissions of all targets of the workflow.
     pub accepted: Vec<AcceptedOmission>,
+    pub withhold: Vec<String>,
+    /// A message for each unknown field in the workflow. Deserializing drops such fields, and a
+    /// misspelled `clearColumns` would mean deletion.
+    pub unknown_fields: Vec<String>,
 }
 
 impl fmt::Display for DeclaredTarget {
@@ -31,11 +38,9 @@ impl fmt::Display for DeclaredTarget {
 /// Returns all PostgreSQL targets. Fails if there is none, so that a check of the wrong file does
 /// not pass.
 pub fn parse_targets(manifests: &str) -> anyhow::Result<Vec<DeclaredTarget>> {
-    // Concatenated files can each start with a byte order mark.
-    let manifests = manifests.replace('\u{feff}', "");
-    // The lines around a syntax error may belong to a Secret.
-    let documents: Vec<Value> = serde_yaml::from_multiple(&manifests)
-        .map_err(|error| anyhow!("invalid YAML: {}", error.without_snippet()))?;
+    let documents = parse_manifests(manifests)?;
+    let crd = serde_json::to_value(RightsWorkflow::crd())?;
+    let schema = &crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"]["spec"];
     let objects = documents
         .iter()
         .flat_map(|document| elements(&document["items"]).chain([document]));
@@ -63,6 +68,10 @@ pub fn parse_targets(manifests: &str) -> anyhow::Result<Vec<DeclaredTarget>> {
                 })?,
                 resolution: resolution.clone().filter(|r| r.target == name),
                 accepted: accepted.clone(),
+                withhold: Option::deserialize(&target["withhold"])
+                    .with_context(|| format!("invalid field withhold in target {workflow}/{name}"))?
+                    .unwrap_or_default(),
+                unknown_fields: find_unknown_fields(&object["spec"], schema, "spec"),
             });
         }
     }
@@ -87,22 +96,36 @@ fn parse_settings(value: &Value) -> anyhow::Result<PostgreSqlTarget> {
         !value["urlFrom"].is_string(),
         "urlFrom must be a secretKeyRef"
     );
-    let settings = PostgreSqlTarget::deserialize(value)?;
-    // Deserializing drops unknown fields, and a misspelled `clearColumns` would mean deletion.
-    let empty = [Value::Null, json!([]), json!({})];
-    let known = serde_json::to_value(&settings)?;
-    let rules = ["erase", "retain", "optOut"]
-        .map(|list| elements(&value[list]).zip(elements(&known[list])));
-    for (written, parsed) in rules.into_iter().flatten() {
-        for (field, value) in written.as_object().into_iter().flatten() {
-            ensure!(
-                parsed.get(field).is_some() || empty.contains(value),
-                "the rule for {} has the unknown field {field}; correct or remove it",
-                parsed["table"]
-            );
+    Ok(PostgreSqlTarget::deserialize(value)?)
+}
+
+/// Returns a message for each field below `path` that the OpenAPI `schema` does not define.
+fn find_unknown_fields(value: &Value, schema: &Value, path: &str) -> Vec<String> {
+    let mut found = Vec::new();
+    for (index, item) in elements(value).enumerate() {
+        found.extend(find_unknown_fields(
+            item,
+            &schema["items"],
+            &format!("{path}[{index}]"),
+        ));
+    }
+    for (name, field) in value.as_object().into_iter().flatten() {
+        let field_schema = match schema.get("properties") {
+            Some(properties) => properties.get(name),
+            None => Some(&schema["additionalProperties"]),
+        };
+        match field_schema {
+            Some(schema) => found.extend(find_unknown_fields(
+                field,
+                schema,
+                &format!("{path}.{name}"),
+            )),
+            None => found.push(format!(
+                "{path} has the unknown field {name}; correct or remove it"
+            )),
         }
     }
-    Ok(settings)
+    found
 }
 
 /// Selects the targets with the given name, or else those of `store`, or else all. Fails unless
@@ -137,6 +160,7 @@ pub fn select_targets(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use serde_json::json;
 
     const WORKFLOW: &str = "kind: RightsWorkflow
 metadata: {name: w}
@@ -168,6 +192,46 @@ spec:
     }
 
     #[test]
+    fn reads_the_manifests_of_a_whole_cluster() {
+        let other = format!("kind: Other\nspec: [{}]\n---\n", "a,".repeat(90));
+        assert_eq!(
+            select(&(other.repeat(3_000) + WORKFLOW), Some("a"), None),
+            "w/a"
+        );
+    }
+
+    #[test]
+    fn finds_unknown_fields_at_every_level() {
+        let find = |manifests: &str| parse_targets(manifests).unwrap()[0].unknown_fields.concat();
+        assert_eq!(find(WORKFLOW), "");
+        for (old, new, expected) in [
+            (
+                "clearColumns: []",
+                "clear: [a]",
+                "erase[0] has the unknown field clear;",
+            ),
+            (
+                "erase: &",
+                "optout: [], erase: &",
+                "postgresql has the unknown field optout;",
+            ),
+            (
+                "name: a,",
+                "name: a, withold: [],",
+                "targets[1] has the unknown field withold;",
+            ),
+            (
+                "spec:",
+                "spec:\n  resolv: {}",
+                "spec has the unknown field resolv;",
+            ),
+        ] {
+            let found = find(&WORKFLOW.replace(old, new));
+            assert!(found.contains(expected), "{found}");
+        }
+    }
+
+    #[test]
     fn selects_targets_of_one_database() {
         assert_eq!(select(WORKFLOW, None, Some("books")), "w/a w/b");
         assert_eq!(select(WORKFLOW, Some("c"), Some("books")), "w/c");
@@ -181,10 +245,6 @@ spec:
         for (manifests, expected) in [
             (String::new(), "found no RightsWorkflow"),
             ("password: hunter2\nkey: [}\n".to_owned(), "line 2"),
-            (
-                WORKFLOW.replace("clearColumns: []", "clear: [a]"),
-                "unknown field clear;",
-            ),
             (WORKFLOW.replace("*rules", "[]"), "w/b: erase must list"),
             (
                 WORKFLOW.replace("{secretKeyRef: {name: s, key: url}}", "hunter2"),

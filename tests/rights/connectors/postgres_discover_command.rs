@@ -79,6 +79,18 @@ fn table_rows(output: &str) -> Vec<String> {
         .collect()
 }
 
+fn assert_check_covers_withhold_and_unknown_fields(job: &CiJob, draft: &str) {
+    for (field, entry, status, expected) in [
+        ("withhold", "users.email", 0, "no drift"),
+        ("withhold", "users.pin", 3, "withhold entry users.pin"),
+        ("withold", "users.email", 3, "unknown field withold"),
+    ] {
+        let mut workflow: Value = serde_yaml::from_str(draft).unwrap();
+        workflow["spec"]["targets"][0][field] = json!([entry]);
+        job.run(CHECK, &workflow.to_string(), status, expected);
+    }
+}
+
 fn assert_check_covers_resolve_and_opt_out(job: &CiJob, draft: &str) {
     let mut workflow: Value = serde_yaml::from_str(draft).unwrap();
     for (target, yielded, (column, value), status, expected) in [
@@ -132,6 +144,7 @@ async fn draft_passes_check_until_schema_drifts() {
     job.run(CHECK, &draft, 0, "no drift");
 
     assert_check_covers_resolve_and_opt_out(&job, &draft);
+    assert_check_covers_withhold_and_unknown_fields(&job, &draft);
 
     server.execute("CREATE TABLE leads (email text)").await;
     job.run(CHECK, &draft, 3, "omission `leads`");
