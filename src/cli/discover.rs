@@ -23,6 +23,7 @@ use super::identifier_args::read_identifiers;
 use super::output::print_text;
 use super::terminal_text::TerminalText;
 use domicile_api::rights_targets::RetainRule;
+use domicile_erasure::opt_out::find_stricter_comparisons;
 use domicile_erasure::{Connector as _, Subject, discovery, withhold};
 use domicile_requests::model::{Finding, Severity};
 
@@ -187,6 +188,7 @@ async fn check_target(
         let finding = database.inspect(&[], async |c| c.check_opt_out_rules(&rules.opt_out).await);
         findings.extend(finding.await?);
     }
+    findings.extend(find_stricter_comparisons(&rules.opt_out, &rules.erase));
     findings.sort_by_key(|finding| finding.severity);
     Ok(findings)
 }

@@ -9,10 +9,12 @@ use tokio::sync::Mutex;
 
 use crate::connector::{ConnectorLimits, Presence, Subject, SubjectResults, rule_error_to_finding};
 use domicile_api::rights_targets::{
-    IdentifierRequirements, OptOutPurpose, OptOutRule, TableErasure,
+    ComparisonMode, IdentifierRequirements, OptOutPurpose, OptOutRule, TableErasure,
 };
+use domicile_api::schema_pattern::SchemaPattern;
+use domicile_api::table_name;
 use domicile_requests::evidence::{Evidence, Fact, FactKind};
-use domicile_requests::model::Finding;
+use domicile_requests::model::{Finding, Severity};
 use domicile_requests::workflow_file::{System, Target};
 use domicile_shared::target_error::{FailureReason, TargetError};
 
@@ -178,7 +180,8 @@ pub async fn apply_opt_outs(
     }
 }
 
-/// Adds a blocking finding if the `optOut` rules do not fit the database.
+/// Adds a blocking finding if the `optOut` rules do not fit the database, and advice if they may
+/// miss rows.
 pub async fn check_opt_outs(
     opt_outs: Option<&SqlOptOuts>,
     mut findings: Vec<Finding>,
@@ -190,7 +193,68 @@ pub async fn check_opt_outs(
     let rules = opt_outs.select_rules(&OptOutPurpose::ALL).into_iter();
     let rules = rules.map(OptOutRule::to_table_rule).collect();
     findings.splice(..0, check_rules(&mut **writer, rules).await?);
+    if let System::PostgreSql { erase, opt_out, .. } | System::MySql { erase, opt_out, .. } =
+        &opt_outs.system
+    {
+        findings.extend(find_stricter_comparisons(opt_out, erase));
+    }
     Ok(findings)
+}
+
+/// Reports each column in which an opt-out can miss a value that an erasure finds. This is advice,
+/// because any other severity would also stall erasures.
+#[must_use]
+pub fn find_stricter_comparisons(opt_out: &[OptOutRule], erase: &[TableErasure]) -> Vec<Finding> {
+    let mut columns = BTreeSet::new();
+    for rule in opt_out.iter().map(OptOutRule::to_table_rule) {
+        for erasure in erase
+            .iter()
+            .filter(|e| may_be_same_table(&e.table, &rule.table))
+        {
+            let shared = rule
+                .columns
+                .keys()
+                .filter(|c| erasure.columns.contains_key(*c));
+            let stricter = shared.filter(|column| is_stricter(&rule, erasure, column));
+            columns.extend(stricter.map(|column| format!("{}.{column}", rule.table)));
+        }
+    }
+    let findings = columns.into_iter().map(|column| {
+        let detail = format!(
+            "optOut: a rule compares {column} more strictly than the erasure rule does, so an opt-out can complete without changing \
+             the data subject's rows: use the same `compare` in both rules"
+        );
+        Finding::new(Severity::Advice, detail)
+    });
+    findings.collect()
+}
+
+/// An unqualified name matches any schema, because MySQL's default depends on the connection.
+fn may_be_same_table(left: &str, right: &str) -> bool {
+    let covers = |name: &str, schema: &str| {
+        SchemaPattern::split(name).is_some_and(|(pattern, _)| pattern.matches(schema))
+    };
+    let (left_schema, left_table) = table_name::split(left);
+    let (right_schema, right_table) = table_name::split(right);
+    let schemas = left_schema.zip(right_schema);
+    left_table == right_table
+        && schemas.is_none_or(|(l, r)| l == r || covers(left, &r) || covers(right, &l))
+}
+
+/// Returns whether `rule` rejects a spelling in `column` that `other` accepts.
+fn is_stricter(rule: &TableErasure, other: &TableErasure, column: &str) -> bool {
+    use ComparisonMode::{AnyCase, Code, Exact, Telephone, Text};
+    let [(mode, country), (other_mode, other_country)] = [rule, other].map(|rule| {
+        let entry = rule.compare.iter().find(|entry| entry.column == column);
+        entry.map_or((Text, None), |e| (e.like, e.country_code.as_deref()))
+    });
+    match other_mode {
+        Exact => false,
+        Text => mode == Exact,
+        AnyCase => matches!(mode, Exact | Text),
+        Code => matches!(mode, Exact | Text | AnyCase),
+        Telephone => mode != Telephone || (other_country.is_some() && country != other_country),
+    }
 }
 
 /// Returns a blocking finding if `writer` cannot apply the rules.
@@ -243,4 +307,45 @@ fn reword_error(mut error: TargetError) -> TargetError {
         .fold(error.detail, |text, (old, new)| text.replace(old, new));
     error.detail = format!("optOut: {detail}");
     error
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::{from_value, json};
+
+    /// Each rule is a table, an optional comparison mode and an optional country code.
+    fn count_findings(opt_out: &str, erase: &str) -> usize {
+        let [opt_out, erase] = [opt_out, erase].map(|rule| {
+            let words = Vec::from_iter(rule.split(' '));
+            let compare = words.get(1).map(|like| json!({"column": "c", "like": like, "countryCode": words.get(2)}));
+            json!({"table": words[0], "where": {"c": "id"}, "compare": compare.as_slice(), "purposes": ["sale"], "set": {"s": "0"}})
+        });
+        find_stricter_comparisons(
+            &[from_value(opt_out).unwrap()],
+            &[from_value(erase).unwrap()],
+        )
+        .len()
+    }
+
+    #[test]
+    fn reports_only_stricter_comparisons_in_the_same_table() {
+        for (opt_out, erase, expected) in [
+            ("t", "t AnyCase", 1),
+            ("t Exact", "public.t", 1),
+            ("a_1.t AnyCase", "a_*.t Code", 1),
+            ("t Telephone", "t Telephone 49", 1),
+            ("t Telephone 49", "t Telephone", 0),
+            ("t AnyCase", "t AnyCase", 0),
+            ("t AnyCase", "t", 0),
+            ("t", "u AnyCase", 0),
+            ("a.t", "b.t AnyCase", 0),
+        ] {
+            assert_eq!(
+                count_findings(opt_out, erase),
+                expected,
+                "{opt_out}, {erase}"
+            );
+        }
+    }
 }

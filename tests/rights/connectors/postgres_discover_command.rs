@@ -124,6 +124,10 @@ fn assert_check_covers_resolve_and_opt_out(job: &CiJob, draft: &str) {
             "table": "users", "where": { "id": "userId" }, "set": { column: value } }]);
         job.run(CHECK, &workflow.to_string(), status, expected);
     }
+    let rules = &mut workflow["spec"]["targets"][0]["postgresql"];
+    rules["optOut"][0]["set"] = json!({ "do_not_sell": "true" });
+    rules["optOut"][0]["compare"] = json!([{ "column": "id", "like": "Exact" }]);
+    job.run(CHECK, &workflow.to_string(), 0, "users.id more strictly");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
