@@ -329,9 +329,7 @@ impl MongoDbConnector {
             }
             None => {}
         }
-        if topology.atlas {
-            evidence.record_names(Fact::NotSearched, ["Online Archive"]);
-        }
+        record_unsearched(topology, &mut evidence);
         Presence::Absent {
             evidence,
             residue_until: Some(Residue { days }.expires_at(now)),
@@ -344,11 +342,20 @@ impl MongoDbConnector {
         writer: &mut dyn ExportWriter,
     ) -> Result<Evidence, TargetError> {
         let queries = self.subject_queries(subject)?;
-        let (client, _) = self.connect_and_validate(&self.probe_client).await?;
+        let (client, topology) = self.connect_and_validate(&self.probe_client).await?;
         let counts = client
             .export(&self.rules, &queries, writer, &self.limits)
             .await?;
-        Ok(self.build_evidence(&counts, None, false))
+        let mut evidence = self.build_evidence(&counts, None, false);
+        record_unsearched(&topology, &mut evidence);
+        Ok(evidence)
+    }
+}
+
+/// Records the storage that neither an erasure nor an export can search.
+fn record_unsearched(topology: &Topology, evidence: &mut Evidence) {
+    if topology.atlas {
+        evidence.record_names(Fact::NotSearched, ["Online Archive"]);
     }
 }
 
