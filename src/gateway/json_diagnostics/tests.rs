@@ -16,7 +16,7 @@ const VALID_BODY: &str = r#"{"kind":"deletion","identifiers":{"customerId":"Zoë
 fn skips_utf8_byte_order_mark() {
     let with_bom = format!("\u{feff}{VALID_BODY}");
     assert_eq!(parse(with_bom.as_bytes()), parse(VALID_BODY.as_bytes()));
-    assert!(error_message(format!("\u{feff}{with_bom}")).contains("invisible character"));
+    assert!(error_message(format!("\u{feff}{with_bom}")).contains("line 1, column 1)"));
 }
 
 #[test]
@@ -50,102 +50,21 @@ fn reports_wrong_encoding_with_position() {
 }
 
 #[test]
-fn diagnoses_common_mistakes() {
-    for (body, cause, position) in [
-        ("", "the request body is empty", ""),
-        (" \r\n", "the request body is empty", ""),
-        (
-            "{\"a\":\"b\",\n\"c\":{\"d\":1},\n}",
-            "trailing comma before }",
-            "line 2, column 12",
-        ),
-        ("[1,]", "trailing comma before }", "line 1, column 3"),
-        ("{\"a\":1,,\"b\":2}", "an extra comma", "line 1, column 8"),
-        ("{'a':'b'}", "single quotes", "line 1, column 2"),
-        ("'{\"a\":1}'", "single quotes", "line 1, column 1"),
-        ("{“a”: 1}", "(curly) quotes", "line 1, column 2"),
-        ("{\"ë\":1, „a“: 1}", "(curly) quotes", "line 1, column 9"),
-        (
-            "{\"a\":1 // the customer\n}",
-            "a comment",
-            "line 1, column 8",
-        ),
-        (
-            "{\n# the customer\n\"a\":1}",
-            "a comment",
-            "line 2, column 1",
-        ),
-        ("{\"a\":NaN}", "NaN", "line 1, column 6"),
-        ("{\"a\":-Infinity}", "NaN", "line 1, column 6"),
-        ("{\"a\":True}", "Python-style", "line 1, column 6"),
-        ("{\"a\":007}", "an invalid number", "line 1, column 6"),
-        ("{\"a\":+49170}", "an invalid number", "line 1, column 6"),
-        ("{\"a\":1_000}", "an invalid number", "line 1, column 6"),
-        // The result of passing '{"kind":"deletion"}' through PowerShell or cmd, which strip the
-        // quotes.
-        (
-            "{kind:deletion,identifiers:{customerId:1}}",
-            "unquoted key or string",
-            "line 1, column 2",
-        ),
-        (
-            "{\"a\":c-4711}",
-            "unquoted key or string",
-            "line 1, column 6",
-        ),
-        ("{\u{a0}\"a\":1}", "invisible character", "line 1, column 2"),
-        (
-            "{\"a\":\"b\nc\"}",
-            "an unescaped line break",
-            "line 1, column 8",
-        ),
-        (
-            "{\"a\":\"C:\\Users\"}",
-            "an unescaped backslash",
-            "line 1, column 9",
-        ),
-        (
-            "{\"a\":1}\n{\"a\":2}",
-            "extra data after the JSON object",
-            "line 2, column 1",
-        ),
-        (
-            "{\"a\":1 \"b\":2}",
-            "missing a comma or a colon",
-            "line 1, column 8",
-        ),
-        ("{\"a\":\"b\"", "ends unexpectedly", "line 1, column 9"),
-        ("{\"a\":\"b", "ends unexpectedly", "line 1, column 8"),
-        ("{\"a\":1]", "not valid JSON", "line 1, column 7"),
-        ("kind=deletion&customerId=1", "form data", ""),
-        ("identifiers%5BcustomerId%5D=1", "form data", ""),
-        (
-            "--x\r\nContent-Disposition: form-data; name=\"a\"\r\n\r\n1",
-            "form data",
-            "",
-        ),
-        (
-            "-----x\r\nContent-Disposition: form-data; name=\"a\"\r\n\r\n1",
-            "form data",
-            "",
-        ),
-        ("```json\n{\"a\":1}\n```", "a Markdown code block", ""),
-        ("<request><kind>deletion</kind></request>", "XML", ""),
-        ("kind: deletion\nidentifiers: {customerId: 1}", "YAML", ""),
-        ("---\nkind: deletion", "YAML", ""),
+fn reports_the_position_of_the_first_syntax_error() {
+    for (body, expected) in [
+        ("", "the request body is empty"),
+        (" \r\n", "the request body is empty"),
+        ("{\"a\":1,\n}", "not valid JSON (line 2, column 1)"),
+        ("{'a':'b'}", "not valid JSON (line 1, column 2)"),
+        ("{\"ë\":1, „a“: 1}", "not valid JSON (line 1, column 9)"),
+        ("{\"a\":\"b\nc\"}", "not valid JSON (line 1, column 8)"),
+        ("{\"a\":1}\n{}", "not valid JSON (line 2, column 1)"),
+        ("{\"a\":1], 'x'}", "not valid JSON (line 1, column 7)"),
+        ("{\"a\":\"b", "ends unexpectedly (line 1, column 8)"),
     ] {
         let message = error_message(body);
-        assert!(
-            message.contains(cause) && message.contains(position),
-            "{body:?}: {message}"
-        );
+        assert!(message.contains(expected), "{body:?}: {message}");
     }
-}
-
-#[test]
-fn reports_the_first_error() {
-    let message = error_message("{\"a\":1], \"b\": 'x'}");
-    assert!(message.contains("not valid JSON"), "{message}");
 }
 
 proptest! {

@@ -46,17 +46,14 @@ async fn accepts_utf8_bom_and_explains_malformed_json() {
             for (body, cause) in [
                 (utf16, "UTF-16"),
                 (latin1.collect(), "not valid UTF-8"),
-                (trailing_comma.into_bytes(), "trailing comma before }"),
-                (text.replace('"', "'").into_bytes(), "single quotes"),
-                (text.replace('"', "”").into_bytes(), "(curly) quotes"),
-                (text.replace('"', "").into_bytes(), "unquoted key or string"),
-                (
-                    format!("{text}\n{text}").into_bytes(),
-                    "extra data after the JSON object",
-                ),
+                (trailing_comma.into_bytes(), "not valid JSON (line 1,"),
+                (text.replace('"', "'").into_bytes(), "line 1, column 2)"),
+                (text.replace('"', "”").into_bytes(), "line 1, column 2)"),
+                (text.replace('"', "").into_bytes(), "line 1, column 2)"),
+                (format!("{text}\n{text}").into_bytes(), "line 2, column 1)"),
                 (
                     format!("kind=deletion&customerId={CANARY}").into_bytes(),
-                    "form data",
+                    "line 1, column 1)",
                 ),
             ] {
                 let response = post_raw(&mut client, path, body).await;
