@@ -31,15 +31,15 @@ pub fn add_omissions(
     });
     let graph = RuleGraph::new(reached.collect(), &schema.keys, "public");
     let cascading: BTreeSet<u32> = graph.cascades().iter().map(|key| key.child).collect();
-    let searched = listed
-        .iter()
-        .map(|(_, table)| *table)
-        .filter(|table| graph.identifies_subjects(table.oid));
-    let subject = searched.min_by_key(|table| !table.holds_people());
-    let links = subject
-        .map(|table| Links::new(schema, table))
-        .unwrap_or_default();
-    let references = subject.map_or(&[][..], |table| links.incoming(table.oid));
+    let tables = listed.iter().map(|(_, table)| *table);
+    let searched = tables.filter(|table| graph.identifies_subjects(table.oid));
+    let mut guessed_references = Vec::new();
+    if let Some(subject) = searched.min_by_key(|table| !table.holds_people()) {
+        let links = Links::new(schema, subject);
+        let incoming = links.incoming(subject.oid).iter();
+        let guessed = incoming.filter(|link| link.source == LinkSource::Name);
+        guessed_references.extend(guessed.map(|link| (link.child.oid, link.column)));
+    }
 
     let mut reported: BTreeSet<String> = findings.iter().filter_map(|f| f.about.clone()).collect();
     let mut report = |object: String, detail: String| {
@@ -50,7 +50,9 @@ pub fn add_omissions(
     };
     for table in &schema.tables {
         let name = &table.name;
-        if cascading.contains(&table.oid) && !graph.has_own_rows(table.oid) {
+        let is_deleted_by_cascade =
+            cascading.contains(&table.oid) && !graph.has_own_rows(table.oid);
+        if is_deleted_by_cascade {
             continue;
         }
         if graph.rules_of(table.oid).next().is_some() {
@@ -64,13 +66,8 @@ pub fn add_omissions(
             }
             continue;
         }
-        let guessed = references
-            .iter()
-            .filter(|link| link.child.oid == table.oid && link.source == LinkSource::Name);
-        let guessed: Vec<&Column> = guessed.map(|link| link.column).collect();
-        if let Some(columns) =
-            table.list_columns(|column| column.is_personal() || guessed.contains(&column))
-        {
+        let refers_to_subject = |c: &Column| guessed_references.contains(&(table.oid, c));
+        if let Some(columns) = table.list_columns(|c| c.is_personal() || refers_to_subject(c)) {
             let detail = format!(
                 "{name} is not covered by the rules, and appears to hold personal data in {columns}: add a rule for the table"
             );
@@ -82,14 +79,13 @@ pub fn add_omissions(
 /// Returns the personal columns that remain in the rows that the table's rules select.
 fn find_kept_columns<'t>(graph: &RuleGraph<'_>, table: &'t Table) -> Vec<&'t Column> {
     let has_own_rows = graph.has_own_rows(table.oid);
-    let rules = graph
-        .rules_of(table.oid)
-        .filter(|(index, _)| !has_own_rows || !graph.clears_reference(*index));
+    let only_unlinks = |index: usize| has_own_rows && graph.clears_reference(index);
+    let rules = graph.rules_of(table.oid).filter(|(i, _)| !only_unlinks(*i));
     let cleared: Vec<&String> = rules.flat_map(|(_, rule)| &rule.clear_columns).collect();
-    let describes_person =
-        has_own_rows && (table.holds_people() || graph.identifies_subjects(table.oid));
-    let is_kept = |c: &&Column| !cleared.is_empty() && !cleared.contains(&&c.name) && !c.generated;
-    let kept = table.columns.iter().filter(is_kept);
-    kept.filter(|c| c.is_personal() || (describes_person && c.is_profile()))
-        .collect()
+    let keeps_rows = !cleared.is_empty();
+    let is_people_table = table.holds_people() || graph.identifies_subjects(table.oid);
+    let describes_subject = has_own_rows && is_people_table;
+    let is_kept = |c: &&Column| keeps_rows && !cleared.contains(&&c.name) && !c.generated;
+    let is_personal = |c: &&Column| c.is_personal() || (describes_subject && c.is_profile());
+    Vec::from_iter(table.columns.iter().filter(is_kept).filter(is_personal))
 }
