@@ -26,9 +26,8 @@
 //! (the number of a primary election, as in Raft) in which the lineage started. Within a lineage,
 //! each term writes to its own directories, so that two primaries never write the same object.
 //!
-//! A workflow (`RightsWorkflow`) processes privacy requests, and its ledger is the database of
-//! those requests. The erasure journal lists the erasures that a restore must replay. The private
-//! keys in the bucket are called escrowed keys. They are encrypted to the user's recovery key.
+//! The erasure journal lists the erasures that a restore must replay. The private keys in the
+//! bucket are called escrowed keys. They are encrypted to the user's recovery key.
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};

@@ -1,6 +1,8 @@
 //! The storage format of the backups of a PostgreSQL cluster in an S3-compatible bucket. Shared by
 //! the instances, which write and restore backups, and the operator, which prunes them.
 //!
+//! A ledger is the database of privacy requests of one workflow (`RightsWorkflow`).
+//!
 //! - [`layout`]: object names
 //! - [`mounted_secret`]: the bucket settings that instances and restores receive
 //! - [`bucket`]: reading, writing, listing and deleting objects

@@ -1,5 +1,5 @@
-//! `kubectl domicile desk WORKFLOW`: serves the desk (the web console for privacy requests) of a
-//! `RightsWorkflow` on localhost, without an identity provider.
+//! `kubectl domicile desk WORKFLOW`: serves the desk of a `RightsWorkflow` on localhost, without an
+//! identity provider.
 //!
 //! A reverse proxy on 127.0.0.1 forwards HTTP requests to a desk pod through `kubectl port-forward`
 //! and adds a ServiceAccount token. Access requires the random secret in the printed link, which

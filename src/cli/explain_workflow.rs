@@ -1,8 +1,7 @@
 //! `kubectl domicile explain workflow NAME`: shows whether a `RightsWorkflow` has enough workers to
 //! meet the legal deadlines, and recommends actions.
 //!
-//! Workers are the pods that execute privacy requests. A pool is the workers of one region. The
-//! ledger is the database of privacy requests.
+//! Workers are the pods that execute privacy requests. A pool is the workers of one region.
 //!
 //! The command reads the workflow and its worker Deployments. If the user may not list Deployments,
 //! only the replica counts are missing.

@@ -1,6 +1,5 @@
 //! Connects the CLI to the gateway or the desk of a `RightsWorkflow`, authenticated as a
-//! ServiceAccount. The gateway is the HTTPS API for privacy requests, and the desk is the web
-//! console.
+//! ServiceAccount. The gateway is the HTTPS API for privacy requests.
 //!
 //! Both are reachable only inside the cluster, so the connection runs through `kubectl
 //! port-forward`. The ServiceAccount token has the workflow's own audience and expires after ten

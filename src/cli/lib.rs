@@ -1,5 +1,9 @@
 //! The subcommands of the `kubectl domicile` plugin, which the `domicile` binary also offers.
 //!
+//! A ledger is the database of privacy requests of one workflow (`RightsWorkflow`). A target is a
+//! system that holds personal data, and a step is the work for one request at one target. The desk
+//! is the web console.
+//!
 //! [`Command`] lists the subcommands. Each has a module with its arguments and its implementation.
 //! The other modules support them:
 //!

@@ -1,6 +1,6 @@
 //! The Kafka connector, which erases and exports the records whose keys contain a data subject's
-//! identifiers. The target (the configured cluster) has one rule per topic. A rule either gives a
-//! template for the record keys, or leaves the records to expire by retention.
+//! identifiers. The target has one rule per topic. A rule either gives a template for the record
+//! keys, or leaves the records to expire by retention.
 //!
 //! On a compacted topic, the connector writes a tombstone to every partition that has the data
 //! subject's records. The log cleaner removes those records later, and until then they are residue:

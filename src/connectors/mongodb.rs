@@ -1,6 +1,6 @@
 //! The MongoDB connector, with which a worker erases and exports the documents whose fields hold a
-//! data subject's identifiers. Each rule of the target (the configured database) names a collection
-//! and the fields to match, and deletes documents, clears fields or removes array elements.
+//! data subject's identifiers. Each rule of the target names a collection and the fields to match,
+//! and deletes documents, clears fields or removes array elements.
 //!
 //! Erased data remains for some time in the oplog, the journal and the data files of every member.
 //! A successful probe (the read that verifies an erasure) therefore always reports until when this

@@ -1,6 +1,5 @@
 //! The connector for MySQL and MariaDB, which erases and exports a data subject's rows. Each rule
-//! of the target (the configured server) selects the rows of one table. An erasure covers all
-//! tables in one transaction.
+//! of the target selects the rows of one table. An erasure covers all tables in one transaction.
 //!
 //! MySQL compares leniently (`Ada` equals `ada`), so the connector itself decides whether two
 //! values are equal. Erasures and probes (the reads that verify an erasure) use separate cached

@@ -1,6 +1,6 @@
 //! The NATS JetStream connector, with which a worker erases and exports a data subject's messages
-//! in one stream. Each rule of the target (the configured stream) is a NATS subject template, such
-//! as `orders.{customerId}.>`. The type `Subject` is a data subject (a person), not a NATS subject.
+//! in one stream. Each rule of the target is a NATS subject template, such as
+//! `orders.{customerId}.>`. The type `Subject` is a data subject (a person), not a NATS subject.
 //!
 //! The server overwrites messages that are deleted individually, but leaves purged messages in its
 //! files. The connector therefore prefers deletion if the stream allows it. It never reads from a

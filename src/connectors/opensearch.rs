@@ -1,6 +1,6 @@
 //! The connector for OpenSearch and Elasticsearch, with which a worker erases and exports a data
-//! subject's documents. Each rule of the target (the configured cluster) names an index or pattern,
-//! and the fields that must exactly match the data subject's identifiers.
+//! subject's documents. Each rule of the target names an index or pattern, and the fields that must
+//! exactly match the data subject's identifiers.
 //!
 //! Erasures and probes (the reads that verify an erasure) count each data subject's documents on
 //! every shard after a refresh. Deleted documents remain in segment files until a merge, so a

@@ -1,6 +1,6 @@
 //! The connector for Redis and Valkey, with which a worker erases and exports a data subject's
-//! keys. The target (the configured server) lists key templates, such as `session:{customerId}:*`.
-//! Keys are addressed by name, or found by scanning the keyspace.
+//! keys. The target lists key templates, such as `session:{customerId}:*`. Keys are addressed by
+//! name, or found by scanning the keyspace.
 //!
 //! A deleted key can reappear from a persistence file or a replica. The probe (the read that
 //! verifies an erasure) therefore also checks their state in `INFO`: see [`residue_state`]. Each

@@ -1,6 +1,6 @@
 //! The connector for S3, GCS and Azure Blob Storage, with which a worker erases and exports a data
-//! subject's objects. The target (the configured bucket) lists key and prefix templates, such as
-//! `uploads/{customerId}/`. An erasure covers every version and incomplete upload.
+//! subject's objects. The target lists key and prefix templates, such as `uploads/{customerId}/`.
+//! An erasure covers every version and incomplete upload.
 //!
 //! Only objects that a listing has shown to belong to the data subject are deleted. The connector
 //! never bypasses a lock.

@@ -1,10 +1,9 @@
 //! Wraps a connector to record the identifiers that an erasure or export did not search by.
 //!
-//! A target is an external system with personal data. Its rules can find a data subject by
-//! alternative identifiers, such as a customer ID or an email address. A request with only the
-//! customer ID misses data that is stored under the email address alone. The wrapper notes the
-//! missing identifier in the evidence (the stored record of the operation), so that the evidence
-//! does not overstate the search.
+//! A target's rules can find a data subject by alternative identifiers, such as a customer ID or an
+//! email address. A request with only the customer ID misses data that is stored under the email
+//! address alone. The wrapper notes the missing identifier in the evidence (the stored record of
+//! the operation), so that the evidence does not overstate the search.
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;

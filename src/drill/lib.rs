@@ -1,6 +1,8 @@
 //! The drill client: the process that generates load during a failover drill. It commits rows while
 //! the operator injects a fault, and then checks that every acknowledged commit survived.
 //!
+//! A ledger is the database of privacy requests of one workflow (`RightsWorkflow`).
+//!
 //! A failover drill is a chaos test of one PostgreSQL cluster. Each execution of it is called a
 //! run.
 //!

@@ -2,8 +2,8 @@
 //! verifies that none was lost or duplicated and that the data subjects are erased.
 //!
 //! The requests go to the gateway (HTTPS API) of a shadow workflow. That is a temporary copy of a
-//! `RightsWorkflow` that erases only synthetic data subjects. The ledger is the database of privacy
-//! requests. A shadow workflow keeps its ledger's tables in the drill's database.
+//! `RightsWorkflow` that erases only synthetic data subjects. A shadow workflow keeps its ledger's
+//! tables in the drill's database.
 //!
 //! Like a well-behaved client, the submitter retries each request with the same idempotency key
 //! until it is accepted. It submits requests only for the data subjects that it created.

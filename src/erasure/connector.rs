@@ -1,9 +1,8 @@
 //! Defines the [`Connector`] trait, its result types, and the settings that all connectors share.
 //!
 //! A connector is the driver with which a worker erases or exports a data subject's data in one
-//! type of target (a system that holds personal data, such as PostgreSQL, Redis or Kafka). After an
-//! erasure, a probe reads the target again to verify that the data is gone. Each operation returns
-//! evidence: a JSON record of what was done.
+//! type of target. After an erasure, a probe reads the target again to verify that the data is
+//! gone. Each operation returns evidence: a JSON record of what was done.
 //!
 //! A connector reports [`Presence::Absent`] only after a successful read, never because a response
 //! is missing. It never puts an identifier, or a value from the target, into a [`TargetError`], an

@@ -1,5 +1,5 @@
-//! Reads the credentials with which a connector logs in to a target (a system that holds personal
-//! data), from the directory in which the target's Kubernetes Secrets are mounted.
+//! Reads the credentials with which a connector logs in to a target, from the directory in which
+//! the target's Kubernetes Secrets are mounted.
 //!
 //! Connectors read the files on every connect, so rotated credentials take effect without a
 //! restart. File contents never appear in errors or logs.

@@ -1,8 +1,8 @@
 //! Parses and validates a target's `withhold` list. Each entry is a field path, such as
 //! `users.password_hash`, whose values are kept out of a data subject's export.
 //!
-//! An entry must be able to match something that the target (the system to export from) returns:
-//! one of its configured collections or, for SQL, a table column.
+//! An entry must be able to match something that the target returns: one of its configured
+//! collections or, for SQL, a table column.
 //!
 //! - `Layout` describes how a type of target names its collections and fields.
 //! - `Selector` is one way to split an entry into a collection and a field.

@@ -1,6 +1,6 @@
 //! Defines the router, middleware and OpenAPI document of the gateway (the HTTPS API for privacy
 //! requests), and the helpers that its handlers share. A gateway serves one `RightsWorkflow`, and
-//! keeps all state in the ledger, that workflow's PostgreSQL database.
+//! keeps all state in the ledger.
 //!
 //! Every handler authenticates the caller, applies the rate limit, limits the body size and
 //! validates the body before it writes to the ledger. A 2xx response is sent only for a durable

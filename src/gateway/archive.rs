@@ -1,8 +1,8 @@
 //! Builds the ZIP file with a data subject's personal data that answers an access request.
 //!
-//! The file holds the data from each target in human-readable and machine-readable form. A target
-//! is a system that holds personal data. Workers store each target's export in chunks, which are
-//! this module's input. A collection is a group of records, such as a table.
+//! The file holds the data from each target in human-readable and machine-readable form. Workers
+//! store each target's export in chunks, which are this module's input. A collection is a group of
+//! records, such as a table.
 //!
 //! | Path | Contents |
 //! |---|---|

@@ -1,6 +1,5 @@
 //! Streams an export archive (the ZIP file of a data subject's personal data) as an HTTP response.
-//! The archive is built during the download, from encrypted chunks in the ledger (the database of
-//! privacy requests).
+//! The archive is built during the download, from encrypted chunks in the ledger.
 //!
 //! The archive is never held in memory whole. If building fails, the body ends with an error, so a
 //! truncated archive cannot be mistaken for a complete one.

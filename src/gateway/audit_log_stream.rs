@@ -1,5 +1,5 @@
 //! Streams the hash-chained audit log from the ledger database as a JSON Lines download: a header,
-//! one line per entry, and a trailer. Both the gateway and the desk (web console) use this module.
+//! one line per entry, and a trailer. Both the gateway and the desk use this module.
 //!
 //! The log is never held in memory whole. If a read fails, the body ends with an error and without
 //! a trailer, so a truncated log cannot be mistaken for a complete one.

@@ -1,7 +1,7 @@
 //! Authenticates and authorizes the callers of the gateway (the HTTPS API for privacy requests).
 //!
 //! A caller is either a service integration or staff. Staff are users who may see data subjects'
-//! identifiers in the desk (the web console). They need additional RBAC verbs for some actions.
+//! identifiers in the desk. They need additional RBAC verbs for some actions.
 //!
 //! A caller presents either a bearer token or a client certificate. The Kubernetes API server
 //! verifies tokens. The command line lists the accepted CA and common names of certificates. Access

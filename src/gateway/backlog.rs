@@ -1,6 +1,5 @@
-//! Reads the counts of unfinished privacy requests from the ledger (the database of those
-//! requests). For each target (a system that holds personal data) with failed steps, it also
-//! estimates when the next retry is due. A step is the work for one request at one target.
+//! Reads the counts of unfinished privacy requests from the ledger. For each target with failed
+//! steps, it also estimates when the next retry is due.
 //!
 //! The API, the metrics and `kubectl domicile requests` all report these counts. They never
 //! identify an individual request.

@@ -1,5 +1,5 @@
 //! Batches the privacy requests that clients submit to the gateway concurrently into shared
-//! transactions (group commit) in the ledger, the PostgreSQL database of privacy requests.
+//! transactions (group commit) in the ledger.
 //!
 //! Each commit waits for synchronous replication, so one transaction per submission would limit
 //! throughput. Submissions that arrive during a transaction form the next batch. That batch starts

@@ -3,6 +3,9 @@
 //! workflow, a `RightsWorkflow` resource. It stores the requests in the ledger, the workflow's
 //! PostgreSQL database, from which worker pods execute them.
 //!
+//! A target is a system that holds personal data, and a step is the work for one request at one
+//! target. The desk is the web console.
+//!
 //! - [`server`], [`tls`]: connection handling and certificates
 //! - [`auth`], [`limits`], [`bulk_queue`]: authentication, authorization and load limits
 //! - [`strict_json`], `json_diagnostics`: JSON parsing and syntax error messages

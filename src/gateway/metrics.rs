@@ -1,7 +1,6 @@
 //! Defines the gateway's Prometheus metrics and encodes them as OpenMetrics text. They cover HTTP
 //! traffic, submissions, and the backlog in the ledger database. The backlog is counted in privacy
-//! requests and in steps. A step is the work for one request at one target (a system that holds
-//! personal data).
+//! requests and in steps.
 //!
 //! Label values never come from client input. A test checks that `docs/metrics.md` lists every
 //! metric.

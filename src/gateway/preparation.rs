@@ -1,8 +1,8 @@
-//! Prepares a newly submitted privacy request for storage in the ledger (the database of privacy
-//! requests): validates it, computes its legal deadlines and encrypts its personal data.
+//! Prepares a newly submitted privacy request for storage in the ledger: validates it, computes its
+//! legal deadlines and encrypts its personal data.
 //!
-//! Both the gateway (the HTTPS API) and the desk (the web console) use this module, so the same
-//! checks apply to every way of submitting a request. It does not write to the ledger.
+//! Both the gateway (the HTTPS API) and the desk use this module, so the same checks apply to every
+//! way of submitting a request. It does not write to the ledger.
 
 use std::time::Duration;
 

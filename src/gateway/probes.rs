@@ -2,10 +2,10 @@
 //! of the gateway (the HTTPS API for privacy requests) over plain HTTP. None of them contain
 //! secrets or personal data.
 //!
-//! The gateway is ready once it has reached the ledger (the database of privacy requests), until it
-//! starts to shut down. A later ledger outage does not affect readiness: every replica would become
-//! unready, and clients would get a refused connection instead of an explanation with
-//! `Retry-After`. The handlers only read in-memory state, so a probe cannot hang.
+//! The gateway is ready once it has reached the ledger, until it starts to shut down. A later
+//! ledger outage does not affect readiness: every replica would become unready, and clients would
+//! get a refused connection instead of an explanation with `Retry-After`. The handlers only read
+//! in-memory state, so a probe cannot hang.
 
 use std::sync::Arc;
 

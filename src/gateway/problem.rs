@@ -2,10 +2,6 @@
 //! 9457 problem documents. A `Problem` is one response, and a `Fault` is one validation error in
 //! it.
 //!
-//! The titles mention the ledger (the database of privacy requests), the workflow (the
-//! `RightsWorkflow` resource that the gateway serves), targets (systems that hold personal data)
-//! and regimes (privacy laws).
-//!
 //! Each problem has a stable `type` that clients may match on. Messages never echo a value or a
 //! field name from the client, because a name may be a misplaced value (`{"identifiers":
 //! {"alice@example.com": "email"}}`). Instead, they give the number of unknown names and list the

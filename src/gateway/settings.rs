@@ -1,6 +1,5 @@
 //! Holds and reloads the gateway's settings: the `RightsWorkflow` as resolved in `workflow.json`,
-//! the keys that encrypt personal data, and the client for the ledger (the database of privacy
-//! requests).
+//! the keys that encrypt personal data, and the client for the ledger.
 //!
 //! When the operator rewrites `workflow.json`, later submissions use the new configuration, and a
 //! changed ledger address gets a new client. The keyring and the ledger client reload their own key

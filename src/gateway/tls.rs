@@ -1,5 +1,5 @@
-//! Builds the TLS server configuration of the gateway and the desk (web console), and reloads it
-//! when the certificate files change.
+//! Builds the TLS server configuration of the gateway and the desk, and reloads it when the
+//! certificate files change.
 //!
 //! A renewed certificate is served without a restart. A partial update, such as a new certificate
 //! with the old key, is never applied: the previous configuration stays in effect.

@@ -4,9 +4,9 @@
 //!
 //! The caller passes in the current time. Error messages never quote a value.
 //!
-//! A target (a system that holds personal data) may require an identifier, such as a customer ID. A
-//! request that lacks this identifier is accepted only as [`SubmissionMode::Incomplete`], because
-//! the request stays open until a user replaces it with a complete one.
+//! A target may require an identifier, such as a customer ID. A request that lacks this identifier
+//! is accepted only as [`SubmissionMode::Incomplete`], because the request stays open until a user
+//! replaces it with a complete one.
 
 mod identifiers;
 mod lookup_keys;

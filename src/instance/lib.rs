@@ -1,6 +1,8 @@
 //! `domicile instance`: the instance manager, which supervises PostgreSQL as PID 1 of every pod of
 //! a store (a `PrivacyDataStore`, one replicated PostgreSQL cluster).
 //!
+//! A ledger is the database of privacy requests of one workflow (`RightsWorkflow`).
+//!
 //! - [`manager`]: the reconcile loop (observe, plan, apply, report)
 //! - [`agent`]: runs the failover protocol of [`domicile_failover`] in its own task
 //! - [`postgres`]: binaries, processes, files, settings and roles

@@ -18,8 +18,7 @@
 //! - It makes PostgreSQL remove the old WAL segments, which is called a WAL rotation
 //!   (`wal_rotation`). The standbys follow with restartpoints (`standby`).
 //!
-//! Each workflow's ledger is vacuumed as well (`ledger_vacuum`). The ledger is the database of
-//! privacy requests.
+//! Each workflow's ledger is vacuumed as well (`ledger_vacuum`).
 //!
 //! All work runs in background tasks. The manager's control loop only starts tasks and collects
 //! their results, so the cleanup never delays that loop, a commit or a failover. This module does

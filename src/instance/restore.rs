@@ -14,7 +14,7 @@
 //! 4. `base_backup`: download and extract the base backup.
 //! 5. `recovery`: let PostgreSQL replay the WAL, which `wal_server` provides.
 //! 6. `subscriptions`: disable logical replication subscriptions.
-//! 7. `ledgers`: bring the ledgers (the databases of privacy requests) to their latest state.
+//! 7. `ledgers`: bring the ledgers to their latest state.
 //! 8. `erasure_replay`: re-apply later erasures, which `journals` reads and `journal_entries` decrypts.
 //!    `schema` adapts them to the backup's tables, and `recorded_keys` and `address_changes` to its addresses.
 //!    `opt_out_replay` does the same for opt-outs, and `replay_role` grants the privileges.

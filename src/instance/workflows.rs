@@ -2,9 +2,9 @@
 //! module runs in the primary's instance manager. A store is a replicated PostgreSQL cluster. A
 //! workflow is a `RightsWorkflow`, which processes erasure and access requests.
 //!
-//! A workflow keeps its requests in a database called the ledger, and its workers erase rows from
-//! the application's tables. This module reads the access that each workflow needs from the store's
-//! `status.rights`, and reports failures in this instance's `rightsTroubles`.
+//! A workflow keeps its requests in its ledger, and its workers erase rows from the application's
+//! tables. This module reads the access that each workflow needs from the store's `status.rights`,
+//! and reports failures in this instance's `rightsTroubles`.
 //!
 //! The SQL for the ledger databases and roles comes from `domicile_ledger`. The child modules
 //! handle the workers' privileges on the application's tables:

@@ -1,4 +1,4 @@
-//! Parses the URL of a MySQL target (a server to erase from) into the driver's connection options.
+//! Parses the URL of a MySQL target into the driver's connection options.
 //!
 //! TLS with full verification is the default, unless the URL sets `ssl-mode`. Errors never contain
 //! any part of the URL.

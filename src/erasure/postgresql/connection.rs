@@ -1,5 +1,4 @@
-//! The PostgreSQL connector's connection to a target (a database from which it erases or exports
-//! personal data), with a cache of prepared statements.
+//! The PostgreSQL connector's connection to a target, with a cache of prepared statements.
 //!
 //! Only statements whose text and cost do not depend on the data subjects are prepared. Planning
 //! them on every call would double the database's cost of an erasure. Statements on the target's

@@ -2,11 +2,7 @@
 //! existing privacy request: withdraw, approve, retry, close, supersede (replace failing work with
 //! a new request), record the final response, and extend the deadline.
 //!
-//! The ledger (the database of privacy requests) applies each action, and rejects it if the
-//! request's state does not allow it.
-//!
-//! The endpoint descriptions mention steps. A step is the work for one request at one target (a
-//! system that holds personal data).
+//! The ledger applies each action, and rejects it if the request's state does not allow it.
 
 use axum::Json;
 use axum::body::HttpBody as _;

@@ -1,6 +1,6 @@
 //! Handles the gateway's `GET /v1/requests/{id}/archive`, which downloads the result of an access
 //! request: a ZIP file of the data subject's personal data. The archive is built from encrypted
-//! chunks in the ledger (the database of privacy requests).
+//! chunks in the ledger.
 //!
 //! The request is closed only after the client has received the whole archive, so an interrupted
 //! download can be retried.

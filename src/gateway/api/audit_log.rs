@@ -1,6 +1,6 @@
 //! Handles the gateway's `GET /v1/record`, which downloads the audit log: the hash-chained list of
 //! what users did with privacy requests. "Record" is the API's name for the audit log. The entries
-//! come from the ledger (the database of privacy requests).
+//! come from the ledger.
 
 use axum::extract::{Request as HttpRequest, State};
 use axum::response::Response;

@@ -1,6 +1,5 @@
 //! Handles the gateway's read-only endpoints for privacy requests: get one request, list requests
-//! page by page, and get statistics (`/v1/counts`). All of them read from the ledger (the database
-//! of privacy requests).
+//! page by page, and get statistics (`/v1/counts`). All of them read from the ledger.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
 //! Handles the gateway's `POST /v1/requests` and `POST /v1/requests/bulk`: validates and encrypts
-//! new privacy requests, and stores them in the ledger (the database of privacy requests).
+//! new privacy requests, and stores them in the ledger.
 //!
 //! A caller is either a service integration or staff (a user with the RBAC verb `identify`).
 //! Submissions by staff get an audit log entry, and may fall under the two-person rule, which

@@ -1,9 +1,8 @@
 //! Handles the gateway's `POST /v1/targets/{name}/retire`.
 //!
-//! A target is a system from which personal data is erased or exported. When an administrator
-//! removes one from the workflow (the `RightsWorkflow` resource), open privacy requests keep
-//! waiting for their step (unit of work) at that target. Retiring the target cancels those steps in
-//! the ledger (the database of privacy requests), so that the requests can finish.
+//! When an administrator removes a target from the workflow (the `RightsWorkflow` resource), open
+//! privacy requests keep waiting for their step at that target. Retiring the target cancels those
+//! steps in the ledger, so that the requests can finish.
 
 use std::time::Duration;
 

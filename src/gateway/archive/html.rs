@@ -1,9 +1,9 @@
 //! Renders a data subject's exported records as self-contained HTML pages, for the ZIP archive that
 //! answers an access request.
 //!
-//! The values come from a target (a system that holds personal data). They are untrusted and may
-//! contain markup or scripts. They are always escaped, and each page's Content Security Policy also
-//! forbids scripts and external resources.
+//! The values come from a target. They are untrusted and may contain markup or scripts. They are
+//! always escaped, and each page's Content Security Policy also forbids scripts and external
+//! resources.
 
 use std::io::{self, Write};
 

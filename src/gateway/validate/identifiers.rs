@@ -1,6 +1,6 @@
 //! Validates the identifiers in a new privacy request: the values, such as a customer ID or an
-//! email address, by which targets (systems that hold personal data) find the data subject. They
-//! may be strings, integers or lists of both.
+//! email address, by which targets find the data subject. They may be strings, integers or lists of
+//! both.
 //!
 //! All forms are reduced to sorted sets of strings, so that a repeated submission is recognized
 //! however it is written. The values themselves are never changed: each target's rules (the

@@ -1,6 +1,6 @@
 //! Sets up a shadow workflow in the database of a failover drill. A shadow workflow is a temporary
-//! copy of a `RightsWorkflow` that tests erasure requests during the fault. It needs a ledger (the
-//! tables of privacy requests), roles, and a table of synthetic data subjects (`PEOPLE`).
+//! copy of a `RightsWorkflow` that tests erasure requests during the fault. It needs a ledger,
+//! roles, and a table of synthetic data subjects (`PEOPLE`).
 //!
 //! These objects are created like those of a real workflow, and are dropped with the drill. The
 //! shadow workflow's roles are members of the role that owns the drill's database. That membership

@@ -1,5 +1,5 @@
 //! Periodically vacuums the ledgers on the primary, so that deleted personal data and keys do not
-//! linger as dead rows. A ledger is the database of privacy requests of one `RightsWorkflow`.
+//! linger as dead rows.
 //!
 //! When a request closes, the ledger deletes its encrypted personal data. A day's encryption key is
 //! deleted with that day's last request. Autovacuum starts only after thousands of dead rows, which

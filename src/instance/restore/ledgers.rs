@@ -1,5 +1,5 @@
-//! Brings the ledgers up to date after a point-in-time recovery. A ledger is the database of
-//! privacy requests of one `RightsWorkflow`, named `rights-*`.
+//! Brings the ledgers up to date after a point-in-time recovery. Their databases are named
+//! `rights-*`.
 //!
 //! Requests that were submitted after the recovery target, and the records of what was erased, must
 //! not be lost. A temporary second copy of the backup is therefore recovered to the end of the WAL,
