@@ -8,8 +8,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use domicile_ledger::appeals::APPEALS_GROUP;
-use domicile_ledger::compliance_metrics::{Disposition, LimitScope, RequestTally};
+use domicile_ledger::compliance_metrics::{LimitScope, RequestTally};
 use domicile_requests::model::PrivacyRequestKind;
+use domicile_requests::outcome::Disposition;
 
 use crate::legacy_text::Labels;
 use crate::ui_text;

@@ -4,8 +4,8 @@
 //! Scripts match on these headings and values, so they must not change. The query parameter
 //! `labels=standard` selects the terms that the pages use instead.
 
-use domicile_ledger::compliance_metrics::Disposition;
 use domicile_requests::model::{Channel, PrivacyRequestKind};
+use domicile_requests::outcome::Disposition;
 
 use crate::{audit_events, ui_text};
 

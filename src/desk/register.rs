@@ -4,7 +4,8 @@
 //! The columns are those that California's 11 CCR 7101 requires and the UK regulator (ICO)
 //! recommends. They contain no personal data of data subjects.
 
-use domicile_ledger::compliance_metrics::{Disposition, RegisterEntry};
+use domicile_ledger::compliance_metrics::RegisterEntry;
+use domicile_requests::outcome::Disposition;
 use jiff::Timestamp;
 
 use crate::dates::DeadlineContext;

@@ -10,12 +10,12 @@ use std::collections::BTreeMap;
 
 use domicile_api::rights_targets::OptOutPurpose;
 use domicile_api::rights_workflow::Regime;
-use domicile_ledger::compliance_metrics::Disposition;
 use domicile_ledger::desk::{RequestBlocker, RequestRow, TASK_COUNT_LIMIT, TaskKind};
 use domicile_requests::model::{
     Channel, PrivacyRequestKind, RequestState, SHARED_SUFFIX, is_pending_grant,
 };
-use domicile_requests::view::StepState;
+use domicile_requests::outcome::{Conclusion, Disposition, Outcome};
+use domicile_requests::view::{RequestView, StepState};
 use domicile_rules::deadlines::rules;
 use serde::Deserialize as _;
 use serde::de::value::{Error, StrDeserializer};
@@ -117,16 +117,18 @@ pub struct Badge {
     pub tone: &'static str,
 }
 
-/// Returns the status badge of a request. A denied request has no state of its own, so its outcome
-/// decides.
+/// Returns the status badge of a request. The disposition of a closed one takes precedence over its state.
 #[must_use]
-pub fn status_badge(status: RequestState, outcome: Option<&str>) -> Badge {
-    if outcome == Some("refused") {
-        return Badge {
-            label: "Denied",
-            tone: "danger",
-        };
-    }
+pub fn status_badge(status: RequestState, disposition: Disposition) -> Badge {
+    let badge = |label, tone| Badge { label, tone };
+    let status = match disposition {
+        Disposition::Refused => return badge("Denied", "danger"),
+        Disposition::PartlyComplied => return badge("Completed in part", "warning"),
+        Disposition::Resubmitted => return badge("Replaced", "neutral"),
+        Disposition::Complied => RequestState::Closed,
+        Disposition::NoMatch => RequestState::NobodyFound,
+        Disposition::Open | Disposition::Withdrawn | Disposition::Lapsed => status,
+    };
     let tone = match status {
         RequestState::AwaitingApproval | RequestState::InReview | RequestState::Ready => "warning",
         RequestState::Open => "info",
@@ -134,10 +136,7 @@ pub fn status_badge(status: RequestState, outcome: Option<&str>) -> Badge {
         RequestState::NobodyFound | RequestState::Withdrawn => "neutral",
         RequestState::Unreadable | RequestState::Expired => "danger",
     };
-    Badge {
-        label: state_label(status),
-        tone,
-    }
+    badge(state_label(status), tone)
 }
 
 /// Words that labels show in capitals.
@@ -209,21 +208,34 @@ pub fn extension_reason_label(code: &str) -> String {
 
 /// Explains the outcome of a closed request.
 #[must_use]
-pub fn outcome_text(state: RequestState, outcome: Option<&str>) -> &'static str {
-    match (state, outcome) {
-        (RequestState::Closed | RequestState::Withdrawn, Some("refused")) => {
-            "The request was denied."
+pub fn outcome_text(outcome: &Outcome) -> &'static str {
+    match outcome.conclusion {
+        Conclusion::Denied { .. } => "The request was denied.",
+        Conclusion::AllRetained => {
+            "The request was denied: all data is retained, and nothing was deleted."
         }
-        (RequestState::Closed, _) => "The request was fulfilled.",
-        (RequestState::NobodyFound, _) => "No system held data for the identifiers in the request.",
-        (RequestState::Withdrawn, _) => "The requester withdrew the request.",
-        (RequestState::Unreadable, _) => {
+        Conclusion::NotAttributable => {
+            "The request was denied: none of the matching accounts was attributed to the requester."
+        }
+        Conclusion::NotSearched => {
+            "The request was denied: its systems were removed before they were searched."
+        }
+        Conclusion::Fulfilled if outcome.is_partial() => {
+            "The request was fulfilled in part. The final response states what was kept or skipped."
+        }
+        Conclusion::Fulfilled => "The request was fulfilled.",
+        Conclusion::Resubmitted => {
+            "This request was replaced by a new one because it lacked a required identifier. See the replacement request for the outcome."
+        }
+        Conclusion::NoMatch => "No system held data for the identifiers in the request.",
+        Conclusion::Withdrawn => "The requester withdrew the request.",
+        Conclusion::Unreadable => {
             "The encryption key for this request was lost, so its identifiers cannot be read. The data subject must submit a new request."
         }
-        (RequestState::Expired, _) => {
+        Conclusion::Expired => {
             "The export was not delivered in time and has been deleted. The data subject must submit a new request."
         }
-        _ => "",
+        Conclusion::Pending => "",
     }
 }
 
@@ -266,7 +278,7 @@ pub fn task_label(task: TaskKind) -> &'static str {
 
 /// Explains why a task exists and how to complete it.
 #[must_use]
-pub fn task_instructions(task: TaskKind, kind: PrivacyRequestKind, targets: &[String]) -> String {
+pub fn task_instructions(task: TaskKind, view: &RequestView, targets: &[String]) -> String {
     match task {
         TaskKind::Approve => {
             "Verify the data subject's identity, then approve or deny the request. Processing starts only after approval, but \
@@ -279,14 +291,16 @@ pub fn task_instructions(task: TaskKind, kind: PrivacyRequestKind, targets: &[St
              notify the data subject."
                 .to_owned()
         }
-        TaskKind::ExecuteManually if kind == PrivacyRequestKind::OptOut => {
-            "Stop selling and sharing the data subject's personal data in every system that does so. Then mark the opt-out as \
-             completed and notify the data subject.".to_owned()
-        }
-        TaskKind::ExecuteManually => {
-            "Make the requested correction in every system that holds the data. Then mark the correction as completed and \
-             notify the data subject.".to_owned()
-        }
+        TaskKind::ExecuteManually if view.kind == PrivacyRequestKind::OptOut => format!(
+            "No system has applied the opt-out for these purposes: {}. Stop these uses of the data subject's personal data in every \
+             system. Then mark the opt-out as completed and notify the data subject.",
+            purposes_label(view.manual_work.as_ref().map_or(&view.purposes, |work| &work.purposes))
+        ),
+        TaskKind::ExecuteManually => format!(
+            "Make the requested correction in every system that holds the data.{} Then mark the correction as completed and \
+             notify the data subject.",
+            view.manual_work.as_ref().map(|work| format!(" Domicile cannot correct {}.", join_names(&work.targets))).unwrap_or_default()
+        ),
         TaskKind::DeliverExport => {
             "Download the export, check that it contains no personal data of other people, and send it to the data subject. \
              Then mark it as delivered, which deletes the stored export."
@@ -322,8 +336,8 @@ pub const SUPPLY_ACCOUNT_ID: &str = "An earlier deletion request with this addre
     that data, show the data subject and confirm the accounts.";
 
 /// The instructions for a correction in a workflow with targets that take corrections.
-pub const ENTER_CORRECTION: &str = "Decide which changes to accept. Make them in the systems that do not receive corrections from this \
-    workflow, then enter the accepted values below.";
+pub const ENTER_CORRECTION: &str =
+    "Decide which changes to accept, then enter the accepted values below.";
 
 /// Shown to the submitter of a request that needs two-person approval.
 pub const NEEDS_OTHER_APPROVER: &str = "You submitted this request, so another user must approve it. The response deadline keeps running.";
@@ -588,15 +602,15 @@ mod tests {
             (label, tone)
         };
         assert_eq!(
-            badge(RequestState::Closed, Some("done")),
+            badge(RequestState::Closed, Disposition::Complied),
             ("Completed", "success")
         );
         assert_eq!(
-            badge(RequestState::Closed, Some("refused")),
+            badge(RequestState::Closed, Disposition::Refused),
             ("Denied", "danger")
         );
         assert_eq!(
-            badge(RequestState::Withdrawn, None),
+            badge(RequestState::Withdrawn, Disposition::Withdrawn),
             ("Withdrawn", "neutral")
         );
     }

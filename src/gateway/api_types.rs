@@ -15,6 +15,7 @@ mod counts;
 pub mod legal_holds;
 mod list;
 mod notices;
+mod outcome;
 mod request;
 mod step;
 
@@ -24,5 +25,6 @@ pub use bulk::*;
 pub use counts::*;
 pub use list::*;
 pub use notices::*;
+pub use outcome::*;
 pub use request::*;
 pub use step::*;

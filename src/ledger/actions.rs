@@ -18,7 +18,7 @@ use super::error::LedgerError;
 use super::json::{decode_error, decode_json, variant_name};
 use super::pool::Query;
 use super::types::ActionOutcome;
-use domicile_requests::actions::{AuditEvent, RequestAction};
+use domicile_requests::actions::{AuditEvent, RequestAction, SentLetter};
 use domicile_requests::model::RequestState;
 
 const ACTION_QUERY: Query = Query {
@@ -113,18 +113,23 @@ impl Ledger {
     }
 
     /// Applies an action from the desk, only if the request still has the `expected` version. A
-    /// repeated call applies the action only once.
+    /// repeated call applies the action only once. `content` is the letter that the action marks as sent.
     pub async fn apply_action_if_unchanged(
         &self,
         id: Uuid,
         actor: &str,
         action: &RequestAction,
         expected: RequestVersion,
+        content: Option<&SentLetter>,
     ) -> Result<ConditionalOutcome, LedgerError> {
+        let mut action = encode_action(action)?;
+        if let Some(content) = content {
+            action["content"] = serde_json::json!(content);
+        }
         let params: [&(dyn ToSql + Sync); 5] = [
             &id,
             &actor,
-            &encode_action(action)?,
+            &action,
             &variant_name(&expected.state),
             &expected.last_entry_id,
         ];

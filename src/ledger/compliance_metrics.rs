@@ -2,8 +2,8 @@
 //! register, for statutory reports and auditors. The register lists a year's requests with their
 //! outcomes. A regime is a privacy law, and a target is a system that was searched.
 //!
-//! The results contain no personal data of data subjects. `functions/reports.sql` determines each
-//! request's disposition, that is, its outcome.
+//! The results contain no personal data of data subjects. The ledger groups requests by the inputs of
+//! their outcomes, and this module computes the outcome of each group.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -23,6 +23,7 @@ use super::error::LedgerError;
 use super::json::{decode_error, decode_json};
 use super::pool::Query;
 use domicile_requests::model::{Channel, PrivacyRequestKind};
+use domicile_requests::outcome::{Disposition, OutcomeInputs};
 
 /// Has a long timeout because it reads every request of the year.
 const METRICS_QUERY: Query = Query {
@@ -80,31 +81,6 @@ fn first_law(regimes: &[Regime]) -> &'static RegimeRules {
     regimes
         .first()
         .map_or(ALL_REGIMES[0], |regime| rules(*regime))
-}
-
-/// The outcome of a request, as yearly reports count it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Disposition {
-    /// The request was complied with in full.
-    #[serde(rename = "whole")]
-    Complied,
-    /// Some data was retained, because a law requires it or the workflow deliberately keeps it.
-    #[serde(rename = "part")]
-    PartlyComplied,
-    /// No target had data for the data subject.
-    #[serde(rename = "nothing")]
-    NoMatch,
-    Refused,
-    Withdrawn,
-    /// The request closed without a response, because its key was lost or the export was not
-    /// downloaded.
-    Lapsed,
-    /// The request was resubmitted, and the new request counts instead.
-    #[serde(rename = "again")]
-    Resubmitted,
-    /// The request is open, or its final response is pending.
-    Open,
 }
 
 /// The number of requests that share all attributes by which reports group.
@@ -284,7 +260,32 @@ impl Ledger {
         params: &[&(dyn ToSql + Sync)],
     ) -> Result<T, LedgerError> {
         let rows = self.pool.query(query, params).await?;
-        let response: Value = rows.first().ok_or_else(decode_error)?.try_get(0)?;
+        let mut response: Value = rows.first().ok_or_else(decode_error)?.try_get(0)?;
+        classify_rows(&mut response)?;
         decode_json(response)
     }
+}
+
+/// Sets the disposition, reason and grounds of each row that has `outcome_inputs`. The others stand
+/// for pending responses, or for requests that an earlier release has classified and purged.
+fn classify_rows(response: &mut Value) -> Result<(), LedgerError> {
+    let rows = match response {
+        Value::Object(page) => page.get_mut("entries"),
+        rows => Some(rows),
+    };
+    let rows = rows
+        .and_then(Value::as_array_mut)
+        .ok_or_else(decode_error)?;
+    for row in rows.iter_mut().filter_map(Value::as_object_mut) {
+        if let Some(inputs) = row.remove("outcome_inputs") {
+            let outcome = decode_json::<OutcomeInputs>(inputs)?.outcome();
+            row.insert(
+                "answer".to_owned(),
+                serde_json::json!(outcome.disposition()),
+            );
+            row.insert("reason".to_owned(), outcome.denial_reason().into());
+            row.insert("grounds".to_owned(), outcome.grounds().into());
+        }
+    }
+    Ok(())
 }

@@ -23,6 +23,7 @@ use super::standby_reads::{LedgerReader, ReadResult, select_with_lsn};
 use super::types::Cursor;
 use domicile_requests::actions::AuditEvent;
 use domicile_requests::model::{Channel, PrivacyRequestKind, RequestState};
+use domicile_requests::outcome::{Disposition, OutcomeInputs};
 use domicile_requests::view::RequestView;
 
 /// The cap on each count in the task list. A count that equals it is a lower bound.
@@ -189,12 +190,19 @@ pub struct RequestRow {
     pub steps_failing: u32,
     #[serde(default)]
     pub closed_at: Option<Timestamp>,
-    /// The outcome that a user recorded when closing the request.
+    /// Set for a closed request.
     #[serde(default)]
-    pub outcome: Option<String>,
+    pub outcome_inputs: Option<OutcomeInputs>,
 }
 
 impl RequestRow {
+    #[must_use]
+    pub fn disposition(&self) -> Disposition {
+        self.outcome_inputs
+            .as_ref()
+            .map_or(Disposition::Open, |inputs| inputs.outcome().disposition())
+    }
+
     /// Returns the pagination cursor that continues after this row.
     #[must_use]
     pub fn cursor(&self) -> Cursor {

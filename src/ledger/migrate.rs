@@ -77,6 +77,7 @@ const MIGRATIONS: &[Migration] = &[
     (41, "unresolved_holds", include_str!("migrations/0041_unresolved_holds.sql")),
     (42, "load_of_ledger_login", ""),
     (43, "standard_names", include_str!("migrations/0043_standard_names.sql")),
+    (44, "outcomes", include_str!("migrations/0044_outcomes.sql")),
 ];
 
 /// The schema version that this release installs. The release cannot use an older schema.

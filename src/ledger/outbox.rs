@@ -16,7 +16,7 @@ use super::encryption::Keyring;
 use super::error::LedgerError;
 use super::json::{decode_error, decode_json, parse_variant};
 use super::pool::Query;
-use domicile_requests::actions::Letter;
+use domicile_requests::actions::{Letter, SentLetter};
 use domicile_requests::notices::{NoticeFailure, NoticeState, Recipient};
 use domicile_requests::view::RequestView;
 
@@ -51,6 +51,8 @@ pub struct NoticeResult {
     pub state: NoticeState,
     pub failure: Option<NoticeFailure>,
     pub reply_code: Option<u16>,
+    /// Stored if the relay has accepted the letter.
+    pub content: Option<SentLetter>,
 }
 
 impl Ledger {

@@ -1,106 +1,57 @@
-//! The sentences of a final response about the work that was skipped, or that nothing has verified.
+//! The sentences of a final response about retained data, and about skipped or unverified work. They
+//! never depend on a legal hold.
 
-use std::collections::BTreeSet;
+use domicile_requests::exceptions::explain_exception;
+use domicile_requests::outcome::{Limitation, Retention, RetentionScope};
 
-use domicile_requests::evidence::{FactKind, RetirementReason, TaskResult};
-use domicile_requests::model::{FinalOutcome, PrivacyRequestKind, RequestState};
-use domicile_requests::view::{RequestView, StepView};
+use crate::REASON_PLACEHOLDER;
 
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Caveat {
-    SharedIdentifier,
-    MissingIdentifier,
-    RemovedSystem,
-    ErasedSeparately,
-    Unverified,
-    Unconfirmed,
-}
+pub(crate) const UNBOUNDED_RESIDUE: &str = "Residual copies may remain in our storage or backups, and we cannot give a date by which they are gone.";
 
-impl Caveat {
-    /// Returns whether the request may have been fulfilled only in part.
-    pub(crate) fn is_gap(self) -> bool {
-        self != Self::Unverified
-    }
-
-    pub(crate) fn sentence(self) -> &'static str {
-        match self {
-            Self::SharedIdentifier => {
-                "This does not cover data that is stored only under contact details that another account also uses, because we cannot \
-                 attribute that data to you."
-            }
-            Self::MissingIdentifier => {
-                "This does not cover any data that is stored only under other details, such as an account number. If you send us those \
-                 details, we will search again."
-            }
-            Self::RemovedSystem => {
-                "Our systems changed while your request was open, and we could not check those that were removed."
-            }
-            Self::ErasedSeparately => {
-                "Some kinds of records are deleted by a separate process or when they expire, which may not have happened yet."
-            }
-            Self::Unverified => {
-                "For some systems, we rely on the confirmation of our staff or service providers, which we have not verified."
-            }
-            Self::Unconfirmed => {
-                "We have instructed other parties that may hold your personal data to carry out your request. They have not confirmed \
-                 that they have done so."
-            }
+pub(crate) fn describe_limitation(limitation: Limitation) -> &'static str {
+    match limitation {
+        Limitation::SharedIdentifier => {
+            "This does not cover data that is stored only under contact details that another account also uses, because we cannot \
+             attribute that data to you."
         }
+        Limitation::MissingIdentifier => {
+            "This does not cover any data that is stored only under other details, such as an account number. If you send us those \
+             details, we will search again."
+        }
+        Limitation::RemovedSystem => {
+            "Our systems changed while your request was open, and we could not check those that were removed."
+        }
+        Limitation::ErasedSeparately => {
+            "Some kinds of records are deleted by a separate process or when they expire, which may not have happened yet."
+        }
+        Limitation::Unverified => {
+            "For some systems, we rely on the confirmation of our staff or service providers, which we have not verified."
+        }
+        Limitation::Unconfirmed => {
+            "We have instructed other parties that may hold your personal data to carry out your request. They have not confirmed \
+             that they have done so."
+        }
+        Limitation::SharedRecords => "We have kept records that also belong to other people.",
+        Limitation::NotCovered => {
+            "This does not cover some kinds of records that we have not searched."
+        }
+        Limitation::PossibleArchive => "We have not searched any long-term archives.",
     }
 }
 
-pub(crate) fn collect_caveats(view: &RequestView) -> BTreeSet<Caveat> {
-    let results = view.steps.iter().filter_map(StepView::task_result);
-    let mut caveats: BTreeSet<Caveat> = results
-        .map(|result| match result {
-            TaskResult::Notified => Caveat::Unconfirmed,
-            TaskResult::Done | TaskResult::NothingHeld => Caveat::Unverified,
-        })
-        .collect();
-    // An access response lists the other gaps as omissions.
-    if view.kind == PrivacyRequestKind::Access {
-        return caveats;
-    }
-    caveats.extend(
-        view.steps
-            .iter()
-            .filter_map(|step| skipped_work(step, view)),
+pub(crate) fn describe_retention(kept: &Retention) -> String {
+    let (ground, system) = (
+        kept.ground.as_deref().unwrap_or(REASON_PLACEHOLDER),
+        &kept.target,
     );
-    let omissions = view.steps.iter().flat_map(|step| &step.omissions);
-    let mut accepted = omissions.filter_map(|omission| omission.accepted.as_ref());
-    if view.kind == PrivacyRequestKind::Deletion && accepted.any(|a| a.reason == "ErasedOtherwise")
-    {
-        caveats.insert(Caveat::ErasedSeparately);
+    match &kept.scope {
+        RetentionScope::Target(Some(code)) => {
+            let purpose = explain_exception(code).unwrap_or(REASON_PLACEHOLDER);
+            format!("{ground}, for any data in our system \"{system}\", which we need {purpose}")
+        }
+        RetentionScope::Table(table) => {
+            format!("{ground}, for the \"{table}\" records in our system \"{system}\"")
+        }
+        RetentionScope::Target(None) | RetentionScope::Omission => ground.to_owned(),
     }
-    if !view.resolution().shared_identifiers.is_empty() {
-        caveats.insert(Caveat::SharedIdentifier);
-    }
-    // That response already asks for other identifiers.
-    if view.state == RequestState::NobodyFound {
-        caveats.remove(&Caveat::MissingIdentifier);
-    }
-    caveats
-}
-
-fn skipped_work(step: &StepView, view: &RequestView) -> Option<Caveat> {
-    if !is_retired(step) {
-        let is_partial = step.evidence.as_ref()?.has(FactKind::MissingIdentifiers);
-        return is_partial.then_some(Caveat::MissingIdentifier);
-    }
-    // A target can have several steps, for example after it moved to another region.
-    let is_replacement = |other: &StepView| {
-        (&other.target, other.operation) == (&step.target, step.operation) && !is_retired(other)
-    };
-    match step.retirement_reason() {
-        _ if view.steps.iter().any(is_replacement) => None,
-        // The step under the new name covers the system.
-        Some(RetirementReason::Renamed) => None,
-        Some(RetirementReason::Unresolved) => Some(Caveat::MissingIdentifier),
-        Some(RetirementReason::ErasedManually) => Some(Caveat::Unverified),
-        _ => Some(Caveat::RemovedSystem),
-    }
-}
-
-pub(crate) fn is_retired(step: &StepView) -> bool {
-    step.outcome == Some(FinalOutcome::Retired)
 }

@@ -250,6 +250,7 @@ pub(super) fn example_placeholders(letter: Letter) -> Placeholders {
         Letter::Refusal => &[("complaint-pages", &text), ("section", &text)],
         Letter::Answer => &[
             ("complaint-pages", &text),
+            ("copies-remain", &text),
             ("copies-until", &day),
             ("kept", &text),
             ("omitted", &text),

@@ -132,8 +132,11 @@ impl DeadlineContext<'_> {
     /// deadline.
     #[must_use]
     pub fn acknowledgment_due_date(&self, deadline: Timestamp, now: Timestamp) -> DueDate {
-        let law = self
-            .deadlines()
+        let appeal =
+            compute_appeal_deadlines(&self.known_regimes(), self.kind, self.received_at).ok();
+        let law = appeal
+            .filter(|appeal| appeal.acknowledge_by == Some(deadline))
+            .or_else(|| self.deadlines())
             .and_then(|c| c.acknowledge_governing)
             .map(rules);
         let law = law.filter(|law| is_end_of_day(deadline, law.zones.ends_in));

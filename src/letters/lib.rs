@@ -6,13 +6,12 @@
 //! email, or users copy it from the desk (web console). A letter never contains a name, and never
 //! claims more than the recorded evidence of the erasure or export shows.
 //!
-//! - `caveats`: the sentences about skipped and unverified work
+//! - `caveats`: the sentences about retained data, and skipped or unverified work
 //! - `custom_templates`: a privacy team's own texts
 //! - [`dates`]: deadlines in the time zone of their law
 //! - `final_response`: the result of a closed request
 //! - `opt_outs`: the wording for the purposes of an opt-out
 //! - `remedies`: the paragraphs on how to appeal and where to complain
-//! - `retained_data`: the grounds on which a deletion retains data
 
 mod caveats;
 mod custom_templates;
@@ -20,12 +19,13 @@ pub mod dates;
 mod final_response;
 mod opt_outs;
 mod remedies;
-mod retained_data;
 
+use domicile_requests::actions::SentLetter;
 use domicile_requests::actions::{AuditEvent, Letter};
 use domicile_requests::deadline_extension::extended_deadline;
 use domicile_requests::evidence::RetirementReason;
 use domicile_requests::model::PrivacyRequestKind;
+use domicile_requests::outcome::Conclusion;
 use domicile_requests::view::RequestView;
 use jiff::Timestamp;
 use jiff::civil::Date;
@@ -48,7 +48,6 @@ const REQUIRED_PLACEHOLDERS: [&str; 5] = [
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LetterDraft {
     pub letter: Letter,
-    pub title: &'static str,
     /// The default text, up to the signature.
     pub text: String,
     /// The names of the custom templates that can replace `text`, most specific first.
@@ -60,12 +59,22 @@ pub struct LetterDraft {
 /// The final text of a letter.
 pub struct RenderedLetter {
     pub text: String,
+    pub language: String,
     /// Whether a custom template has replaced the default text.
     pub is_custom: bool,
     /// Whether a user must replace text in square brackets.
     pub has_blanks: bool,
     /// The required content that the custom template leaves out.
     pub missing_content: Vec<String>,
+}
+
+impl From<RenderedLetter> for SentLetter {
+    fn from(letter: RenderedLetter) -> Self {
+        Self {
+            language: letter.language,
+            body: letter.text,
+        }
+    }
 }
 
 impl LetterDraft {
@@ -85,6 +94,12 @@ impl LetterDraft {
                 });
         RenderedLetter {
             is_custom,
+            language: if is_custom {
+                language
+            } else {
+                DEFAULT_LANGUAGE
+            }
+            .to_owned(),
             has_blanks: text.contains(REASON_PLACEHOLDER)
                 || text.contains(remedies::PAGE_PLACEHOLDER),
             missing_content: required
@@ -122,17 +137,16 @@ fn request_noun(view: &RequestView) -> &'static str {
 }
 
 fn build_drafts(view: &RequestView, now: Timestamp) -> Vec<LetterDraft> {
-    let refused = view
-        .decision
-        .as_ref()
-        .filter(|d| d.outcome.as_deref() == Some("refused"));
-    if let Some(decision) = refused {
-        let reason_code = decision.reason.as_deref().unwrap_or("other");
-        let section = decision.section.as_deref();
+    let outcome = view.outcome();
+    if let Conclusion::Denied {
+        reason: reason_code,
+        section,
+    } = outcome.conclusion
+    {
         return vec![LetterDraft {
             letter: Letter::Refusal,
-            title: "Denial notice",
-            text: default_text(view, &denial_body(view, reason_code, section)),
+
+            text: default_text(view, &denial_body(view, &reason_code, section.as_deref())),
             template_names: vec![format!("refusal-{reason_code}"), "refusal".to_owned()],
             placeholders: build_placeholders(
                 view,
@@ -142,50 +156,43 @@ fn build_drafts(view: &RequestView, now: Timestamp) -> Vec<LetterDraft> {
                         "complaint-pages",
                         remedies::complaint_pages(view).map(PlaceholderValue::Text),
                     ),
-                    (
-                        "section",
-                        decision.section.clone().map(PlaceholderValue::Text),
-                    ),
+                    ("section", section.map(PlaceholderValue::Text)),
                 ],
             ),
         }];
     }
-    if is_resubmitted(view) {
-        // The replacement request gets the final response.
-        return Vec::new();
-    }
+
     if view.state.is_terminal() {
-        return final_response::draft(view, now).into_iter().collect();
+        return final_response::draft(view, outcome, now)
+            .into_iter()
+            .collect();
     }
-    let draft = |letter, title, name: &str, respond_by, body: &str| LetterDraft {
+    let draft = |letter, name: &str, respond_by: Option<Date>, body: &str| LetterDraft {
         letter,
-        title,
         text: default_text(view, body),
         template_names: vec![format!("{name}-{}", view.kind), name.to_owned()],
         placeholders: build_placeholders(
             view,
             now,
-            [("answer-by", Some(PlaceholderValue::Date(respond_by)))],
+            [("answer-by", respond_by.map(PlaceholderValue::Date))],
         ),
     };
-    let respond_by = local_date(view, view.deadline());
+    // An overdue request must not be promised a date in the past.
+    let respond_by = (now <= view.deadline()).then(|| local_date(view, view.deadline()));
     // Several laws forbid identity verification for opt-outs.
     let follow_up = match view.kind {
         PrivacyRequestKind::OptOut => "We will contact you if we need more information.",
         _ => "We will contact you if we need to verify your identity or need more information.",
     };
     let receipt = format!(
-        "We have received your {} and will respond by {}. {follow_up}",
+        "We have received your {} and will respond {}. {follow_up}",
         request_noun(view),
-        format_long_date(respond_by)
+        respond_by.map_or("as soon as possible".to_owned(), |day| format!(
+            "by {}",
+            format_long_date(day)
+        ))
     );
-    let receipt = draft(
-        Letter::Receipt,
-        "Acknowledgment",
-        "receipt",
-        respond_by,
-        &receipt,
-    );
+    let receipt = draft(Letter::Receipt, "receipt", respond_by, &receipt);
     let new_deadline = match view.extended_to {
         Some(new_deadline) => Some(new_deadline),
         None => extended_deadline(view, now, now).ok(),
@@ -205,13 +212,7 @@ fn build_drafts(view: &RequestView, now: Timestamp) -> Vec<LetterDraft> {
             request_noun(view),
             format_long_date(new_deadline)
         );
-        draft(
-            Letter::Extension,
-            "Extension notice",
-            "extension",
-            new_deadline,
-            &body,
-        )
+        draft(Letter::Extension, "extension", Some(new_deadline), &body)
     });
     std::iter::once(receipt).chain(extension_notice).collect()
 }
@@ -294,15 +295,6 @@ fn denial_body(view: &RequestView, reason: &str, section: Option<&str>) -> Strin
     )
 }
 
-/// Returns whether the request lacked an identifier and was therefore replaced by a new request.
-/// The stored evidence records that as the reason `filed-anew`.
-#[must_use]
-pub fn is_resubmitted(view: &RequestView) -> bool {
-    let mut steps = view.steps.iter();
-    view.state.is_terminal()
-        && steps.any(|step| step.retirement_reason() == Some(RetirementReason::Resubmitted))
-}
-
 fn deadline_context(view: &RequestView, extended: bool) -> DeadlineContext<'_> {
     DeadlineContext {
         kind: view.kind,
@@ -364,6 +356,15 @@ mod tests {
              will respond by December 31, 2026."
         ));
         assert_eq!(letters[1].0, Letter::Extension);
+    }
+
+    #[test]
+    fn acknowledgment_of_overdue_request_promises_no_date() {
+        let letters = draft_texts(&json!({"answer_by": "2026-12-03T22:59:59Z"}));
+        assert!(
+            letters[0].1.contains("will respond as soon as possible."),
+            "{letters:?}"
+        );
     }
 
     #[test]
@@ -474,7 +475,7 @@ mod tests {
             (retired("switched-off"), "those that were removed", true),
             (retired("unresolved"), "under other details", true),
             (
-                json!({"evidence": {"notSearchedBy": {"orders": ["id"]}}}),
+                json!({"evidence": {"probed": {"notSearchedBy": {"orders": ["id"]}}}}),
                 "under other details",
                 true,
             ),
@@ -526,7 +527,7 @@ mod tests {
         assert_eq!(draft_texts(&closed_request(&json!({}))).len(), 1);
         assert_eq!(
             draft_texts(&closed_request(
-                &json!({"evidence": {"reason": "filed-anew"}})
+                &json!({"outcome": {"outcome": "retired"}, "evidence": {"reason": "filed-anew"}})
             )),
             []
         );

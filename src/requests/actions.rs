@@ -70,6 +70,18 @@ pub enum Letter {
 }
 
 impl Letter {
+    pub const ALL: [Self; 4] = [Self::Receipt, Self::Extension, Self::Refusal, Self::Answer];
+
+    #[must_use]
+    pub fn title(self) -> &'static str {
+        match self {
+            Self::Receipt => "Acknowledgment",
+            Self::Extension => "Extension notice",
+            Self::Refusal => "Denial notice",
+            Self::Answer => "Final response",
+        }
+    }
+
     /// Returns the letter's name in the outbox, where a request has one closing letter.
     #[must_use]
     pub fn notice_name(self) -> &'static str {
@@ -130,4 +142,14 @@ pub struct AuditEvent {
     /// The action's parameters.
     #[serde(default)]
     pub details: Value,
+    /// The letter that the event reports as sent. It is not part of the audit log.
+    #[serde(default)]
+    pub content: Option<SentLetter>,
+}
+
+/// A letter as it was sent. It contains no identifiers.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SentLetter {
+    pub language: String,
+    pub body: String,
 }

@@ -41,12 +41,6 @@ pub fn explain_exception(reason: &str) -> Option<&'static str> {
 }
 
 impl StepView {
-    /// Returns the reason code of the step's exception.
-    #[must_use]
-    pub fn exception_reason(&self) -> Option<String> {
-        self.evidence.as_ref()?.exception()
-    }
-
     #[must_use]
     pub fn retained_tables(&self) -> Vec<RetainedTable> {
         let retained = self.evidence.as_ref().and_then(Evidence::retained);

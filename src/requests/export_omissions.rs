@@ -106,95 +106,96 @@ impl RequestView {
     /// request.
     #[must_use]
     pub fn export_omissions(&self) -> Vec<ExportOmission> {
-        // A target can have several steps, for example after it moved to another region.
-        let mut omissions = BTreeSet::new();
-        let shared = self.resolution().shared_identifiers;
-        for step in self
-            .steps
-            .iter()
-            .filter(|_| self.kind == PrivacyRequestKind::Access)
-        {
-            let mut add = |name: Option<&str>, cause| {
-                let (target, name) = (step.target.clone(), name.map(str::to_owned));
-                omissions.insert(ExportOmission {
-                    target,
-                    name,
-                    cause,
-                });
+        match self.kind {
+            PrivacyRequestKind::Access => list_export_omissions(&self.steps),
+            _ => Vec::new(),
+        }
+    }
+}
+
+pub(crate) fn list_export_omissions(steps: &[StepView]) -> Vec<ExportOmission> {
+    // A target can have several steps, for example after it moved to another region.
+    let mut omissions = BTreeSet::new();
+    let evidence = steps.iter().filter_map(|step| step.evidence.as_ref());
+    let shared = Vec::from_iter(evidence.filter_map(Evidence::shared_identifiers).flatten());
+    for step in steps {
+        let mut add = |name: Option<&str>, cause| {
+            let (target, name) = (step.target.clone(), name.map(str::to_owned));
+            omissions.insert(ExportOmission {
+                target,
+                name,
+                cause,
+            });
+        };
+        if step.is_skipped() {
+            match step.retirement_reason() {
+                // Another step has searched the same system.
+                Some(RetirementReason::Renamed) => {}
+                _ if has_exported(steps, &step.target) => {}
+                Some(RetirementReason::Decommissioned) => {
+                    add(None, not_searched(Some("the system was shut down")));
+                }
+                Some(RetirementReason::Unresolved) => {
+                    let reason = "we found no identifier for this system that belongs only to you";
+                    add(None, not_searched(Some(reason)));
+                }
+                Some(RetirementReason::ErasedManually) => {
+                    add(None, not_searched(Some("the data was erased")));
+                }
+                _ => add(None, not_searched(None)),
+            }
+            continue;
+        }
+        for (entry, count) in step.withheld() {
+            let name = Some(entry.as_str()).filter(|entry| *entry != WITHHOLD_ALL);
+            add(name, OmissionCause::Withheld { count });
+        }
+        let evidence = step.evidence.clone().unwrap_or_default();
+        for topic in &evidence.not_searched().unwrap_or_default() {
+            let reason = "its records cannot be looked up individually";
+            add(Some(topic), not_searched(Some(reason)));
+        }
+        for table in &evidence.unreadable_tables().unwrap_or_default() {
+            add(
+                Some(table),
+                not_searched(Some("our export tool has no access to it")),
+            );
+        }
+        for table in &evidence.partly_exported_tables().unwrap_or_default() {
+            let reason = "records that may belong to another person are excluded".to_owned();
+            add(Some(table), OmissionCause::Partial { reason });
+        }
+        for (collection, identifiers) in &evidence.missing_identifiers().unwrap_or_default() {
+            let reason = match shared.iter().find(|name| identifiers.contains(name)) {
+                Some(name) => format!("another account has the same {name}"),
+                None => format!(
+                    "the request did not include your {}",
+                    identifiers.join(", ")
+                ),
             };
-            if step.outcome == Some(FinalOutcome::Retired) {
-                match step.retirement_reason() {
-                    // Another step has searched the same system.
-                    Some(RetirementReason::Renamed) => {}
-                    _ if self.has_exported(&step.target) => {}
-                    Some(RetirementReason::Decommissioned) => {
-                        add(None, not_searched(Some("the system was shut down")));
-                    }
-                    Some(RetirementReason::Unresolved) => {
-                        let reason =
-                            "we found no identifier for this system that belongs only to you";
-                        add(None, not_searched(Some(reason)));
-                    }
-                    Some(RetirementReason::ErasedManually) => {
-                        add(None, not_searched(Some("the data was erased")))
-                    }
-                    _ => add(None, not_searched(None)),
-                }
-                continue;
-            }
-            for (entry, count) in step.withheld() {
-                let name = Some(entry.as_str()).filter(|entry| *entry != WITHHOLD_ALL);
-                add(name, OmissionCause::Withheld { count });
-            }
-            let evidence = step.evidence.clone().unwrap_or_default();
-            for topic in &evidence.not_searched().unwrap_or_default() {
-                let reason =
-                    "its records cannot be looked up individually, and they expire automatically";
-                add(Some(topic), not_searched(Some(reason)));
-            }
-            for table in &evidence.unreadable_tables().unwrap_or_default() {
-                add(
-                    Some(table),
-                    not_searched(Some("our export tool has no access to it")),
-                );
-            }
-            for table in &evidence.partly_exported_tables().unwrap_or_default() {
-                let reason = "records that may belong to another person are excluded".to_owned();
-                add(Some(table), OmissionCause::Partial { reason });
-            }
-            for (collection, identifiers) in &evidence.missing_identifiers().unwrap_or_default() {
-                let reason = match shared.iter().find(|name| identifiers.contains(name)) {
-                    Some(name) => format!("another account has the same {name}"),
-                    None => format!(
-                        "the request did not include your {}",
-                        identifiers.join(", ")
-                    ),
-                };
-                add(Some(collection), OmissionCause::Partial { reason });
-            }
-            for omission in &step.omissions {
-                let accepted = omission.accepted.as_ref();
-                // A finding about erasure can name a table that the export has read.
-                let exported_rows = evidence.rows().unwrap_or_default().remove(&omission.about);
-                if exported_rows.is_none() && accepted.is_none_or(|a| a.reason != "NobodyInIt") {
-                    let reason = accepted.and_then(|a| a.because.as_deref());
-                    add(Some(&omission.about), not_searched(reason));
-                }
+            add(Some(collection), OmissionCause::Partial { reason });
+        }
+        for omission in &step.omissions {
+            let accepted = omission.accepted.as_ref();
+            // A finding about erasure can name a table that the export has read.
+            let exported_rows = evidence.rows().unwrap_or_default().remove(&omission.about);
+            if exported_rows.is_none() && accepted.is_none_or(|a| a.reason != "NobodyInIt") {
+                let reason = accepted.and_then(|a| a.because.as_deref());
+                add(Some(&omission.about), not_searched(reason));
             }
         }
-        omissions.into_iter().collect()
     }
+    omissions.into_iter().collect()
+}
 
-    fn has_exported(&self, target: &str) -> bool {
-        let mut steps = self.steps.iter();
-        steps.any(|step| {
-            step.target == target
-                && matches!(
-                    step.outcome,
-                    Some(FinalOutcome::Exported | FinalOutcome::Attested)
-                )
-        })
-    }
+fn has_exported(steps: &[StepView], target: &str) -> bool {
+    steps.iter().any(|step| {
+        step.target == target
+            && matches!(
+                step.outcome,
+                Some(FinalOutcome::Exported | FinalOutcome::Attested)
+            )
+    })
 }
 
 fn not_searched(reason: Option<&str>) -> OmissionCause {
@@ -278,7 +279,7 @@ mod tests {
             omission_lines("access", &steps),
             [
                 "All data in crm: not searched. Reason: the system was shut down",
-                "clicks (events): not searched. Reason: its records cannot be looked up individually, and they expire automatically",
+                "clicks (events): not searched. Reason: its records cannot be looked up individually",
             ]
         );
     }

@@ -18,6 +18,7 @@ pub mod identifier_variants;
 pub mod model;
 pub mod notices;
 pub mod operations;
+pub mod outcome;
 pub mod resolution;
 pub mod view;
 pub mod workflow_file;

@@ -64,6 +64,9 @@ pub struct RequestView {
     pub purposes: Vec<OptOutPurpose>,
     #[serde(default)]
     pub source: Option<crate::model::OptOutSource>,
+    /// What staff must carry out while the request is in review, or carried out before they closed it.
+    #[serde(default)]
+    pub manual_work: Option<ManualWork>,
     /// Any identity resolution, and then one step for each target that can carry out the request.
     pub steps: Vec<StepView>,
 }
@@ -91,6 +94,14 @@ impl RequestView {
     }
 }
 
+/// The part of an opt-out or a correction that no target has handled.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(default)]
+pub struct ManualWork {
+    pub purposes: Vec<OptOutPurpose>,
+    pub targets: Vec<String>,
+}
+
 /// The links between an appeal and the original request.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
@@ -109,8 +120,10 @@ pub struct AppealLinks {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct Decision {
     /// The user's name, as authenticated by the gateway.
+    #[serde(default)]
     pub by: String,
     /// The time of the decision, by the ledger's clock.
+    #[serde(default)]
     pub at: Timestamp,
     /// The outcome code of a request that was executed manually or refused.
     #[serde(default)]
@@ -126,8 +139,10 @@ pub struct Decision {
 /// A step as the gateway and the desk show it.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct StepView {
+    #[serde(default)]
     pub target: String,
     /// The regions whose workers may access the target.
+    #[serde(default)]
     pub regions: Vec<String>,
     /// Unset for erasures and exports.
     #[serde(default)]
@@ -140,8 +155,10 @@ pub struct StepView {
     #[serde(default)]
     pub settling: bool,
     /// The number of times that the step was claimed.
+    #[serde(default)]
     pub attempts: u32,
     /// The number of failed attempts.
+    #[serde(default)]
     pub failures: u32,
     /// The reason code of the last failure.
     #[serde(default)]
@@ -177,6 +194,12 @@ impl StepView {
     #[must_use]
     pub fn is_resolution(&self) -> bool {
         self.operation == Some(Operation::Resolve)
+    }
+
+    /// Returns whether the step ended without being executed.
+    #[must_use]
+    pub fn is_skipped(&self) -> bool {
+        self.outcome == Some(FinalOutcome::Retired)
     }
 
     /// Returns whether staff can complete the step now.

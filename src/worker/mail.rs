@@ -123,9 +123,9 @@ impl MailLoop {
             if self.stop.is_cancelled() || started_at.elapsed() > MAX_BATCH_DURATION {
                 break;
             }
-            let error = match composer.compose(notice) {
-                Ok(message) => relay.send(&message).await?.err(),
-                Err(failure) => Some(failure.into()),
+            let (error, content) = match composer.compose(notice) {
+                Ok((message, letter)) => (relay.send(&message).await?.err(), Some(letter)),
+                Err(failure) => (Some(failure.into()), None),
             };
             if let Some(SendError {
                 failure,
@@ -134,7 +134,10 @@ impl MailLoop {
             {
                 warn!(request = %notice.request.id, error = %failure, reply_code, "failed to send a letter");
             }
-            results.push(to_result(notice, error));
+            results.push(NoticeResult {
+                content,
+                ..to_result(notice, error)
+            });
         }
         relay.disconnect().await;
         Ok(())
@@ -152,5 +155,6 @@ fn to_result(notice: &ClaimedNotice, error: Option<SendError>) -> NoticeResult {
         },
         failure: error.map(|error| error.failure),
         reply_code: error.and_then(|error| error.reply_code),
+        content: None,
     }
 }

@@ -14,6 +14,7 @@ pub mod fixture;
 mod legal_holds;
 mod letters;
 mod opt_outs;
+mod outcomes;
 mod overview;
 mod refusals;
 mod responses;

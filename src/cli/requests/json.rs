@@ -123,6 +123,8 @@ pub(super) fn request(request: &Request) -> Value {
         "deadline": request.closed_at.is_none().then(|| request.extended_to.unwrap_or(request.answer_by)),
         "closedAt": request.closed_at,
         "fetchBy": request.fetch_by,
+        "outcome": request.outcome,
+        "manualWork": request.manual_work,
         "decision": decision,
         "heldUp": request.held_up,
         "steps": steps,
@@ -139,6 +141,7 @@ fn step_json(step: &Step) -> Value {
         "state": step.state,
         "outcome": step.outcome,
         "until": step.until,
+        "unboundedResidue": step.unbounded_residue,
         "section": step.section,
         "lastFailure": step.last_failure.as_ref().filter(|_| step.outcome.is_none()).map(|reason| {
             json!({ "reason": reason, "detail": step.detail })

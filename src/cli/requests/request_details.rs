@@ -34,6 +34,29 @@ pub fn render(request: &Request, now: Timestamp) -> String {
             out.push_line(format!("  due       {}", format_deadline(Some(due), now)));
         }
     }
+    if let Some(outcome) = &request.outcome {
+        let reason = outcome.reason.as_ref().map(|reason| format!(": {reason}"));
+        out.push_line(format!(
+            "  outcome   {}{}",
+            outcome.disposition,
+            reason.unwrap_or_default()
+        ));
+        for (label, items) in [
+            ("grounds", &outcome.grounds),
+            ("limited", &outcome.limitations),
+            ("omitted", &outcome.omitted),
+        ] {
+            for item in items {
+                out.push_line(format!("  {label}   {item}"));
+            }
+        }
+    }
+    if let Some(work) = &request.manual_work {
+        out.push_line(format!(
+            "  by staff  {}",
+            [&work.purposes[..], &work.targets].concat().join(", ")
+        ));
+    }
     if let Some(assignee) = &request.assignee {
         out.push_line(format!("  assignee  {assignee}"));
     }
@@ -124,6 +147,10 @@ pub(super) fn format_acceptance(accepted: &Acceptance) -> String {
 /// `until` is the time by which the erased data is also gone from files, replicas and backups.
 fn describe_step(step: &Step) -> String {
     match (&step.outcome, &step.last_failure) {
+        (Some(_), _) if !step.unbounded_residue.is_empty() => format!(
+            "erased, with no time limit for residue in: {}",
+            step.unbounded_residue.join(", ")
+        ),
         (Some(outcome), _) => {
             let until = step.until.map(|at| format!(" until {}", format_time(at)));
             let section = step.section.as_ref().map(|s| format!(" under {s}"));

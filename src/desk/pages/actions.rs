@@ -28,7 +28,7 @@ use super::action_notices::{
 use super::form_values::{decode_version, from_wire_name};
 use super::{
     LEDGER_TIMEOUT, UserExtension, closing_checks, decode_cursor, forbidden, ledger_unavailable,
-    page_not_found, redirect, request, request_not_found,
+    letters, page_not_found, redirect, request, request_not_found,
 };
 use crate::audit_events;
 use crate::state::Desk;
@@ -54,6 +54,8 @@ pub(super) struct ActionForm {
     email: Option<String>,
     /// The letter to mark as sent.
     letter: Option<String>,
+    /// The language in which the page showed it.
+    language: Option<String>,
     /// The reference of the request that replaces this one.
     replacement: Option<String>,
     /// Present if the user confirmed the deletion of an export that was never downloaded.
@@ -145,10 +147,23 @@ pub(super) async fn apply_action(
     if let Err(rejection) = checked {
         return *rejection;
     }
+    let content = match (&action, &form.language) {
+        (RequestAction::Letter { letter }, Some(language)) => {
+            match retry_while_unavailable(LEDGER_TIMEOUT, || {
+                letters::shown_letter(&desk, id, version, *letter, language)
+            })
+            .await
+            {
+                Ok(content) => content,
+                Err(e) => return ledger_unavailable(&e),
+            }
+        }
+        _ => None,
+    };
     let actor = audit_events::actor_id(&user.name);
     let (ledger, actor, action) = (&desk.writer, &*actor, &action);
     let outcome = retry_while_unavailable(LEDGER_TIMEOUT, || {
-        ledger.apply_action_if_unchanged(id, actor, action, version)
+        ledger.apply_action_if_unchanged(id, actor, action, version, content.as_ref())
     })
     .await;
     match outcome {
@@ -310,6 +325,7 @@ mod tests {
             outcome: None,
             email: None,
             letter: None,
+            language: None,
             replacement: None,
             confirmed: None,
         }

@@ -9,7 +9,10 @@ use axum::extract::rejection::QueryRejection;
 use axum::extract::{Path, Query, State};
 use axum::http::{HeaderMap, header};
 use axum::response::Response;
+use domicile_ledger::LedgerError;
+use domicile_ledger::actions::RequestVersion;
 use domicile_ledger::desk::TaskKind;
+use domicile_requests::actions::{Letter, SentLetter};
 use domicile_requests::model::Identifiers;
 use jiff::Timestamp;
 use serde::Deserialize;
@@ -30,8 +33,9 @@ use crate::user::User;
 
 struct LetterView {
     title: &'static str,
-    content: RenderedLetter,
-    language: String,
+    /// Unset if the letter was sent and its text is stored.
+    draft: Option<RenderedLetter>,
+    stored: Option<SentLetter>,
     /// The file name of the missing template, if there is none in the selected language.
     missing_template: Option<String>,
     /// The form value that identifies the letter.
@@ -61,8 +65,7 @@ struct LettersPage {
     can_show_contact: bool,
     contact: Option<Identifiers>,
     identifier_labels: ui_text::IdentifierLabels,
-    /// Whether the deadline has been extended.
-    extended: bool,
+    can_extend: bool,
 }
 
 #[derive(Deserialize)]
@@ -121,31 +124,33 @@ async fn render(
     let templates = CustomTemplates::load(&desk.letters_dir);
     let language = select_language(&templates, requested_language.as_deref(), headers);
     let response_pending = details.is_response_pending();
-    let to_view = |draft: LetterDraft| {
-        let content = draft.render(&templates, &language);
-        let missing_template = (!content.is_custom && language != DEFAULT_LANGUAGE).then(|| {
-            draft
-                .template_names
-                .last()
-                .map(|name| format!("{name}.{language}"))
-        });
-        LetterView {
-            title: draft.title,
-            language: if missing_template.is_some() {
-                DEFAULT_LANGUAGE.to_owned()
-            } else {
-                language.clone()
-            },
-            content,
-            missing_template: missing_template.flatten(),
-            name: form_values::to_wire_name(&draft.letter),
-            sent: find_sent_event(&details.history, draft.letter).map(|event| {
+    let drafts = available_drafts(&details.view, now);
+    let to_view = |letter: Letter| {
+        let sent = find_sent_event(&details.history, letter);
+        let stored = sent.and_then(|event| event.content.clone());
+        let draft = drafts
+            .iter()
+            .find(|draft| draft.letter == letter && stored.is_none());
+        let rendered = draft.map(|draft| draft.render(&templates, &language));
+        let is_untranslated = rendered
+            .as_ref()
+            .is_some_and(|text| text.language != language);
+        let template_name = draft
+            .filter(|_| is_untranslated)
+            .and_then(|draft| draft.template_names.last());
+        (draft.is_some() || stored.is_some()).then(|| LetterView {
+            title: letter.title(),
+            draft: rendered,
+            stored,
+            missing_template: template_name.map(|name| format!("{name}.{language}")),
+            name: form_values::to_wire_name(&letter),
+            sent: sent.map(|event| {
                 (
                     audit_events::describe_actor(event, &user.name),
                     event.at.into(),
                 )
             }),
-        }
+        })
     };
     let languages: Vec<String> = templates
         .languages()
@@ -155,10 +160,7 @@ async fn render(
     let body = LettersPage {
         id,
         short_reference: short_reference(id),
-        letters: available_drafts(&details.view, now)
-            .into_iter()
-            .map(to_view)
-            .collect(),
+        letters: Letter::ALL.into_iter().filter_map(to_view).collect(),
         languages: if languages.len() > 1 {
             languages
         } else {
@@ -176,7 +178,7 @@ async fn render(
             && (response_pending || !details.view.state.is_terminal()),
         contact,
         identifier_labels: desk.identifier_labels.clone(),
-        extended: details.view.extended_to.is_some(),
+        can_extend: details.view.extended_to.is_none() && !details.view.state.is_terminal(),
     };
     let page = Page {
         title: &format!("Letters for request {}", short_reference(id)),
@@ -186,6 +188,31 @@ async fn render(
         has_personal_data: body.contact.is_some(),
     };
     page.respond(desk, headers, &body)
+}
+
+/// Returns a letter as the page showed it, or `None` if the request no longer has that version.
+pub(super) async fn shown_letter(
+    desk: &Desk,
+    id: Uuid,
+    version: RequestVersion,
+    letter: Letter,
+    language: &str,
+) -> Result<Option<SentLetter>, LedgerError> {
+    let details = desk
+        .reader
+        .get_request(id)
+        .await?
+        .value
+        .filter(|details| details.version() == version);
+    let mut drafts = details
+        .iter()
+        .flat_map(|details| available_drafts(&details.view, Timestamp::now()));
+    let draft = drafts.find(|draft| draft.letter == letter);
+    Ok(draft.map(|draft| {
+        draft
+            .render(&CustomTemplates::load(&desk.letters_dir), language)
+            .into()
+    }))
 }
 
 /// Selects a language that has templates. Tries the requested language, then the browser's

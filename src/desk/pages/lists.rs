@@ -152,7 +152,7 @@ impl ListRow {
                 text: format_timestamp(at),
                 late: at > entry.deadline,
             }),
-            status: ui_text::status_badge(entry.state, entry.outcome.as_deref()),
+            status: ui_text::status_badge(entry.state, entry.disposition()),
             progress: describe_progress(entry),
             assignee: entry.assignee.clone(),
         }
@@ -347,7 +347,7 @@ pub(super) async fn closed_page(
     let mut outcomes = filter_options(&CLOSED_STATES, ui_text::state_label, &params.state);
     outcomes.push(FormOption::new(
         REFUSED_FILTER,
-        "Denied",
+        "Denied by staff",
         params.state == REFUSED_FILTER,
     ));
     let body = ListPage {

@@ -9,6 +9,7 @@ use domicile_ledger::desk::RequestRow;
 use domicile_ledger::standby_reads::{LedgerReader, ReadResult};
 use domicile_ledger::{Cursor, LedgerError};
 use domicile_requests::model::{PrivacyRequestKind, RequestState};
+use domicile_requests::outcome::Conclusion;
 
 use super::PAGE_SIZE;
 
@@ -74,7 +75,13 @@ fn merge_batches(batches: Vec<Vec<RequestRow>>, refused: bool) -> ClosedPage {
         .max_by_key(|cursor| order(*cursor));
     let mut entries: Vec<RequestRow> = batches.into_iter().flatten().collect();
     entries.retain(|entry| {
-        (entry.outcome.as_deref() == Some("refused")) == refused
+        matches!(
+            entry
+                .outcome_inputs
+                .as_ref()
+                .map(|inputs| inputs.outcome().conclusion),
+            Some(Conclusion::Denied { .. })
+        ) == refused
             && Some(order(entry.cursor())) >= next.map(order)
     });
     entries.sort_by_key(|entry| std::cmp::Reverse(order(entry.cursor())));
@@ -97,7 +104,8 @@ mod tests {
         let at = Timestamp::from_second(second.into()).unwrap();
         let entry = json!({
             "id": Uuid::from_u128(second.into()), "kind": "deletion", "regimes": [], "channel": "api", "state": "withdrawn",
-            "received_at": at, "deadline": at, "extended": false, "closed_at": at, "outcome": refused.then_some("refused"),
+            "received_at": at, "deadline": at, "extended": false, "closed_at": at,
+            "outcome_inputs": {"kind": "deletion", "regimes": [], "state": "withdrawn", "steps": [], "decision": {"outcome": refused.then_some("refused")}},
         });
         serde_json::from_value(entry).unwrap()
     }

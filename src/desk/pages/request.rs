@@ -36,7 +36,7 @@ use crate::audit_events;
 use crate::available_actions::AvailableActions;
 use crate::dates::{DeadlineContext, DisplayTime, DueDate, format_date};
 use crate::email_status;
-use crate::letters::{find_sent_event, is_resubmitted};
+use crate::letters::find_sent_event;
 use crate::state::Desk;
 use crate::ui_text;
 use crate::user::User;
@@ -350,29 +350,30 @@ fn build_page(
         extended: view.extended_to.is_some(),
     };
     let deadline = view.deadline();
-    let outcome = view.decision.as_ref().and_then(|d| d.outcome.clone());
+    let outcome = view.outcome();
     let is_closed = view.state.is_terminal();
     RequestPage {
         identifier_labels: desk.identifier_labels.clone(),
         id: view.id,
         on_legal_hold: view.waiting_for == Some(WaitingFor::Hold),
         awaits_exception_review: view.waiting_for == Some(WaitingFor::Exception),
-        exception_targets: if user.permissions.approve && !decided_original { eligible_targets(&view) } else { Vec::new() },
+        exception_targets: if user.permissions.approve && !decided_original {
+            eligible_targets(&view)
+        } else {
+            Vec::new()
+        },
         is_mailed: !view.notices.is_empty(),
         unsent_emails: email_status::describe_unsent(&view),
         heading: ui_text::request_heading(view.kind),
         appeal: view.appeal.clone(),
         can_appeal: user.permissions.create && view.is_appealable(),
-        status: ui_text::status_badge(view.state, outcome.as_deref()),
-        outcome_text: is_closed.then(|| match is_resubmitted(&view) {
-            true => {
-                "This request was replaced by a new one because it lacked a required identifier. See the replacement request for the \
-                 outcome."
-            }
-            false => ui_text::outcome_text(view.state, outcome.as_deref()),
-        }),
+        status: ui_text::status_badge(view.state, outcome.disposition()),
+        outcome_text: is_closed.then(|| ui_text::outcome_text(&outcome)),
         due: context.due_date(deadline, now),
-        extension_reason: view.extension_reason.as_deref().map(ui_text::extension_reason_label),
+        extension_reason: view
+            .extension_reason
+            .as_deref()
+            .map(ui_text::extension_reason_label),
         task: task.map(|task| PendingTask {
             title: ui_text::task_label(task),
             instructions: if needs_other_approver {
@@ -392,12 +393,15 @@ fn build_page(
             } else if task == TaskKind::ExecuteManually && casework.awaits_values {
                 ui_text::ENTER_CORRECTION.to_owned()
             } else {
-                ui_text::task_instructions(task, view.kind, &targets_missing_identifier(&view))
+                ui_text::task_instructions(task, &view, &targets_missing_identifier(&view))
             },
         }),
         hold_reason: hold_reason(&view),
         received: format_date(context.receipt_date()),
-        channel: view.source.map_or(ui_text::channel_label(view.channel), |_| "Global Privacy Control signal"),
+        channel: view.source.map_or(
+            ui_text::channel_label(view.channel),
+            |_| "Global Privacy Control signal",
+        ),
         purposes: ui_text::purposes_label(&view.purposes),
         acknowledgment: view
             .acknowledge_by
@@ -416,7 +420,11 @@ fn build_page(
             .decision
             .filter(|_| history.is_empty())
             .map(|d| audit_events::display_name(&d.by).to_owned()),
-        laws: view.regimes.iter().map(|id| ui_text::law_title(id)).collect(),
+        laws: view
+            .regimes
+            .iter()
+            .map(|id| ui_text::law_title(id))
+            .collect(),
         steps: view
             .steps
             .into_iter()

@@ -5,6 +5,7 @@ use domicile_ledger::desk::PERSISTENT_FAILURE_THRESHOLD;
 use domicile_requests::evidence::{Evidence, RetainedTable, RetirementReason, TaskResult};
 use domicile_requests::model::{Acceptance, FinalOutcome, Omission, is_pending_grant};
 use domicile_requests::operations::{Operation, WaitingFor};
+use domicile_requests::outcome::{Residue, StepOutcome, StepResult};
 use domicile_requests::view::{StepState, StepView};
 use jiff::Timestamp;
 
@@ -21,6 +22,8 @@ pub(super) struct StepRow {
     pub(super) retained: Vec<RetainedTable>,
     /// When the erased data that remains in the target's files, logs or backups will be gone.
     pub(super) residue_expires: Option<DisplayTime>,
+    /// The places in which it can remain without a time limit.
+    pub(super) unbounded_residue: Vec<String>,
     pub(super) evidence: EvidenceSummary,
     /// When the target was read, to verify an erasure or to build an export.
     pub(super) read_at: Option<DisplayTime>,
@@ -54,11 +57,11 @@ impl StepRow {
         let withheld = step.withheld().into_keys().collect();
         let possible_secrets = step.possible_secrets();
         let retained = step.retained_tables();
-        let nothing_found = step.evidence.as_ref().and_then(Evidence::found) == Some(false);
-        let (tone, label) = match &step.outcome {
-            None if request_closed && !step.settling => ("neutral", "Not processed"),
-            None if step.state == StepState::Parked
-                && waiting_for != Some(WaitingFor::Approval) =>
+        let outcome = StepOutcome::of(&step);
+        let (tone, label) = match outcome.result {
+            StepResult::Pending if request_closed && !step.settling => ("neutral", "Not processed"),
+            StepResult::Pending
+                if step.state == StepState::Parked && waiting_for != Some(WaitingFor::Approval) =>
             {
                 match waiting_for {
                     Some(WaitingFor::Hold) => ("warning", "On legal hold"),
@@ -67,50 +70,46 @@ impl StepRow {
                     None => ("info", "Waiting for the corrected values"),
                 }
             }
-            None if step.state == StepState::Waiting
-                && !step.settling
-                && step.last_failure.as_deref() == Some("legal-hold") =>
+            StepResult::Pending
+                if step.state == StepState::Waiting
+                    && !step.settling
+                    && step.last_failure.as_deref() == Some("legal-hold") =>
             {
                 ("warning", "Shared data is on legal hold")
             }
-            None if step.is_open_task() => ("warning", "Waiting for staff"),
-            None => (
+            StepResult::Pending if step.is_open_task() => ("warning", "Waiting for staff"),
+            StepResult::Pending => (
                 "info",
                 ui_text::step_status_label(step.state, step.settling, step.failures),
             ),
-            Some(_) if !retained.is_empty() => ("warning", "Retained in part"),
-            Some(FinalOutcome::Absent | FinalOutcome::Exported | FinalOutcome::Applied)
-                if nothing_found =>
-            {
-                ("neutral", "No match")
-            }
-            Some(FinalOutcome::Absent | FinalOutcome::Bounded { .. }) => ("success", "Deleted"),
-            Some(FinalOutcome::Excepted { .. }) => ("warning", "Retained"),
-            Some(FinalOutcome::Retired) if step.is_unresolved() => {
+            StepResult::RetainedInPart => ("warning", "Retained in part"),
+            StepResult::Retained => ("warning", "Retained"),
+            StepResult::NoMatch => ("neutral", "No match"),
+            StepResult::Skipped(Some(RetirementReason::Unresolved)) => {
                 ("neutral", "No identifier to search by")
             }
-            Some(FinalOutcome::Retired) => match step.retirement_reason() {
-                Some(RetirementReason::RuleRemoved) => ("neutral", "No longer applies"),
-                _ => ("neutral", "Closed manually"),
-            },
-            Some(FinalOutcome::Applied) => match step.operation {
+            StepResult::Skipped(Some(RetirementReason::RuleRemoved)) => {
+                ("neutral", "No longer applies")
+            }
+            StepResult::Skipped(_) => ("neutral", "Closed manually"),
+            StepResult::Done => match step.operation {
                 Some(Operation::Resolve) => ("success", "Account found"),
                 Some(Operation::Correct) => ("success", "Corrected"),
-                _ => ("success", "Opted out"),
+                Some(Operation::OptOut) => ("success", "Opted out"),
+                _ if step.outcome == Some(FinalOutcome::Exported) => ("success", "Exported"),
+                _ => ("success", "Deleted"),
             },
-            Some(FinalOutcome::Exported) => ("success", "Exported"),
-            Some(FinalOutcome::Attested) => match step.task_result() {
-                Some(TaskResult::Done) => ("success", "Done (not verified)"),
-                Some(TaskResult::NothingHeld) => ("neutral", "No data (not verified)"),
-                Some(TaskResult::Notified) | None => ("neutral", "Owner notified"),
-            },
+            StepResult::Attested(TaskResult::Done) => ("success", "Done (not verified)"),
+            StepResult::Attested(TaskResult::NothingHeld) => ("neutral", "No data (not verified)"),
+            StepResult::Attested(TaskResult::Notified) => ("neutral", "Owner notified"),
         };
-        let (residue_expires, exemption) = match &step.outcome {
-            Some(FinalOutcome::Bounded {
-                until: residue_expires,
-            }) => (Some(*residue_expires), None),
-            Some(FinalOutcome::Excepted { section }) => (None, Some(section.clone())),
-            _ => (None, None),
+        let residue = match outcome.result {
+            StepResult::NoMatch | StepResult::Retained => Residue::None,
+            _ => outcome.residue,
+        };
+        let exemption = match &step.outcome {
+            Some(FinalOutcome::Excepted { section }) => Some(section.clone()),
+            _ => None,
         };
         let reason = match (&step.target_failure, step.last_failure.as_deref()) {
             _ if step.outcome.is_some() || step.settling || request_closed => None,
@@ -137,7 +136,8 @@ impl StepRow {
             },
             exemption,
             retained,
-            residue_expires: residue_expires.map(DisplayTime::from),
+            residue_expires: residue.until().map(DisplayTime::from),
+            unbounded_residue: residue.unbounded_in(),
             read_at: evidence.read_at.map(DisplayTime::from),
             evidence,
             detail,

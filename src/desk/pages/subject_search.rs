@@ -48,7 +48,7 @@ impl From<&RequestRow> for SearchResultRow {
             short_reference: short_reference(entry.id),
             received: format_date(deadline_context(entry).receipt_date()),
             kind: ui_text::kind_label(entry.kind),
-            status: ui_text::status_badge(entry.state, entry.outcome.as_deref()),
+            status: ui_text::status_badge(entry.state, entry.disposition()),
         }
     }
 }

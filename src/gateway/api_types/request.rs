@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use uuid::Uuid;
 
-use super::{HeldUp, Notice, Step, omission_blocker};
+use super::{HeldUp, ManualWork, Notice, Outcome, Step, omission_blocker};
 use crate::validate::wire_name;
 
 /// A privacy request, with its deadlines and its progress in each target.
@@ -34,7 +34,7 @@ pub struct Request {
     ///
     /// A finished request is in one of these states:
     ///
-    /// - `closed`: the data was erased, the export was delivered, or a user carried out the request manually.
+    /// - `closed`: processing is complete. `outcome` states what it achieved.
     /// - `nobody-found`: no target had data on the data subject.
     /// - `withdrawn`: the request was withdrawn or refused. For a refusal, see `decision`.
     /// - `unreadable`: the request's encryption keys were lost, so the data subject must submit a new request.
@@ -86,6 +86,14 @@ pub struct Request {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>, format = DateTime, required = false)]
     pub closed_at: Option<Timestamp>,
+    /// What the request has achieved. Present once it has finished.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(required = false)]
+    pub outcome: Option<Outcome>,
+    /// What staff must carry out in state `in-review`, or carried out before they closed the request.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(required = false)]
+    pub manual_work: Option<ManualWork>,
     /// The decision that finished the request. Present only if a user finished it manually.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(required = false)]
@@ -188,6 +196,8 @@ impl Request {
             extension_reason: None,
             fetch_by: None,
             closed_at: None,
+            outcome: None,
+            manual_work: None,
             decision: None,
             notices: Vec::new(),
             appeal_of: submission.options.appeal_of,
@@ -205,6 +215,8 @@ impl From<RequestView> for Request {
         let held_up = omission_blocker(&view).filter(|_| view.state == RequestState::InReview);
         Self {
             held_up,
+            outcome: view.state.is_terminal().then(|| view.outcome().into()),
+            manual_work: view.manual_work.map(ManualWork::from),
             id: view.id,
             kind: wire_name(view.kind),
             state: wire_name(view.state),

@@ -2,6 +2,7 @@
 
 use domicile_requests::evidence::Evidence;
 use domicile_requests::model::FinalOutcome;
+use domicile_requests::outcome::StepOutcome;
 use domicile_requests::view::{StepState, StepView};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -66,7 +67,8 @@ pub struct Step {
     /// The result of a completed step:
     ///
     /// - `absent`: the data is gone from every replica and snapshot that the connector knows of.
-    /// - `bounded`: queries no longer return the data. Residual copies in files, replicas or backups are gone by the time in `until`.
+    /// - `bounded`: queries no longer return the data. Residual copies in files, replicas or backups are gone by the time in `until`,
+    ///   unless `unboundedResidue` is set.
     /// - `excepted`: the data is retained under the legal exemption in `section`.
     /// - `retired`: a user canceled the step, because the target was removed from the workflow or a new request superseded the step.
     ///   Domicile also retires a step if identity resolution found no identifier for the target, or if the opt-out rule was removed.
@@ -80,6 +82,10 @@ pub struct Step {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>, format = DateTime, required = false)]
     pub until: Option<Timestamp>,
+    /// The places in which residual copies can remain without a time limit. If there are any, `until` is omitted.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schema(required = false)]
+    pub unbounded_residue: Vec<String>,
     /// For outcome `excepted`, the law and section under which the data is retained.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(required = false)]
@@ -118,15 +124,16 @@ impl From<StepView> for Step {
             StepState::Waiting => "waiting",
             StepState::Done => "done",
         };
-        let (outcome, until, section) = match step.outcome {
-            None => (None, None, None),
-            Some(FinalOutcome::Absent) => (Some("absent"), None, None),
-            Some(FinalOutcome::Bounded { until }) => (Some("bounded"), Some(until), None),
-            Some(FinalOutcome::Excepted { section }) => (Some("excepted"), None, Some(section)),
-            Some(FinalOutcome::Retired) => (Some("retired"), None, None),
-            Some(FinalOutcome::Exported) => (Some("exported"), None, None),
-            Some(FinalOutcome::Applied) => (Some("applied"), None, None),
-            Some(FinalOutcome::Attested) => (Some("attested"), None, None),
+        let residue = StepOutcome::of(&step).residue;
+        let (outcome, section) = match step.outcome {
+            None => (None, None),
+            Some(FinalOutcome::Absent) => (Some("absent"), None),
+            Some(FinalOutcome::Bounded { .. }) => (Some("bounded"), None),
+            Some(FinalOutcome::Excepted { section }) => (Some("excepted"), Some(section)),
+            Some(FinalOutcome::Retired) => (Some("retired"), None),
+            Some(FinalOutcome::Exported) => (Some("exported"), None),
+            Some(FinalOutcome::Applied) => (Some("applied"), None),
+            Some(FinalOutcome::Attested) => (Some("attested"), None),
         };
         // A leased step also has a due time, but that is the expiry of its lease, not a retry.
         let is_waiting = step.state == StepState::Waiting && !step.retired;
@@ -149,7 +156,8 @@ impl From<StepView> for Step {
             held_up,
             retired: step.retired,
             outcome: outcome.map(str::to_owned),
-            until,
+            until: residue.until(),
+            unbounded_residue: residue.unbounded_in(),
             section,
             found: step.evidence.as_ref().and_then(Evidence::found),
             possible_secrets,

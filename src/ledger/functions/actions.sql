@@ -53,13 +53,17 @@ $$;
 
 -- Applies an action only if the request is still in `seen_state` and no audit entry after
 -- `seen_entry` (0 if none) has changed it. Otherwise returns `moved` with the latest change. A
--- repeated call, after a lost response or a double click, applies the action only once.
+-- repeated call, after a lost response or a double click, applies the action only once. The field
+-- `content` of the action `letter` is stored apart from the audit log.
 CREATE OR REPLACE FUNCTION desk.act(request_id uuid, actor text, action jsonb, seen_state text, seen_entry bigint) RETURNS jsonb
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     current_state text;
     later_changes jsonb;
+    content jsonb := action -> 'content';
+    result text;
 BEGIN
+    action := action - 'content';
     PERFORM ledger.require_quorum_commit();
     -- Workers normally enable this, but a workflow that scales to zero may not have run one since
     -- it got its desk.
@@ -74,7 +78,9 @@ BEGIN
     ELSIF later_changes IS NOT NULL OR current_state <> seen_state THEN
         RETURN jsonb_strip_nulls(jsonb_build_object('answer', 'moved', 'deed', later_changes -> -1));
     END IF;
-    RETURN jsonb_build_object('answer', ledger.apply_action(request_id, actor, action));
+    result := ledger.apply_action(request_id, actor, action);
+    PERFORM ledger.store_letter(request_id, action #>> '{details,letter}', content) WHERE content IS NOT NULL AND result = 'changed';
+    RETURN jsonb_build_object('answer', result);
 END
 $$;
 
@@ -288,6 +294,7 @@ DECLARE
     request_kind text;
     was_blocked boolean;
     final_state text;
+    manual_work jsonb;
 BEGIN
     PERFORM ledger.require_quorum_commit();
     IF outcome NOT IN ('done', 'refused', 'nobody-found') THEN
@@ -313,6 +320,7 @@ BEGIN
             PERFORM ledger.advance_requests(ARRAY[request_id]);
             RETURN 'too-late';
         END IF;
+        SELECT ledger.manual_work(r) INTO manual_work FROM ledger.request r WHERE r.id = request_id AND outcome = 'done';
         DELETE FROM ledger.step s WHERE s.request = request_id AND s.state <> 'done';
         -- The backfill misses an opt-out whose submission was waiting for the migration's lock.
         PERFORM ledger.suppress(ARRAY[request_id]);
@@ -339,7 +347,7 @@ BEGIN
     PERFORM ledger.close_requests(ARRAY[request_id], final_state);
     PERFORM ledger.lift_suppression(request_id, NULL, NULL) WHERE request_kind = 'opt-out' AND outcome = 'refused';
     UPDATE ledger.closed
-    SET decision = jsonb_strip_nulls(jsonb_build_object('by', actor, 'at', now(), 'outcome', outcome)),
+    SET decision = jsonb_strip_nulls(jsonb_build_object('by', actor, 'at', now(), 'outcome', outcome, 'manual_work', manual_work)),
         -- Delivering the export meets the deadline, even if the closing letter follows later.
         responded_at = CASE WHEN current_state = 'ready' AND EXISTS (
             SELECT FROM ledger.audit_entry e WHERE e.request = request_id AND e.entry::jsonb ->> 'act' = 'fetch') THEN now() END

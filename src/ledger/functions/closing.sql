@@ -9,7 +9,7 @@
 --
 -- Omissions do not concern opt-outs and corrections. An opt-out also closes without a match, because
 -- its suppression is in effect. Staff take over an unmatched correction, and either kind if all of
--- its targets were removed.
+-- its targets were removed or ledger.manual_work remains.
 CREATE OR REPLACE FUNCTION ledger.complete_requests(request_ids uuid[]) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp
 SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off SET enable_mergejoin = off AS $$
@@ -38,6 +38,7 @@ BEGIN
                  -- Null unless every step was retired.
                  CASE WHEN bool_and(s.outcome = 'retired')
                       THEN array_agg(s.evidence ->> 'reason') FILTER (WHERE s.outcome = 'retired') END AS retired_for,
+                 bool_or(s.outcome = 'retired' AND s.evidence ->> 'reason' = 'filed-anew') AS is_resubmitted,
                  bool_or(s.outcome IN ('exported', 'attested')) AS exported
           FROM ledger.step s JOIN ledger.queue q ON q.id = s.queue LEFT JOIN ledger.target t ON t.name = q.target
           WHERE s.request = ANY (request_ids) AND (q.operation <> 'resolve' OR s.state <> 'done')
@@ -48,8 +49,9 @@ BEGIN
             WHEN NOT x.targets @> CASE r.kind WHEN 'deletion' THEN erasure_targets ELSE ledger.required_targets(r.id) END THEN 'late'
             WHEN r.state = 'awaiting-approval' THEN NULL
             WHEN ledger.is_manual_kind(r.kind) THEN CASE
-                WHEN x.found OR 'filed-anew' = ANY (x.retired_for)
-                    OR r.kind = 'opt-out' AND coalesce('unresolved' = ANY (x.retired_for), true) THEN 'applied' ELSE 'unapplied' END
+                WHEN x.is_resubmitted THEN 'applied'
+                WHEN ledger.manual_work(r) IS NOT NULL THEN 'unapplied'
+                WHEN x.found OR r.kind = 'opt-out' AND coalesce('unresolved' = ANY (x.retired_for), true) THEN 'applied' ELSE 'unapplied' END
             WHEN x.found AND x.exported AND r.kind = 'access' THEN 'exported'
             WHEN x.found OR 'filed-anew' = ANY (x.retired_for) OR 'unresolved' <> ALL (x.retired_for) THEN 'matched'
             ELSE 'unmatched' END
@@ -206,11 +208,13 @@ BEGIN
         ORDER BY c.closed_at, c.id LIMIT max_rows
         FOR UPDATE SKIP LOCKED) o;
     IF purged_ids IS NOT NULL THEN
-        INSERT INTO ledger.purged_count
-        SELECT t.received, t.kind, t.regimes, t.answer, t.reason, t.grounds, t.days, t.late, count(*), t.answered, t.extended
-        FROM ledger.classify_closed(purged_ids, NULL, NULL) t GROUP BY 1, 2, 3, 4, 5, 6, 7, 8, 10, 11;
+        INSERT INTO ledger.purged_count (received, kind, regimes, outcome_inputs, days, late, answered, extended, n)
+        SELECT t.received, t.kind, t.regimes, coalesce(t.outcome_inputs, (SELECT ledger.outcome_inputs(c) FROM ledger.closed c WHERE c.id = t.id)),
+               t.days, t.late, t.answered, t.extended, count(*)
+        FROM ledger.report_attributes(purged_ids, NULL, NULL) t GROUP BY 1, 2, 3, 4, 5, 6, 7, 8;
         PERFORM ledger.preserve_erasures(purged_ids);
         DELETE FROM ledger.closed WHERE id = ANY (purged_ids);
+        DELETE FROM ledger.sent_letter WHERE request = ANY (purged_ids);
         DELETE FROM ledger.notice WHERE request = ANY (purged_ids);
         DELETE FROM ledger.subject_index m WHERE m.request = ANY (purged_ids) AND NOT EXISTS (SELECT FROM ledger.partial_erasure e WHERE e.request = m.request);
         DELETE FROM ledger.appeal WHERE request = ANY (purged_ids);

@@ -73,6 +73,26 @@ BEGIN
 END
 $$;
 
+-- For desks up to version 36, which expect the ledger to classify the result of ledger.outcome_inputs.
+CREATE OR REPLACE FUNCTION ledger.former_outcome(inputs jsonb) RETURNS jsonb
+LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT jsonb_build_object('answer', answer,
+        'reason', CASE answer WHEN 'refused' THEN coalesce(inputs #>> '{decision,reason}', 'other') END,
+        'grounds', ARRAY(SELECT DISTINCT jsonb_path_query(inputs, p::jsonpath) FROM unnest(ARRAY[
+            'strict $.**.section', 'strict $.**.basis', 'strict $.** ? (@.reason == "KeptKnowingly").because']) p
+            WHERE answer IN ('refused', 'part') ORDER BY 1))
+    FROM (SELECT CASE
+        WHEN inputs IS NULL THEN 'open'
+        WHEN inputs #>> '{decision,outcome}' = 'refused' THEN 'refused'
+        WHEN inputs ->> 'state' = 'withdrawn' THEN 'withdrawn'
+        WHEN inputs ->> 'state' IN ('unreadable', 'expired') THEN 'lapsed'
+        WHEN inputs @? '$.steps[*] ? (@.evidence.reason == "filed-anew")' THEN 'again'
+        WHEN inputs ->> 'state' = 'nobody-found' THEN 'nothing'
+        WHEN inputs @? '$.steps[*] ? (exists(@.outcome.section) || exists(@.evidence.retained)
+                                      || @.omissions[*].accepted.reason == "KeptKnowingly")' THEN 'part'
+        ELSE 'whole' END) x (answer)
+$$;
+
 -- For version 22, which rejects counts of unknown task kinds. Replaced by desk.tasks.
 CREATE OR REPLACE FUNCTION desk.to_do(task_kinds text[], after_time timestamptz, after_id uuid, max_rows integer, max_count integer) RETURNS jsonb
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$

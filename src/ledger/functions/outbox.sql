@@ -118,14 +118,14 @@ LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET Time
 SET enable_seqscan = off SET enable_bitmapscan = off AS $$
 DECLARE
     request_ids uuid[] := ARRAY(SELECT (x ->> 'request')::uuid FROM jsonb_array_elements(results) x);
-    result ledger.notice;
+    result record;
     updated ledger.notice;
     letter_name text;
 BEGIN
     PERFORM ledger.require_quorum_commit();
     PERFORM FROM ledger.request WHERE id = ANY (request_ids) ORDER BY id FOR UPDATE;
     PERFORM FROM ledger.closed WHERE id = ANY (request_ids) ORDER BY id FOR UPDATE;
-    FOR result IN SELECT * FROM jsonb_populate_recordset(NULL::ledger.notice, results) LOOP
+    FOR result IN SELECT * FROM jsonb_to_recordset(results) AS g (request uuid, letter text, state text, failure text, reply_code smallint, content jsonb) LOOP
         UPDATE ledger.notice n
         SET state = result.state, failure = result.failure, reply_code = result.reply_code,
             accepted_at = CASE result.state WHEN 'accepted' THEN now() END,
@@ -145,6 +145,7 @@ BEGIN
         PERFORM ledger.record_letter(updated.request, letter_name);
         PERFORM ledger.append_audit_entry(updated.request, 'Domicile', jsonb_build_object('act', 'letter', 'details', jsonb_build_object(
             'letter', letter_name, 'email', 'accepted by relay')));
+        PERFORM ledger.store_letter(updated.request, letter_name, result.content);
         IF updated.letter = 'extension' AND now() <= updated.deadline THEN
             PERFORM ledger.apply_action(updated.request, 'Domicile', jsonb_build_object('act', 'extend', 'details', jsonb_build_object(
                 'to', updated.extended_to, 'reason', updated.extension_reason)));

@@ -10,65 +10,72 @@ BEGIN
 END
 $$;
 
--- Classifies closed requests as yearly reports count them: the `request_ids` requests or, if that is
--- null, all that were received in the given range. `answer` is one of:
---   whole      complied with in full
---   part       a law or an accepted omission retains some data; `grounds` has the reasons
---   nothing    no target had a match
---   refused    refused for `reason`; `grounds` has the section of the law, if one was cited
---   withdrawn  withdrawn by the data subject
---   lapsed     closed without a response: the key was lost, or the export was not downloaded
---   again      resubmitted; the new request has the outcome
---   open       the final response is pending. Once the contact address has expired, the
---              outcome counts instead, with null `days`
+-- Reduces a closed request to what decides its disposition, which the Rust function
+-- OutcomeInputs::outcome computes. Without names, times and counts, requests fall into few groups.
+-- Facts that are not listed here stay, so a new fact can make reports slower, but not wrong.
+CREATE OR REPLACE FUNCTION ledger.outcome_inputs(c ledger.closed) RETURNS jsonb
+LANGUAGE plpgsql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    details CONSTANT text[] := '{readAt,readFrom,erasedAt,answeredAt,position,transactionId,system,server,notedForRestores,standbys,replicas,
+        secondaries,shards,counted,after,keys,messages,documents,records,files,versions,unfinishedUploads,tombstones,bytes,lockedVersions,
+        lockedUntil,softDeletedUntil,oplogDays,residue,disk,binaryLogs,mayStayInFreeSpaceOf,earlierDeletion,attestedBy,exceptedBy,by,at}';
+    -- The concatenation decompresses the value once.
+    steps jsonb := c.steps || '[]';
+    has_retired boolean := steps @> '[{"outcome": {"outcome": "retired"}}]';
+    reduced jsonb[] := '{}';
+    step jsonb;
+    facts jsonb;
+BEGIN
+    FOR i IN 0 .. jsonb_array_length(steps) - 1 LOOP
+        step := steps -> i;
+        facts := step -> 'evidence';
+        facts := (coalesce(facts #> '{erased,0}', '{}') || coalesce(facts #> '{erased,1}', '{}') || coalesce(facts -> 'probed', '{}')) - details
+            - '{found,rows}'::text[] || facts - '{erased,probed}'::text[] - details - CASE WHEN step ? 'omissions' THEN '' ELSE 'rows' END
+            || CASE WHEN NOT facts ? 'erased' THEN '{}'::jsonb
+                    WHEN facts ? 'retained' AND NOT facts @? '$.erased[*] ? (!exists(@.rows) || @.rows.* > 0)' THEN '{"erased": []}'
+                    ELSE '{"erased": [{}]}' END;
+        IF facts ?| '{retained,withheld,rows}' THEN
+            facts := regexp_replace(facts::text, '([^\\]": )\d+', '\1 1', 'g');
+        END IF;
+        step := jsonb_build_object(
+            'state', 'done', 'target', CASE WHEN has_retired THEN step -> 'target' ELSE '""' END, 'operation', step -> 'operation',
+            'outcome', CASE WHEN step -> 'outcome' ? 'until' THEN '{"outcome": "absent"}' ELSE step -> 'outcome' END, 'evidence', facts,
+            'omissions', jsonb_path_query_array(step, '$.omissions[*] ? (!(@.accepted.reason == "NobodyInIt"))'));
+        IF step <> ALL (reduced) THEN
+            reduced := reduced || step;
+        END IF;
+    END LOOP;
+    RETURN jsonb_build_object('kind', c.kind, 'regimes', c.regimes, 'state', c.state, 'decision', c.decision - 'by' - 'at', 'steps', reduced);
+END
+$$;
+
+-- Returns the attributes by which reports group closed requests: for `request_ids` or, if that is
+-- null, for all that were received in the given range. `outcome_inputs` is null while the final
+-- response is pending. Once the contact address has expired, the outcome counts, with null `days`.
 --
 -- `late` refers to the earliest deadline of the request's laws. For a late request under several
 -- laws, `answered` (the hour of the response, or the current hour without one) and `extended` let
 -- the caller decide under which of them it is late.
-CREATE OR REPLACE FUNCTION ledger.classify_closed(request_ids uuid[], begins timestamptz, ends timestamptz)
-RETURNS TABLE (id uuid, received timestamptz, kind text, regimes text[], answer text, reason text, grounds text[], days integer, late boolean,
+CREATE OR REPLACE FUNCTION ledger.report_attributes(request_ids uuid[], begins timestamptz, ends timestamptz)
+RETURNS TABLE (id uuid, received timestamptz, kind text, regimes text[], outcome_inputs jsonb, days integer, late boolean,
                answered timestamptz, extended boolean)
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET jit = off AS $$
     SELECT c.id, date_trunc('hour', c.received_at, 'UTC'), CASE c.kind WHEN 'opt-out' THEN ledger.opt_out_category(c.purposes) ELSE c.kind END,
-           CASE WHEN c.id IN (SELECT p.request FROM ledger.appeal p) THEN '{appeals}' ELSE c.regimes END, c.answer,
-           CASE c.answer WHEN 'refused' THEN coalesce(c.decision ->> 'reason', 'other') END,
-           CASE c.answer
-               WHEN 'refused' THEN array_remove(ARRAY[c.decision ->> 'section'], NULL)
-               WHEN 'part' THEN ARRAY(
-                   SELECT g #>> '{}' FROM jsonb_path_query(c.steps, '$[*].outcome.section') g
-                   UNION
-                   SELECT g #>> '{}' FROM jsonb_path_query(c.steps, '$[*].evidence.retained[*].basis') g
-                   UNION
-                   SELECT g #>> '{}'
-                   FROM jsonb_path_query(c.steps, '$[*].omissions[*].accepted ? (@.reason == "KeptKnowingly").because') g
-                   ORDER BY 1)
-               ELSE '{}' END,
-           CASE WHEN c.answered_at IS NOT NULL THEN greatest(ceil(extract(epoch FROM c.answered_at - c.received_at) / 86400), 1)::integer END,
-           c.late,
-           CASE WHEN c.late AND cardinality(c.regimes) > 1 THEN date_trunc('hour', coalesce(c.answered_at, now()), 'UTC') END,
-           CASE WHEN c.late THEN c.extended_to IS NOT NULL END
-    FROM (
-        SELECT x.*, a.answered_at, coalesce(a.answered_at, now()) > coalesce(x.extended_to, x.answer_by) AS late, CASE
-            WHEN a.answered_at IS NULL AND x.closed_at > now() - ledger.contact_retention() THEN 'open'
-            WHEN x.decision ->> 'outcome' = 'refused' THEN 'refused'
-            WHEN x.state = 'withdrawn' THEN 'withdrawn'
-            WHEN x.state IN ('unreadable', 'expired') THEN 'lapsed'
-            WHEN x.steps @> '[{"evidence": {"reason": "filed-anew"}}]' THEN 'again'
-            WHEN x.state = 'nobody-found' THEN 'nothing'
-            WHEN x.steps @? '$[*] ? (exists(@.outcome.section) || exists(@.evidence.retained)
-                                     || @.omissions[*].accepted.reason == "KeptKnowingly")' THEN 'part'
-            ELSE 'whole' END AS answer
-        FROM (
-            SELECT * FROM ledger.closed q WHERE q.id = ANY (request_ids)
-            UNION ALL
-            SELECT * FROM ledger.closed q WHERE request_ids IS NULL AND q.received_at >= begins AND q.received_at < ends) x
-        CROSS JOIN LATERAL (SELECT CASE WHEN x.response_required THEN x.responded_at ELSE x.closed_at END) a (answered_at)
-        -- OFFSET 0 makes `answer` be computed once per row, however often it is referenced.
-        OFFSET 0) c
+           CASE WHEN c.id IN (SELECT p.request FROM ledger.appeal p) THEN '{appeals}' ELSE c.regimes END,
+           CASE WHEN a.answered_at IS NOT NULL OR c.closed_at <= now() - ledger.contact_retention() THEN ledger.outcome_inputs(c.whole) END,
+           CASE WHEN a.answered_at IS NOT NULL THEN greatest(ceil(extract(epoch FROM a.answered_at - c.received_at) / 86400), 1)::integer END,
+           l.late,
+           CASE WHEN l.late AND cardinality(c.regimes) > 1 THEN date_trunc('hour', coalesce(a.answered_at, now()), 'UTC') END,
+           CASE WHEN l.late THEN c.extended_to IS NOT NULL END
+    FROM (SELECT q.*, q AS whole FROM ledger.closed q WHERE q.id = ANY (request_ids)
+          UNION ALL
+          SELECT q.*, q FROM ledger.closed q WHERE request_ids IS NULL AND q.received_at >= begins AND q.received_at < ends) c
+    CROSS JOIN LATERAL (SELECT CASE WHEN c.response_required THEN c.responded_at ELSE c.closed_at END) a (answered_at)
+    CROSS JOIN LATERAL (SELECT coalesce(a.answered_at, now()) > coalesce(c.extended_to, c.answer_by)) l (late)
 $$;
 
--- Counts a year's requests by law and by the attributes of ledger.classify_closed. `open` means that there
--- is no response yet. Each law has its own date range, and the empty law stands for all requests.
+-- Counts a year's requests by law and by ledger.report_attributes.
+-- Each law has its own date range, and the empty law stands for all requests.
 -- Purged requests are counted from ledger.purged_count. Appeals count only under the pseudo-law `appeals`.
 CREATE OR REPLACE FUNCTION desk.compliance_metrics(laws text[], begins timestamptz[], ends timestamptz[]) RETURNS jsonb
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off AS $$
@@ -76,29 +83,31 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET j
     years AS MATERIALIZED (SELECT * FROM unnest(laws, begins, ends) AS y (law, begins, ends)),
     span AS MATERIALIZED (SELECT min(y.begins) AS begins, max(y.ends) AS ends FROM years y),
     counted AS (
-        SELECT t.received, t.kind, t.regimes, t.answer, t.reason, t.grounds, t.days, t.late, 1 AS n, t.answered, t.extended
-        FROM span s CROSS JOIN LATERAL ledger.classify_closed(NULL, s.begins, s.ends) t
+        SELECT t.received, t.kind, t.regimes, t.outcome_inputs, NULL AS answer, NULL AS reason, NULL::text[] AS grounds,
+               t.days, t.late, 1 AS n, t.answered, t.extended
+        FROM span s CROSS JOIN LATERAL ledger.report_attributes(NULL, s.begins, s.ends) t
         UNION ALL
-        SELECT t.received, t.kind, t.regimes, t.answer, t.reason, t.grounds, t.days, t.late, t.n,
+        SELECT t.received, t.kind, t.regimes, t.outcome_inputs, t.answer, t.reason, t.grounds, t.days, t.late, t.n,
                -- Rows from earlier releases have only `days`, which gives the latest possible hour.
                coalesce(t.answered, t.received + make_interval(hours => 24 * t.days)), coalesce(t.extended, false)
         FROM ledger.purged_count t
         WHERE t.received >= (SELECT s.begins FROM span s) AND t.received < (SELECT s.ends FROM span s)
         UNION ALL
         SELECT date_trunc('hour', r.received_at, 'UTC'), CASE r.kind WHEN 'opt-out' THEN ledger.opt_out_category(r.purposes) ELSE r.kind END,
-               CASE WHEN r.id IN (SELECT p.request FROM ledger.appeal p) THEN '{appeals}' ELSE r.regimes END, 'open', NULL, '{}', NULL, r.deadline < now(), 1,
+               CASE WHEN r.id IN (SELECT p.request FROM ledger.appeal p) THEN '{appeals}' ELSE r.regimes END,
+               NULL, NULL, NULL, NULL, NULL, r.deadline < now(), 1,
                date_trunc('hour', now(), 'UTC'), r.extended_to IS NOT NULL
         FROM ledger.request r
         WHERE r.received_at >= (SELECT s.begins FROM span s) AND r.received_at < (SELECT s.ends FROM span s))
-    SELECT coalesce(jsonb_agg(jsonb_strip_nulls(to_jsonb(x))), '[]')
+    SELECT coalesce(jsonb_agg(ledger.former_outcome(x.outcome_inputs) || jsonb_strip_nulls(to_jsonb(x))), '[]')
     FROM (
         SELECT y.law, split_part(c.kind, '/', 1) AS kind, c.answer, c.reason, c.grounds, c.days, c.late,
                CASE WHEN c.late AND cardinality(c.regimes) > 1 AND y.law <> '' THEN
                    jsonb_build_object('received', c.received, 'answered', c.answered, 'extended', c.extended) END AS timing,
-               sum(c.n) AS n, nullif(split_part(c.kind, '/', 2), '') AS limit_scope
+               sum(c.n) AS n, nullif(split_part(c.kind, '/', 2), '') AS limit_scope, c.outcome_inputs
         FROM counted c CROSS JOIN LATERAL unnest(CASE c.regimes WHEN '{appeals}' THEN c.regimes ELSE array_append(c.regimes, '') END) AS l (law)
         JOIN years y ON y.law = l.law AND c.received >= y.begins AND c.received < y.ends
-        GROUP BY 1, c.kind, 3, 4, 5, 6, 7, 8) x
+        GROUP BY 1, c.kind, 3, 4, 5, 6, 7, 8, c.outcome_inputs) x
 $$;
 
 -- Formats requests as register entries, in ID order.
@@ -112,16 +121,15 @@ SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off S
             'deadline', r.deadline, 'extension_reason', r.extension_reason, 'answer', 'open', 'late', r.deadline < now(),
             'systems', (SELECT coalesce(jsonb_agg(q.target ORDER BY q.target), '[]')
                         FROM ledger.step s JOIN ledger.queue q ON q.id = s.queue
-                        WHERE s.request = r.id AND s.outcome <> 'retired' AND q.operation <> 'resolve')) AS entry
+                        WHERE s.request = r.id AND s.outcome NOT IN ('retired', 'excepted') AND q.operation <> 'resolve')) AS entry
         FROM ledger.request r WHERE r.id = ANY (request_ids)
         UNION ALL
-        SELECT c.id, jsonb_build_object(
+        SELECT c.id, ledger.former_outcome(t.outcome_inputs) || jsonb_build_object(
             'id', c.id, 'kind', c.kind, 'regimes', to_jsonb(c.regimes), 'channel', c.channel, 'received_at', c.received_at,
             'deadline', coalesce(c.extended_to, c.answer_by), 'extension_reason', c.extension_reason, 'closed_at', c.closed_at,
-            'responded_at', c.responded_at,
-            'answer', t.answer, 'reason', t.reason, 'grounds', to_jsonb(t.grounds), 'days', t.days, 'late', t.late,
-            'systems', jsonb_path_query_array(c.steps, '$[*] ? (@.outcome.outcome != "retired" && !(@.operation == "resolve")).target'))
-        FROM ledger.classify_closed(request_ids, NULL, NULL) t JOIN ledger.closed c ON c.id = t.id) x
+            'responded_at', c.responded_at, 'outcome_inputs', t.outcome_inputs, 'days', t.days, 'late', t.late,
+            'systems', jsonb_path_query_array(c.steps, '$[*] ? (@.outcome.outcome != "retired" && !exists(@.evidence.exception) && !(@.operation == "resolve")).target'))
+        FROM ledger.report_attributes(request_ids, NULL, NULL) t JOIN ledger.closed c ON c.id = t.id) x
 $$;
 
 -- Scans up to `max_rows` requests after the ID `after_id`, and returns the register entries of those

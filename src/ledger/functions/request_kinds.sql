@@ -42,3 +42,24 @@ BEGIN
         AND (ledger.has_pending_step(r.id, ledger.operation_of(r.kind)) OR ledger.required_targets(r.id) <> '{}');
 END
 $$;
+
+-- Returns the part of a request that no target handles, or null: the `purposes` of an opt-out that
+-- none of its steps applies, or the automated `targets` that hold data but take no corrections.
+CREATE OR REPLACE FUNCTION ledger.manual_work(r ledger.request) RETURNS jsonb
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
+BEGIN
+    IF r.kind = 'correction' THEN
+        RETURN (SELECT jsonb_build_object('targets', array_agg(t.name ORDER BY t.name)) FROM ledger.target t
+                WHERE t.regions <> '{}' AND 'correct' <> ALL (t.operations) HAVING count(*) > 0);
+    END IF;
+    RETURN (
+        SELECT jsonb_build_object('purposes', array_agg(p)) FROM unnest(ledger.purposes_of(r.kind, r.purposes)) p
+        WHERE p <> ALL (ARRAY(
+            -- Until the targets are published, their purposes are unknown.
+            SELECT unnest(CASE WHEN EXISTS (SELECT FROM ledger.target) THEN (SELECT t.purposes FROM ledger.target t WHERE t.name = q.target)
+                               ELSE r.purposes END)
+            FROM ledger.step s JOIN ledger.queue q ON q.id = ANY (ARRAY[s.queue])
+            WHERE s.request = r.id AND q.operation = 'opt-out' AND coalesce(s.evidence ->> 'reason', 'unresolved') = 'unresolved'))
+        HAVING count(*) > 0);
+END
+$$;

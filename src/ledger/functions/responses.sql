@@ -25,6 +25,16 @@ BEGIN
 END
 $$;
 
+-- Stores the `language` and `body` of the letter that the request's audit log reported last.
+CREATE OR REPLACE FUNCTION ledger.store_letter(request_id uuid, letter_name text, content jsonb) RETURNS void
+LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    INSERT INTO ledger.sent_letter (request, audit_entry, language, body)
+    SELECT request_id, max(e.id), content ->> 'language', content ->> 'body' FROM ledger.audit_entry e
+    WHERE content ? 'body' AND e.request = request_id AND e.entry::jsonb ->> 'act' = 'letter' AND e.entry::jsonb #>> '{details,letter}' = letter_name
+    HAVING count(*) > 0
+    ON CONFLICT DO NOTHING
+$$;
+
 -- Returns when the audit log first recorded the extension notice as sent, or null if it has not. A
 -- notice that bounced afterward does not count.
 CREATE OR REPLACE FUNCTION ledger.extension_notice_time(request_id uuid) RETURNS timestamptz

@@ -12,7 +12,7 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
         'extension_notice_at', ledger.extension_notice_time(r.id),
         'assignee', r.assignee, 'note_count', cardinality(r.notes),
         'waiting_for', ledger.waiting_for(r), 'purposes', ledger.purposes_of(r.kind, r.purposes), 'source', r.source,
-        'appeal', ledger.appeal_view(r.id),
+        'appeal', ledger.appeal_view(r.id), 'manual_work', CASE r.state WHEN 'in-review' THEN ledger.manual_work(r) END,
         'notices', CASE WHEN r.recipient IS NOT NULL THEN ledger.format_notices(r.id) END,
         'held', CASE WHEN r.blocked_by_omission THEN true END))
         || jsonb_build_object('steps', ledger.rename_new_outcomes(ledger.with_omissions(
@@ -25,7 +25,7 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
         'received_at', c.received_at, 'acknowledge_by', c.acknowledge_by, 'answer_by', c.answer_by,
         'extended_to', c.extended_to, 'extension_reason', c.extension_reason, 'closed_at', c.closed_at,
         'notices', ledger.format_notices(c.id),
-        'appeal', ledger.appeal_view(c.id),
+        'appeal', ledger.appeal_view(c.id), 'manual_work', c.decision -> 'manual_work',
         'purposes', ledger.purposes_of(c.kind, c.purposes), 'source', c.source, 'decision', c.decision))
         || jsonb_build_object('steps', ledger.rename_new_outcomes(c.steps))
     FROM ledger.closed c WHERE c.id = request_id
@@ -36,8 +36,9 @@ $$;
 CREATE OR REPLACE FUNCTION desk.view(request_id uuid) RETURNS jsonb
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT gateway.view(request_id) || jsonb_build_object(
-        'deeds', coalesce((SELECT jsonb_agg(x.entry::jsonb ORDER BY x.id DESC) FROM (
-            SELECT r.id, r.entry FROM ledger.audit_entry r
+        'deeds', coalesce((SELECT jsonb_agg(x.entry::jsonb || jsonb_build_object('content', x.content) ORDER BY x.id DESC) FROM (
+            SELECT r.id, r.entry, (SELECT to_jsonb(l) FROM ledger.sent_letter l WHERE l.request = r.request AND l.audit_entry = r.id) AS content
+            FROM ledger.audit_entry r
             WHERE r.request = request_id AND r.entry::jsonb ->> 'act' NOT IN ('look', 'note') ORDER BY r.id DESC LIMIT 50) x), '[]'),
         'accepts_correction', EXISTS (SELECT FROM ledger.request r WHERE r.id = request_id AND ledger.correction_blocker(r) IS NULL),
         'last_entry', coalesce((SELECT max(c.id) FROM ledger.request_changes(request_id, 0) c), 0),
@@ -88,7 +89,7 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT jsonb_strip_nulls(jsonb_build_object(
         'id', c.id, 'kind', c.kind, 'regimes', to_jsonb(c.regimes), 'channel', c.channel, 'state', c.state,
         'received_at', c.received_at, 'deadline', coalesce(c.extended_to, c.answer_by), 'extended', c.extended_to IS NOT NULL,
-        'closed_at', c.closed_at, 'outcome', c.decision ->> 'outcome'))
+        'closed_at', c.closed_at, 'outcome', c.decision ->> 'outcome', 'outcome_inputs', ledger.outcome_inputs(c)))
 $$;
 
 -- Lists open requests in the given states that are due before `due_before`, in deadline order after

@@ -4,7 +4,7 @@
 
 use domicile_ledger::outbox::ClaimedNotice;
 use domicile_letters::{CustomTemplates, available_drafts};
-use domicile_requests::actions::Letter;
+use domicile_requests::actions::{Letter, SentLetter};
 use domicile_requests::notices::{NoticeFailure, format_message_id};
 use lettre::Message;
 use lettre::message::header::{HeaderName, HeaderValue};
@@ -17,10 +17,11 @@ pub struct Composer<'a> {
 }
 
 impl Composer<'_> {
-    pub fn compose(&self, notice: &ClaimedNotice) -> Result<Message, NoticeFailure> {
+    pub fn compose(&self, notice: &ClaimedNotice) -> Result<(Message, SentLetter), NoticeFailure> {
         let address = notice.recipient.clone()?.as_str().parse();
         let address = address.map_err(|_| NoticeFailure::NoAddress)?;
         let id = notice.request.id;
+        let letter = self.render_text(notice)?;
         // Suppresses out-of-office replies (RFC 3834).
         let auto_submitted = HeaderName::new_from_ascii_str("Auto-Submitted");
         Message::builder()
@@ -37,14 +38,15 @@ impl Composer<'_> {
                 auto_submitted,
                 "auto-generated".to_owned(),
             ))
-            .singlepart(SinglePart::plain(self.render_text(notice)?))
+            .singlepart(SinglePart::plain(letter.body.clone()))
+            .map(|message| (message, letter))
             .map_err(|_| NoticeFailure::NoAddress)
     }
 
-    fn render_text(&self, notice: &ClaimedNotice) -> Result<String, NoticeFailure> {
+    fn render_text(&self, notice: &ClaimedNotice) -> Result<SentLetter, NoticeFailure> {
         let request = &notice.request;
         let deadline = match notice.letter {
-            // The letter would promise a response by a past date.
+            // Staff must explain the delay.
             Letter::Receipt => Some(request.deadline()),
             Letter::Extension => Some(request.answer_by),
             Letter::Refusal | Letter::Answer => None,
@@ -59,7 +61,7 @@ impl Composer<'_> {
             .filter(|letter| {
                 !letter.text.is_empty() && !letter.has_blanks && letter.missing_content.is_empty()
             })
-            .map(|letter| letter.text)
+            .map(SentLetter::from)
             .ok_or(NoticeFailure::Incomplete)
     }
 }
@@ -89,12 +91,14 @@ mod tests {
             language: "de",
             templates: CustomTemplates::load(dir.path()),
         };
-        composer.render_text(&ClaimedNotice {
-            letter,
-            request: serde_json::from_value(request).unwrap(),
-            claimed_at: "2027-01-02T10:00:00Z".parse().unwrap(),
-            recipient: Ok(Recipient::parse("ada@example.org").unwrap()),
-        })
+        composer
+            .render_text(&ClaimedNotice {
+                letter,
+                request: serde_json::from_value(request).unwrap(),
+                claimed_at: "2027-01-02T10:00:00Z".parse().unwrap(),
+                recipient: Ok(Recipient::parse("ada@example.org").unwrap()),
+            })
+            .map(|letter| letter.body)
     }
 
     #[test]

@@ -97,6 +97,21 @@ impl Store {
         self.read(database, sql).await
     }
 
+    /// Returns the letter that a worker would email for a closed request.
+    pub async fn final_response(&self, id: &str) -> String {
+        let sql = format!("SELECT gateway.view('{id}')");
+        let view = self
+            .primary()
+            .sql_in(&database(WORKFLOW), &sql)
+            .await
+            .unwrap();
+        let mut drafts = domicile_letters::available_drafts(
+            &serde_json::from_str(&view).unwrap(),
+            jiff::Timestamp::now(),
+        );
+        drafts.remove(0).text
+    }
+
     pub async fn add_database(&self, name: &str) {
         let declared = serde_json::from_value(json!({"name": name, "owner": "app"})).unwrap();
         self.fixture

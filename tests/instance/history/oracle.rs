@@ -16,6 +16,7 @@ pub enum ViolationKind {
     HeldRowErased,
     ErasedRowCameBack,
     RowOutlivedErasure,
+    LetterUntrue,
     OptOutMissing,
     RequestRejected,
     RequestLost,
@@ -67,6 +68,8 @@ pub struct Request {
     pub view: Value,
     /// The position of the event after which the request had finished.
     pub finished_at: Option<usize>,
+    /// The final response to a finished deletion.
+    pub letter: Option<String>,
 }
 
 impl Request {
@@ -127,6 +130,30 @@ impl Oracle {
                     return ViolationKind::BystanderErased.of(owners, table);
                 }
                 (false, false) => drop(self.erased.insert(row.marker.clone())),
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks the final responses to deletions against the same dump.
+    pub fn check_letters(&self, rows: &[MarkedRow], dump: &str) -> Result<(), Violation> {
+        for request in &self.requests {
+            let Some(letter) = &request.letter else {
+                continue;
+            };
+            let own = rows.iter().filter(|row| {
+                row.owners.contains(&request.subject) && request.finished_at > Some(row.written_at)
+            });
+            let is_disclosed = |row: &MarkedRow| {
+                letter.contains(&format!("the \"{}\" records", row.table))
+                    || letter.contains("This does not cover")
+            };
+            let hides_row = own
+                .filter(|row| dump.contains(&row.marker))
+                .any(|row| !is_disclosed(row));
+            let has_endless_backup = request.view["steps"].to_string().contains("staysInBackups");
+            if hides_row || has_endless_backup && letter.contains("removed from our backups") {
+                return ViolationKind::LetterUntrue.of(&[request.subject], letter);
             }
         }
         Ok(())

@@ -427,6 +427,7 @@ impl Runner {
             subject,
             view: response.body,
             finished_at: None,
+            letter: None,
         });
         Ok(true)
     }
@@ -558,6 +559,9 @@ impl Runner {
         request.view = response.body;
         if !request.view["closedAt"].is_null() {
             request.finished_at.get_or_insert(self.now);
+            if request.kind == Kind::Deletion && request.letter.is_none() {
+                request.letter = Some(self.store.final_response(&request.id).await);
+            }
         }
         Ok(())
     }
@@ -584,6 +588,7 @@ impl Runner {
             dump += &self.store.dump(BILLING_DATABASE).await;
         }
         self.oracle.check_dump(&self.data.rows, &dump)?;
+        self.oracle.check_letters(&self.data.rows, &dump)?;
         self.read_accounts().await;
         self.check_lookups().await
     }

@@ -1,7 +1,7 @@
 //! Tests how the desk shows emailed letters, and which of them become tasks.
 
 use domicile::ledger::outbox::NoticeResult;
-use domicile::requests::actions::{Letter, RequestAction};
+use domicile::requests::actions::{Letter, RequestAction, SentLetter};
 use domicile::requests::model::PrivacyRequestKind;
 use domicile::requests::notices::{NoticeFailure, NoticeState, Recipient};
 
@@ -33,6 +33,10 @@ async fn finish_letter(ledger: &LedgerFixture, state: NoticeState) {
             .is_empty()
     );
     let result = NoticeResult {
+        content: Some(SentLetter {
+            language: "de".to_owned(),
+            body: "Guten Tag".to_owned(),
+        }),
         request: notice.request.id,
         letter: notice.letter,
         state,
@@ -55,6 +59,7 @@ async fn handle_late_bounce(fixture: &DeskFixture, id: uuid::Uuid, letter: Lette
         .unwrap();
     // The worker's result can arrive after the bounce.
     let result = NoticeResult {
+        content: None,
         request: id,
         letter,
         state: NoticeState::Accepted,
@@ -158,6 +163,53 @@ async fn only_bounced_and_delayed_emails_are_tasks() {
             advance_and_count(&ledger.superuser, "state = 'queued'").await,
             0
         );
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn sent_letters_keep_their_text_and_language() {
+    with_timeout(async {
+        let mut fixture = DeskFixture::new().await;
+        fixture.set_user(team_lead("ada"));
+        let ledger = &fixture.ledger;
+        let mut submission = canary_submission(PrivacyRequestKind::Deletion);
+        submission.options.recipient = Recipient::parse("agent@agency.test");
+        let path = format!(
+            "/requests/{}",
+            ledger.submit(&submission, &fixture.targets()).await
+        );
+        let letters = async || fixture.get(&format!("{path}/letters")).await;
+        finish_letter(ledger, NoticeState::Accepted).await;
+        let marked = fixture
+            .submit_form(&letters().await, &format!("{path}/letter"), "")
+            .await;
+        assert_eq!(marked.status, 303, "{marked:?}");
+
+        // The extension changes both drafts, and closing withdraws them.
+        let extended = fixture
+            .submit_form(
+                &fixture.get(&path).await,
+                &format!("{path}/extend"),
+                "reason=complexity",
+            )
+            .await;
+        assert_eq!(extended.status, 303, "{extended:?}");
+        for target in fixture.targets() {
+            ledger.finish_steps(&target.name, Some(true)).await;
+            let page = letters().await.text;
+            assert!(
+                page.contains(r#"lang="de">Guten Tag"#)
+                    && page.contains("of its complexity or the number"),
+                "{page}"
+            );
+            assert!(
+                !page.contains("We have received") && !page.contains("request is complex"),
+                "{page}"
+            );
+        }
+        let logged = "SELECT FROM ledger.audit_entry WHERE entry ~ 'Guten Tag|Hello'";
+        assert_eq!(ledger.superuser.execute(logged, &[]).await.unwrap(), 0);
     })
     .await;
 }

@@ -95,8 +95,14 @@ async fn concurrent_action_conflicts_and_names_the_other_user() {
             let id = fixture.submit(&unverified_deletion(), &two_targets()).await;
             let refuse = refuse_action(RefusalReason::NotThePerson);
             let (ada, ben) = tokio::join!(
-                console.apply_action_if_unchanged(id, "ada", &RequestAction::Approve, version),
-                console.apply_action_if_unchanged(id, "ben", &refuse, version),
+                console.apply_action_if_unchanged(
+                    id,
+                    "ada",
+                    &RequestAction::Approve,
+                    version,
+                    None
+                ),
+                console.apply_action_if_unchanged(id, "ben", &refuse, version, None),
             );
             let (winner, conflict) = match (ada.unwrap(), ben.unwrap()) {
                 (
@@ -115,7 +121,7 @@ async fn concurrent_action_conflicts_and_names_the_other_user() {
         // A double click, or a retry after a lost response, is applied once.
         let id = fixture.submit(&unverified_deletion(), &two_targets()).await;
         let approve =
-            || console.apply_action_if_unchanged(id, "ada", &RequestAction::Approve, version);
+            || console.apply_action_if_unchanged(id, "ada", &RequestAction::Approve, version, None);
         let outcomes = tokio::join!(approve(), approve(), approve());
         let applied = || Ok(ConditionalOutcome::Attempted(ActionOutcome::Applied));
         assert_eq!(outcomes, (applied(), applied(), applied()));
@@ -128,11 +134,11 @@ async fn concurrent_action_conflicts_and_names_the_other_user() {
         fixture.finish_steps("a", Some(false)).await;
         fixture.finish_steps("b", Some(false)).await;
         let late = console
-            .apply_action_if_unchanged(id, "ada", &RequestAction::Withdraw, version)
+            .apply_action_if_unchanged(id, "ada", &RequestAction::Withdraw, version, None)
             .await;
         assert_eq!(late, Ok(ConditionalOutcome::Conflict(None)));
         let unknown = console
-            .apply_action_if_unchanged(Uuid::nil(), "ada", &RequestAction::Retry, version)
+            .apply_action_if_unchanged(Uuid::nil(), "ada", &RequestAction::Retry, version, None)
             .await;
         assert_eq!(
             unknown,

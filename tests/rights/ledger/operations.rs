@@ -329,3 +329,40 @@ async fn erasure_waits_for_another_lookup_after_an_hour() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn purpose_that_no_target_applies_waits_for_staff() {
+    with_timeout(async {
+        let targets = [opt_out_target()];
+        let fixture = LedgerFixture::with_targets(&targets).await;
+        let mut submission = opt_out(OptOutPurpose::Sale);
+        submission.options.purposes.push(OptOutPurpose::Marketing);
+        let id = fixture.submit(&submission, &targets).await;
+        let step = claim(&fixture, Operation::OptOut, "a").await.remove(0);
+        let applied = AttemptResult::Done(FinalOutcome::Applied, found_evidence(Some(true)));
+        fixture
+            .report_result(FinishedStep {
+                rules_digest: Some(targets[0].rules_digest().into()),
+                ..step_result(&step, applied)
+            })
+            .await;
+
+        let status = async || {
+            let view = fixture.get_request(id).await;
+            (view.state, view.manual_work.map(|work| work.purposes))
+        };
+        assert_eq!(
+            status().await,
+            (RequestState::InReview, Some(vec![OptOutPurpose::Marketing]))
+        );
+        assert_eq!(
+            act(&fixture, id, close_as("done")).await,
+            ActionOutcome::Applied
+        );
+        assert_eq!(
+            status().await,
+            (RequestState::Closed, Some(vec![OptOutPurpose::Marketing]))
+        );
+    })
+    .await;
+}

@@ -3,7 +3,8 @@
 
 use domicile::api::names::rights::Role;
 use domicile::api::rights_workflow::Regime;
-use domicile::ledger::compliance_metrics::{Disposition, ReportingYear, current_year};
+use domicile::ledger::compliance_metrics::{ReportingYear, current_year};
+use domicile::requests::outcome::Disposition;
 use jiff::Timestamp;
 
 use super::fixture::new_deletion;

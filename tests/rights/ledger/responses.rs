@@ -3,7 +3,7 @@
 
 use domicile::api::names::rights::Role;
 use domicile::api::rights_workflow::Regime;
-use domicile::ledger::compliance_metrics::{Disposition, ReportingYear, current_year};
+use domicile::ledger::compliance_metrics::{ReportingYear, current_year};
 use domicile::ledger::data_access::{EncryptedSubject, SubjectAccess};
 use domicile::ledger::desk::TaskKind;
 use domicile::ledger::encryption::Keyring;
@@ -12,6 +12,7 @@ use domicile::requests::actions::{Letter, Refusal, RefusalReason, RequestAction}
 use domicile::requests::model::{
     Channel, Identifiers, PrivacyRequestKind, RequestState, Submission,
 };
+use domicile::requests::outcome::Disposition;
 use domicile::requests::workflow_file::LostKeys;
 use jiff::Timestamp;
 use jiff::civil::Date;
