@@ -25,6 +25,10 @@ const CLOSE_UNREADABLE_QUERY: Query = Query {
     types: &[Type::DATE, Type::TIMESTAMPTZ, Type::INT4],
     timeout: Duration::from_secs(20),
 };
+const BACKFILL_QUERY: Query = Query {
+    sql: "SELECT worker.backfill_outcome_keys($1)",
+    ..RESUME_HELD_QUERY
+};
 const PURGE_QUERY: Query = Query {
     sql: "SELECT worker.purge_closed_requests($1, $2)",
     types: &[Type::INT4, Type::INT4],
@@ -68,6 +72,13 @@ impl Ledger {
     pub async fn purge_closed_requests(&self, months: u32) -> Result<u64, LedgerError> {
         let months = i32::try_from(months).unwrap_or(i32::MAX);
         self.query_count(&PURGE_QUERY, &[&months, &PURGE_BATCH_SIZE])
+            .await
+    }
+
+    /// Prepares one batch of the requests that earlier releases closed for the yearly reports, and
+    /// returns their number. Call it again until that is 0.
+    pub async fn backfill_outcome_keys(&self) -> Result<u64, LedgerError> {
+        self.query_count(&BACKFILL_QUERY, &[&update_batch_size()])
             .await
     }
 

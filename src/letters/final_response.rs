@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use domicile_requests::actions::Letter;
-use domicile_requests::model::{FinalOutcome, PrivacyRequestKind, RequestState};
+use domicile_requests::model::PrivacyRequestKind;
 use domicile_requests::outcome::{Conclusion, Disposition, Limitation, Outcome, Residue};
 use domicile_requests::view::RequestView;
 use jiff::Timestamp;

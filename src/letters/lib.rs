@@ -23,7 +23,6 @@ mod remedies;
 use domicile_requests::actions::SentLetter;
 use domicile_requests::actions::{AuditEvent, Letter};
 use domicile_requests::deadline_extension::extended_deadline;
-use domicile_requests::evidence::RetirementReason;
 use domicile_requests::model::PrivacyRequestKind;
 use domicile_requests::outcome::Conclusion;
 use domicile_requests::view::RequestView;

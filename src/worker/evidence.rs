@@ -24,7 +24,7 @@ pub fn lost_response_evidence() -> Evidence {
 /// Merges `new_erasures`, oldest first, into the evidence from earlier attempts.
 #[must_use]
 pub fn merge_erasures(
-    prior: Evidence,
+    prior: &Evidence,
     new_erasures: impl IntoIterator<Item = Evidence>,
 ) -> Evidence {
     let mut erasures = prior.erasures().unwrap_or_default();
@@ -61,7 +61,7 @@ pub fn merge_erasures(
 
 /// Merges the latest erasure, if any, and the latest probe into the evidence from earlier attempts.
 #[must_use]
-pub fn merge_evidence(prior: Evidence, erased: Option<Evidence>, probed: Evidence) -> Evidence {
+pub fn merge_evidence(prior: &Evidence, erased: Option<Evidence>, probed: Evidence) -> Evidence {
     let mut merged = merge_erasures(prior, erased);
     merged.record(Fact::Probe(probed));
     merged
@@ -88,8 +88,8 @@ mod tests {
     fn retained_rows_survive_repeated_erasure() {
         let retained = json!([{"table": "invoice", "rows": 2, "basis": "tax", "newerField": 1}]);
         let erased: Evidence = serde_json::from_value(json!({"retained": retained})).unwrap();
-        let prior = merge_erasures(Evidence::default(), [erased.clone(), erased]);
-        let merged = merge_erasures(prior, [evidence_with_found(Some(false))]);
+        let prior = merge_erasures(&Evidence::default(), [erased.clone(), erased]);
+        let merged = merge_erasures(&prior, [evidence_with_found(Some(false))]);
         assert_eq!(merged["retained"], retained);
     }
 
@@ -98,15 +98,15 @@ mod tests {
         for prior in [json!([{"rows": {"a": 0}}]), json!([{"unanswered": true}])] {
             let prior: Evidence = serde_json::from_value(json!({"erased": prior})).unwrap();
             assert_eq!(
-                merge_erasures(prior.clone(), [evidence_with_found(Some(false))]).found(),
+                merge_erasures(&prior, [evidence_with_found(Some(false))]).found(),
                 None
             );
             assert_eq!(
-                merge_erasures(prior, [evidence_with_found(Some(true))]).found(),
+                merge_erasures(&prior, [evidence_with_found(Some(true))]).found(),
                 Some(true)
             );
         }
-        assert_eq!(merge_erasures(Evidence::default(), []).found(), None);
+        assert_eq!(merge_erasures(&Evidence::default(), []).found(), None);
     }
 
     proptest! {
@@ -118,7 +118,7 @@ mod tests {
         ) {
             let mut merged = Evidence::default();
             for claim in &claims {
-                merged = merge_erasures(merged, claim.iter().map(|found| match found {
+                merged = merge_erasures(&merged, claim.iter().map(|found| match found {
                     Some(_) => evidence_with_found(*found),
                     None => lost_response_evidence(),
                 }));
@@ -132,7 +132,7 @@ mod tests {
                 Some(false)
             };
             prop_assert_eq!(merged.found(), expected);
-            let proof = merge_evidence(merged, None, Evidence::default());
+            let proof = merge_evidence(&merged, None, Evidence::default());
             prop_assert_eq!(proof.found(), expected);
             prop_assert_eq!(proof.contains_key("found"), expected.is_some());
         }

@@ -178,6 +178,9 @@ async fn purge_loop(ledger: &Ledger, workflow: watch::Receiver<Workflow>) {
                 debug!(%error, "failed to expire access requests whose export archive was not downloaded");
             }
         }
+        while let Ok(1..) = ledger.backfill_outcome_keys().await {
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
         let months = workflow.borrow().closed_requests_months;
         let Ok(months) = u32::try_from(months) else {
             delay = PURGE_INTERVAL;

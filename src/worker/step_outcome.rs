@@ -98,7 +98,7 @@ pub struct StepContext {
 #[must_use]
 pub fn decide_outcome(
     context: &StepContext,
-    prior_evidence: Evidence,
+    prior_evidence: &Evidence,
     result: ErasureResult,
 ) -> StepOutcome {
     match result {
@@ -206,7 +206,7 @@ mod tests {
         #[test]
         fn completes_only_after_probe_found_nothing(context in arbitrary_context(), result in arbitrary_result()) {
             let is_absent = matches!(result, ErasureResult::Absent { .. });
-            match decide_outcome(&context, Evidence::default(), result.clone()) {
+            match decide_outcome(&context, &Evidence::default(), result.clone()) {
                 StepOutcome::Done(..) | StepOutcome::Settle(..) => prop_assert!(is_absent),
                 StepOutcome::Retry(error) => prop_assert_eq!(result, ErasureResult::Failed(error)),
                 StepOutcome::Defer(error) => prop_assert_eq!(result, ErasureResult::TargetFailed(error)),
@@ -216,7 +216,7 @@ mod tests {
 
         #[test]
         fn settling_target_completes_only_on_probe_without_erasure(context in arbitrary_context(), result in arbitrary_result()) {
-            if let StepOutcome::Done(..) = decide_outcome(&context, Evidence::default(), result.clone()) {
+            if let StepOutcome::Done(..) = decide_outcome(&context, &Evidence::default(), result.clone()) {
                 let ErasureResult::Absent { erased, recheck_after, .. } = result else {
                     return Err(TestCaseError::fail("done without a probe"));
                 };
@@ -227,7 +227,7 @@ mod tests {
 
         #[test]
         fn outcome_is_absent_only_without_residue(context in arbitrary_context(), result in arbitrary_result()) {
-            if let StepOutcome::Done(outcome, _) = decide_outcome(&context, Evidence::default(), result.clone()) {
+            if let StepOutcome::Done(outcome, _) = decide_outcome(&context, &Evidence::default(), result.clone()) {
                 let ErasureResult::Absent { residue_until, .. } = result else {
                     return Err(TestCaseError::fail("done without a probe"));
                 };
@@ -258,7 +258,7 @@ mod tests {
                     residue_until: None,
                     recheck_after: None,
                 };
-                let StepOutcome::Settle(_, next) = decide_outcome(&context, prior_evidence, result) else {
+                let StepOutcome::Settle(_, next) = decide_outcome(&context, &prior_evidence, result) else {
                     return Err(TestCaseError::fail("ended before it had settled"));
                 };
                 prop_assert_eq!(&last_erasure(&next), erased);
@@ -266,7 +266,7 @@ mod tests {
             }
             let context = StepContext { is_second_probe: true, settle_time, residue: None, now };
             let result = ErasureResult::Absent { erased: None, probed: Evidence::default(), residue_until: None, recheck_after: None };
-            let StepOutcome::Done(FinalOutcome::Absent, proof) = decide_outcome(&context, prior_evidence, result) else {
+            let StepOutcome::Done(FinalOutcome::Absent, proof) = decide_outcome(&context, &prior_evidence, result) else {
                 return Err(TestCaseError::fail("not done"));
             };
             let recorded = proof["erased"].as_array().unwrap();

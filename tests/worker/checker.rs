@@ -189,7 +189,7 @@ pub async fn assert_executed_once(fixture: &WorkerFixture, requests: &BTreeMap<U
     let duplicate_results: i64 = ledger
         .query_one(
             "SELECT count(*) FROM (SELECT FROM checker.history WHERE state = 'done' AND old_state <> 'done'
-                                   GROUP BY request, lane HAVING count(*) > 1) t",
+                                   GROUP BY request, queue HAVING count(*) > 1) t",
             &[],
         )
         .await

@@ -24,8 +24,7 @@ use crate::audit_events;
 use crate::dates::DisplayTime;
 use crate::email_status;
 use crate::letters::{
-    CustomTemplates, DEFAULT_LANGUAGE, LetterDraft, RenderedLetter, available_drafts,
-    find_sent_event,
+    CustomTemplates, DEFAULT_LANGUAGE, RenderedLetter, available_drafts, find_sent_event,
 };
 use crate::state::Desk;
 use crate::ui_text::{self, short_reference};

@@ -2,7 +2,7 @@
 //! one privacy request at one target (a system from which data is erased or exported).
 
 use domicile_ledger::desk::PERSISTENT_FAILURE_THRESHOLD;
-use domicile_requests::evidence::{Evidence, RetainedTable, RetirementReason, TaskResult};
+use domicile_requests::evidence::{RetainedTable, RetirementReason, TaskResult};
 use domicile_requests::model::{Acceptance, FinalOutcome, Omission, is_pending_grant};
 use domicile_requests::operations::{Operation, WaitingFor};
 use domicile_requests::outcome::{Residue, StepOutcome, StepResult};

@@ -109,16 +109,18 @@ DECLARE
 BEGIN
     WITH inserted AS (
         INSERT INTO ledger.closed (id, kind, regimes, channel, state, received_at, submitted_at, acknowledge_by, answer_by,
-                                   extended_to, extension_reason, subject, idempotency, content, purposes, source, steps, response_required)
+                                   extended_to, extension_reason, subject, idempotency, content, purposes, source, steps,
+                                   outcome_key, response_required)
         SELECT r.id, r.kind, r.regimes, r.channel, CASE final_state WHEN 'refused' THEN 'withdrawn' ELSE final_state END, r.received_at, r.submitted_at,
                r.acknowledge_by, r.answer_by, r.extended_to, r.extension_reason, r.subject, r.idempotency, r.content, r.purposes, r.source,
-               CASE WHEN has_omissions THEN ledger.with_omissions(v.steps) ELSE v.steps END,
+               o.steps, ledger.outcome_key(o.steps),
                tracks_response AND r.channel <> 'registry' AND NOT v.steps @> '[{"evidence": {"reason": "filed-anew"}}]'
                    -- Otherwise each preference signal that the targets processed would become a task.
                    AND (r.source IS NULL OR v.steps = '[]')
         FROM ledger.request r CROSS JOIN LATERAL (
             SELECT coalesce(jsonb_agg(ledger.format_step(s, q) ORDER BY q.operation <> 'resolve', abs(s.queue)), '[]')
             FROM ledger.step s JOIN ledger.queue q ON q.id = s.queue WHERE s.request = r.id) v (steps)
+        CROSS JOIN LATERAL (SELECT CASE WHEN has_omissions THEN ledger.with_omissions(v.steps) ELSE v.steps END OFFSET 0) o (steps)
         WHERE r.id = ANY (request_ids)
         RETURNING id, kind = 'deletion' AND (final_state = 'unreadable' OR steps @?
             '$[*].evidence ? (exists(@.exception) || exists(@.retained) || @.reason == "filed-anew")') AS is_partial)
@@ -209,8 +211,7 @@ BEGIN
         FOR UPDATE SKIP LOCKED) o;
     IF purged_ids IS NOT NULL THEN
         INSERT INTO ledger.purged_count (received, kind, regimes, outcome_inputs, days, late, answered, extended, n)
-        SELECT t.received, t.kind, t.regimes, coalesce(t.outcome_inputs, (SELECT ledger.outcome_inputs(c) FROM ledger.closed c WHERE c.id = t.id)),
-               t.days, t.late, t.answered, t.extended, count(*)
+        SELECT t.received, t.kind, t.regimes, ledger.outcome_inputs(t.id), t.days, t.late, t.answered, t.extended, count(*)
         FROM ledger.report_attributes(purged_ids, NULL, NULL) t GROUP BY 1, 2, 3, 4, 5, 6, 7, 8;
         PERFORM ledger.preserve_erasures(purged_ids);
         DELETE FROM ledger.closed WHERE id = ANY (purged_ids);

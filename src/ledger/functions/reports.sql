@@ -10,17 +10,17 @@ BEGIN
 END
 $$;
 
--- Reduces a closed request to what decides its disposition, which the Rust function
--- OutcomeInputs::outcome computes. Without names, times and counts, requests fall into few groups.
+-- Reduces the steps of a closed request to what decides its disposition. Without names, times and
+-- counts, requests fall into few groups.
 -- Facts that are not listed here stay, so a new fact can make reports slower, but not wrong.
-CREATE OR REPLACE FUNCTION ledger.outcome_inputs(c ledger.closed) RETURNS jsonb
+CREATE OR REPLACE FUNCTION ledger.reduce_steps(all_steps jsonb) RETURNS jsonb
 LANGUAGE plpgsql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     details CONSTANT text[] := '{readAt,readFrom,erasedAt,answeredAt,position,transactionId,system,server,notedForRestores,standbys,replicas,
         secondaries,shards,counted,after,keys,messages,documents,records,files,versions,unfinishedUploads,tombstones,bytes,lockedVersions,
         lockedUntil,softDeletedUntil,oplogDays,residue,disk,binaryLogs,mayStayInFreeSpaceOf,earlierDeletion,attestedBy,exceptedBy,by,at}';
     -- The concatenation decompresses the value once.
-    steps jsonb := c.steps || '[]';
+    steps jsonb := all_steps || '[]';
     has_retired boolean := steps @> '[{"outcome": {"outcome": "retired"}}]';
     reduced jsonb[] := '{}';
     step jsonb;
@@ -45,31 +45,55 @@ BEGIN
             reduced := reduced || step;
         END IF;
     END LOOP;
-    RETURN jsonb_build_object('kind', c.kind, 'regimes', c.regimes, 'state', c.state, 'decision', c.decision - 'by' - 'at', 'steps', reduced);
+    RETURN to_jsonb(reduced);
+END
+$$;
+
+-- Returns the value for closed.outcome_key, which spares reports from reducing every request's steps.
+CREATE OR REPLACE FUNCTION ledger.outcome_key(steps jsonb) RETURNS bytea STABLE RETURN substring(sha256(jsonb_send(ledger.reduce_steps(steps))) FOR 16);
+
+-- Fills that column for up to `max_rows` requests that earlier releases closed, and returns their number.
+CREATE OR REPLACE FUNCTION worker.backfill_outcome_keys(max_rows integer) RETURNS integer
+LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
+    WITH filled AS (
+        UPDATE ledger.closed c SET outcome_key = ledger.outcome_key(c.steps)
+        WHERE c.id = ANY (ARRAY(SELECT o.id FROM ledger.closed o WHERE o.outcome_key IS NULL LIMIT max_rows FOR UPDATE SKIP LOCKED)) RETURNING 1)
+    SELECT count(*) FROM filled
+$$;
+
+-- Returns what the Rust function OutcomeInputs::outcome needs to know of a closed request.
+CREATE OR REPLACE FUNCTION ledger.outcome_inputs(request_id uuid) RETURNS jsonb
+LANGUAGE plpgsql STABLE STRICT SET search_path = pg_catalog, pg_temp SET enable_seqscan = off AS $$
+BEGIN
+    RETURN (SELECT jsonb_build_object('kind', c.kind, 'regimes', c.regimes, 'state', c.state, 'decision', c.decision - 'by' - 'at',
+                                      'steps', ledger.reduce_steps(c.steps))
+            FROM ledger.closed c WHERE c.id = request_id);
 END
 $$;
 
 -- Returns the attributes by which reports group closed requests: for `request_ids` or, if that is
--- null, for all that were received in the given range. `outcome_inputs` is null while the final
--- response is pending. Once the contact address has expired, the outcome counts, with null `days`.
+-- null, for all that were received in the given range. Requests of one kind and `outcome_group` have
+-- the same outcome. The group is null while the final response is pending.
+-- Once the contact address has expired, the outcome counts, with null `days`.
 --
 -- `late` refers to the earliest deadline of the request's laws. For a late request under several
 -- laws, `answered` (the hour of the response, or the current hour without one) and `extended` let
 -- the caller decide under which of them it is late.
 CREATE OR REPLACE FUNCTION ledger.report_attributes(request_ids uuid[], begins timestamptz, ends timestamptz)
-RETURNS TABLE (id uuid, received timestamptz, kind text, regimes text[], outcome_inputs jsonb, days integer, late boolean,
+RETURNS TABLE (id uuid, received timestamptz, kind text, regimes text[], outcome_group bytea, days integer, late boolean,
                answered timestamptz, extended boolean)
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET jit = off AS $$
     SELECT c.id, date_trunc('hour', c.received_at, 'UTC'), CASE c.kind WHEN 'opt-out' THEN ledger.opt_out_category(c.purposes) ELSE c.kind END,
            CASE WHEN c.id IN (SELECT p.request FROM ledger.appeal p) THEN '{appeals}' ELSE c.regimes END,
-           CASE WHEN a.answered_at IS NOT NULL OR c.closed_at <= now() - ledger.contact_retention() THEN ledger.outcome_inputs(c.whole) END,
+           CASE WHEN a.answered_at IS NOT NULL OR c.closed_at <= now() - ledger.contact_retention()
+                THEN coalesce(c.outcome_key, ledger.outcome_key(c.steps)) || textsend(concat(c.state, c.regimes, c.decision - 'by' - 'at')) END,
            CASE WHEN a.answered_at IS NOT NULL THEN greatest(ceil(extract(epoch FROM a.answered_at - c.received_at) / 86400), 1)::integer END,
            l.late,
            CASE WHEN l.late AND cardinality(c.regimes) > 1 THEN date_trunc('hour', coalesce(a.answered_at, now()), 'UTC') END,
            CASE WHEN l.late THEN c.extended_to IS NOT NULL END
-    FROM (SELECT q.*, q AS whole FROM ledger.closed q WHERE q.id = ANY (request_ids)
+    FROM (SELECT * FROM ledger.closed q WHERE q.id = ANY (request_ids)
           UNION ALL
-          SELECT q.*, q FROM ledger.closed q WHERE request_ids IS NULL AND q.received_at >= begins AND q.received_at < ends) c
+          SELECT * FROM ledger.closed q WHERE request_ids IS NULL AND q.received_at >= begins AND q.received_at < ends) c
     CROSS JOIN LATERAL (SELECT CASE WHEN c.response_required THEN c.responded_at ELSE c.closed_at END) a (answered_at)
     CROSS JOIN LATERAL (SELECT coalesce(a.answered_at, now()) > coalesce(c.extended_to, c.answer_by)) l (late)
 $$;
@@ -83,11 +107,12 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET j
     years AS MATERIALIZED (SELECT * FROM unnest(laws, begins, ends) AS y (law, begins, ends)),
     span AS MATERIALIZED (SELECT min(y.begins) AS begins, max(y.ends) AS ends FROM years y),
     counted AS (
-        SELECT t.received, t.kind, t.regimes, t.outcome_inputs, NULL AS answer, NULL AS reason, NULL::text[] AS grounds,
+        SELECT t.received, t.kind, t.regimes, t.outcome_group, CASE WHEN t.outcome_group IS NOT NULL THEN t.id END AS example,
+               NULL::jsonb AS outcome_inputs, NULL AS answer, NULL AS reason, NULL::text[] AS grounds,
                t.days, t.late, 1 AS n, t.answered, t.extended
         FROM span s CROSS JOIN LATERAL ledger.report_attributes(NULL, s.begins, s.ends) t
         UNION ALL
-        SELECT t.received, t.kind, t.regimes, t.outcome_inputs, t.answer, t.reason, t.grounds, t.days, t.late, t.n,
+        SELECT t.received, t.kind, t.regimes, NULL, NULL, t.outcome_inputs, t.answer, t.reason, t.grounds, t.days, t.late, t.n,
                -- Rows from earlier releases have only `days`, which gives the latest possible hour.
                coalesce(t.answered, t.received + make_interval(hours => 24 * t.days)), coalesce(t.extended, false)
         FROM ledger.purged_count t
@@ -95,7 +120,7 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET j
         UNION ALL
         SELECT date_trunc('hour', r.received_at, 'UTC'), CASE r.kind WHEN 'opt-out' THEN ledger.opt_out_category(r.purposes) ELSE r.kind END,
                CASE WHEN r.id IN (SELECT p.request FROM ledger.appeal p) THEN '{appeals}' ELSE r.regimes END,
-               NULL, NULL, NULL, NULL, NULL, r.deadline < now(), 1,
+               NULL, NULL, NULL, NULL, NULL, NULL, NULL, r.deadline < now(), 1,
                date_trunc('hour', now(), 'UTC'), r.extended_to IS NOT NULL
         FROM ledger.request r
         WHERE r.received_at >= (SELECT s.begins FROM span s) AND r.received_at < (SELECT s.ends FROM span s))
@@ -104,10 +129,11 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET j
         SELECT y.law, split_part(c.kind, '/', 1) AS kind, c.answer, c.reason, c.grounds, c.days, c.late,
                CASE WHEN c.late AND cardinality(c.regimes) > 1 AND y.law <> '' THEN
                    jsonb_build_object('received', c.received, 'answered', c.answered, 'extended', c.extended) END AS timing,
-               sum(c.n) AS n, nullif(split_part(c.kind, '/', 2), '') AS limit_scope, c.outcome_inputs
+               sum(c.n) AS n, nullif(split_part(c.kind, '/', 2), '') AS limit_scope,
+               coalesce(c.outcome_inputs, ledger.outcome_inputs((min(ARRAY[c.example]))[1])) AS outcome_inputs
         FROM counted c CROSS JOIN LATERAL unnest(CASE c.regimes WHEN '{appeals}' THEN c.regimes ELSE array_append(c.regimes, '') END) AS l (law)
         JOIN years y ON y.law = l.law AND c.received >= y.begins AND c.received < y.ends
-        GROUP BY 1, c.kind, 3, 4, 5, 6, 7, 8, c.outcome_inputs) x
+        GROUP BY 1, c.kind, 3, 4, 5, 6, 7, 8, c.outcome_group, c.outcome_inputs) x
 $$;
 
 -- Formats requests as register entries, in ID order.
@@ -124,12 +150,13 @@ SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off S
                         WHERE s.request = r.id AND s.outcome NOT IN ('retired', 'excepted') AND q.operation <> 'resolve')) AS entry
         FROM ledger.request r WHERE r.id = ANY (request_ids)
         UNION ALL
-        SELECT c.id, ledger.former_outcome(t.outcome_inputs) || jsonb_build_object(
+        SELECT c.id, ledger.former_outcome(inputs) || jsonb_build_object(
             'id', c.id, 'kind', c.kind, 'regimes', to_jsonb(c.regimes), 'channel', c.channel, 'received_at', c.received_at,
             'deadline', coalesce(c.extended_to, c.answer_by), 'extension_reason', c.extension_reason, 'closed_at', c.closed_at,
-            'responded_at', c.responded_at, 'outcome_inputs', t.outcome_inputs, 'days', t.days, 'late', t.late,
+            'responded_at', c.responded_at, 'outcome_inputs', inputs, 'days', t.days, 'late', t.late,
             'systems', jsonb_path_query_array(c.steps, '$[*] ? (@.outcome.outcome != "retired" && !exists(@.evidence.exception) && !(@.operation == "resolve")).target'))
-        FROM ledger.report_attributes(request_ids, NULL, NULL) t JOIN ledger.closed c ON c.id = t.id) x
+        FROM ledger.report_attributes(request_ids, NULL, NULL) t JOIN ledger.closed c ON c.id = t.id
+        CROSS JOIN ledger.outcome_inputs(CASE WHEN t.outcome_group IS NOT NULL THEN c.id END) inputs) x
 $$;
 
 -- Scans up to `max_rows` requests after the ID `after_id`, and returns the register entries of those

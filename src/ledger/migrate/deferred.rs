@@ -117,6 +117,13 @@ const WORK: &[(i32, &[Work])] = &[
             "../migrations/0037_earlier_partial_erasures.deferred.sql"
         ))],
     ),
+    (
+        44,
+        &[Work::Index(
+            "closed_without_outcome_key",
+            "ledger.closed (closed_at) WHERE outcome_key IS NULL",
+        )],
+    ),
 ];
 
 /// Runs the pending work.

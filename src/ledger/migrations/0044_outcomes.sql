@@ -7,5 +7,7 @@ CREATE TABLE ledger.sent_letter (
     PRIMARY KEY (request, audit_entry)
 );
 
+ALTER TABLE ledger.closed ADD outcome_key bytea;
+
 -- New rows have the result of ledger.outcome_inputs instead of the three columns.
 ALTER TABLE ledger.purged_count ADD outcome_inputs jsonb, ALTER answer DROP NOT NULL, ALTER grounds DROP NOT NULL;

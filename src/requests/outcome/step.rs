@@ -116,7 +116,7 @@ impl StepOutcome {
             match accepted.map(|a| (a.reason.as_str(), a.because.clone())) {
                 Some(("NobodyInIt", _)) => {}
                 Some(("KeptKnowingly", ground)) => {
-                    outcome.retain(step, ground, RetentionScope::Omission)
+                    outcome.retain(step, ground, RetentionScope::Omission);
                 }
                 Some(("ErasedOtherwise", _)) => outcome.limit(Limitation::ErasedSeparately),
                 _ => outcome.limit(Limitation::NotCovered),
@@ -132,7 +132,7 @@ impl StepOutcome {
         for fact in evidence.facts() {
             match fact {
                 Erasures(parts) | Shards(parts) => {
-                    parts.iter().for_each(|part| self.account_for(step, part))
+                    parts.iter().for_each(|part| self.account_for(step, part));
                 }
                 Probe(probe) => self.account_for(step, &probe),
                 Retained(tables) => {
@@ -142,7 +142,7 @@ impl StepOutcome {
                 }
                 SharedIdentifiers(_) => self.limit(Limitation::SharedIdentifier),
                 SharedRowsKept(_) | PartlyExportedTables(_) => {
-                    self.limit(Limitation::SharedRecords)
+                    self.limit(Limitation::SharedRecords);
                 }
                 MissingIdentifiers(_) => self.limit(Limitation::MissingIdentifier),
                 RetentionOnlyTopics(_) => self.limit(Limitation::ErasedSeparately),
@@ -150,7 +150,7 @@ impl StepOutcome {
                 NotSearched(_) => self.limit(Limitation::PossibleArchive),
                 Attestation(TaskResult::Notified) => self.limit(Limitation::Unconfirmed),
                 Attestation(TaskResult::Done | TaskResult::NothingHeld) => {
-                    self.limit(Limitation::Unverified)
+                    self.limit(Limitation::Unverified);
                 }
                 BackupsSuspended(_) => self.leave_unbounded("suspended backups"),
                 RetainedVolumes(_) => self.leave_unbounded("retained volumes"),
@@ -158,7 +158,7 @@ impl StepOutcome {
                 StaleViews(_) | StaleViewsUnknown(_) => self.leave_unbounded("materialized views"),
                 // Only `residueDays` states that something removes the replicas.
                 ReplicaBuckets(_) if evidence.has(FactKind::DefaultResidue) => {
-                    self.leave_unbounded("replica buckets")
+                    self.leave_unbounded("replica buckets");
                 }
                 BinaryLogs(_) => {
                     let period = self.residue.until().zip(evidence.read_at());

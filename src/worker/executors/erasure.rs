@@ -125,7 +125,7 @@ impl Executor for ErasureExecutor {
                         state,
                         claim_sent_at,
                         &step,
-                        prior_evidence,
+                        &prior_evidence,
                         Vec::new(),
                         result,
                     );
@@ -175,7 +175,7 @@ impl Executor for ErasureExecutor {
                 state,
                 claim_sent_at,
                 &step,
-                prior_evidence,
+                &prior_evidence,
                 unverified,
                 result,
             );
@@ -412,7 +412,7 @@ impl ErasureExecutor {
         state: &mut LoopState,
         claim_sent_at: BootInstant,
         step: &ClaimedStep,
-        prior_evidence: Evidence,
+        prior_evidence: &Evidence,
         unverified: Vec<Evidence>,
         result: ErasureResult,
     ) -> StepReport {
@@ -436,7 +436,7 @@ impl ErasureExecutor {
         let mut report = build_step_report(
             step,
             now,
-            decide_outcome(&context, prior_evidence, result),
+            decide_outcome(&context, &prior_evidence, result),
             unverified_evidence,
         );
         report.finished.rules_digest = Some(self.context.rules_digest.clone());

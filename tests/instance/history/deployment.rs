@@ -107,7 +107,7 @@ impl Store {
             .unwrap();
         let mut drafts = domicile_letters::available_drafts(
             &serde_json::from_str(&view).unwrap(),
-            jiff::Timestamp::now(),
+            Timestamp::now(),
         );
         drafts.remove(0).text
     }

@@ -92,7 +92,7 @@ async fn annual_metrics_are_correct_and_survive_request_purge() {
         let partial = history.complete_deletion(&eu, true).await;
         history.backdate(partial, "2020-05-01T10:00Z", "2020-05-03T10:00Z").await;
         history.execute_sql(&format!(
-            "UPDATE ledger.closed SET steps = jsonb_set(steps, '{{0,omissions}}', '[{{\"about\": \"audit.log\", \
+            "UPDATE ledger.closed SET outcome_key = NULL, steps = jsonb_set(steps, '{{0,omissions}}', '[{{\"about\": \"audit.log\", \
              \"accepted\": {{\"reason\": \"KeptKnowingly\", \"because\": \"=tax law\"}}}}]') WHERE id = '{partial}'"
         ))
         .await;

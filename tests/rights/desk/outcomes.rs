@@ -319,6 +319,11 @@ async fn all_renderings_state_the_outcome_that_the_evidence_holds() {
         };
         assert_eq!(read_counts().await, expected_counts);
         assert_eq!(
+            ledger.worker.backfill_outcome_keys().await,
+            Ok(REQUESTS as u64)
+        );
+        assert_eq!(read_counts().await, expected_counts);
+        assert_eq!(
             ledger.worker.purge_closed_requests(1).await,
             Ok(REQUESTS as u64)
         );

@@ -382,7 +382,9 @@ async fn reports_backlog_of_older_ledger_after_upgrade() {
     with_timeout(async {
         let fixture = PostgresFixture::start(&[]).await;
         let mut superuser = fixture.create_ledger_at_version("w", 5).await;
-        scale::seed_requests(&superuser, 2, 3, 4, 1).await;
+        let former_names = [("queue", "lane"), ("ciphertext", "sealed"), ("submitted_at", "filed_at")];
+        let seed = former_names.iter().fold(scale::seed_sql(2, 3, 4, 1), |sql, (name, former)| sql.replace(name, former));
+        superuser.batch_execute(&seed).await.unwrap();
         let mut client = DemandClient::default();
         let before_upgrade = client.read(fixture.connect_primary("w", Role::Observer)).await;
         assert!(

@@ -6,6 +6,7 @@ use domicile::ledger::AttemptResult;
 use domicile::ledger::desk::{OpenFilter, RequestRow, TaskKind};
 use domicile::requests::actions::RequestAction;
 use domicile::requests::model::{Finding, PrivacyRequestKind, RequestState, Severity, Submission};
+use domicile::requests::outcome::Disposition;
 use nix::sys::signal::Signal;
 use uuid::Uuid;
 
@@ -271,7 +272,7 @@ async fn filters_and_paginates_request_lists() {
             .value;
         assert_eq!(ids(&closed)[..2], [submitted[3], submitted[1]]);
         assert_eq!(closed.len(), 4);
-        assert_eq!(closed[1].outcome.as_deref(), Some("refused"));
+        assert_eq!(closed[1].disposition(), Disposition::Refused);
         let before = Some(closed[0].cursor());
         let rest = reader
             .list_closed(&final_states, None, before, 10)

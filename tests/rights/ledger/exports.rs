@@ -108,7 +108,7 @@ async fn erasure_claim_never_returns_an_access_request() {
             let ids: Vec<Uuid> = claimed.iter().map(|c| c.step.request).collect();
             assert_eq!(ids, [old_deletion, deletion]);
             // This holds even if the export step is in the erasure queue by mistake.
-            let misroute = "UPDATE ledger.step SET queue = -queue WHERE request = $1 AND queue IN \
+            let misroute = "UPDATE ledger.step SET queue = (SELECT id FROM ledger.queue WHERE target = $2 AND operation = 'erase') WHERE request = $1 AND queue IN \
                          (SELECT id FROM ledger.queue WHERE target = $2)";
             assert_eq!(fixture.superuser.execute(misroute, &[&access, &target]).await.unwrap(), 1);
             assert_eq!(claim_steps(&fixture.worker, target, 100).await, []);
@@ -257,8 +257,8 @@ async fn export_is_ready_only_when_all_chunks_are_stored() {
         let id = fixture.submit(&request_of_kind(PrivacyRequestKind::Access), &targets).await;
         let step = claim_export(&fixture.worker, "a").await.unwrap();
         assert_eq!(store(&step, 0).await, StoreChunkResult::Stored);
-        let fill_to_limit = "INSERT INTO ledger.export_chunk SELECT $1, -1, n, decode(repeat('00', 30), 'hex') FROM generate_series(1, 4095) n";
-        fixture.superuser.execute(fill_to_limit, &[&id]).await.unwrap();
+        let fill_to_limit = "INSERT INTO ledger.export_chunk SELECT $1, $2, n, decode(repeat('00', 30), 'hex') FROM generate_series(1, 4095) n";
+        fixture.superuser.execute(fill_to_limit, &[&id, &step.step.queue]).await.unwrap();
         let chunk = [0; 40];
         let over_limit = fixture.worker.store_chunk(step.step, step.lease, 4096, &chunk).await;
         assert_eq!(over_limit, Ok(StoreChunkResult::TooLarge));

@@ -47,7 +47,7 @@ async fn migration_does_not_deadlock_with_running_call() {
         let observer = fixture.superuser(&database("w")).await;
         let gateway = connect(&fixture, Role::Gateway).await;
         let lock_closed =
-            "BEGIN; SELECT gateway.list_closed('closed', '-infinity', md5('')::uuid, 1)";
+            "BEGIN; SELECT gateway.list_ended('closed', '-infinity', md5('')::uuid, 1)";
         gateway.batch_execute(lock_closed).await.unwrap();
         let finish_call = async {
             let waiting = "pg_stat_activity WHERE pid <> pg_backend_pid() \

@@ -401,8 +401,8 @@ async fn new_finding_kinds_are_deferred_until_rules_change_after_upgrade() {
         let mut targets = two_targets();
         let mut fixture = LedgerFixture::at_version(11).await;
         for target in &targets {
-            let insert_target = "INSERT INTO ledger.target (name, regions, queue, rules, rules_changed_at) \
-                         VALUES ($1, ARRAY[$2], (ledger.ensure_queues(ARRAY[$1], ARRAY[$2]))[1], $3, now())";
+            let insert_target = "INSERT INTO ledger.target (name, regions, lane, rules, ruled_at) \
+                         VALUES ($1, ARRAY[$2], (ledger.lanes(ARRAY[$1], ARRAY[$2]))[1], $3, now())";
             fixture.superuser.execute(insert_target, &[&target.name, &REGION, &target.rules_digest()]).await.unwrap();
         }
         fixture.postgres.upgrade(&mut fixture.superuser, "w", 11).await;

@@ -170,7 +170,7 @@ async fn closed_request_leaves_only_keyed_hashes_of_the_subject() {
             "request",
             "step",
             "closed",
-            "lane",
+            "queue",
             "erased",
             "schema_version",
         ] {

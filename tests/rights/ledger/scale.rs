@@ -12,8 +12,15 @@ use crate::with_timeout;
 /// Inserts open requests whose steps are leased, backing off or ready, and closed requests. Writes
 /// to the tables directly, because only the queries are under test.
 pub async fn seed_requests(superuser: &Client, leased: u32, waiting: u32, ready: u32, closed: u32) {
+    superuser
+        .batch_execute(&seed_sql(leased, waiting, ready, closed))
+        .await
+        .unwrap();
+}
+
+pub fn seed_sql(leased: u32, waiting: u32, ready: u32, closed: u32) -> String {
     let open = leased + waiting + ready;
-    superuser.batch_execute(&format!(
+    format!(
         "SET synchronous_commit = off; \
          INSERT INTO ledger.queue (target, regions) VALUES ('crm', '{{here}}'), ('cache', '{{here}}'); \
          INSERT INTO ledger.request (id, kind, regimes, channel, state, received_at, answer_by, subject, idempotency, \
@@ -38,9 +45,7 @@ pub async fn seed_requests(superuser: &Client, leased: u32, waiting: u32, ready:
                 \"outcome\": {{\"outcome\": \"absent\"}}, \"evidence\": {{\"rows\": 3}}}}]' \
          FROM generate_series(1, {closed}) n; \
          RESET synchronous_commit"
-    ))
-    .await
-    .unwrap();
+    )
 }
 
 /// Fills the search index. It is separate from `seed_requests`, because ledgers of earlier releases

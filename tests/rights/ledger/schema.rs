@@ -250,17 +250,21 @@ async fn previous_release_can_use_current_schema() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn schema_file_and_request_kinds_match_a_new_ledger() {
-    const PATH: &str = "src/ledger/schema.sql";
     let fixture = PostgresFixture::start(&[]).await;
     let superuser = fixture.create_ledger("w").await;
     let described = superuser.query_one(include_str!("describe_schema.sql"), &[]);
     let schema: String = described.await.unwrap().get(0);
-    match std::env::var("DOMICILE_GENERATE_INTO") {
-        Ok(checkout) => std::fs::write(format!("{checkout}/{PATH}"), &schema).unwrap(),
-        Err(_) => assert!(
-            std::fs::read_to_string(PATH).unwrap() == schema,
-            "{PATH} is outdated; run DOMICILE_GENERATE_INTO=$PWD scripts/cargo test --test rights -- schema_file"
-        ),
+    if schema != include_str!("../../../src/ledger/schema.sql") {
+        // The test may run as a user who cannot write to the checkout.
+        let (_, path) = tempfile::NamedTempFile::new_in("/tmp")
+            .unwrap()
+            .keep()
+            .unwrap();
+        std::fs::write(&path, &schema).unwrap();
+        panic!(
+            "the schema has changed; run: cp {} src/ledger/schema.sql",
+            path.display()
+        );
     }
 
     let expected = PrivacyRequestKind::ALL.map(|kind| {

@@ -30,7 +30,7 @@ async fn upgrade_lists_earlier_opt_outs_and_opt_in_spares_other_accounts() {
             submit(&superuser, name).await;
         }
         let decide = "SELECT gateway.conclude(md5('purged')::uuid, 'ada', 'done'); \
-            UPDATE ledger.closed SET closed_at = '2020-01-01Z'; SELECT worker.purge_closed_requests(1, 10); \
+            UPDATE ledger.closed SET closed_at = '2020-01-01Z'; SELECT worker.forget(1, 10); \
             SELECT gateway.conclude(md5(outcome)::uuid, 'ada', outcome) FROM unnest(ARRAY['done', 'refused']) outcome; \
             SELECT gateway.withdraw(md5('withdrawn')::uuid)";
         superuser.batch_execute(decide).await.unwrap();

@@ -295,7 +295,7 @@ fn keys_may_reappear_until_replica_applies_erasure() {
 fn legacy_evidence_has_no_checkpoint() {
     let legacy = serde_json::json!({"server": "abc", "replicas": 0, "replicasAcknowledged": 0, "keys": {"a:{b}": 1}});
     assert_eq!(
-        ErasureCheckpoint::from_evidence(&serde_json::from_value(legacy.clone()).unwrap()),
+        ErasureCheckpoint::from_evidence(&serde_json::from_value(legacy).unwrap()),
         None
     );
 }

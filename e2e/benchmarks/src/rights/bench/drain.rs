@@ -48,7 +48,7 @@ pub(super) async fn measure(
     // Exclude the worker's startup, during which the application has the store to itself.
     let sql = format!(
         "SELECT tstzrange(min((s ->> 'finished_at')::timestamptz), max(c.closed_at)) \
-         FROM ledger.closed c, jsonb_array_elements(c.steps) s WHERE c.submitted_at > '{}'",
+         FROM {CLOSED_TABLE}, jsonb_array_elements(c.steps) s WHERE c.submitted_at > '{}'",
         busy.started_at
     );
     let during = commit_rate(scope, &query_ledger(scope, STORE, &sql).await?).await?;
@@ -226,7 +226,7 @@ async fn out_of_order_fraction(scope: &TestNamespace, batch_start: &str) -> Resu
     let sql = format!(
             "WITH steps AS (
                SELECT c.answer_by AS deadline, (s ->> 'finished_at')::timestamptz AS finished_at, s ->> 'target' AS target
-                 FROM ledger.closed c, jsonb_array_elements(c.steps) s WHERE c.submitted_at > '{batch_start}'),
+                 FROM {CLOSED_TABLE}, jsonb_array_elements(c.steps) s WHERE c.submitted_at > '{batch_start}'),
              ended AS (
                SELECT deadline, max(deadline) OVER (PARTITION BY target ORDER BY finished_at
                         RANGE BETWEEN UNBOUNDED PRECEDING AND '5 seconds' PRECEDING) AS before
@@ -235,3 +235,7 @@ async fn out_of_order_fraction(scope: &TestNamespace, batch_start: &str) -> Resu
 );
     Ok(query_ledger(scope, STORE, &sql).await?.parse()?)
 }
+
+/// Names the columns by position, because a baseline's schema may have another name for the last.
+const CLOSED_TABLE: &str =
+    "ledger.closed c (id, kind, regimes, channel, state, received_at, submitted_at)";
