@@ -74,6 +74,7 @@ pub fn describe_action(event: &AuditEvent) -> String {
         "extend-hold" => {
             "extended a legal hold to a changed system, or to the account of its address"
         }
+        "decide-retention" => "decided on the data that was retained for a legal hold",
         "release-hold" => "released a legal hold",
         "except" => "recorded an exception",
         "confirm-targets" => "confirmed the deletion in new or renamed systems",

@@ -273,6 +273,7 @@ pub fn task_label(task: TaskKind) -> &'static str {
         TaskKind::Resubmit => "Resubmit",
         TaskKind::Acknowledge => "Acknowledge",
         TaskKind::Respond => "Send response",
+        TaskKind::OnHold => "Held deletion",
     }
 }
 
@@ -314,6 +315,8 @@ pub fn task_instructions(task: TaskKind, view: &RequestView, targets: &[String])
         TaskKind::Acknowledge => {
             "Send the data subject an acknowledgment of the request, then mark the letter as sent.".to_owned()
         }
+        // The page has a section of its own for this work.
+        TaskKind::OnHold => String::new(),
         TaskKind::Respond => {
             "Send the data subject the final response, then mark the letter as sent. Marking it as sent deletes the contact \
              address.".to_owned()
@@ -369,6 +372,9 @@ pub fn task_summary(entry: &RequestRow) -> String {
             "The contact address expires before the response deadline".to_owned()
         }
         Some(TaskKind::Respond) => "The request is closed".to_owned(),
+        Some(TaskKind::OnHold) => {
+            "If the legal hold will outlast the deadline, record an exception".to_owned()
+        }
         None => String::new(),
     }
 }

@@ -313,6 +313,7 @@ fn api_routes() -> OpenApiRouter<SharedGateway> {
         .routes(routes!(legal_holds::reveal))
         .routes(routes!(legal_holds::review))
         .routes(routes!(legal_holds::release))
+        .routes(routes!(legal_holds::decide))
         .routes(routes!(targets::retire))
         .routes(routes!(read::counts))
         .routes(routes!(audit_log::fetch))
@@ -424,7 +425,7 @@ mod tests {
         let doc = openapi_json();
         assert!(doc["openapi"].as_str().unwrap().starts_with("3.1"), "{doc}");
         let paths = doc["paths"].as_object().unwrap();
-        assert_eq!(paths.len(), 32, "{:?}", paths.keys());
+        assert_eq!(paths.len(), 33, "{:?}", paths.keys());
         for (path, methods) in paths {
             for (method, operation) in methods.as_object().unwrap() {
                 let security = operation["security"].to_string();

@@ -114,6 +114,10 @@ impl Casework {
             "hold-id-reused" => {
                 "this idempotency key or form was used for a different or a released hold; use a new key, or reload the form"
             }
+            "nothing-retained" => "the legal hold is active, or no exception retained data for it",
+            "not-resubmitted" => {
+                "no deletion request for this data subject was submitted since the release; submit one first"
+            }
             "no-task" => NO_UPLOAD_TASK,
             _ => return Err(decode_error().into()),
         };

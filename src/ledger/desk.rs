@@ -45,7 +45,7 @@ const FIND_BY_ID_SUFFIX_QUERY: Query = Query {
     timeout: Duration::from_secs(10),
 };
 const LIST_TASKS_QUERY: Query = Query {
-    sql: select_with_lsn!("desk.tasks($1, coalesce($2, '-infinity'), $3, $4, $5)"),
+    sql: select_with_lsn!("desk.task_page($1, coalesce($2, '-infinity'), $3, $4, $5)"),
     types: &[
         Type::TEXT_ARRAY,
         Type::TIMESTAMPTZ,
@@ -70,9 +70,7 @@ const LIST_OPEN_QUERY: Query = Query {
     timeout: Duration::from_secs(3),
 };
 const LIST_ASSIGNED_QUERY: Query = Query {
-    sql: select_with_lsn!(
-        "(SELECT coalesce(jsonb_agg(a ORDER BY a.deadline, a.id), '[]') FROM staff.assigned_requests($1, $2, $3, $4, $5, $6, $7) a)"
-    ),
+    sql: select_with_lsn!("desk.list_assigned($1, $2, $3, $4, $5, $6, $7)"),
     types: &[
         Type::TEXT_ARRAY,
         Type::TEXT,
@@ -124,10 +122,12 @@ pub enum TaskKind {
     Acknowledge,
     /// Send the final response to a closed request.
     Respond,
+    /// Record an exception or extend the deadline, unless the legal hold ends in time.
+    OnHold,
 }
 
 impl TaskKind {
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 8] = [
         Self::Approve,
         Self::ReviewNoMatch,
         Self::ExecuteManually,
@@ -135,6 +135,7 @@ impl TaskKind {
         Self::Resubmit,
         Self::Acknowledge,
         Self::Respond,
+        Self::OnHold,
     ];
 }
 
@@ -152,6 +153,8 @@ pub struct RequestRow {
     /// or accepts an omission.
     #[serde(default)]
     pub held: bool,
+    #[serde(default)]
+    pub on_legal_hold: bool,
     /// The time of receipt, from which the deadlines are computed.
     pub received_at: Timestamp,
     /// The legal deadline, including any extension.
@@ -245,6 +248,9 @@ pub struct TaskList {
     /// The number of legal holds whose review date has come.
     #[serde(default)]
     pub due_holds: u32,
+    /// The oldest released holds whose retained data awaits a decision.
+    #[serde(default)]
+    pub undecided_holds: Vec<Uuid>,
     /// Problems that need an administrator.
     #[serde(rename = "troubles")]
     pub blockers: Vec<RequestBlocker>,

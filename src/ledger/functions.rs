@@ -16,6 +16,7 @@ const FUNCTION_FILES: &[&str] = &[
     include_str!("functions/appeals.sql"),
     include_str!("functions/audit_log.sql"),
     include_str!("functions/casework.sql"),
+    include_str!("functions/closed_cases.sql"),
     include_str!("functions/closing.sql"),
     include_str!("functions/clusters.sql"),
     include_str!("functions/counts.sql"),
@@ -73,7 +74,7 @@ mod tests {
     use crate::migrate::SCHEMA_VERSION;
 
     /// The current schema version and the digest of its functions.
-    const VERSION_AND_DIGEST: (i32, &str) = (44, "7a137863ee793c32");
+    const VERSION_AND_DIGEST: (i32, &str) = (45, "fac7315eda7d494e");
 
     fn lines() -> impl Iterator<Item = &'static str> {
         let files = std::iter::once(TABLE_FUNCTIONS_SQL).chain(FUNCTION_FILES.iter().copied());

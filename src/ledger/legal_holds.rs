@@ -31,6 +31,8 @@ use domicile_requests::workflow_file::Workflow;
 
 /// The grounds for a hold. They are codes, because the audit log records them.
 pub const HOLD_BASES: &[&str] = &["litigation", "law-enforcement", "regulatory", "other"];
+/// The decisions on the data that was retained for a released hold.
+pub const RETENTION_DECISIONS: &[&str] = &["resubmitted", "keep"];
 pub const MAX_REFERENCE_CHARS: usize = 200;
 const HOLDS_PER_PAGE: u16 = 100;
 const DEFAULT_REVIEW_DAYS: i16 = 90;
@@ -51,6 +53,11 @@ const READ_QUERY: Query = Query {
 const REVIEW_QUERY: Query = Query {
     sql: "SELECT staff.review_hold($1, $2, $3)",
     types: &[Type::UUID, Type::TEXT, Type::DATE],
+    timeout: Duration::from_secs(5),
+};
+const DECIDE_QUERY: Query = Query {
+    sql: "SELECT staff.decide_retention($1, $2, $3)",
+    types: &[Type::UUID, Type::TEXT, Type::TEXT],
     timeout: Duration::from_secs(5),
 };
 const RELEASE_QUERY: Query = Query {
@@ -85,6 +92,8 @@ pub struct HoldView {
     pub placed_at: Timestamp,
     pub placed_by: String,
     pub released_at: Option<Timestamp>,
+    /// Whether the hold is released, and staff must decide on the data that exceptions retained.
+    pub awaits_decision: bool,
     /// Whether the hold's hash key was lost, so that it suspends all erasures at its targets.
     pub unmatchable: bool,
     /// Whether workers can read the identifiers, and so keep other requests from erasing the rows.
@@ -226,6 +235,18 @@ impl Casework {
     ) -> Result<(), CaseworkError> {
         let review_by = validate_review_date(review_by, today())?;
         self.apply(&REVIEW_QUERY, &[&id, &self.actor, &review_by])
+            .await
+    }
+
+    /// Records one of [`RETENTION_DECISIONS`], and deletes the released hold's identifiers.
+    pub async fn decide_retention(&self, id: Uuid, decision: &str) -> Result<(), CaseworkError> {
+        if !RETENTION_DECISIONS.contains(&decision) {
+            return Err(CaseworkError::invalid(
+                "decision",
+                "use resubmitted or keep",
+            ));
+        }
+        self.apply(&DECIDE_QUERY, &[&id, &self.actor, &decision])
             .await
     }
 

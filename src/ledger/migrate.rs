@@ -78,6 +78,7 @@ const MIGRATIONS: &[Migration] = &[
     (42, "load_of_ledger_login", ""),
     (43, "standard_names", include_str!("migrations/0043_standard_names.sql")),
     (44, "outcomes", include_str!("migrations/0044_outcomes.sql")),
+    (45, "cases", include_str!("migrations/0045_cases.sql")),
 ];
 
 /// The schema version that this release installs. The release cannot use an older schema.

@@ -213,6 +213,7 @@ pub(super) async fn update(
                     Some(identifiers),
                 ));
             }
+            ("decision", _) => session.decide_retention(id, &value).await?,
             ("release", _) => session.release_hold(id).await.map(|()| notifier.notify())?,
             _ => {
                 return Err(CaseworkError::invalid(

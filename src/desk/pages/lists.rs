@@ -162,6 +162,9 @@ impl ListRow {
 /// Describes how many target systems have completed the request, or why it is on hold. Empty if it
 /// is not being executed.
 fn describe_progress(entry: &RequestRow) -> String {
+    if entry.on_legal_hold {
+        return "On legal hold".to_owned();
+    }
     if entry.held {
         return "On hold: some data is not covered by the workflow's rules".to_owned();
     }

@@ -35,8 +35,7 @@ struct TaskListParams {
 
 struct TaskRow {
     id: uuid::Uuid,
-    /// Distinguishes the two rows of a request that has an acknowledgment (`a`) and other work
-    /// (`r`) pending.
+    /// Distinguishes the rows of a request that has several tasks.
     row_prefix: &'static str,
     short_reference: String,
     due: DueDate,
@@ -51,6 +50,7 @@ impl TaskRow {
         let due_at = entry.task_due.unwrap_or(entry.deadline);
         let (row_prefix, due) = match entry.task {
             Some(TaskKind::Acknowledge) => ("a", context.acknowledgment_due_date(due_at, now)),
+            Some(TaskKind::OnHold) => ("h", context.due_date(due_at, now)),
             _ => ("r", context.due_date(due_at, now)),
         };
         Self {
@@ -160,6 +160,8 @@ struct TasksPage {
     /// The manual targets with open tasks, each with the number of requests.
     manual_tasks: Vec<(String, String)>,
     due_holds: u32,
+    /// IDs and short references.
+    undecided_holds: Vec<(uuid::Uuid, String)>,
     rows: Vec<TaskRow>,
     is_first_page: bool,
     next_url: Option<String>,
@@ -231,6 +233,12 @@ pub(super) async fn page(
             .manual_tasks
             .iter()
             .map(|(target, count)| (target.clone(), ui_text::request_count(*count)))
+            .collect(),
+        undecided_holds: list
+            .undecided_holds
+            .iter()
+            .filter(|_| user.permissions.hold)
+            .map(|id| (*id, short_reference(*id)))
             .collect(),
         filters: task_filters(&list, selected_task),
         bulk: BulkActionBar::new(&list, selected_task, &user, freshness.as_of.unwrap_or(now))

@@ -4,7 +4,7 @@ use axum::Json;
 use axum::extract::{Path, Request as HttpRequest, State};
 use axum::http::StatusCode;
 use domicile_ledger::casework::{Casework, CaseworkError};
-use domicile_ledger::legal_holds::{HOLD_BASES, HoldPlacement};
+use domicile_ledger::legal_holds::{HOLD_BASES, HoldPlacement, RETENTION_DECISIONS};
 use domicile_requests::workflow_file::Workflow;
 use jiff::civil::Date;
 use serde_json::Value;
@@ -12,7 +12,9 @@ use uuid::Uuid;
 
 use super::staff::admit_casework;
 use super::{SharedGateway, single_header};
-use crate::api_types::legal_holds::{HeldSubject, HoldPage, HoldReview, LegalHold, NewHold};
+use crate::api_types::legal_holds::{
+    HeldSubject, HoldPage, HoldReview, LegalHold, NewHold, RetentionDecision,
+};
 use crate::auth::Verb;
 use crate::limits::{MAX_BODY_BYTES, RequestLimiter};
 use crate::problem::{Fault, Problem, ProblemKind};
@@ -246,5 +248,38 @@ pub(super) async fn release(
     RequestLimiter::reject_large_body(&request)?;
     casework.release_hold(id).await.map_err(hold_problem)?;
     gateway.settings.notify_workers();
+    read_hold(&casework, id).await
+}
+
+/// Decide on the data that was retained for a released hold.
+///
+/// The call erases no data in any target. It ends the task, and deletes the hold's identifiers. Only the first decision is recorded.
+#[utoipa::path(
+    post, path = "/v1/holds/{id}/decide", tag = "holds", operation_id = "decideRetention",
+    params(("id" = Uuid, Path, description = "The hold ID")),
+    request_body = RetentionDecision,
+    responses(
+        (status = 200, description = "A decision is recorded", body = LegalHold),
+        (status = 403, description = "The caller is not authorized (requires the RBAC verb `hold`)"),
+        (status = 404, description = "The hold does not exist"),
+        (status = 409, description = "The hold needs no decision, or no new deletion request exists"),
+        (status = 422, description = "The body failed validation"),
+    ),
+)]
+pub(super) async fn decide(
+    State(gateway): State<SharedGateway>,
+    Path(id): Path<String>,
+    request: HttpRequest,
+) -> Result<Json<LegalHold>, Problem> {
+    let casework = admit_casework(&gateway, &request, Verb::Hold).await?;
+    let id = Uuid::try_parse(&id).map_err(|_| hold_problem(CaseworkError::NotFound))?;
+    let (body, _body_permit) = gateway.limiter.read_json(request, MAX_BODY_BYTES).await?;
+    let decision = parse_body(body, &["decision"], |fields, faults| {
+        fields.take_enum("decision", RETENTION_DECISIONS, faults)
+    })?;
+    casework
+        .decide_retention(id, decision)
+        .await
+        .map_err(hold_problem)?;
     read_hold(&casework, id).await
 }

@@ -41,6 +41,13 @@ pub struct HoldReview {
     pub review_by: Option<Date>,
 }
 
+/// The decision on the data that was retained for a released hold.
+#[derive(Serialize, ToSchema)]
+pub struct RetentionDecision {
+    /// `resubmitted` (you have submitted a new deletion request) or `keep`.
+    pub decision: String,
+}
+
 /// A legal hold. It does not contain the data subject's identifiers.
 #[derive(Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
@@ -64,6 +71,9 @@ pub struct LegalHold {
     /// When the hold was released. Null while it is active.
     #[schema(value_type = Option<String>, format = DateTime)]
     pub released_at: Option<Timestamp>,
+    /// Whether the hold is released, and staff must decide on the data that exceptions retained for it.
+    #[serde(default)]
+    pub awaits_decision: bool,
     /// Whether the hold's hash key was lost. The hold then suspends every erasure at its targets.
     pub unmatchable: bool,
     /// Whether the hold also keeps other requests from erasing the data subject's rows. False after a release, or if the hold's daily key
@@ -115,6 +125,7 @@ impl From<HoldView> for LegalHold {
             placed_at: hold.placed_at,
             placed_by: hold.placed_by,
             released_at: hold.released_at,
+            awaits_decision: hold.awaits_decision,
             unmatchable: hold.unmatchable,
             protects_rows: hold.protects_rows,
             erasures: hold.erasures.map(|erasures| {

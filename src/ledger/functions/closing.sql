@@ -170,6 +170,7 @@ BEGIN
     -- A legal hold stays in effect without its case reference.
     UPDATE ledger.legal_hold h SET epoch = NULL, wrapped_key = NULL, spellings = NULL, reference = NULL
     WHERE h.epoch = coalesce(key_day, h.epoch) AND h.wrapped_at < lost_before;
+    DELETE FROM ledger.closed_case k WHERE k.epoch = coalesce(key_day, k.epoch) AND k.wrapped_at < lost_before;
     -- Filter by the indexed epoch, because many requests may have been submitted since. A gateway's
     -- clock may be off by a day.
     SELECT array_agg(x.id) INTO unreadable FROM (
@@ -219,7 +220,8 @@ BEGIN
         DELETE FROM ledger.subject_index m WHERE m.request = ANY (purged_ids) AND NOT EXISTS (SELECT FROM ledger.partial_erasure e WHERE e.request = m.request);
         DELETE FROM ledger.appeal WHERE request = ANY (purged_ids);
     END IF;
-    DELETE FROM ledger.legal_hold h WHERE h.released_at < now() - make_interval(months => months);
+    DELETE FROM ledger.legal_hold h WHERE h.released_at < now() - make_interval(months => months) AND h.awaits_decision IS NOT TRUE;
+    DELETE FROM ledger.closed_case k WHERE k.expires_at <= now();
     UPDATE ledger.audit_entry e SET entry = NULL, request = NULL, signature = NULL, signatures = NULL WHERE e.id IN (
         SELECT o.id FROM ledger.audit_entry o
         WHERE o.entry IS NOT NULL AND o.number IS NOT NULL AND o.at < now() - make_interval(months => months)

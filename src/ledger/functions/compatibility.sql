@@ -93,7 +93,13 @@ LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
         ELSE 'whole' END) x (answer)
 $$;
 
--- For version 22, which rejects counts of unknown task kinds. Replaced by desk.tasks.
+-- For version 36, which rejects counts of unknown task kinds. Replaced by desk.task_page.
+CREATE OR REPLACE FUNCTION desk.tasks(task_kinds text[], after_time timestamptz, after_id uuid, max_rows integer, max_count integer) RETURNS jsonb
+LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+    SELECT desk.task_page(task_kinds, after_time, after_id, max_rows, max_count) #- '{counts,on-hold}'
+$$;
+
+-- The same for version 22.
 CREATE OR REPLACE FUNCTION desk.to_do(task_kinds text[], after_time timestamptz, after_id uuid, max_rows integer, max_count integer) RETURNS jsonb
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT desk.tasks(task_kinds, after_time, after_id, max_rows, max_count) #- '{counts,acknowledge}' #- '{counts,respond}'

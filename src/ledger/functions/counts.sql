@@ -82,7 +82,8 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET m
         -- An expired contact does not count, so its key is destroyed even if no worker runs to
         -- delete the row.
         'epochs', coalesce((SELECT jsonb_agg(e.epoch ORDER BY e.epoch)
-            FROM (SELECT epoch FROM epochs UNION SELECT epoch FROM ledger.legal_hold UNION SELECT k.epoch FROM contact_epochs k
+            FROM (SELECT epoch FROM epochs UNION SELECT epoch FROM ledger.legal_hold UNION SELECT epoch FROM ledger.closed_case WHERE expires_at > now()
+                  UNION SELECT k.epoch FROM contact_epochs k
                   WHERE (SELECT c.expires_at FROM ledger.contact c WHERE c.epoch = k.epoch ORDER BY c.expires_at DESC LIMIT 1) > now()) e
             WHERE e.epoch IS NOT NULL), '[]'))
 $$;

@@ -1,6 +1,6 @@
 -- Keeps the ciphertexts and hashes of legal holds usable as keys change.
 
--- Returns the keys of active holds, and of their open deletion requests, that an earlier day's key
+-- Returns the keys of active holds, their open deletion requests and closed cases that an earlier day's key
 -- wraps, in ID order. A hold is also returned, with its spellings, if it needs hashes under the key
 -- `fingerprint`.
 CREATE OR REPLACE FUNCTION worker.outdated_hold_keys(fingerprint bytea, today date, after_id uuid, max_rows integer)
@@ -10,6 +10,8 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET j
         SELECT h.id, h.epoch, h.wrapped_key, CASE WHEN h.key_fingerprint <> fingerprint
             AND fingerprint = (SELECT s.key_fingerprint FROM ledger.suppression_state s) THEN h.spellings END AS spellings
         FROM ledger.legal_hold h WHERE h.released_at IS NULL
+        UNION ALL
+        SELECT k.id, k.epoch, k.wrapped_key, NULL FROM ledger.closed_case k WHERE k.epoch < today AND k.expires_at > now()
         UNION ALL
         SELECT r.id, r.epoch, r.wrapped_key, NULL
         FROM unnest(ledger.matching_requests(ARRAY(SELECT unnest(h.hashes) FROM ledger.legal_hold h WHERE h.released_at IS NULL))) m (id)
@@ -31,5 +33,7 @@ BEGIN
     WHERE h.id = owner_id AND h.wrapped_key = old_key;
     UPDATE ledger.request r SET epoch = new_epoch, wrapped_key = new_key, rewrapped_at = now()
     WHERE r.id = owner_id AND r.wrapped_key = old_key;
+    UPDATE ledger.closed_case k SET epoch = new_epoch, wrapped_key = new_key, wrapped_at = now()
+    WHERE k.id = owner_id AND k.wrapped_key = old_key;
 END
 $$;

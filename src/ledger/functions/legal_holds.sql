@@ -14,6 +14,13 @@ BEGIN
 END
 $$;
 
+CREATE OR REPLACE FUNCTION ledger.is_on_hold(r ledger.request) RETURNS boolean
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN r.kind = 'deletion' AND ledger.has_legal_holds() AND ledger.waiting_for(r) IS NOT DISTINCT FROM 'hold';
+END
+$$;
+
 -- Returns the active holds that share an identifier with a request, and cover a target.
 CREATE OR REPLACE FUNCTION ledger.covering_holds(request_id uuid, target_name text) RETURNS uuid[]
 LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan
@@ -190,7 +197,7 @@ RETURNS TABLE (epoch date, wrapped_key bytea, reference bytea, hold_view jsonb)
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off AS $$
     SELECT h.epoch, h.wrapped_key, h.reference, jsonb_build_object(
         'id', h.id, 'basis', h.basis, 'excluded_targets', h.excluded_targets, 'review_by', h.review_by, 'placed_at', h.placed_at,
-        'placed_by', h.placed_by, 'released_at', h.released_at,
+        'placed_by', h.placed_by, 'released_at', h.released_at, 'awaits_decision', h.awaits_decision IS TRUE,
         'unmatchable', h.released_at IS NULL AND EXISTS (SELECT FROM ledger.suppression_state s WHERE s.key_fingerprint <> h.key_fingerprint),
         'protects_rows', h.spellings IS NOT NULL, 'erasures', CASE h.id WHEN hold_id THEN ledger.covered_erasures(h) END)
     FROM ledger.legal_hold h
@@ -279,6 +286,11 @@ BEGIN
     UPDATE ledger.legal_hold o SET released_at = now(), epoch = NULL, wrapped_key = NULL, spellings = NULL, reference = NULL WHERE o.id = hold_id;
     request_ids := ledger.matching_requests(h.hashes);
     PERFORM FROM ledger.request r WHERE r.id = ANY (request_ids) ORDER BY r.id FOR UPDATE;
+    IF ledger.has_excepted_erasure(h) THEN
+        UPDATE ledger.legal_hold o SET awaits_decision = true WHERE o.id = hold_id;
+        INSERT INTO ledger.closed_case (id, epoch, wrapped_key, wrapped_at, spellings)
+        SELECT h.id, h.epoch, h.wrapped_key, h.wrapped_at, h.spellings WHERE h.spellings IS NOT NULL;
+    END IF;
     request_ids := ARRAY(SELECT r.id FROM ledger.request r WHERE r.id = ANY (request_ids) AND ledger.waiting_for(r) = 'hold');
     PERFORM ledger.recheck_resolutions(request_ids);
     PERFORM ledger.advance_requests(request_ids);
@@ -371,7 +383,7 @@ CREATE OR REPLACE FUNCTION staff.log_hold_access(hold_id uuid, actor text) RETUR
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     PERFORM ledger.require_quorum_commit();
-    IF NOT EXISTS (SELECT FROM ledger.legal_hold h WHERE h.id = hold_id AND h.spellings IS NOT NULL) THEN
+    IF NOT EXISTS (SELECT FROM ledger.hold_spellings(hold_id)) THEN
         RETURN NULL;
     ELSIF ledger.is_rate_limited(actor) THEN
         RETURN -1;
@@ -384,7 +396,7 @@ $$;
 CREATE OR REPLACE FUNCTION staff.hold_identifiers(ticket bigint) RETURNS TABLE (id uuid, epoch date, wrapped_key bytea, spellings bytea)
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT h.id, h.epoch, h.wrapped_key, h.spellings
-    FROM ledger.audit_entry e JOIN ledger.legal_hold h ON h.id = (e.entry::jsonb #>> '{details,hold}')::uuid
+    FROM ledger.audit_entry e CROSS JOIN ledger.hold_spellings((e.entry::jsonb #>> '{details,hold}')::uuid) h
     WHERE e.id = ticket AND e.entry::jsonb ->> 'act' = 'look' AND e.at > clock_timestamp() - interval '1 minute'
-        AND e.transaction IS DISTINCT FROM pg_current_xact_id_if_assigned() AND h.spellings IS NOT NULL
+        AND e.transaction IS DISTINCT FROM pg_current_xact_id_if_assigned()
 $$;

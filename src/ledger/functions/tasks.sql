@@ -3,7 +3,7 @@
 -- Returns one page of manual tasks of the `task_kinds` kinds, after the cursor. Also returns the number
 -- of tasks of each kind, and the blockers that only an administrator can fix. Counts stop at
 -- `max_count`.
-CREATE OR REPLACE FUNCTION desk.tasks(task_kinds text[], after_time timestamptz, after_id uuid, max_rows integer, max_count integer) RETURNS jsonb
+CREATE OR REPLACE FUNCTION desk.task_page(task_kinds text[], after_time timestamptz, after_id uuid, max_rows integer, max_count integer) RETURNS jsonb
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp
 SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off SET enable_mergejoin = off AS $$
     SELECT jsonb_build_object(
@@ -23,8 +23,9 @@ SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off S
         'counts', (
             SELECT jsonb_object_agg(w.task, (
                 SELECT least(count(*), max_count) FROM ledger.list_tasks(ARRAY[w.task], '-infinity', '00000000-0000-0000-0000-000000000000', max_count)))
-            FROM unnest(ARRAY['approve', 'nobody-found', 'carry-out', 'hand-over', 'file-again', 'acknowledge', 'respond']) w (task)),
+            FROM unnest(ARRAY['approve', 'nobody-found', 'carry-out', 'hand-over', 'file-again', 'acknowledge', 'respond', 'on-hold']) w (task)),
         'due_holds', ledger.count_due_holds(),
+        'undecided_holds', ARRAY(SELECT h.id FROM ledger.legal_hold h WHERE h.awaits_decision ORDER BY h.released_at LIMIT max_rows),
         'manual_tasks', ledger.count_tasks(max_count),
         'troubles', ledger.list_blockers(max_count))
 $$;
@@ -37,6 +38,7 @@ $$;
 --   `file-again`    resubmit the request with an identifier that a target needs
 --   `acknowledge`   send the acknowledgment that a law requires; `deadline` is the acknowledgment's
 --   `respond`       send the final response to a closed request
+--   `on-hold`       record an exception or extend the deadline, unless the legal hold ends in time
 CREATE OR REPLACE FUNCTION ledger.list_tasks(task_kinds text[], after_time timestamptz, after_id uuid, max_rows integer)
 RETURNS TABLE (task text, id uuid, deadline timestamptz)
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp
@@ -78,6 +80,15 @@ SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off S
     (SELECT 'respond', c.request, c.due_at FROM ledger.contact c
      WHERE 'respond' = ANY (task_kinds) AND NOT c.mailed AND c.expires_at > now() AND (c.due_at, c.request) > (after_time, after_id)
      ORDER BY c.due_at, c.request LIMIT max_rows)
+    UNION ALL
+    -- Starts from the holds, because the steps of all unapproved requests are parked too.
+    (SELECT 'on-hold', x.id, x.deadline
+     FROM (SELECT unnest(ledger.matching_requests(ARRAY(SELECT unnest(h.hashes) FROM ledger.legal_hold h WHERE h.released_at IS NULL)))
+           UNION
+           SELECT s.request FROM ledger.step s WHERE s.state = 'waiting' AND s.last_failure = 'legal-hold') m (id)
+     CROSS JOIN LATERAL (SELECT r.id, r.deadline, ledger.is_on_hold(r) AS is_held FROM ledger.request r WHERE r.id = m.id OFFSET 0) x
+     WHERE 'on-hold' = ANY (task_kinds) AND ledger.has_legal_holds() AND x.is_held AND (x.deadline, x.id) > (after_time, after_id)
+     ORDER BY x.deadline, x.id LIMIT max_rows)
     UNION ALL
     SELECT * FROM ledger.unsent_letters(task_kinds, after_time, after_id, max_rows)
 $$;

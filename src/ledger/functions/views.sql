@@ -80,7 +80,8 @@ CREATE OR REPLACE FUNCTION ledger.format_open_row(r ledger.request) RETURNS json
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT jsonb_build_object(
         'id', r.id, 'kind', r.kind, 'regimes', to_jsonb(r.regimes), 'channel', r.channel, 'state', r.state, 'held', r.blocked_by_omission,
-        'received_at', r.received_at, 'assignee', r.assignee, 'deadline', r.deadline, 'extended', r.extended_to IS NOT NULL)
+        'received_at', r.received_at, 'assignee', r.assignee, 'deadline', r.deadline, 'extended', r.extended_to IS NOT NULL,
+        'on_legal_hold', ledger.is_on_hold(r))
 $$;
 
 -- Formats a closed request as a list row.
@@ -197,6 +198,15 @@ SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
     WHERE r.assignee = user_name AND (r.deadline, r.id) > (coalesce(after_time, '-infinity'), after_id)
         AND (r.state = ANY (states) AND r.kind = request_kind AND r.deadline < due_before) IS NOT FALSE
     ORDER BY r.deadline, r.id LIMIT max_rows
+$$;
+
+-- Formats staff.assigned_requests as list rows.
+CREATE OR REPLACE FUNCTION desk.list_assigned(
+    states text[], request_kind text, due_before timestamptz, after_time timestamptz, after_id uuid, max_rows integer, user_name text) RETURNS jsonb
+LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
+    SELECT coalesce(jsonb_agg(to_jsonb(a) || (SELECT ledger.format_open_row(r) - 'assignee' FROM ledger.request r WHERE r.id = a.id)
+                              ORDER BY a.deadline, a.id), '[]')
+    FROM staff.assigned_requests(states, request_kind, due_before, after_time, after_id, max_rows, user_name) a
 $$;
 
 -- Returns the requests whose ID ends in these 12 hexadecimal digits, newest first. Lists show this

@@ -117,6 +117,13 @@ const WORK: &[(i32, &[Work])] = &[
             "../migrations/0037_earlier_partial_erasures.deferred.sql"
         ))],
     ),
+    (
+        45,
+        &[Work::Index(
+            "step_awaiting_held_rows",
+            "ledger.step (deadline) WHERE state = 'waiting' AND last_failure = 'legal-hold'",
+        )],
+    ),
 ];
 
 /// Runs the pending work.

@@ -119,3 +119,46 @@ async fn renamed_target_keeps_its_data(fixture: &mut DeskFixture) {
     assert_eq!(ledger.finish_steps("c", Some(true)).await, 1);
     assert_eq!(ledger.state(excepted.id).await, RequestState::Closed);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn held_deletion_and_retained_data_are_tasks() {
+    with_timeout(async {
+        let mut fixture = DeskFixture::new().await;
+        fixture.set_user(team_lead("ada"));
+        let ledger = &fixture.ledger;
+        for decision in ["keep", "resubmitted"] {
+            let mut deletion = canary_submission(PrivacyRequestKind::Deletion);
+            let email = &deletion.identifiers.values("email")[0];
+            let form =
+                format!("basis=other&reference=7&target=a&target=b&identifier.email={email}");
+            let placed = post(&fixture, "/holds/new", &form).await;
+            let hold = placed.headers["location"].to_str().unwrap();
+            let path = format!(
+                "/requests/{}",
+                ledger.submit(&deletion, &fixture.targets()).await
+            );
+            assert_contains(&fixture.get("/?what=on-hold").await, &path);
+            assert_contains(&fixture.get("/open").await, "On legal hold");
+            let exception = format!("{EXCEPTION}&target=b");
+            post(&fixture, &format!("{path}/exceptions"), &exception).await;
+            assert!(!fixture.get("/?what=on-hold").await.text.contains(&path));
+            assert_eq!(post(&fixture, hold, "decision=keep").await.status, 409);
+
+            post(&fixture, hold, "release=on").await;
+            assert_contains(&fixture.get("/").await, hold);
+            assert!(!fixture.get(hold).await.text.contains(CANARY));
+            assert_contains(&post(&fixture, hold, "reveal=on").await, CANARY);
+            assert_eq!(ledger.finish_steps("a", Some(true)).await, 0);
+            let form = format!("decision={decision}");
+            if decision == "resubmitted" {
+                assert_eq!(post(&fixture, hold, &form).await.status, 409);
+                deletion.id = uuid::Uuid::now_v7();
+                ledger.submit(&deletion, &fixture.targets()).await;
+            }
+            assert_eq!(post(&fixture, hold, &form).await.status, 303);
+            assert!(!fixture.get("/").await.text.contains(hold));
+            assert_eq!(post(&fixture, hold, "reveal=on").await.status, 409);
+        }
+    })
+    .await;
+}

@@ -37,7 +37,7 @@ async fn holds_suspend_and_exceptions_waive_erasures() {
         let gateway = fixture.start_gateway(&[]).await;
         let mut ben = gateway.client("ben-token");
         assert_eq!(ben.get("/v1/holds").await.status, 403);
-        for path in ["/v1/holds", "/v1/holds/1/release", "/v1/holds/1/review", "/v1/requests/1/exceptions"] {
+        for path in ["/v1/holds", "/v1/holds/1/release", "/v1/holds/1/review", "/v1/holds/1/decide", "/v1/requests/1/exceptions"] {
             assert_eq!(ben.post(path, &json!({})).await.status, 403, "{path}");
         }
 
@@ -297,6 +297,16 @@ impl Scenario {
             .query("SELECT FROM ledger.suppression", &[])
             .await;
         assert_eq!(suppressed.unwrap().len(), 2);
+
+        // The first hold stays active for `hold_outlives_its_keys`.
+        let hold = self.post("/v1/holds", &hold_body("3")).await;
+        self.release(&hold).await;
+        let path = format!("/v1/holds/{}", hold.id());
+        assert_eq!(self.lead.get(&path).await.body["awaitsDecision"], true);
+        let decided = self
+            .post(&format!("{path}/decide"), &json!({"decision": "keep"}))
+            .await;
+        assert_eq!(decided.body["awaitsDecision"], false);
     }
 
     async fn new_target_waits_for_review_of_exception(&mut self, targets: &[Target]) {
