@@ -274,6 +274,7 @@ pub fn task_label(task: TaskKind) -> &'static str {
         TaskKind::Acknowledge => "Acknowledge",
         TaskKind::Respond => "Send response",
         TaskKind::OnHold => "Held deletion",
+        TaskKind::Manual => "Manual task",
     }
 }
 
@@ -316,7 +317,7 @@ pub fn task_instructions(task: TaskKind, view: &RequestView, targets: &[String])
             "Send the data subject an acknowledgment of the request, then mark the letter as sent.".to_owned()
         }
         // The page has a section of its own for this work.
-        TaskKind::OnHold => String::new(),
+        TaskKind::OnHold | TaskKind::Manual => String::new(),
         TaskKind::Respond => {
             "Send the data subject the final response, then mark the letter as sent. Marking it as sent deletes the contact \
              address.".to_owned()
@@ -372,6 +373,9 @@ pub fn task_summary(entry: &RequestRow) -> String {
             "The contact address expires before the response deadline".to_owned()
         }
         Some(TaskKind::Respond) => "The request is closed".to_owned(),
+        Some(TaskKind::Manual) => {
+            format!("Carry out the request in {}", join_names(&entry.targets))
+        }
         Some(TaskKind::OnHold) => {
             "If the legal hold will outlast the deadline, record an exception".to_owned()
         }

@@ -124,10 +124,12 @@ pub enum TaskKind {
     Respond,
     /// Record an exception or extend the deadline, unless the legal hold ends in time.
     OnHold,
+    /// Carry out the request at manual targets.
+    Manual,
 }
 
 impl TaskKind {
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::Approve,
         Self::ReviewNoMatch,
         Self::ExecuteManually,
@@ -136,6 +138,7 @@ impl TaskKind {
         Self::Acknowledge,
         Self::Respond,
         Self::OnHold,
+        Self::Manual,
     ];
 }
 
@@ -177,7 +180,7 @@ pub struct RequestRow {
     /// The purposes of an opt-out. Set only in the list of a manual target's tasks.
     #[serde(default)]
     pub purposes: Vec<String>,
-    /// Targets that need another identifier.
+    /// Targets that need another identifier, or that have a manual task.
     #[serde(default)]
     pub targets: Vec<String>,
     /// When the export expires.

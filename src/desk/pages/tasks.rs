@@ -51,6 +51,7 @@ impl TaskRow {
         let (row_prefix, due) = match entry.task {
             Some(TaskKind::Acknowledge) => ("a", context.acknowledgment_due_date(due_at, now)),
             Some(TaskKind::OnHold) => ("h", context.due_date(due_at, now)),
+            Some(TaskKind::Manual) => ("m", context.due_date(due_at, now)),
             _ => ("r", context.due_date(due_at, now)),
         };
         Self {

@@ -96,7 +96,7 @@ $$;
 -- For version 36, which rejects counts of unknown task kinds. Replaced by desk.task_page.
 CREATE OR REPLACE FUNCTION desk.tasks(task_kinds text[], after_time timestamptz, after_id uuid, max_rows integer, max_count integer) RETURNS jsonb
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
-    SELECT desk.task_page(task_kinds, after_time, after_id, max_rows, max_count) #- '{counts,on-hold}'
+    SELECT desk.task_page(task_kinds, after_time, after_id, max_rows, max_count) #- '{counts,on-hold}' #- '{counts,manual}'
 $$;
 
 -- The same for version 22.

@@ -13,7 +13,10 @@ SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off S
                 'work', d.task, 'work_due', d.deadline, 'fetch_by', r.fetch_by,
                 'targets', CASE d.task WHEN 'file-again' THEN (
                     SELECT jsonb_agg(DISTINCT l.target) FROM ledger.step s JOIN ledger.queue l ON l.id = s.queue
-                    WHERE s.request = d.id AND s.last_failure = 'identifier' AND s.state <> 'done' AND NOT s.settling) END))
+                    WHERE s.request = d.id AND s.last_failure = 'identifier' AND s.state <> 'done' AND NOT s.settling)
+                    WHEN 'manual' THEN (
+                    SELECT jsonb_agg(DISTINCT l.target) FROM ledger.step s JOIN ledger.task_queues() l ON l.id = s.queue
+                    WHERE s.request = d.id AND s.state = 'ready') END))
                 ORDER BY d.deadline, d.id)
             FROM (SELECT x.* FROM ledger.list_tasks(task_kinds, after_time, after_id, max_rows) x ORDER BY x.deadline, x.id LIMIT max_rows) d
             CROSS JOIN LATERAL (
@@ -23,7 +26,7 @@ SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off S
         'counts', (
             SELECT jsonb_object_agg(w.task, (
                 SELECT least(count(*), max_count) FROM ledger.list_tasks(ARRAY[w.task], '-infinity', '00000000-0000-0000-0000-000000000000', max_count)))
-            FROM unnest(ARRAY['approve', 'nobody-found', 'carry-out', 'hand-over', 'file-again', 'acknowledge', 'respond', 'on-hold']) w (task)),
+            FROM unnest(ARRAY['approve', 'nobody-found', 'carry-out', 'hand-over', 'file-again', 'acknowledge', 'respond', 'on-hold', 'manual']) w (task)),
         'due_holds', ledger.count_due_holds(),
         'undecided_holds', ARRAY(SELECT h.id FROM ledger.legal_hold h WHERE h.awaits_decision ORDER BY h.released_at LIMIT max_rows),
         'manual_tasks', ledger.count_tasks(max_count),
@@ -39,6 +42,7 @@ $$;
 --   `acknowledge`   send the acknowledgment that a law requires; `deadline` is the acknowledgment's
 --   `respond`       send the final response to a closed request
 --   `on-hold`       record an exception or extend the deadline, unless the legal hold ends in time
+--   `manual`        carry out the request at manual targets
 CREATE OR REPLACE FUNCTION ledger.list_tasks(task_kinds text[], after_time timestamptz, after_id uuid, max_rows integer)
 RETURNS TABLE (task text, id uuid, deadline timestamptz)
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp
@@ -89,6 +93,12 @@ SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off S
      CROSS JOIN LATERAL (SELECT r.id, r.deadline, ledger.is_on_hold(r) AS is_held FROM ledger.request r WHERE r.id = m.id OFFSET 0) x
      WHERE 'on-hold' = ANY (task_kinds) AND ledger.has_legal_holds() AND x.is_held AND (x.deadline, x.id) > (after_time, after_id)
      ORDER BY x.deadline, x.id LIMIT max_rows)
+    UNION ALL
+    (SELECT DISTINCT 'manual', x.request, x.deadline FROM ledger.task_queues() q CROSS JOIN LATERAL (
+         SELECT s.deadline, s.request FROM ledger.step s
+         WHERE s.queue = q.id AND s.state = 'ready' AND (s.deadline, s.request) > (after_time, after_id)
+         ORDER BY s.deadline, s.request LIMIT max_rows) x
+     WHERE 'manual' = ANY (task_kinds) ORDER BY x.deadline, x.request LIMIT max_rows)
     UNION ALL
     SELECT * FROM ledger.unsent_letters(task_kinds, after_time, after_id, max_rows)
 $$;

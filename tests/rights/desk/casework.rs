@@ -71,6 +71,12 @@ async fn tasks_are_completed_in_bulk(fixture: &DeskFixture) {
     let first = submit(fixture, PrivacyRequestKind::Deletion).await;
     let second = submit(fixture, PrivacyRequestKind::Deletion).await;
     assert_contains(&fixture.get("/").await, "2 requests to carry out in vendor");
+    for path in ["/", "/?what=manual"] {
+        let tasks = fixture.get(path).await;
+        assert_contains(&tasks, &format!("/requests/{first}"));
+        assert_contains(&tasks, "Carry out the request in vendor");
+        assert_contains(&tasks, "Manual task <b>2</b>");
+    }
     let list = fixture.get(TASKS).await;
     assert_contains(&list, "Admin &gt; Users");
     assert!(!list.text.contains(CANARY));
