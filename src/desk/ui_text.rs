@@ -59,6 +59,13 @@ pub fn kind_label(kind: PrivacyRequestKind) -> &'static str {
     }
 }
 
+/// Returns the type of a request in a list.
+#[must_use]
+pub fn row_kind_label(entry: &RequestRow) -> String {
+    let prefix = if entry.is_appeal { "Appeal: " } else { "" };
+    format!("{prefix}{}", kind_label(entry.kind))
+}
+
 #[must_use]
 pub fn request_heading(kind: PrivacyRequestKind) -> &'static str {
     match kind {

@@ -158,6 +158,8 @@ pub struct RequestRow {
     pub held: bool,
     #[serde(default)]
     pub on_legal_hold: bool,
+    #[serde(default)]
+    pub is_appeal: bool,
     /// The time of receipt, from which the deadlines are computed.
     pub received_at: Timestamp,
     /// The legal deadline, including any extension.

@@ -125,7 +125,7 @@ fn parse_filter_value<T: DeserializeOwned>(value: &str) -> Result<Option<T>, Err
 pub(super) struct ListRow {
     pub(super) id: Uuid,
     pub(super) short_reference: String,
-    pub(super) kind: &'static str,
+    pub(super) kind: String,
     pub(super) due: DueDate,
     pub(super) closed: Option<ClosedAt>,
     pub(super) status: ui_text::Badge,
@@ -145,7 +145,7 @@ impl ListRow {
         Self {
             id: entry.id,
             short_reference: short_reference(entry.id),
-            kind: ui_text::kind_label(entry.kind),
+            kind: ui_text::row_kind_label(entry),
             due: context.due_date(entry.deadline, now),
             closed: entry.closed_at.map(|at| ClosedAt {
                 at,

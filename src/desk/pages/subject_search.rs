@@ -37,7 +37,7 @@ pub(super) struct SearchResultRow {
     pub(super) id: Uuid,
     pub(super) short_reference: String,
     pub(super) received: String,
-    pub(super) kind: &'static str,
+    pub(super) kind: String,
     pub(super) status: ui_text::Badge,
 }
 
@@ -47,7 +47,7 @@ impl From<&RequestRow> for SearchResultRow {
             id: entry.id,
             short_reference: short_reference(entry.id),
             received: format_date(deadline_context(entry).receipt_date()),
-            kind: ui_text::kind_label(entry.kind),
+            kind: ui_text::row_kind_label(entry),
             status: ui_text::status_badge(entry.state, entry.disposition()),
         }
     }

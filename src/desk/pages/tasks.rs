@@ -39,7 +39,7 @@ struct TaskRow {
     row_prefix: &'static str,
     short_reference: String,
     due: DueDate,
-    kind: &'static str,
+    kind: String,
     task: &'static str,
     summary: String,
 }
@@ -59,8 +59,11 @@ impl TaskRow {
             row_prefix,
             short_reference: short_reference(entry.id),
             due,
-            kind: ui_text::kind_label(entry.kind),
-            task: entry.task.map_or("", ui_text::task_label),
+            kind: ui_text::row_kind_label(entry),
+            task: match entry.task {
+                Some(TaskKind::Approve) if entry.is_appeal => "Decide appeal",
+                task => task.map_or("", ui_text::task_label),
+            },
             summary: ui_text::task_summary(entry),
         }
     }

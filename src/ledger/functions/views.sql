@@ -81,7 +81,7 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT jsonb_build_object(
         'id', r.id, 'kind', r.kind, 'regimes', to_jsonb(r.regimes), 'channel', r.channel, 'state', r.state, 'held', r.blocked_by_omission,
         'received_at', r.received_at, 'assignee', r.assignee, 'deadline', r.deadline, 'extended', r.extended_to IS NOT NULL,
-        'on_legal_hold', ledger.is_on_hold(r))
+        'on_legal_hold', ledger.is_on_hold(r), 'is_appeal', EXISTS (SELECT FROM ledger.appeal a WHERE a.request = r.id))
 $$;
 
 -- Formats a closed request as a list row.
@@ -90,6 +90,7 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT jsonb_strip_nulls(jsonb_build_object(
         'id', c.id, 'kind', c.kind, 'regimes', to_jsonb(c.regimes), 'channel', c.channel, 'state', c.state,
         'received_at', c.received_at, 'deadline', coalesce(c.extended_to, c.answer_by), 'extended', c.extended_to IS NOT NULL,
+        'is_appeal', EXISTS (SELECT FROM ledger.appeal a WHERE a.request = c.id),
         'closed_at', c.closed_at, 'outcome', c.decision ->> 'outcome', 'outcome_inputs', ledger.outcome_inputs(c)))
 $$;
 

@@ -63,6 +63,9 @@ async fn appeal_is_decided_by_another_user_and_counted_separately() {
         let page = fixture.get(&format!("/requests/{original}")).await;
         assert_shows(&page, &path);
         assert_shows(&page, "You recorded an appeal");
+        assert_shows(&fixture.get("/").await, "Decide appeal");
+        assert_shows(&fixture.get("/open").await, "Appeal: Correction");
+        assert!(!fixture.get("/ended").await.text.contains("Appeal: "));
         assert_shows(&fixture.get(&path).await, "/approve");
 
         fixture.set_user(team_lead("ada"));
@@ -73,6 +76,7 @@ async fn appeal_is_decided_by_another_user_and_counted_separately() {
 
         fixture.set_user(team_lead("ben"));
         deny(&fixture, &appeal).await;
+        assert_shows(&fixture.get("/ended").await, "Appeal: Correction");
         let letter = fixture.get(&format!("{path}/letters")).await;
         assert_shows(&letter, "We have denied your appeal because");
         assert_shows(&letter, "complaint");
