@@ -5,7 +5,7 @@ use domicile::requests::model::{PrivacyRequestKind, Submission};
 use uuid::Uuid;
 
 use super::canary_submission;
-use super::fixture::{CANARY, DeskFixture, read_only_user};
+use super::fixture::{CANARY, DeskFixture, desk_with_second_identifier, read_only_user, team_lead};
 use crate::with_timeout;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -89,6 +89,31 @@ async fn short_reference_finds_open_and_closed_requests() {
             .await;
         assert_eq!(denied.headers["location"], "/requests/unknown");
         assert_eq!(fixture.get(&results).await.status, 403);
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn search_without_a_match_points_to_the_identifier_type() {
+    with_timeout(async {
+        let mut fixture = DeskFixture::new().await;
+        fixture.set_desk(desk_with_second_identifier(
+            &fixture.ledger,
+            team_lead("ada"),
+        ));
+        let submission = canary_submission(PrivacyRequestKind::Access);
+        let id = fixture.ledger.submit(&submission, &fixture.targets()).await;
+        let email = &submission.identifiers.values("email")[0];
+        let form = fixture.get("/find").await;
+        for (name, is_found) in [("customerId", false), ("email", true)] {
+            let fields = format!("identifier={name}&value={email}");
+            let response = fixture.submit_form(&form, "/find", &fields).await;
+            let page = fixture
+                .get(response.headers["location"].to_str().unwrap())
+                .await;
+            assert_eq!(page.text.contains(&id.to_string()), is_found);
+            assert_eq!(page.text.contains("Only the identifier type"), !is_found);
+        }
     })
     .await;
 }
