@@ -43,7 +43,7 @@ use uuid::Uuid;
 
 use self::duplicates::find_open_duplicate;
 use self::form::{FieldError, IDENTIFIER_FIELD_PREFIX, SubmissionForm};
-use super::form_values::to_wire_name;
+use super::form_values::{from_wire_name, to_wire_name};
 use super::notice::Notice;
 use super::request::load_request;
 use super::subject_data::load_keyring;
@@ -61,6 +61,9 @@ use crate::user::User;
 const MAX_READ_ATTEMPTS: usize = 10;
 const READ_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
+const THIRD_USER_WARNING: &str = "If you record this appeal, a third person must approve it: neither you nor the user who decided \
+    the original request can. If your team has only two approvers, ask that user to record the appeal.";
+
 /// The form field for one identifier.
 struct IdentifierField {
     /// The HTML field name.
@@ -75,7 +78,7 @@ struct IdentifierField {
 #[derive(Template)]
 #[template(path = "file.html")]
 struct SubmitPage<'a> {
-    /// The reason why the previous submission failed.
+    /// A warning, or the reason why the previous submission failed.
     alert: Option<String>,
     errors: &'a [FieldError],
     idempotency_key: &'a str,
@@ -127,9 +130,13 @@ pub(super) async fn page(
     let mut form = SubmissionForm::new(new_idempotency_key());
     let Query(params) = params.unwrap_or_default();
     form.appeal_of = params.appeal;
+    let mut warning = None;
     if let Some(original_id) = params.appeal {
         match load_request(&desk, &user, &original_id.to_string(), Timestamp::now()).await {
-            Ok((original, _)) => form.prefill_from(&original.view),
+            Ok((original, _)) => {
+                form.prefill_from(&original.view);
+                warning = needs_third_user(&desk, &user, &original).then_some(THIRD_USER_WARNING);
+            }
             Err(rejection) => return *rejection,
         }
     } else if let Some(original_id) = params.replaces.filter(|_| user.permissions.get) {
@@ -142,7 +149,23 @@ pub(super) async fn page(
             Err(e) => return ledger_unavailable(&e),
         }
     }
-    render_form(&desk, &user, &headers, &form, None, &[])
+    render_form(&desk, &user, &headers, &form, warning, &[])
+}
+
+/// Returns whether recording an appeal would exclude one more approver than `ledger.record_appeal` does.
+fn needs_third_user(desk: &Desk, user: &User, original: &RequestDetails) -> bool {
+    let view = &original.view;
+    let exceptions = original
+        .history
+        .iter()
+        .filter(|event| event.action == "except");
+    let mut deciders = Vec::from_iter(exceptions.filter_map(|event| event.by.as_ref()));
+    deciders.extend(view.decision.iter().map(|decision| &decision.by));
+    let laws = Vec::from_iter(view.regimes.iter().filter_map(|law| from_wire_name(law)));
+    user.permissions.approve
+        && desk.requires_two_person_approval(view.kind, &laws)
+        && !deciders.is_empty()
+        && !deciders.contains(&&audit_events::actor_id(&user.name))
 }
 
 /// Returns an error page if the user may not submit requests or the workflow is being deleted.

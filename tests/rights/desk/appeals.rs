@@ -1,6 +1,13 @@
 //! Tests how the desk records, decides and reports an appeal.
 
-use super::fixture::{CANARY, DeskFixture, PageResponse, auditor, team_lead};
+use std::sync::Arc;
+
+use domicile::requests::model::PrivacyRequestKind;
+
+use super::canary_submission;
+use super::fixture::{
+    CANARY, DeskFixture, PageResponse, auditor, desk_with_second_identifier, team_lead,
+};
 use crate::with_timeout;
 
 #[track_caller]
@@ -90,6 +97,32 @@ async fn appeal_is_decided_by_another_user_and_counted_separately() {
         for metrics in [while_open, fixture.get("/figures.csv").await] {
             assert_shows(&metrics, "Appeals,received,0,0,1,");
             assert!(!metrics.text.contains("received,0,0,2"), "{}", metrics.text);
+        }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn form_warns_if_the_appeal_would_need_a_third_user() {
+    with_timeout(async {
+        let mut fixture = DeskFixture::new().await;
+        fixture.set_user(team_lead("ada"));
+        let deletion = canary_submission(PrivacyRequestKind::Deletion);
+        let id = fixture.ledger.submit(&deletion, &fixture.targets()).await;
+        deny(&fixture, &id.to_string()).await;
+        for (name, kind, warns) in [
+            ("ben", "deletion", true),
+            ("ada", "deletion", false),
+            ("ben", "access", false),
+        ] {
+            let desk = desk_with_second_identifier(&fixture.ledger, team_lead(name));
+            let kinds = [serde_json::from_value(kind.into()).unwrap()];
+            let desk = Arc::into_inner(desk)
+                .unwrap()
+                .with_two_person_approval(&kinds);
+            fixture.set_desk(Arc::new(desk));
+            let form = fixture.get(&format!("/file?appeal={id}")).await;
+            assert_eq!(form.text.contains("a third person"), warns, "{name} {kind}");
         }
     })
     .await;
