@@ -1,5 +1,6 @@
 //! Describes the emails of a request that are queued or have failed. The audit log shows the others.
 
+use domicile_requests::actions::Letter;
 use domicile_requests::notices::{NoticeState, NoticeView};
 use domicile_requests::view::RequestView;
 
@@ -8,6 +9,24 @@ pub fn describe_unsent(view: &RequestView) -> Vec<String> {
     view.notices
         .iter()
         .filter_map(|notice| describe(notice, view))
+        .collect()
+}
+
+/// Returns the name and title of each email that the relay has accepted, and that can therefore bounce.
+pub fn list_accepted(view: &RequestView) -> Vec<(String, &'static str)> {
+    let accepted = view
+        .notices
+        .iter()
+        .filter(|notice| notice.state == NoticeState::Accepted);
+    accepted
+        .map(|notice| {
+            let letter = match &*notice.letter {
+                "receipt" => Letter::Receipt,
+                "extension" => Letter::Extension,
+                _ => Letter::Answer,
+            };
+            (notice.letter.clone(), letter.title())
+        })
         .collect()
 }
 

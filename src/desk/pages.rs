@@ -15,7 +15,7 @@
 //! - `manual_tasks`: the tasks of a system without an API; `task_upload`: their export files
 //! - `legal_holds`: suspended erasures; `exceptions`: the denial of a deletion at some targets
 //! - `letters`: letters to the data subject
-//! - `submit`: the new-request form; `import`: spreadsheet import
+//! - `submit`: the new-request form; `import`: spreadsheet import; `opt_ins`: renewed consent
 //! - `subject_data`: a data subject's identifiers and export
 //! - `compliance_metrics`, `register`: yearly reports
 //! - `audit_log`: the audit log
@@ -46,6 +46,7 @@ mod letters;
 mod lists;
 mod lookup_limits;
 mod manual_tasks;
+mod opt_ins;
 mod overview;
 mod reference;
 mod refusals;
@@ -163,6 +164,8 @@ pub fn router(desk: Arc<Desk>) -> Router {
             "/holds/{id}",
             get(legal_holds::hold_page).post(legal_holds::update),
         )
+        .route("/opt-in", get(opt_ins::page).post(opt_ins::record))
+        .route("/opt-in/recorded", get(opt_ins::confirmation))
         .route("/overview", get(overview::page))
         .route("/file", get(submit::page).post(submit::submit_request))
         .route("/filed/{id}", get(submit::receipt_page))

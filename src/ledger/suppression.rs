@@ -38,7 +38,7 @@ const LOOKUP_QUERY: Query = Query {
     timeout: Duration::from_secs(2),
 };
 const OPT_IN_QUERY: Query = Query {
-    sql: "SELECT to_jsonb(gateway.record_consent($1, $6, $7, $2, $3, $4)) WHERE shared.require_pinned_keys(ARRAY[$5])",
+    sql: "SELECT to_jsonb(staff.record_consent($1, $6, $7, $2, $3, $4)) WHERE shared.require_pinned_keys(ARRAY[$5])",
     types: &[
         Type::BYTEA_ARRAY,
         Type::TEXT_ARRAY,
@@ -219,7 +219,7 @@ fn hash_spellings(keyring: &Keyring, key: &LookupKey) -> Vec<Vec<u8>> {
         .collect()
 }
 
-/// Returns the parameter `given` of `gateway.record_consent`.
+/// Returns the parameter `given` of `staff.record_consent`.
 fn describe_identifiers(keyring: &Keyring, keys: &[LookupKey]) -> Value {
     let (scheme, mut hashes) = (keyring.scheme(), BTreeMap::<&str, Vec<String>>::new());
     for (name, value) in keys.iter().flat_map(Identifiers::iter) {

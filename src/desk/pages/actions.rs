@@ -52,7 +52,7 @@ pub(super) struct ActionForm {
     outcome: Option<String>,
     /// Present if Domicile should email the extension notice.
     email: Option<String>,
-    /// The letter to mark as sent.
+    /// The letter to mark as sent or bounced.
     letter: Option<String>,
     /// The language in which the page showed it.
     language: Option<String>,
@@ -68,7 +68,7 @@ pub(super) struct ActionForm {
 fn required_verb(action_name: &str, permissions: Permissions) -> Option<(&'static str, bool)> {
     match action_name {
         "approve" | "refuse" => Some(("approve", permissions.approve)),
-        "withdraw" | "extend" | "retry" | "close" | "supersede" | "letter" => {
+        "withdraw" | "extend" | "retry" | "close" | "supersede" | "letter" | "bounce" => {
             Some(("update", permissions.update))
         }
         "hand-over" => Some(("fetch", permissions.fetch)),
@@ -208,6 +208,13 @@ fn parse_action(action_name: &str, form: &ActionForm) -> Result<RequestAction, I
                 ))?,
             }
         }
+        "bounce" => RequestAction::Bounce {
+            letter: form
+                .letter
+                .as_deref()
+                .and_then(from_wire_name)
+                .ok_or(InvalidFormError("Select the email that bounced."))?,
+        },
         "close" => {
             let outcome = non_empty(&form.outcome);
             let is_valid = outcome

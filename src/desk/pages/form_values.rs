@@ -4,6 +4,7 @@
 use domicile_ledger::Cursor;
 use domicile_ledger::actions::RequestVersion;
 use domicile_ledger::desk::{RequestDetails, TaskKind};
+use domicile_requests::model::Identifiers;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -42,6 +43,17 @@ pub(super) fn field_values<'a>(fields: &'a [(String, String)], name: &str) -> Ve
         .map(str::trim)
         .filter(|line| !line.is_empty())
         .collect()
+}
+
+/// Returns the values of the fields `identifier.NAME`.
+pub(super) fn identifier_values(fields: &[(String, String)], names: &[String]) -> Identifiers {
+    let mut identifiers = Identifiers::default();
+    for name in names {
+        for value in field_values(fields, &format!("identifier.{name}")) {
+            identifiers.add(name, value);
+        }
+    }
+    identifiers
 }
 
 /// Returns the name under which serde serializes a unit variant.

@@ -18,7 +18,7 @@ use serde_json::json;
 use uuid::Uuid;
 
 use super::casework::{error_page, open_session};
-use super::form_values::field_values;
+use super::form_values::{field_values, identifier_values};
 use super::notice::Notice;
 use super::{Freshness, Page, Tab, UserExtension, forbidden, redirect};
 use crate::state::Desk;
@@ -139,12 +139,7 @@ pub(super) async fn place(
     Form(fields): Form<Vec<(String, String)>>,
 ) -> Response {
     let field = |name| field_values(&fields, name).first().copied();
-    let mut identifiers = Identifiers::default();
-    for name in &desk.workflow.identifiers {
-        for value in field_values(&fields, &format!("identifier.{name}")) {
-            identifiers.add(name, value);
-        }
-    }
+    let identifiers = identifier_values(&fields, &desk.workflow.identifiers);
     let body = json!({
         "identifiers": identifiers, "basis": field("basis"), "reference": field("reference"), "reviewBy": field("reviewBy"),
         "targets": field_values(&fields, "target"), "incomplete": field("incomplete").is_some(),

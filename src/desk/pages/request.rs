@@ -101,6 +101,8 @@ struct RequestPage {
     /// Whether Domicile emails the request's letters.
     is_mailed: bool,
     unsent_emails: Vec<String>,
+    /// The emails for which the user can record a bounce.
+    accepted_emails: Vec<(String, &'static str)>,
     export_expires: Option<DisplayTime>,
     closed_at: Option<DisplayTime>,
     /// Whether the request was closed after its deadline.
@@ -364,6 +366,11 @@ fn build_page(
         },
         is_mailed: !view.notices.is_empty(),
         unsent_emails: email_status::describe_unsent(&view),
+        accepted_emails: if user.permissions.update {
+            email_status::list_accepted(&view)
+        } else {
+            Vec::new()
+        },
         heading: ui_text::request_heading(view.kind),
         appeal: view.appeal.clone(),
         can_appeal: user.permissions.create && view.is_appealable(),

@@ -241,7 +241,7 @@ $$;
 
 CREATE OR REPLACE FUNCTION gateway.opt_in(lookup_keys bytea[], lifted text[], consented_at timestamptz, actor text) RETURNS text
 LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
-    SELECT gateway.record_consent(lookup_keys, NULL, NULL, lifted, consented_at, actor)
+    SELECT staff.record_consent(lookup_keys, NULL, NULL, lifted, consented_at, actor)
 $$;
 
 -- For workers of version 36. They would misread the candidates that later workers

@@ -158,7 +158,7 @@ $$;
 --
 -- `given` has an object for each of the caller's identifiers, with its `names`, the search `hashes` of
 -- its values, and whether it is `auxiliary`.
-CREATE OR REPLACE FUNCTION gateway.record_consent(
+CREATE OR REPLACE FUNCTION staff.record_consent(
     lookup_keys bytea[], overridden_by text[], given jsonb, lifted text[], consented_at timestamptz, actor text) RETURNS text
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
 DECLARE

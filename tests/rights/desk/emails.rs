@@ -213,3 +213,24 @@ async fn sent_letters_keep_their_text_and_language() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn staff_record_a_bounce() {
+    with_timeout(async {
+        let mut fixture = DeskFixture::new().await;
+        fixture.set_user(team_lead("ada"));
+        let mut submission = canary_submission(PrivacyRequestKind::Deletion);
+        submission.options.recipient = Recipient::parse("agent@agency.test");
+        let id = fixture.ledger.submit(&submission, &fixture.targets()).await;
+        let path = format!("/requests/{id}");
+        assert!(!fixture.get(&path).await.text.contains("Record a bounce"));
+        finish_letter(&fixture.ledger, NoticeState::Accepted).await;
+        let page = fixture.get(&path).await;
+        fixture
+            .submit_form(&page, &format!("{path}/bounce"), "letter=receipt")
+            .await;
+        assert!(fixture.get(&path).await.text.contains("was not delivered"));
+        assert!(fixture.get("/").await.text.contains(&path));
+    })
+    .await;
+}

@@ -1,6 +1,9 @@
 //! Tests the purposes of opt-outs in the desk's form, letters and compliance metrics.
 
+use domicile::ledger::legal_holds::today;
+
 use super::appeals::{assert_shows, submitted_id};
+use super::casework::post;
 use super::fixture::{CANARY, DeskFixture, team_lead};
 use crate::with_timeout;
 
@@ -57,6 +60,39 @@ async fn request_to_limit_has_its_own_wording_and_metrics() {
             [(false, "0,0,0,3"), (true, "0,0,0,2")],
             "{metrics}"
         );
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn staff_record_an_opt_in() {
+    with_timeout(async {
+        let mut fixture = DeskFixture::new().await;
+        assert_eq!(post(&fixture, "/opt-in", "").await.status, 403);
+        fixture.set_user(team_lead("ada"));
+        let email = format!("email={CANARY}%40mail.example");
+        let fields = format!("kind=opt-out&channel=operator&purposes=sale&who.{email}");
+        let form = fixture.get("/file").await;
+        let id = submitted_id(&fixture.submit_form(&form, "/file", &fields).await);
+        let path = format!("/requests/{id}");
+        let superuser = &fixture.ledger.superuser;
+        let backdate = "UPDATE ledger.suppression SET since = since - interval '3 days'";
+        let form = fixture.get("/opt-in").await;
+        let opt_in = async |date: &str| {
+            let fields = format!("identifier.{email}&purpose=sale&date={date}");
+            fixture.submit_form(&form, "/opt-in", &fields).await
+        };
+        let page = fixture.get(&path).await;
+        fixture
+            .submit_form(&page, &format!("{path}/close"), "")
+            .await;
+        superuser.batch_execute(backdate).await.unwrap();
+        let suppressed = "SELECT FROM ledger.suppression WHERE 'sale' = ANY (purposes)";
+        assert_eq!(opt_in("2999-01-01").await.status, 400);
+        assert_shows(&opt_in("2020-01-01").await, "a new consent is required");
+        assert_ne!(superuser.execute(suppressed, &[]).await.unwrap(), 0);
+        assert_eq!(opt_in(&today().to_string()).await.status, 303);
+        assert_eq!(superuser.execute(suppressed, &[]).await.unwrap(), 0);
     })
     .await;
 }
