@@ -84,6 +84,7 @@ pub fn describe_action(event: &AuditEvent) -> String {
         "permit" => "reset the lookup limit of another user",
         "fetch" => "downloaded the export",
         "look" if event.details.get("found").is_some() => "searched for a data subject",
+        "look" if event.details.get("notes").is_some() => "viewed the notes of a denied request",
         "look" if detail("hold").is_some() => "viewed the data subject of a legal hold",
         "look" => "viewed the identifiers of the data subject",
         "retire" => "closed the pending work for a removed system",

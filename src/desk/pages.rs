@@ -154,6 +154,10 @@ pub fn router(desk: Arc<Desk>) -> Router {
         .route("/tasks/{target}/files/{id}", post(task_upload::upload))
         .route("/requests/{id}/accounts", post(accounts::select))
         .route("/requests/{id}/casework", post(casework::update))
+        .route(
+            "/requests/{id}/notes",
+            get(actions::redirect_to_tasks).post(casework::show_notes),
+        )
         .route("/requests/{id}/exceptions", post(exceptions::record))
         .route("/holds", get(legal_holds::list_page))
         .route(

@@ -78,8 +78,8 @@ impl CaseFile {
 }
 
 impl Casework {
-    /// Logs the access to each request, and then returns its data. Omits closed requests, and those
-    /// that exceed the user's hourly limit. Fails if the user had already reached the limit.
+    /// Logs the access to each request, and then returns its data. Omits closed requests without kept
+    /// notes, and those that exceed the user's hourly limit. Fails if the user had already reached the limit.
     pub async fn read_case_files(
         &self,
         ids: &[Uuid],

@@ -275,6 +275,12 @@ pub struct RequestDetails {
     /// Whether the request is a correction for which staff can enter values.
     #[serde(default)]
     pub accepts_correction: bool,
+    /// Whether the request was denied, and its notes are still kept.
+    #[serde(default)]
+    pub has_denial_notes: bool,
+    /// The same for the original of an appeal.
+    #[serde(default)]
+    pub original_has_notes: bool,
     /// The ID of the last audit entry that changed the request, or 0 if there is none.
     last_entry: i64,
 }

@@ -1,5 +1,6 @@
 //! The internal notes that staff keep on an open privacy request. A note may contain any personal
-//! data, so it is encrypted with the request's key, and deleted when the request closes.
+//! data, so it is encrypted with the request's key, and deleted when the request closes. A denied
+//! request keeps its notes for an appeal (`functions/closed_cases.sql`).
 
 use std::time::Duration;
 

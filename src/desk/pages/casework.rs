@@ -19,6 +19,7 @@ use super::notice::Notice;
 use super::subject_data::load_keyring;
 use super::{UserExtension, forbidden, lookup_limits, redirect, request_not_found};
 use crate::audit_events::{actor_id, display_name};
+use crate::dates::format_timestamp;
 use crate::state::Desk;
 use crate::ui_text::capitalize;
 use crate::user::User;
@@ -29,6 +30,8 @@ pub(super) struct CaseworkForms {
     pub(super) user_name: String,
     pub(super) assignee: Option<String>,
     pub(super) note_count: u32,
+    /// The denied requests whose notes the user can read here, each with its button's label.
+    pub(super) denial_notes: Vec<(Uuid, &'static str)>,
     pub(super) accepts_correction: bool,
     /// Whether a target has yet to receive the corrected values.
     pub(super) awaits_values: bool,
@@ -51,7 +54,20 @@ impl CaseworkForms {
         });
         let work = || view.steps.iter().filter(|step| !step.is_resolution());
         let is_sent = work().next().is_some() && work().all(|step| step.outcome.is_some());
+        let own = details
+            .has_denial_notes
+            .then_some((view.id, "Show notes on the denial"));
+        let original = view
+            .appeal
+            .original
+            .filter(|_| details.original_has_notes)
+            .map(|id| (id, "Show notes on the original denial"));
         Self {
+            denial_notes: own
+                .into_iter()
+                .chain(original)
+                .filter(|_| user.permissions.identify)
+                .collect(),
             can_update: is_open && user.permissions.update,
             user_name: display_name(&user.name).to_owned(),
             assignee: view.assignee.clone(),
@@ -143,4 +159,38 @@ pub(super) async fn update(
         }
     })
     .await
+}
+
+/// Handles `POST /requests/{id}/notes`. A POST, because the access is written to the audit log.
+pub(super) async fn show_notes(
+    State(desk): State<Arc<Desk>>,
+    Extension(user): UserExtension,
+    Path(id): Path<String>,
+) -> Response {
+    if !user.permissions.identify {
+        return forbidden(&desk, &user, "identify");
+    }
+    let Ok(id) = id.parse::<Uuid>() else {
+        return request_not_found();
+    };
+    let back_url = format!("/requests/{id}");
+    let session = match open_session(&desk, &user, &back_url) {
+        Ok(session) => session,
+        Err(rejection) => return *rejection,
+    };
+    let file = match session.read_case_files(&[id]).await {
+        Ok(mut files) => files.remove(&id),
+        Err(error) => return error_page(&error, &back_url),
+    };
+    let page = Notice::new("Notes").link(back_url, "View the request");
+    let Some(file) = file else {
+        return page
+            .paragraph("The notes are no longer stored.")
+            .respond(StatusCode::GONE);
+    };
+    let notes = file.notes.iter().map(|note| {
+        let (author, time) = (display_name(&note.by), format_timestamp(note.at));
+        format!("{author}, {time}: {}", note.text)
+    });
+    notes.fold(page, Notice::paragraph).respond(StatusCode::OK)
 }

@@ -20,8 +20,8 @@ use domicile_requests::actions::{Refusal, RefusalReason, RequestAction, is_legal
 
 /// Refuse a request.
 ///
-/// Use this when, for example, the data subject's identity cannot be verified. The request finishes, and the key that encrypts its
-/// identifiers is destroyed. You must tell the data subject the reason. A request cannot be refused once it has finished or erasure has
+/// Use this when, for example, the data subject's identity cannot be verified. The request finishes, and its notes are kept for
+/// 180 days. You must tell the data subject the reason. A request cannot be refused once it has finished or erasure has
 /// started. Repeating the call has no further effect. Staff need the RBAC verb `approve`.
 #[utoipa::path(
     post, path = "/v1/requests/{id}/refuse", tag = "requests", operation_id = "refuseRequest",

@@ -185,6 +185,7 @@ BEGIN
                          AND coalesce(s.evidence, ledger.pending_evidence(s, current_timeline, false)) -> 'found' IS DISTINCT FROM 'false')) THEN
         RETURN 'too-late';
     END IF;
+    PERFORM ledger.keep_notes(request_id) WHERE refusal IS NOT NULL;
     -- A withdrawn request has no step outcomes.
     UPDATE ledger.step
     SET state = 'ready', outcome = NULL, until = NULL, section = NULL, evidence = NULL, finished_at = NULL,
@@ -344,6 +345,7 @@ BEGIN
     ELSE
         final_state := 'nobody-found';
     END IF;
+    PERFORM ledger.keep_notes(request_id) WHERE outcome = 'refused';
     PERFORM ledger.close_requests(ARRAY[request_id], final_state);
     PERFORM ledger.lift_suppression(request_id, NULL, NULL) WHERE request_kind = 'opt-out' AND outcome = 'refused';
     UPDATE ledger.closed

@@ -49,3 +49,16 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     UNION ALL
     SELECT k.id, k.epoch, k.wrapped_key, k.spellings FROM ledger.closed_case k WHERE k.id = hold_id AND k.spellings IS NOT NULL AND k.expires_at > now()
 $$;
+
+-- Keeps the notes of a request that the caller is about to close as denied, for the reviewer of an appeal.
+CREATE OR REPLACE FUNCTION ledger.keep_notes(request_id uuid) RETURNS void
+LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    INSERT INTO ledger.closed_case (id, epoch, wrapped_key, wrapped_at, notes)
+    SELECT r.id, r.epoch, r.wrapped_key, coalesce(r.rewrapped_at, r.submitted_at), r.notes
+    FROM ledger.request r WHERE r.id = request_id AND r.notes <> '{}'
+$$;
+
+CREATE OR REPLACE FUNCTION ledger.has_kept_notes(request_id uuid) RETURNS boolean
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT EXISTS (SELECT FROM ledger.closed_case k WHERE k.id = request_id AND k.spellings IS NULL AND k.expires_at > now())
+$$;

@@ -215,6 +215,7 @@ BEGIN
         FROM ledger.report_attributes(purged_ids, NULL, NULL) t GROUP BY 1, 2, 3, 4, 5, 6, 7, 8;
         PERFORM ledger.preserve_erasures(purged_ids);
         DELETE FROM ledger.closed WHERE id = ANY (purged_ids);
+        DELETE FROM ledger.closed_case WHERE id = ANY (purged_ids);
         DELETE FROM ledger.sent_letter WHERE request = ANY (purged_ids);
         DELETE FROM ledger.notice WHERE request = ANY (purged_ids);
         DELETE FROM ledger.subject_index m WHERE m.request = ANY (purged_ids) AND NOT EXISTS (SELECT FROM ledger.partial_erasure e WHERE e.request = m.request);

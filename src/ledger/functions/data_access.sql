@@ -109,16 +109,19 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     FROM ledger.contact c WHERE c.request = ledger.ticket_request(ticket, 'look') AND c.expires_at > now() AND c.epoch IS NOT NULL
 $$;
 
--- Logs a user's access to open requests, up to the hourly limit. Returns the tickets for
--- staff.case_files, or null if the user had already reached the limit.
+-- Logs a user's access to open requests, up to the hourly limit, and to the notes of at most one denied request.
+-- Returns the tickets for staff.case_files, or null if the user had already reached the limit.
 CREATE OR REPLACE FUNCTION staff.log_access(request_ids uuid[], actor text) RETURNS bigint[]
 LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT CASE WHEN NOT ledger.is_rate_limited(actor) THEN array_remove(ARRAY(
-        SELECT desk.log_identifier_access(r.id, actor) FROM ledger.request r WHERE r.id = ANY (request_ids) ORDER BY r.deadline, r.id), NULL) END
+        SELECT desk.log_identifier_access(r.id, actor) FROM ledger.request r WHERE r.id = ANY (request_ids) ORDER BY r.deadline, r.id), NULL)
+        || ARRAY(SELECT ledger.append_audit_entry(k.id, actor, '{"act": "look", "details": {"notes": true}}')
+                 FROM unnest(request_ids) k (id) WHERE ledger.has_kept_notes(k.id) LIMIT 1) END
 $$;
 
 -- Exchanges tickets for encrypted data. The identifiers are empty unless the request has an open
--- task, so that a gateway cannot read those of any other request.
+-- task, so that a gateway cannot read those of any other request. Kept notes need a ticket of their own,
+-- because the desk would decrypt them with the key of the contact address.
 CREATE OR REPLACE FUNCTION staff.case_files(tickets bigint[])
 RETURNS TABLE (id uuid, epoch date, wrapped_key bytea, identifiers bytea, correction bytea, notes bytea[], candidates bytea)
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
@@ -127,4 +130,9 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
                              WHERE s.request = r.id AND s.state = 'ready') THEN r.ciphertext ELSE '' END,
            r.correction, coalesce(r.notes, '{}'), CASE WHEN ledger.pending_selection(r.id) IS NOT NULL THEN r.candidates END
     FROM ledger.request r WHERE r.id = ANY (ARRAY(SELECT ledger.ticket_request(t, 'look') FROM unnest(tickets) t))
+    UNION ALL
+    SELECT k.id, k.epoch, k.wrapped_key, '', NULL, k.notes, NULL FROM ledger.closed_case k
+    WHERE k.id = ANY (ARRAY(SELECT ledger.ticket_request(t, 'look') FROM unnest(tickets) t
+                            WHERE (SELECT e.entry::jsonb #> '{details,notes}' FROM ledger.audit_entry e WHERE e.id = t) = 'true'))
+        AND k.expires_at > now()
 $$;

@@ -41,6 +41,8 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
             FROM ledger.audit_entry r
             WHERE r.request = request_id AND r.entry::jsonb ->> 'act' NOT IN ('look', 'note') ORDER BY r.id DESC LIMIT 50) x), '[]'),
         'accepts_correction', EXISTS (SELECT FROM ledger.request r WHERE r.id = request_id AND ledger.correction_blocker(r) IS NULL),
+        'has_denial_notes', ledger.has_kept_notes(request_id),
+        'original_has_notes', ledger.has_kept_notes((SELECT a.original FROM ledger.appeal a WHERE a.request = request_id)),
         'last_entry', coalesce((SELECT max(c.id) FROM ledger.request_changes(request_id, 0) c), 0),
         'response', (
             SELECT jsonb_build_object('sent_at', c.responded_at, 'contact_expires_at', k.expires_at)

@@ -8,7 +8,9 @@ CREATE TABLE ledger.closed_case (
     wrapped_key bytea NOT NULL,
     wrapped_at timestamptz NOT NULL,
     -- The identifiers of a released hold.
-    spellings bytea
+    spellings bytea,
+    -- The notes of a denied request.
+    notes bytea[]
 );
 CREATE INDEX closed_case_by_epoch ON ledger.closed_case (epoch);
 CREATE INDEX closed_case_by_expiry ON ledger.closed_case (expires_at);

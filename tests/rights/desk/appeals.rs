@@ -5,6 +5,7 @@ use std::sync::Arc;
 use domicile::requests::model::PrivacyRequestKind;
 
 use super::canary_submission;
+use super::casework::post;
 use super::fixture::{
     CANARY, DeskFixture, PageResponse, auditor, desk_with_second_identifier, team_lead,
 };
@@ -124,6 +125,51 @@ async fn form_warns_if_the_appeal_would_need_a_third_user() {
             let form = fixture.get(&format!("/file?appeal={id}")).await;
             assert_eq!(form.text.contains("a third person"), warns, "{name} {kind}");
         }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn reviewer_reads_the_notes_of_a_denial_until_they_expire() {
+    with_timeout(async {
+        let mut fixture = DeskFixture::new().await;
+        fixture.set_user(team_lead("ada"));
+        let fields = "channel=operator&who.email=a%40mail.example";
+        let form = fixture.get("/file").await;
+        let id = submitted_id(
+            &fixture
+                .submit_form(&form, "/file", &format!("kind=correction&{fields}"))
+                .await,
+        );
+        let path = format!("/requests/{id}");
+        post(
+            &fixture,
+            &format!("{path}/casework"),
+            &format!("note={CANARY}"),
+        )
+        .await;
+        deny(&fixture, &id).await;
+        // The contact address gets a key of its own.
+        let ledger = &fixture.ledger;
+        assert_eq!(ledger.worker.rotate_contacts(&ledger.keyring).await, Ok(1));
+        assert_shows(&post(&fixture, &path, "").await, "a@mail.example");
+
+        let notes = format!("{path}/notes");
+        fixture.set_user(auditor());
+        assert_eq!(post(&fixture, &notes, "").await.status, 403);
+        fixture.set_user(team_lead("ben"));
+        let form = fixture.get(&format!("/file?appeal={id}")).await;
+        let appeal = submitted_id(&fixture.submit_form(&form, "/file", fields).await);
+        let page = fixture.get(&format!("/requests/{appeal}")).await;
+        assert!(!page.text.contains(CANARY));
+        assert_shows(&fixture.submit_form(&page, &notes, "").await, CANARY);
+        let superuser = &fixture.ledger.superuser;
+        let reads = "SELECT FROM ledger.audit_entry WHERE entry::jsonb -> 'details' ? 'notes'";
+        assert_eq!(superuser.execute(reads, &[]).await.unwrap(), 1);
+
+        let expire = "UPDATE ledger.closed_case SET expires_at = now()";
+        superuser.batch_execute(expire).await.unwrap();
+        assert_eq!(post(&fixture, &notes, "").await.status, 410);
     })
     .await;
 }
