@@ -12,9 +12,10 @@ use tokio_postgres::types::{ToSql, Type};
 use uuid::Uuid;
 
 use super::Ledger;
-use super::encryption::Keyring;
+use super::encryption::{Keyring, WrappedKey};
 use super::error::LedgerError;
 use super::json::{decode_error, decode_json, parse_variant};
+use super::notes::{NOTE_PURPOSE, Note};
 use super::pool::Query;
 use domicile_requests::actions::{Letter, SentLetter};
 use domicile_requests::notices::{NoticeFailure, NoticeState, Recipient};
@@ -31,8 +32,8 @@ const FINISH_QUERY: Query = Query {
     timeout: Duration::from_secs(10),
 };
 
-/// A letter that one worker may send during the next two minutes.
-#[derive(Clone, Debug)]
+/// A letter that one worker may send during the next two minutes. It has no `Debug`, so that it cannot be logged.
+#[derive(Clone)]
 pub struct ClaimedNotice {
     pub letter: Letter,
     /// For an extension notice, the request as it will be after the extension.
@@ -40,6 +41,8 @@ pub struct ClaimedNotice {
     /// The time of the claim, by the ledger's clock.
     pub claimed_at: Timestamp,
     pub recipient: Result<Recipient, NoticeFailure>,
+    /// The reason for a denial, as staff wrote it.
+    pub explanation: Option<String>,
 }
 
 /// The result of an attempt to send a letter.
@@ -83,9 +86,18 @@ impl Ledger {
 }
 
 fn decode_notice(row: &Row, keyring: &Keyring) -> Result<ClaimedNotice, LedgerError> {
-    let request: RequestView = decode_json(row.try_get(1)?)?;
+    let view: serde_json::Value = row.try_get(1)?;
+    let encrypted = view
+        .get("explanation")
+        .cloned()
+        .map(decode_json)
+        .transpose()?;
+    let request: RequestView = decode_json(view)?;
+    let explanation =
+        encrypted.map(|encrypted| decrypt_explanation(keyring, request.id, encrypted));
     let recipient = match row.try_get::<_, Option<Date>>(3)? {
         None => Err(NoticeFailure::NoAddress),
+        Some(_) if explanation == Some(None) => Err(NoticeFailure::KeyUnavailable),
         Some(epoch) => keyring
             .decrypt_identifiers(request.id, epoch, row.try_get(4)?, row.try_get(5)?)
             .map_err(|_| NoticeFailure::KeyUnavailable)
@@ -100,5 +112,22 @@ fn decode_notice(row: &Row, keyring: &Keyring) -> Result<ClaimedNotice, LedgerEr
         request,
         claimed_at: row.try_get(2)?,
         recipient,
+        explanation: explanation.flatten(),
     })
+}
+
+fn decrypt_explanation(
+    keyring: &Keyring,
+    request: Uuid,
+    (epoch, wrapped_key, ciphertext): (Date, String, String),
+) -> Option<String> {
+    let key = WrappedKey {
+        request,
+        epoch,
+        bytes: hex::decode(wrapped_key).ok()?,
+    };
+    let note: Note = keyring
+        .decrypt_json(&key, NOTE_PURPOSE, &hex::decode(ciphertext).ok()?)
+        .ok()?;
+    Some(note.text)
 }

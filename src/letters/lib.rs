@@ -35,6 +35,8 @@ pub use custom_templates::{CustomTemplates, DEFAULT_LANGUAGE, PlaceholderValue, 
 
 /// Marks where the user must write a reason that is not stored with the request.
 const REASON_PLACEHOLDER: &str = "[state the reason]";
+/// Stands for the explanation of a denial in the stored text of an email, which is not encrypted.
+pub const EXPLANATION_MARKER: &str = "[see the notes on the denial]";
 /// The template placeholders without whose values a letter would mislead, or lack what a law requires.
 const REQUIRED_PLACEHOLDERS: [&str; 5] = [
     "complaint-pages",
@@ -66,6 +68,18 @@ pub struct RenderedLetter {
     pub has_blanks: bool,
     /// The required content that the custom template leaves out.
     pub missing_content: Vec<String>,
+}
+
+impl RenderedLetter {
+    /// Puts [`EXPLANATION_MARKER`] where the reason belongs. Returns `None` if the text has no such place.
+    #[must_use]
+    pub fn mark_explanation(self) -> Option<Self> {
+        self.text.contains(REASON_PLACEHOLDER).then(|| Self {
+            text: self.text.replace(REASON_PLACEHOLDER, EXPLANATION_MARKER),
+            has_blanks: self.text.contains(remedies::PAGE_PLACEHOLDER),
+            ..self
+        })
+    }
 }
 
 impl From<RenderedLetter> for SentLetter {

@@ -100,6 +100,9 @@ pub struct Refusal {
     /// The section of the law that permits the refusal.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub section: Option<String>,
+    /// The ciphertext of the reason that the denial notice states. The ledger keeps it out of the audit log.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub explanation: Option<String>,
 }
 
 /// The category under which yearly reports count a refusal.

@@ -25,6 +25,7 @@ use uuid::Uuid;
 use super::action_notices::{
     InvalidFormError, conflict, invalid_form, outcome_unknown, version_conflict, wrong_state,
 };
+use super::casework::{error_page, open_session};
 use super::form_values::{decode_version, from_wire_name};
 use super::{
     LEDGER_TIMEOUT, UserExtension, closing_checks, decode_cursor, forbidden, ledger_unavailable,
@@ -36,7 +37,7 @@ use crate::ui_text;
 use crate::user::{Permissions, User};
 
 /// The fields of all action forms. Each action uses only some of them.
-#[derive(Debug, Deserialize)]
+#[derive(Deserialize)]
 pub(super) struct ActionForm {
     /// The version of the request that the page showed. See [`super::form_values::encode_version`].
     #[serde(rename = "seen")]
@@ -48,6 +49,8 @@ pub(super) struct ActionForm {
     reason: Option<String>,
     /// The legal provision under which a request is denied as exempt.
     section: Option<String>,
+    /// The text of a denial for another reason.
+    explanation: Option<String>,
     /// How a request is closed: `done` (fulfilled) or `nobody-found` (no data matched).
     outcome: Option<String>,
     /// Present if Domicile should email the extension notice.
@@ -109,7 +112,7 @@ pub(super) async fn apply_action(
     if action_name == "close" && version.state == RequestState::Ready && !user.permissions.fetch {
         return forbidden(&desk, &user, "fetch");
     }
-    let action = match &*action_name {
+    let mut action = match &*action_name {
         "extend" => match build_extension(&desk, id, &form).await {
             Ok(action) => action,
             Err(rejection) => return *rejection,
@@ -126,6 +129,21 @@ pub(super) async fn apply_action(
             Err(InvalidFormError(message)) => return invalid_form(id, message),
         },
     };
+    if let RequestAction::Refuse(refusal) = &mut action
+        && let Some(text) = form
+            .explanation
+            .as_deref()
+            .filter(|text| !text.trim().is_empty())
+    {
+        let back_url = format!("/requests/{id}");
+        let session = match open_session(&desk, &user, &back_url) {
+            Ok(session) => session,
+            Err(rejection) => return *rejection,
+        };
+        if let Err(error) = session.explain_refusal(id, refusal, text).await {
+            return error_page(&error, &back_url);
+        }
+    }
     let checked = match action {
         RequestAction::Supersede => {
             closing_checks::check_replacement(&desk, id, form.replacement.as_deref()).await
@@ -238,7 +256,11 @@ fn parse_action(action_name: &str, form: &ActionForm) -> Result<RequestAction, I
                     "Enter the legal provision for the exemption, such as Civ. Code 1798.105(d)(8).",
                 ));
             }
-            RequestAction::Refuse(Refusal { reason, section })
+            RequestAction::Refuse(Refusal {
+                reason,
+                section,
+                explanation: None,
+            })
         }
     })
 }
@@ -331,6 +353,7 @@ mod tests {
             section: Some(section.to_owned()),
             outcome: None,
             email: None,
+            explanation: None,
             letter: None,
             language: None,
             replacement: None,
@@ -344,6 +367,7 @@ mod tests {
         let exempt = Refusal {
             reason: RefusalReason::Exempt,
             section: Some("Civ. Code 1798.105(d)(8)".to_owned()),
+            explanation: None,
         };
         assert_eq!(
             refused("exempt", " Civ. Code 1798.105(d)(8) "),
@@ -352,6 +376,7 @@ mod tests {
         let not_verifiable = Refusal {
             reason: RefusalReason::NotVerifiable,
             section: None,
+            explanation: None,
         };
         assert_eq!(
             refused("not-verifiable", "x"),

@@ -9,6 +9,7 @@ use axum::extract::{Path, Request as HttpRequest, State};
 use serde_json::Value;
 
 use super::actions::action_response;
+use super::staff::open_casework;
 use super::{SharedGateway, apply_action, parse_request_id};
 use crate::api_types::{self, REFUSAL_FIELDS, REFUSAL_REASONS};
 use crate::auth::Verb;
@@ -47,15 +48,20 @@ pub async fn refuse(
     caller.authorize_decision()?;
     let id = parse_request_id(&id)?;
     let (body, _body_permit) = gateway.limiter.read_json(request, MAX_BODY_BYTES).await?;
-    let refusal = parse_refusal(body)?;
+    let (mut refusal, explanation) = parse_refusal(body)?;
+    if let Some(text) = explanation {
+        open_casework(&gateway, &caller.name)
+            .explain_refusal(id, &mut refusal, &text)
+            .await?;
+    }
     let outcome = apply_action(&gateway, id, &caller, &RequestAction::Refuse(refusal)).await?;
     let conflict_detail = "it has already finished, or erasure has started and cannot be undone";
     action_response(&gateway, id, outcome, conflict_detail).await
 }
 
 /// Parses the body of a `refuse` call. `section` is required for an exemption and forbidden
-/// otherwise.
-fn parse_refusal(body: Value) -> Result<Refusal, Problem> {
+/// otherwise. Also returns the plaintext of the explanation.
+fn parse_refusal(body: Value) -> Result<(Refusal, Option<String>), Problem> {
     parse_body(body, REFUSAL_FIELDS, |fields, faults| {
         let reason = fields.take_enum("reason", REFUSAL_REASONS, faults);
         let reason: Option<RefusalReason> = reason.and_then(parse_wire_name);
@@ -81,10 +87,13 @@ fn parse_refusal(body: Value) -> Result<Refusal, Problem> {
                 detail,
             ));
         }
-        Some(Refusal {
+        let explanation = fields.take_string("explanation", faults);
+        let refusal = Refusal {
             reason: reason?,
             section,
-        })
+            explanation: None,
+        };
+        Some((refusal, explanation))
     })
 }
 
@@ -97,12 +106,12 @@ mod tests {
     fn section_is_required_for_exemption_and_rejected_otherwise() {
         let valid = json!({"reason": "exempt", "section": "Art. 17(3)(b)"});
         assert_eq!(
-            parse_refusal(valid).unwrap().section.unwrap(),
+            parse_refusal(valid).unwrap().0.section.unwrap(),
             "Art. 17(3)(b)"
         );
         let valid = json!({"reason": "not-verifiable"});
         assert_eq!(
-            parse_refusal(valid).unwrap().reason,
+            parse_refusal(valid).unwrap().0.reason,
             RefusalReason::NotVerifiable
         );
         for invalid in [

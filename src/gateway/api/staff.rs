@@ -23,12 +23,15 @@ pub(super) fn admit_casework(
     verb: Verb,
 ) -> impl Future<Output = Result<Casework, Problem>> + Send {
     let caller = gateway.admit(request, verb);
-    async move {
-        Ok(Casework {
-            actor: caller.await?.name.to_string(),
-            ledger: gateway.settings.ledger(),
-            keyring: gateway.settings.keyring().as_ref().clone(),
-        })
+    async move { Ok(open_casework(gateway, &caller.await?.name)) }
+}
+
+/// Returns a session in the name of an authorized caller.
+pub(super) fn open_casework(gateway: &SharedGateway, actor: &str) -> Casework {
+    Casework {
+        actor: actor.to_owned(),
+        ledger: gateway.settings.ledger(),
+        keyring: gateway.settings.keyring().as_ref().clone(),
     }
 }
 

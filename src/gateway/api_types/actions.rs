@@ -55,10 +55,14 @@ pub struct Refusal {
         max_length = 40
     )]
     pub section: Option<String>,
+    /// Completes the sentence "We have denied your request because" in the denial notice. Allowed only if `reason` is `other`. It is
+    /// stored encrypted, as the request's last note.
+    #[schema(required = false, max_length = 2000)]
+    pub explanation: Option<String>,
 }
 
 /// The JSON field names of [`Refusal`].
-pub const REFUSAL_FIELDS: &[&str] = &["reason", "section"];
+pub const REFUSAL_FIELDS: &[&str] = &["reason", "section", "explanation"];
 /// Valid refusal reasons.
 pub const REFUSAL_REASONS: &[&str] = &["not-verifiable", "not-the-person", "exempt", "other"];
 

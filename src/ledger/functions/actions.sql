@@ -16,7 +16,7 @@ BEGIN
     END IF;
     result := CASE action ->> 'act'
         WHEN 'approve' THEN CASE WHEN ledger.needs_second_approver(request_id, actor) THEN 'own' ELSE ledger.approve(request_id) END
-        WHEN 'refuse' THEN ledger.refuse(request_id, actor, details ->> 'reason', details ->> 'section')
+        WHEN 'refuse' THEN ledger.refuse(request_id, actor, details ->> 'reason', details ->> 'section', (details ->> 'explanation')::bytea)
         WHEN 'withdraw' THEN ledger.withdraw(request_id, NULL)
         WHEN 'extend' THEN ledger.extend_deadline(request_id, (details ->> 'to')::timestamptz, details ->> 'reason')
         WHEN 'announce-extension' THEN ledger.announce_extension(request_id, (details ->> 'to')::timestamptz, details ->> 'reason')
@@ -30,7 +30,7 @@ BEGIN
     IF result IS NULL THEN
         RAISE EXCEPTION 'unknown action for a request' USING ERRCODE = 'DR007';
     ELSIF result = 'changed' THEN
-        PERFORM ledger.append_audit_entry(request_id, actor, action);
+        PERFORM ledger.append_audit_entry(request_id, actor, action #- '{details,explanation}');
         PERFORM ledger.cancel_notice(request_id, action);
     END IF;
     RETURN result;
@@ -73,7 +73,7 @@ BEGIN
         SELECT state INTO current_state FROM ledger.closed WHERE id = request_id;
     END IF;
     SELECT jsonb_agg(c.entry ORDER BY c.id) INTO later_changes FROM ledger.request_changes(request_id, seen_entry) c;
-    IF later_changes -> 0 @> (action || jsonb_build_object('by', actor)) THEN
+    IF later_changes -> 0 @> ((action #- '{details,explanation}') || jsonb_build_object('by', actor)) THEN
         RETURN '{"answer": "changed"}';
     ELSIF later_changes IS NOT NULL OR current_state <> seen_state THEN
         RETURN jsonb_strip_nulls(jsonb_build_object('answer', 'moved', 'deed', later_changes -> -1));
@@ -159,7 +159,7 @@ $$;
 -- leased. A request without a match can be withdrawn, and so can an access request until it closes.
 -- An opt-out or a correction can be withdrawn unless a step is leased or was applied.
 -- Failed attempts remain in the closed request's steps.
-CREATE OR REPLACE FUNCTION ledger.withdraw(request_id uuid, refusal jsonb) RETURNS text
+CREATE OR REPLACE FUNCTION ledger.withdraw(request_id uuid, refusal jsonb, explanation bytea DEFAULT NULL) RETURNS text
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     request_kind text;
@@ -185,7 +185,7 @@ BEGIN
                          AND coalesce(s.evidence, ledger.pending_evidence(s, current_timeline, false)) -> 'found' IS DISTINCT FROM 'false')) THEN
         RETURN 'too-late';
     END IF;
-    PERFORM ledger.keep_notes(request_id) WHERE refusal IS NOT NULL;
+    PERFORM ledger.keep_notes(request_id, explanation) WHERE refusal IS NOT NULL;
     -- A withdrawn request has no step outcomes.
     UPDATE ledger.step
     SET state = 'ready', outcome = NULL, until = NULL, section = NULL, evidence = NULL, finished_at = NULL,
@@ -205,14 +205,14 @@ $$;
 -- Refuses a request. Reports count the `reason`: `not-verifiable` (the requester's identity cannot
 -- be verified), `not-the-person` (the requester is not the data subject), `exempt` (a legal
 -- exemption applies) or `other`.
-CREATE OR REPLACE FUNCTION ledger.refuse(request_id uuid, actor text, reason text, section text) RETURNS text
+CREATE OR REPLACE FUNCTION ledger.refuse(request_id uuid, actor text, reason text, section text, explanation bytea) RETURNS text
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     IF reason IS NULL OR reason NOT IN ('not-verifiable', 'not-the-person', 'exempt', 'other') THEN
         RAISE EXCEPTION 'invalid reason for refusing a request' USING ERRCODE = 'DR008';
     END IF;
     RETURN ledger.withdraw(request_id, jsonb_strip_nulls(jsonb_build_object(
-        'by', actor, 'at', now(), 'outcome', 'refused', 'reason', reason, 'section', section)));
+        'by', actor, 'at', now(), 'outcome', 'refused', 'reason', reason, 'section', section)), explanation);
 END
 $$;
 
@@ -345,7 +345,7 @@ BEGIN
     ELSE
         final_state := 'nobody-found';
     END IF;
-    PERFORM ledger.keep_notes(request_id) WHERE outcome = 'refused';
+    PERFORM ledger.keep_notes(request_id, NULL) WHERE outcome = 'refused';
     PERFORM ledger.close_requests(ARRAY[request_id], final_state);
     PERFORM ledger.lift_suppression(request_id, NULL, NULL) WHERE request_kind = 'opt-out' AND outcome = 'refused';
     UPDATE ledger.closed

@@ -51,11 +51,11 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
 $$;
 
 -- Keeps the notes of a request that the caller is about to close as denied, for the reviewer of an appeal.
-CREATE OR REPLACE FUNCTION ledger.keep_notes(request_id uuid) RETURNS void
+CREATE OR REPLACE FUNCTION ledger.keep_notes(request_id uuid, encrypted_explanation bytea) RETURNS void
 LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    INSERT INTO ledger.closed_case (id, epoch, wrapped_key, wrapped_at, notes)
-    SELECT r.id, r.epoch, r.wrapped_key, coalesce(r.rewrapped_at, r.submitted_at), r.notes
-    FROM ledger.request r WHERE r.id = request_id AND r.notes <> '{}'
+    INSERT INTO ledger.closed_case (id, epoch, wrapped_key, wrapped_at, notes, explanation)
+    SELECT r.id, r.epoch, r.wrapped_key, coalesce(r.rewrapped_at, r.submitted_at), r.notes, encrypted_explanation
+    FROM ledger.request r WHERE r.id = request_id AND (r.notes <> '{}' OR encrypted_explanation IS NOT NULL)
 $$;
 
 CREATE OR REPLACE FUNCTION ledger.has_kept_notes(request_id uuid) RETURNS boolean

@@ -131,7 +131,7 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
            r.correction, coalesce(r.notes, '{}'), CASE WHEN ledger.pending_selection(r.id) IS NOT NULL THEN r.candidates END
     FROM ledger.request r WHERE r.id = ANY (ARRAY(SELECT ledger.ticket_request(t, 'look') FROM unnest(tickets) t))
     UNION ALL
-    SELECT k.id, k.epoch, k.wrapped_key, '', NULL, k.notes, NULL FROM ledger.closed_case k
+    SELECT k.id, k.epoch, k.wrapped_key, '', NULL, array_remove(k.notes || k.explanation, NULL), NULL FROM ledger.closed_case k
     WHERE k.id = ANY (ARRAY(SELECT ledger.ticket_request(t, 'look') FROM unnest(tickets) t
                             WHERE (SELECT e.entry::jsonb #> '{details,notes}' FROM ledger.audit_entry e WHERE e.id = t) = 'true'))
         AND k.expires_at > now()

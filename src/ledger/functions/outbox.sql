@@ -98,7 +98,9 @@ BEGIN
         UPDATE ledger.notice n SET due_at = now() + interval '2 minutes', attempts = n.attempts + 1
         FROM due d WHERE n.request = ANY (ARRAY[d.request]) AND n.letter = d.letter RETURNING n.*)
     SELECT n.letter,
-           gateway.view(n.request) || jsonb_strip_nulls(jsonb_build_object('extended_to', n.extended_to, 'extension_reason', n.extension_reason)),
+           gateway.view(n.request) || jsonb_strip_nulls(jsonb_build_object('extended_to', n.extended_to, 'extension_reason', n.extension_reason,
+               'explanation', (SELECT jsonb_build_array(k.epoch, encode(k.wrapped_key, 'hex'), encode(k.explanation, 'hex')) FROM ledger.closed_case k
+                               WHERE k.id = n.request AND k.explanation IS NOT NULL AND k.expires_at > now()))),
            now(), a.epoch, a.wrapped_key, a.recipient
     FROM claimed n LEFT JOIN LATERAL (
         SELECT r.epoch, r.wrapped_key, r.recipient FROM ledger.request r WHERE r.id = n.request

@@ -10,7 +10,9 @@ CREATE TABLE ledger.closed_case (
     -- The identifiers of a released hold.
     spellings bytea,
     -- The notes of a denied request.
-    notes bytea[]
+    notes bytea[],
+    -- The reason that its denial notice states, encrypted as a note.
+    explanation bytea
 );
 CREATE INDEX closed_case_by_epoch ON ledger.closed_case (epoch);
 CREATE INDEX closed_case_by_expiry ON ledger.closed_case (expires_at);

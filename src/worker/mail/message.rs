@@ -3,7 +3,7 @@
 //! The validated recipient address is the only part of an email that the requester supplies.
 
 use domicile_ledger::outbox::ClaimedNotice;
-use domicile_letters::{CustomTemplates, available_drafts};
+use domicile_letters::{CustomTemplates, EXPLANATION_MARKER, available_drafts};
 use domicile_requests::actions::{Letter, SentLetter};
 use domicile_requests::notices::{NoticeFailure, format_message_id};
 use lettre::Message;
@@ -22,6 +22,10 @@ impl Composer<'_> {
         let address = address.map_err(|_| NoticeFailure::NoAddress)?;
         let id = notice.request.id;
         let letter = self.render_text(notice)?;
+        let body = match &notice.explanation {
+            Some(text) => letter.body.replace(EXPLANATION_MARKER, text),
+            None => letter.body.clone(),
+        };
         // Suppresses out-of-office replies (RFC 3834).
         let auto_submitted = HeaderName::new_from_ascii_str("Auto-Submitted");
         Message::builder()
@@ -38,7 +42,7 @@ impl Composer<'_> {
                 auto_submitted,
                 "auto-generated".to_owned(),
             ))
-            .singlepart(SinglePart::plain(letter.body.clone()))
+            .singlepart(SinglePart::plain(body))
             .map(|message| (message, letter))
             .map_err(|_| NoticeFailure::NoAddress)
     }
@@ -58,6 +62,10 @@ impl Composer<'_> {
             .into_iter()
             .find(|draft| draft.letter.notice_name() == notice.letter.notice_name())
             .map(|draft| draft.render(&self.templates, self.language))
+            .and_then(|letter| match notice.explanation {
+                Some(_) => letter.mark_explanation(),
+                None => Some(letter),
+            })
             .filter(|letter| {
                 !letter.text.is_empty() && !letter.has_blanks && letter.missing_content.is_empty()
             })
@@ -97,8 +105,35 @@ mod tests {
                 request: serde_json::from_value(request).unwrap(),
                 claimed_at: "2027-01-02T10:00:00Z".parse().unwrap(),
                 recipient: Ok(Recipient::parse("ada@example.org").unwrap()),
+                explanation: None,
             })
             .map(|letter| letter.body)
+    }
+
+    #[test]
+    fn explanation_is_emailed_but_not_stored() {
+        let request = json!({
+            "id": "019b2f0e-6c3a-7d10-8a55-2f7f6a1f3c11", "kind": "deletion", "regimes": ["eu-gdpr"], "channel": "api",
+            "state": "withdrawn", "received_at": "2026-12-01T10:00:00Z", "answer_by": "2026-12-31T22:59:59Z", "steps": [],
+            "decision": {"by": "ada", "at": "2026-12-02T10:00:00Z", "outcome": "refused", "reason": "other"},
+        });
+        let dir = tempfile::tempdir().unwrap();
+        let composer = Composer {
+            from: "privacy@example.com".parse().unwrap(),
+            language: "en",
+            templates: CustomTemplates::load(dir.path()),
+        };
+        let notice = ClaimedNotice {
+            letter: Letter::Answer,
+            request: serde_json::from_value(request).unwrap(),
+            claimed_at: "2026-12-02T10:00:00Z".parse().unwrap(),
+            recipient: Ok(Recipient::parse("ada@example.org").unwrap()),
+            explanation: Some("it is your ninth".to_owned()),
+        };
+        let (message, stored) = composer.compose(&notice).unwrap();
+        let email = String::from_utf8(message.formatted()).unwrap();
+        assert!(email.replace("=\r\n", "").contains("ninth"), "{email}");
+        assert!(!stored.body.contains("ninth"));
     }
 
     #[test]

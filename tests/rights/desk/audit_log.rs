@@ -133,6 +133,7 @@ async fn audit_entries_are_sentences_with_labeled_details() {
         let deny = RequestAction::Refuse(Refusal {
             reason: RefusalReason::Exempt,
             section: Some("Art. 17(3)(b)".to_owned()),
+            explanation: None,
         });
         fixture
             .ledger

@@ -77,6 +77,7 @@ fn refuse(reason: RefusalReason, section: Option<&str>) -> RequestAction {
     RequestAction::Refuse(Refusal {
         reason,
         section: section.map(str::to_owned),
+        explanation: None,
     })
 }
 

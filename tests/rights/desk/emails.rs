@@ -6,6 +6,7 @@ use domicile::requests::model::PrivacyRequestKind;
 use domicile::requests::notices::{NoticeFailure, NoticeState, Recipient};
 
 use super::canary_submission;
+use super::casework::{assert_contains, post};
 use super::fixture::{DeskFixture, team_lead};
 use crate::ledger::ledger_fixture::LedgerFixture;
 use crate::mail::fixture::advance_and_count;
@@ -231,6 +232,38 @@ async fn staff_record_a_bounce() {
             .await;
         assert!(fixture.get(&path).await.text.contains("was not delivered"));
         assert!(fixture.get("/").await.text.contains(&path));
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn explanation_of_a_denial_reaches_the_worker_and_is_kept() {
+    with_timeout(async {
+        let mut fixture = DeskFixture::new().await;
+        fixture.set_user(team_lead("ada"));
+        let ledger = &fixture.ledger;
+        let mut submission = canary_submission(PrivacyRequestKind::Deletion);
+        submission.options.recipient = Recipient::parse("agent@agency.test");
+        let id = ledger.submit(&submission, &fixture.targets()).await;
+        let path = format!("/requests/{id}");
+        let page = fixture.get(&path).await;
+        for (reason, status) in [("not-verifiable", 400), ("other", 303), ("other", 303)] {
+            let fields = format!("reason={reason}&explanation=it+is+your+ninth.");
+            let response = fixture
+                .submit_form(&page, &format!("{path}/refuse"), &fields)
+                .await;
+            assert_eq!(response.status, status, "{response:?}");
+        }
+        advance_and_count(&ledger.superuser, "state = 'queued'").await;
+        let notices = ledger
+            .worker
+            .claim_notices(&ledger.keyring, 9)
+            .await
+            .unwrap();
+        assert_eq!(notices[0].explanation.as_deref(), Some("it is your ninth"));
+        assert_contains(&post(&fixture, &format!("{path}/notes"), "").await, "ninth");
+        let leaks = "SELECT FROM ledger.audit_entry WHERE entry ~ 'ninth|explanation'";
+        assert_eq!(ledger.superuser.execute(leaks, &[]).await.unwrap(), 0);
     })
     .await;
 }

@@ -62,6 +62,7 @@ async fn closed_requests_can_be_filtered_by_refusal() {
         let refuse = RequestAction::Refuse(Refusal {
             reason: RefusalReason::Other,
             section: None,
+            explanation: None,
         });
         let mut ids = Vec::new();
         for (kind, action) in [

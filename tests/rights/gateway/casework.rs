@@ -42,6 +42,10 @@ async fn staff_complete_tasks_correct_assign_and_add_notes() {
         }
         assert!(!captured_logs().contains(CANARY));
 
+        let refusal = json!({"reason": "other", "explanation": CANARY});
+        assert_eq!(act(&mut ada, &id, "refuse", &refusal).await.status, 200);
+        assert_eq!(act(&mut ada, &id, "reveal", &json!({})).await.body["notes"][2]["text"], CANARY);
+
         let id = submit(&mut ada, "deletion", false).await;
         drop(gateway);
         for accepted in [false, true] {

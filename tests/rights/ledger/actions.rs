@@ -34,6 +34,7 @@ fn refuse_action(reason: RefusalReason) -> RequestAction {
     RequestAction::Refuse(Refusal {
         reason,
         section: None,
+        explanation: None,
     })
 }
 
@@ -156,6 +157,7 @@ async fn refusal_closes_request_with_reason_unless_data_was_erased() {
             let action = RequestAction::Refuse(Refusal {
                 reason: RefusalReason::Exempt,
                 section: Some("Art. 17(3)(b)".to_owned()),
+                explanation: None,
             });
             fixture.gateway.apply_action(id, "ben", &action).await
         };

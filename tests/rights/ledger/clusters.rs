@@ -69,6 +69,7 @@ async fn refuses_data_under_a_superseded_key() {
         let refuse = RequestAction::Refuse(Refusal {
             reason: RefusalReason::Other,
             section: None,
+            explanation: None,
         });
         gateway.apply_action(id, "ben", &refuse).await.unwrap();
         assert!(is_key_refused(

@@ -140,6 +140,7 @@ async fn record_requests() -> String {
     let refuse = RequestAction::Refuse(Refusal {
         reason: RefusalReason::NotVerifiable,
         section: None,
+        explanation: None,
     });
     fixture.assert_applies(REFUSED, "ben", &refuse).await;
     let mut appeal = Submission {

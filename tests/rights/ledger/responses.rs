@@ -30,6 +30,7 @@ const ADDRESS: &str = "ada@mail.example";
 const REFUSE: RequestAction = RequestAction::Refuse(Refusal {
     reason: RefusalReason::Other,
     section: None,
+    explanation: None,
 });
 
 fn today() -> Date {

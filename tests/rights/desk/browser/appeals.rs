@@ -20,6 +20,7 @@ async fn appeal_pages_are_accessible_and_leave_no_personal_data_in_browser() {
         let refusal = RequestAction::Refuse(Refusal {
             reason: RefusalReason::NotVerifiable,
             section: None,
+            explanation: None,
         });
         let gateway = &fixture.ledger.gateway;
         gateway.apply_action(id, "ben", &refusal).await.unwrap();

@@ -176,6 +176,7 @@ impl ScreenshotFixture {
                         RefusalReason::NotVerifiable
                     },
                     section: exempt.then(|| "Art. 17(3)(b)".to_owned()),
+                    explanation: None,
                 };
                 self.apply(id, LEAD, RequestAction::Refuse(refusal)).await;
                 (id, Letter::Refusal)
