@@ -5,7 +5,6 @@
 //! Importing the same row again therefore does not create a second request.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Deref;
 
 use domicile_api::rights_targets::OptOutPurpose;
 use domicile_api::rights_workflow::Regime;
@@ -48,7 +47,7 @@ impl Identifiers {
     }
 }
 
-/// The fields that all types of request have, from a spreadsheet row or the desk's form.
+/// A privacy request from a spreadsheet row or the desk's form.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ImportedRequest {
     pub kind: PrivacyRequestKind,
@@ -59,25 +58,11 @@ pub struct ImportedRequest {
     /// The data subject's own text. It is not part of the key, so that editing it does not create a
     /// second request.
     pub message: Option<String>,
-}
-
-/// A privacy request parsed from a spreadsheet row.
-#[derive(Clone, PartialEq, Eq)]
-pub struct RowRequest {
-    pub(crate) common: ImportedRequest,
-    /// The sorted purposes of an opt-out. Empty for other types.
+    /// The sorted purposes of an opt-out. If empty, the defaults apply.
     pub purposes: Vec<OptOutPurpose>,
 }
 
-impl Deref for RowRequest {
-    type Target = ImportedRequest;
-
-    fn deref(&self) -> &ImportedRequest {
-        &self.common
-    }
-}
-
-impl RowRequest {
+impl ImportedRequest {
     /// Earlier releases submitted every opt-out with the default purposes, so these are omitted
     /// from the key and the body. Other purposes were never submitted, and need a key of their own.
     fn explicit_purposes(&self) -> Option<Value> {
@@ -107,18 +92,6 @@ impl RowRequest {
         Sha256::digest(text).into()
     }
 
-    /// Returns [`ImportedRequest::to_gateway_body`] with the purposes.
-    #[must_use]
-    pub fn to_gateway_body(&self, channel: &str, regimes: &[Regime], now: Timestamp) -> Value {
-        let mut body = self.common.to_gateway_body(channel, regimes, now);
-        if let Some(purposes) = self.explicit_purposes() {
-            body["purposes"] = purposes;
-        }
-        body
-    }
-}
-
-impl ImportedRequest {
     /// Returns the JSON body for submitting the request to the gateway. `channel` is how the
     /// request reached the organization. `workflow_regimes` are all configured privacy laws, which
     /// apply if the request names none.
@@ -143,6 +116,9 @@ impl ImportedRequest {
         if !self.laws.is_empty() {
             let laws = self.laws.iter().map(|law| rules(*law).id);
             body["regimes"] = laws.collect();
+        }
+        if let Some(purposes) = self.explicit_purposes() {
+            body["purposes"] = purposes;
         }
         if let Some(message) = &self.message {
             body["message"] = message.as_str().into();

@@ -19,7 +19,7 @@ use crate::identifiers::{parse_identifier_values, strip_apostrophe};
 use crate::purposes::parse_purposes;
 use crate::regimes::parse_regimes;
 use crate::request_types::{MAX_UNKNOWN_LABELS, parse_request_types};
-use crate::requests::{ImportedRequest, RowRequest};
+use crate::requests::ImportedRequest;
 use crate::settings::{
     Ambiguity, DateOrder, DigitCount, ImportSettings, RowAction, WorkflowContext,
 };
@@ -32,7 +32,7 @@ pub const MAX_MESSAGE_CHARS: usize = 4_000;
 #[derive(Clone, PartialEq, Eq)]
 pub enum RowDisposition {
     /// The row is submitted as this request.
-    Submit(RowRequest),
+    Submit(ImportedRequest),
     /// The row repeats the request of this type in the earlier row with this number.
     Duplicate(u32, PrivacyRequestKind),
     /// The row cannot be submitted. Holds the index of the offending column, if any, and the error
@@ -224,7 +224,7 @@ impl<'t> RowParser<'t> {
         &self,
         row: &Row,
         questions: &mut BTreeMap<String, Ambiguity>,
-    ) -> Result<Vec<RowRequest>, RowError> {
+    ) -> Result<Vec<ImportedRequest>, RowError> {
         let identifiers = self.parse_identifiers(row)?;
         let kinds = self.request_types(row)?;
         if kinds.iter().any(|kind| !kind.is_manual()) {
@@ -251,14 +251,14 @@ impl<'t> RowParser<'t> {
                 PrivacyRequestKind::OptOut => self.parse_purposes(row, questions)?,
                 _ => Vec::new(),
             };
-            let common = ImportedRequest {
+            Ok(ImportedRequest {
                 kind,
                 laws: laws.clone(),
                 identifiers: identifiers.clone().into(),
                 received,
                 message: message.clone(),
-            };
-            Ok(RowRequest { common, purposes })
+                purposes,
+            })
         });
         requests.collect()
     }
@@ -417,7 +417,7 @@ impl<'t> RowParser<'t> {
 /// `first_by_digest` maps the digests of earlier requests to their indexes in `dispositions`. The
 /// caller must push the result to `dispositions` next.
 fn deduplicate(
-    request: RowRequest,
+    request: ImportedRequest,
     first_by_digest: &mut HashMap<[u8; 32], usize>,
     dispositions: &mut [(u32, RowDisposition)],
 ) -> RowDisposition {
@@ -427,7 +427,7 @@ fn deduplicate(
     let Some((row, RowDisposition::Submit(earlier))) = dispositions.get_mut(index) else {
         return RowDisposition::Submit(request);
     };
-    match (&mut earlier.common.message, request.common.message) {
+    match (&mut earlier.message, request.message) {
         (Some(text), Some(new_message)) if !text.contains(&new_message) => {
             if text.chars().count() + 2 + new_message.chars().count() > MAX_MESSAGE_CHARS {
                 let error = format!(
@@ -441,7 +441,7 @@ fn deduplicate(
         (text @ None, new_message) => *text = new_message,
         (Some(_), _) => {}
     }
-    RowDisposition::Duplicate(*row, request.common.kind)
+    RowDisposition::Duplicate(*row, request.kind)
 }
 
 /// Parses each distinct value of a column once, and returns the results by cell text.

@@ -7,7 +7,7 @@ use domicile_rules::deadlines::rules;
 
 use crate::ParsedSpreadsheet;
 use crate::purposes::join_purposes;
-use crate::requests::RowRequest;
+use crate::requests::ImportedRequest;
 
 const MAX_SAMPLES: usize = 5;
 /// Longer messages are abbreviated in the preview.
@@ -47,14 +47,14 @@ impl ParsedSpreadsheet {
 }
 
 /// Returns the length of each identifier value. All email addresses count as equally long.
-fn value_lengths(request: &RowRequest) -> Vec<usize> {
+fn value_lengths(request: &ImportedRequest) -> Vec<usize> {
     let values = request.identifiers.iter().flat_map(|(_, values)| values);
     values
         .map(|value| if value.contains('@') { 0 } else { value.len() })
         .collect()
 }
 
-fn describe_request(request: &RowRequest) -> String {
+fn describe_request(request: &ImportedRequest) -> String {
     let mut parts = vec![request.kind.to_string()];
     if !request.purposes.is_empty() {
         parts.push(format!("purposes {}", join_purposes(&request.purposes)));

@@ -10,7 +10,7 @@ use domicile_api::rights_targets::OptOutPurpose;
 use crate::ParsedSpreadsheet;
 use crate::columns::Column;
 use crate::dates::ReceiptTime;
-use crate::requests::RowRequest;
+use crate::requests::ImportedRequest;
 use crate::rows::RowDisposition;
 
 /// Rows that cannot be submitted for the same reason.
@@ -64,7 +64,7 @@ impl ParsedSpreadsheet {
 
     /// Returns the requests to submit, each with its row number.
     #[must_use]
-    pub fn requests(&self) -> Vec<(u32, &RowRequest)> {
+    pub fn requests(&self) -> Vec<(u32, &ImportedRequest)> {
         let rows = self.rows.iter();
         let requests = rows.filter_map(|(row, disposition)| match disposition {
             RowDisposition::Submit(request) => Some((*row, request)),

@@ -11,7 +11,7 @@ use domicile_rules::deadlines::rules::PrivacyRequestKind;
 use jiff::civil::date;
 
 use crate::dates::ReceiptTime;
-use crate::requests::RowRequest;
+use crate::requests::ImportedRequest;
 use crate::rows::RowDisposition;
 use crate::settings::{DateOrder, DigitCount, ImportSettings, RowAction, WorkflowContext};
 use crate::{ParsedSpreadsheet, parse_spreadsheet, results};
@@ -52,7 +52,7 @@ fn row_summaries(spreadsheet: &ParsedSpreadsheet) -> Vec<(u32, String)> {
         .collect()
 }
 
-fn format_request(request: &RowRequest) -> String {
+fn format_request(request: &ImportedRequest) -> String {
     let identifiers = request
         .identifiers
         .iter()

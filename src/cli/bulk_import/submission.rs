@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 use crate::gateway_session::{GatewaySession, TOKEN_TTL_SECONDS};
 use domicile_api::rights_workflow::Regime;
 use domicile_gateway::api::MAX_BULK_REQUESTS;
-use domicile_spreadsheet::requests::RowRequest;
+use domicile_spreadsheet::requests::ImportedRequest;
 use domicile_spreadsheet::results::{RowOutcome, SubmissionOutcomes};
 
 /// Maximum size of a batch. The gateway accepts bodies of up to 4 MiB.
@@ -61,7 +61,7 @@ pub struct SubmissionReport {
 /// Submits `requests`, each paired with its row number, in batches through `send`. Stops at the
 /// first batch that fails.
 pub async fn submit_all(
-    requests: &[(u32, &RowRequest)],
+    requests: &[(u32, &ImportedRequest)],
     options: &SubmitOptions<'_>,
     send: impl AsyncFn(&Value) -> anyhow::Result<GatewayResponse>,
     stop: &CancellationToken,
@@ -99,7 +99,10 @@ pub async fn submit_all(
 
 /// Builds the body for as many of the remaining requests as fit in a batch, and returns it with
 /// their number.
-fn build_batch(remaining: &[(u32, &RowRequest)], options: &SubmitOptions<'_>) -> (Value, usize) {
+fn build_batch(
+    remaining: &[(u32, &ImportedRequest)],
+    options: &SubmitOptions<'_>,
+) -> (Value, usize) {
     let now = jiff::Timestamp::now();
     let (mut items, mut bytes) = (Vec::new(), 0);
     for (_, request) in remaining.iter().take(MAX_BULK_REQUESTS) {

@@ -24,7 +24,7 @@ use domicile_ledger::encryption::Keyring;
 use domicile_ledger::{EncryptedSubmission, LedgerError, MAX_SUBMISSIONS_PER_BATCH, SubmitResult};
 use domicile_requests::model::PrivacyRequestKind;
 use domicile_spreadsheet::ParsedSpreadsheet;
-use domicile_spreadsheet::requests::RowRequest;
+use domicile_spreadsheet::requests::ImportedRequest;
 use domicile_spreadsheet::results::{self, RowOutcome, SubmissionOutcomes};
 use domicile_spreadsheet::rows::RowDisposition;
 use futures::{FutureExt as _, stream};
@@ -279,7 +279,7 @@ impl ResponseStream {
 fn prepare_row(
     desk: &Desk,
     keyring: &Keyring,
-    request: &RowRequest,
+    request: &ImportedRequest,
     channel: &str,
     n: usize,
 ) -> Result<PreparedSubmission, Problem> {

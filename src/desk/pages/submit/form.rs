@@ -179,6 +179,7 @@ impl SubmissionForm {
             identifiers: identifiers.into(),
             received,
             message: (!self.message.trim().is_empty()).then(|| self.message.clone()),
+            purposes: Vec::new(),
         };
         let mut body = request.to_gateway_body(&self.channel, &workflow.regimes, now);
         if needs_approval(kind, &request.laws) {
