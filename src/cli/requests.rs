@@ -1,7 +1,6 @@
 //! `kubectl domicile requests [WORKFLOW [REQUEST]]`: shows the erasure, access and other privacy
-//! requests of a `RightsWorkflow` by state, deadline and target. A target is a system that holds
-//! personal data. For one request, it shows the evidence: what was done at each target, and how
-//! that was verified.
+//! requests of a `RightsWorkflow` by state, deadline and target. For one request, it shows the
+//! evidence: what was done at each target, and how that was verified.
 //!
 //! Counts come from a gateway (the workflow's HTTPS API) through the API server's pod proxy. If the
 //! user may not use the proxy, the counts come from the workflow's status, which can be 30 seconds

@@ -1,5 +1,4 @@
-//! Turns audit log events (who did what to a privacy request) into English text for the desk, the
-//! privacy team's web console.
+//! Turns audit log events (who did what to a privacy request) into English text for the desk.
 //!
 //! Events that this release does not recognize are still shown.
 

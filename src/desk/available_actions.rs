@@ -1,9 +1,9 @@
-//! Decides which buttons the desk (web console) shows on the page of a privacy request. The buttons
-//! depend on the request's state, its pending task and the user's permissions. A task is manual
-//! work that a request waits for.
+//! Decides which buttons the desk shows on the page of a privacy request. The buttons depend on the
+//! request's state, its pending task and the user's permissions. A task is manual work that a
+//! request waits for.
 //!
-//! This module applies no action. The ledger (the database of privacy requests) makes the final
-//! decision, because another user or a worker pod may change the request first.
+//! This module applies no action. The ledger makes the final decision, because another user or a
+//! worker pod may change the request first.
 
 use domicile_ledger::desk::{RequestDetails, TaskKind};
 use domicile_requests::deadline_extension::extended_deadline;

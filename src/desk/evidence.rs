@@ -1,6 +1,5 @@
-//! Summarizes evidence for the request page of the desk (web console). Evidence is the JSON record
-//! of what was erased or exported for one privacy request at one target (a system that holds
-//! personal data), and of how that was verified.
+//! Summarizes evidence for the request page of the desk. Evidence is the JSON record of what was
+//! erased or exported for one privacy request at one target, and of how that was verified.
 //!
 //! The summary gives the amount of data found and the time of the last read. The page also shows
 //! every field of the evidence, with the same labels as the CLI.

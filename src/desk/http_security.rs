@@ -1,5 +1,5 @@
-//! HTTP middleware of the desk (web console) that adds security headers to every response and
-//! rejects forged requests.
+//! HTTP middleware of the desk that adds security headers to every response and rejects forged
+//! requests.
 //!
 //! The headers restrict the browser to the desk's own resources, disable caching and suppress the
 //! referrer. Requests for an unknown host name are rejected, because another site could point its

@@ -1,6 +1,7 @@
 //! The desk: the web console in which a privacy team handles data subject requests, such as erasure
 //! and access. One desk serves one workflow (a `RightsWorkflow` resource), whose requests are
-//! stored in the ledger (a PostgreSQL database).
+//! stored in the ledger (a PostgreSQL database). A step is the work for one request at one target, a
+//! system that holds personal data.
 //!
 //! - [`server`]: startup and shutdown of `domicile desk`
 //! - [`settings`]: flags and configuration files
@@ -16,7 +17,7 @@
 //! - `ui_text`, `email_status`, `evidence`, `audit_events`: text formatting
 //!
 //! The desk is stateless apart from a cached task list, so any number of replicas can run. It never
-//! connects to a target (a system from which data is erased or exported). It shows a page only to
+//! connects to a target. It shows a page only to
 //! users whom the API server authorizes, and reveals a data subject's identifiers only after the
 //! access is in the audit log.
 

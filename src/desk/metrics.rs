@@ -1,5 +1,5 @@
-//! Serves the Kubernetes health probes of the desk (web console), and its OpenMetrics metrics for
-//! HTTP latency and errors.
+//! Serves the Kubernetes health probes of the desk, and its OpenMetrics metrics for HTTP latency
+//! and errors.
 //!
 //! Label values never come from browser input. A test checks that docs/metrics.md lists every
 //! metric.

@@ -1,5 +1,5 @@
-//! The HTTP routes of the desk (the web console for privacy requests), and the layout, caching and
-//! error responses that all pages share. Pages read from the ledger (the database of requests).
+//! The HTTP routes of the desk, and the layout, caching and error responses that all pages share.
+//! Pages read from the ledger.
 //!
 //! - `overview`: counts, a weekly trend and the next deadlines
 //! - `tasks`: requests that are waiting for a user

@@ -1,5 +1,5 @@
 //! Builds the CSV rows of the request register: the list of one year's privacy requests and their
-//! outcomes that the desk (web console) provides to auditors.
+//! outcomes that the desk provides to auditors.
 //!
 //! The columns are those that California's 11 CCR 7101 requires and the UK regulator (ICO)
 //! recommends. They contain no personal data of data subjects.

@@ -1,4 +1,4 @@
-//! Runs `domicile desk`, the web console for privacy requests: starts the HTTPS server for the
+//! Runs `domicile desk`: starts the HTTPS server for the
 //! pages and the HTTP server for health probes and metrics, and drains in-flight requests at
 //! shutdown.
 //!

@@ -1,5 +1,5 @@
-//! Defines the command-line flags of the desk (web console), and the configuration files that the
-//! operator generates for it from a `RightsWorkflow` resource.
+//! Defines the command-line flags of the desk, and the configuration files that the operator
+//! generates for it from a `RightsWorkflow` resource.
 //!
 //! The files are read once, because the operator replaces the pod when they change. Secrets can be
 //! rotated at run time, so their consumers read them on use.

@@ -1,5 +1,5 @@
-//! Authenticates the users of the desk (web console), with an OpenID Connect identity provider or
-//! with a Kubernetes bearer token, and checks their Kubernetes RBAC permissions.
+//! Authenticates the users of the desk, with an OpenID Connect identity provider or with a
+//! Kubernetes bearer token, and checks their Kubernetes RBAC permissions.
 //!
 //! - `provider`: the OpenID Connect client; `transport`: its HTTP client; `claims`: maps claims to
 //!   a user

@@ -1,4 +1,4 @@
-//! Holds the state that all HTTP handlers of the desk (web console) share: the configuration of its
+//! Holds the state that all HTTP handlers of the desk share: the configuration of its
 //! `RightsWorkflow`, connections to the ledger database, and concurrency limits.
 //!
 //! The only cached ledger data is the latest task list (the requests that wait for manual work),

@@ -1,5 +1,5 @@
-//! The authenticated user of the desk (the web console for privacy requests) and their permissions,
-//! and the trait through which the pages obtain that user from the sign-in code.
+//! The authenticated user of the desk and their permissions, and the trait through which the pages
+//! obtain that user from the sign-in code.
 
 use std::fmt;
 

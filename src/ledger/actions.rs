@@ -1,7 +1,6 @@
 //! Applies user actions, such as approving, refusing and extending, to the privacy requests in the
-//! ledger database. The callers are the API gateway and the desk (web console). A step is the work
-//! for one privacy request at one target, a system that holds personal data. SQLSTATEs that start
-//! with `DR` are defined by the ledger.
+//! ledger database. The callers are the API gateway and the desk. SQLSTATEs that start with `DR`
+//! are defined by the ledger.
 //!
 //! This module only encodes actions and decodes their outcomes. `functions/actions.sql` decides
 //! whether an action is allowed, and writes the audit entry in the same transaction.

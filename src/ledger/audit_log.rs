@@ -1,8 +1,8 @@
 //! Reads the hash-chained audit log of user actions on privacy requests, for auditors. Also stores
 //! checkpoints: the operator's signatures of the chain's head, its newest entry.
 //!
-//! Gateways and the desk (web console) read the entries, each with its own database role. The
-//! operator uses the role `observer`.
+//! Gateways and the desk read the entries, each with its own database role. The operator uses the
+//! role `observer`.
 //!
 //! `functions/audit_log.sql` computes the hashes, and the `domicile_rules` crate verifies them. The
 //! operator's queries never return the content of an entry.

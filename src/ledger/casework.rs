@@ -1,5 +1,5 @@
 //! The operations with which staff work on open privacy requests. The gateway (the HTTPS API) and
-//! the desk (the web console) share them, including their validation and their error messages.
+//! the desk share them, including their validation and their error messages.
 //!
 //! This module defines the session. [`crate::assignment`], [`crate::notes`],
 //! [`crate::corrections`], [`crate::manual_tasks`] and [`crate::case_files`] add the operations,

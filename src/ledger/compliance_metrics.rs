@@ -1,6 +1,6 @@
 //! Queries the ledger database for yearly statistics on privacy requests and for the request
 //! register, for statutory reports and auditors. The register lists a year's requests with their
-//! outcomes. A regime is a privacy law, and a target is a system that was searched.
+//! outcomes. A regime is a privacy law.
 //!
 //! The results contain no personal data of data subjects. The ledger groups requests by the inputs of
 //! their outcomes, and this module computes the outcome of each group.

@@ -1,5 +1,5 @@
-//! Finds the primary among the PostgreSQL instances that host the ledger (the database of privacy
-//! requests), and opens connections to it.
+//! Finds the primary among the PostgreSQL instances that host the ledger, and opens connections to
+//! it.
 //!
 //! All hosts are tried concurrently, and the first connection to a primary wins. tokio-postgres
 //! would try them sequentially, and a dead node does not respond, so each failover would cost a

@@ -1,5 +1,5 @@
-//! Re-encrypts the contact addresses that the ledger (the database of privacy requests) keeps for
-//! closed requests until staff have sent the data subject the final response.
+//! Re-encrypts the contact addresses that the ledger keeps for closed requests until staff have
+//! sent the data subject the final response.
 //!
 //! Re-encryption drops the data subject's other identifiers and moves the address to the current
 //! day's key, so that older daily keys can be destroyed.

@@ -1,6 +1,6 @@
-//! Gives users of the desk (web console) audited access to personal data. The methods read a data
-//! subject's identifiers, search for requests by identifier, and read exports. Each user may view
-//! only a limited number of data subjects per hour.
+//! Gives users of the desk audited access to personal data. The methods read a data subject's
+//! identifiers, search for requests by identifier, and read exports. Each user may view only a
+//! limited number of data subjects per hour.
 //!
 //! The audit entry is committed first, and confirmed by the synchronous standbys. Its ID then
 //! serves as a ticket for reading the data. This module returns only ciphertext and decrypts

@@ -1,6 +1,5 @@
 //! Reads the worker autoscaler's inputs from the ledger database: backlog by deadline and region,
-//! time per step, and active workers. A step is the work for one privacy request at one target, a
-//! system that holds personal data. The queries run as the operator's database role, `observer`.
+//! time per step, and active workers. The queries run as the operator's database role, `observer`.
 //!
 //! Every read has a timeout, and PostgreSQL's error messages are never propagated. An incomplete
 //! response is an error, so that it cannot be mistaken for a smaller backlog.

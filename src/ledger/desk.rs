@@ -1,6 +1,5 @@
-//! Reads the data that the desk (web console) shows: manual tasks, lists of privacy requests, the
-//! overview and request details. A step is the work for one privacy request at one target, a system
-//! that holds personal data. An omission is data in a target that its erasure rules do not cover.
+//! Reads the data that the desk shows: manual tasks, lists of privacy requests, the overview and
+//! request details. An omission is data in a target that its erasure rules do not cover.
 //!
 //! The results contain no personal data of data subjects. `functions/tasks.sql` decides which tasks
 //! exist.

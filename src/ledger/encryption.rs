@@ -1,6 +1,6 @@
-//! Encrypts the personal data of each privacy request before it is stored in the ledger (the
-//! database of privacy requests). Also computes keyed hashes (HMACs) of identifiers, such as email
-//! addresses, so that the ledger can compare them without seeing them.
+//! Encrypts the personal data of each privacy request before it is stored in the ledger. Also
+//! computes keyed hashes (HMACs) of identifiers, such as email addresses, so that the ledger can
+//! compare them without seeing them.
 //!
 //! This is envelope encryption. Each request has its own key, which encrypts its identifiers, its
 //! message and its export. The request key is stored next to the ciphertext, wrapped by the key of

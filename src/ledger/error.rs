@@ -1,5 +1,4 @@
-//! Defines the errors of calls to the ledger (the PostgreSQL database of privacy requests),
-//! classified by how the caller should react.
+//! Defines the errors of calls to the ledger, classified by how the caller should react.
 //!
 //! Errors are derived from the SQLSTATE alone. They never include PostgreSQL's message, which can
 //! quote row values.

@@ -1,7 +1,7 @@
 //! Stores and reads exports, the personal data that is collected for access requests. A worker
-//! claims an export step (the export from one target system for one request) and writes its data to
-//! the ledger database in chunks. The API gateway reads the chunks back to build the ZIP download.
-//! The data from one target is called a part of the export.
+//! claims an export step and writes its data to the ledger database in chunks. The API gateway
+//! reads the chunks back to build the ZIP download. The data from one target is called a part of
+//! the export.
 //!
 //! This module handles only ciphertext. Callers [encrypt](crate::encryption::ChunkKey::encrypt) and
 //! [decrypt](crate::encryption::ChunkKey::decrypt) the chunks.

@@ -1,5 +1,5 @@
-//! Installs the SQL functions (`functions/*.sql`) of the ledger, the database of privacy requests.
-//! They implement all state transitions of a request.
+//! Installs the SQL functions (`functions/*.sql`) of the ledger. They implement all state
+//! transitions of a request.
 //!
 //! Each function has a single, current definition. This module changes no stored data.
 //! [`mod@super::migrate`] decides when it runs, and holds back the clients' calls meanwhile.

@@ -1,5 +1,5 @@
 //! Converts between Rust values and the JSON and enum names that the SQL functions of the ledger
-//! (the database of privacy requests) take and return.
+//! take and return.
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;

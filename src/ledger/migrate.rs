@@ -1,5 +1,5 @@
-//! Creates and migrates the schema of the ledger (the PostgreSQL database of privacy requests), and
-//! lets clients check that they can use the installed schema.
+//! Creates and migrates the schema of the ledger, and lets clients check that they can use the
+//! installed schema.
 //!
 //! Migrations run forward only, in one process at a time and in one transaction: first the pending
 //! table migrations, then the current function definitions. Clients wait at the `gate` meanwhile.

@@ -1,5 +1,4 @@
-//! Wakes the worker pods through PostgreSQL's `LISTEN`/`NOTIFY` when the ledger (the database of
-//! privacy requests) has new work.
+//! Wakes the worker pods through PostgreSQL's `LISTEN`/`NOTIFY` when the ledger has new work.
 //!
 //! A notification is only a hint, and workers also poll at a slow rate. `NOTIFY` is never sent in a
 //! transaction that submits requests or claims work. PostgreSQL holds one server-wide lock for a

@@ -1,5 +1,5 @@
-//! Provides a bounded pool of connections to the PostgreSQL primary of the ledger (the database of
-//! privacy requests), and runs queries on them with a timeout.
+//! Provides a bounded pool of connections to the PostgreSQL primary of the ledger, and runs queries
+//! on them with a timeout.
 //!
 //! A statement whose wait for the synchronous standbys was interrupted counts as failed. After a
 //! connection fails, all connections of its generation (those opened since the previous failure)

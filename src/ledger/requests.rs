@@ -1,6 +1,5 @@
 //! Reads and lists privacy requests in the ledger database, for the API gateway. Also retires
-//! (cancels) the steps that wait for a target that was removed from the configuration. A step is
-//! the work for one privacy request at one target, a system that holds personal data.
+//! (cancels) the steps that wait for a target that was removed from the configuration.
 //!
 //! This module only encodes parameters and decodes rows. The logic is in `functions/views.sql`,
 //! where it runs in one transaction.

@@ -1,5 +1,5 @@
-//! Retries calls to the ledger (the PostgreSQL database of privacy requests) with jittered
-//! exponential backoff while it is unavailable, such as during a failover.
+//! Retries calls to the ledger with jittered exponential backoff while it is unavailable, such as
+//! during a failover.
 //!
 //! Only [`LedgerError::Unavailable`] is retried.
 

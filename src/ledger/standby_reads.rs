@@ -1,5 +1,5 @@
-//! Runs the web console's reads and the gateway's lookups on the ledger (the request database).
-//! Falls back from the primary to standbys, and bounds the staleness of each result.
+//! Runs the web console's reads and the gateway's lookups on the ledger. Falls back from the
+//! primary to standbys, and bounds the staleness of each result.
 //!
 //! The primary is queried first, and all other instances if it does not respond promptly. A standby
 //! cannot measure its own staleness, because its clock advances even while it receives no WAL. The

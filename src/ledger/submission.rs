@@ -1,6 +1,5 @@
 //! Stores batches of new, already encrypted privacy requests in the ledger database, for the API
-//! gateway and the desk (web console). Each request gets one step, or unit of work, for every
-//! target system.
+//! gateway and the desk. Each request gets one step for every target system.
 //!
 //! This module only encodes the batch. `functions/submission.sql` detects duplicates and conflicts.
 

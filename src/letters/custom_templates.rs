@@ -1,5 +1,5 @@
-//! Loads a privacy team's own templates for the letters that the desk (web console) drafts to data
-//! subjects, and fills in their placeholders. The templates come from a mounted ConfigMap.
+//! Loads a privacy team's own templates for the letters that the desk drafts to data subjects, and
+//! fills in their placeholders. The templates come from a mounted ConfigMap.
 //!
 //! Each file is named after its letter and language. An invalid template is reported, and the
 //! default letter is used in its place.

@@ -1,5 +1,5 @@
 //! Formats the legal deadlines of privacy requests, and other timestamps, for the pages and letters
-//! of the desk (web console).
+//! of the desk.
 //!
 //! A deadline is shown in the time zone of the law that governs the request, because its last day
 //! ends there. This module neither reads the clock nor defines deadline rules.

@@ -1,6 +1,4 @@
-//! Renders the evidence of a step as indented text, for `kubectl domicile requests`. A step is the
-//! work for one privacy request in one system, and its evidence is a JSON object that records what
-//! was done and how it was verified.
+//! Renders the evidence of a step as indented text, for `kubectl domicile requests`.
 //!
 //! Every entry is shown, because connectors (the drivers for each type of system) and later
 //! releases may add keys. An unknown key gets a label that is derived from the key. Names of

@@ -1,7 +1,6 @@
 //! Builds the JSON output of `kubectl domicile requests`, which shows the privacy requests of a
 //! `RightsWorkflow`.
 //!
-//! A target is a system that holds personal data. A step is the work for one request at one target.
 //! An omission is data in a target that the configured erasure rules do not cover.
 //!
 //! Fields are listed explicitly, so that a field added to the gateway's API (the HTTPS API for

@@ -1,6 +1,5 @@
 //! Renders one privacy request as text for `kubectl domicile requests WORKFLOW REQUEST`: its state,
-//! its deadline and its steps. A step is the work at one target (a system that holds personal
-//! data), and its evidence records what was done there and how it was verified.
+//! its deadline and its steps.
 //!
 //! The request, as the gateway (the HTTPS API) returns it, contains no personal data of the data
 //! subject.

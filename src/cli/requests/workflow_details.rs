@@ -1,10 +1,8 @@
 //! Renders the text output of `kubectl domicile requests WORKFLOW`: the privacy requests of one
-//! `RightsWorkflow` by state and by target (a system that holds personal data), with the cause for
-//! each failing target.
+//! `RightsWorkflow` by state and by target, with the cause for each failing target.
 //!
-//! The counts come from a gateway (the workflow's HTTPS API), which reads the ledger (the database
-//! of requests). A step is the work for one request at one target. An omission is data in a target
-//! that the configured erasure rules do not cover.
+//! The counts come from a gateway (the workflow's HTTPS API), which reads the ledger. An omission
+//! is data in a target that the configured erasure rules do not cover.
 
 use jiff::Timestamp;
 use kube::ResourceExt;

@@ -1,9 +1,6 @@
 //! Renders the table that `kubectl domicile requests` prints without arguments: one row per
 //! `RightsWorkflow`, with the numbers of its privacy requests and the main reason why they are not
 //! completing.
-//!
-//! A target is a system that holds personal data, and a step is the work for one request at one
-//! target.
 
 use kube::ResourceExt;
 

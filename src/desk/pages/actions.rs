@@ -1,10 +1,9 @@
-//! Handles the forms with which a user of the desk (web console) acts on one privacy request, for
-//! example to approve, deny, extend or close it.
+//! Handles the forms with which a user of the desk acts on one privacy request, for example to
+//! approve, deny, extend or close it.
 //!
-//! Each form carries the version of the request that the page showed, and the ledger (the database
-//! of privacy requests) rejects the action if the request has changed since. Afterwards the user
-//! sees the next request that waits for the same kind of manual work (task), or the reason why
-//! nothing changed.
+//! Each form carries the version of the request that the page showed, and the ledger rejects the
+//! action if the request has changed since. Afterwards the user sees the next request that waits
+//! for the same kind of manual work (task), or the reason why nothing changed.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! Serves the static assets of the desk (web console), which are compiled into the binary: the
-//! stylesheet, the script and the icon.
+//! Serves the static assets of the desk, which are compiled into the binary: the stylesheet, the
+//! script and the icon.
 
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};

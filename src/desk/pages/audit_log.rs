@@ -1,6 +1,5 @@
-//! The audit log page of the desk (web console), and the log's download for offline verification.
-//! The audit log is the hash-chained record of what users did with privacy requests. It is stored
-//! in the ledger (the database of requests).
+//! The audit log page of the desk, and the log's download for offline verification. The audit log
+//! is the hash-chained record of what users did with privacy requests. It is stored in the ledger.
 //!
 //! Both need the RBAC verb `audit`. In routes and template names, the audit log is called `record`.
 

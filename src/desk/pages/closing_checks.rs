@@ -1,5 +1,4 @@
-//! Checks that the desk (web console) makes before two actions that close a privacy request and
-//! cannot be undone:
+//! Checks that the desk makes before two actions that close a privacy request and cannot be undone:
 //!
 //! - Marking an export (the ZIP of a data subject's data) as delivered deletes it. If it was
 //!   never downloaded, the user must confirm.

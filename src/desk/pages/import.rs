@@ -1,5 +1,5 @@
-//! The import page of the desk (web console), at `/file/table`: creates privacy requests in bulk
-//! from an uploaded spreadsheet.
+//! The import page of the desk, at `/file/table`: creates privacy requests in bulk from an uploaded
+//! spreadsheet.
 //!
 //! The page previews how `domicile-spreadsheet` parsed the file. The user resolves any ambiguities,
 //! and the requests are then submitted exactly as previewed. An ambiguity is something that the

@@ -1,5 +1,5 @@
-//! The letters page of the desk (web console). Shows the letters to the data subject of a privacy
-//! request as text to copy, from default or custom templates, with a form to mark each as sent.
+//! The letters page of the desk. Shows the letters to the data subject of a privacy request as text
+//! to copy, from default or custom templates, with a form to mark each as sent.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! A standalone HTML page for the errors and short messages of the desk (web console). It needs no
-//! signed-in user.
+//! A standalone HTML page for the errors and short messages of the desk. It needs no signed-in
+//! user.
 
 use askama::Template;
 use axum::http::StatusCode;

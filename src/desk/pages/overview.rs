@@ -1,5 +1,5 @@
-//! The overview page of the desk (web console): counts of open privacy requests, a chart of the
-//! requests received and closed per week, and the next legal deadlines.
+//! The overview page of the desk: counts of open privacy requests, a chart of the requests received
+//! and closed per week, and the next legal deadlines.
 //!
 //! The page does not refresh itself, because its query reads far more rows than that of a list.
 

@@ -1,5 +1,5 @@
-//! Finds a privacy request in the desk (web console) by its reference: the full request ID from a
-//! letter, or the ID's last 12 hexadecimal digits, which lists show.
+//! Finds a privacy request in the desk by its reference: the full request ID from a letter, or the
+//! ID's last 12 hexadecimal digits, which lists show.
 
 use std::sync::Arc;
 

@@ -1,9 +1,9 @@
 //! Separates refused (denied) privacy requests from other closed ones, for the status filter of the
 //! list of closed requests.
 //!
-//! A refusal is not a state: the ledger (the database of privacy requests) stores a refused
-//! deletion or access request as withdrawn, and a refused correction or opt-out as closed. So the
-//! desk reads batches in those states and filters them by outcome.
+//! A refusal is not a state: the ledger stores a refused deletion or access request as withdrawn,
+//! and a refused correction or opt-out as closed. So the desk reads batches in those states and
+//! filters them by outcome.
 
 use domicile_ledger::desk::RequestRow;
 use domicile_ledger::standby_reads::{LedgerReader, ReadResult};

@@ -1,9 +1,9 @@
 //! Serves the page of one privacy request. It shows the deadline, the manual task that the request
 //! waits for, the available actions, the audit history, and the evidence of what was done at each
-//! target (a system that holds personal data).
+//! target.
 //!
-//! The data comes from the ledger (the database of privacy requests). The data subject's
-//! identifiers stay hidden until the user reveals them.
+//! The data comes from the ledger. The data subject's identifiers stay hidden until the user
+//! reveals them.
 
 use std::sync::Arc;
 

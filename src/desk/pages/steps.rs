@@ -1,5 +1,4 @@
-//! Builds the table of steps on the request page of the desk (web console). A step is the work for
-//! one privacy request at one target (a system from which data is erased or exported).
+//! Builds the table of steps on the request page of the desk.
 
 use domicile_ledger::desk::PERSISTENT_FAILURE_THRESHOLD;
 use domicile_requests::evidence::{Evidence, RetainedTable, RetirementReason, TaskResult};

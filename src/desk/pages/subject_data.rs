@@ -1,10 +1,9 @@
-//! Gives a user of the desk (web console) access to the personal data of a privacy request.
-//! Decrypts the data subject's identifiers and message, and serves the export ZIP that an access
-//! request produces.
+//! Gives a user of the desk access to the personal data of a privacy request. Decrypts the data
+//! subject's identifiers and message, and serves the export ZIP that an access request produces.
 //!
-//! The ledger (the database of requests) writes each access to the audit log before it returns
-//! data. Identifiers appear only on the requested page. A download does not mark the export as
-//! delivered, because the user reviews it first.
+//! The ledger writes each access to the audit log before it returns data. Identifiers appear only
+//! on the requested page. A download does not mark the export as delivered, because the user
+//! reviews it first.
 
 use std::sync::Arc;
 

@@ -1,6 +1,5 @@
-//! The search page of the desk (web console): finds a data subject's privacy requests by one
-//! identifier, such as an email address. The ledger (the database of requests) receives only hashes
-//! of the value.
+//! The search page of the desk: finds a data subject's privacy requests by one identifier, such as
+//! an email address. The ledger receives only hashes of the value.
 //!
 //! The search covers the common variants of the value. The form uses POST so that the value never
 //! appears in a URL, and the results have a URL of their own. The value is never displayed again.

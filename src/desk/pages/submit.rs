@@ -1,10 +1,9 @@
 //! Serves the form in which a user submits a privacy request for a data subject who wrote, called
 //! or came in person. The form is at `/file`, and its confirmation page at `/filed/{id}`.
 //!
-//! The form keeps its values until the ledger (the database of privacy requests) accepts the
-//! request. It carries an idempotency key, so submitting it repeatedly creates one request.
-//! Validation and deadlines are those of the gateway (the HTTPS API for requests). Personal data
-//! never appears in a URL.
+//! The form keeps its values until the ledger accepts the request. It carries an idempotency key,
+//! so submitting it repeatedly creates one request. Validation and deadlines are those of the
+//! gateway (the HTTPS API for requests). Personal data never appears in a URL.
 //!
 //! - `form`: parses and validates the form's fields
 //! - `duplicates`: finds an open request of the same type for the same data subject

@@ -1,8 +1,8 @@
-//! Serves the start page of the desk (web console). It lists the privacy requests that wait for a
-//! manual task, such as an approval, earliest deadline first. It also lists blockers: problems that
-//! stop requests until an administrator resolves them.
+//! Serves the start page of the desk. It lists the privacy requests that wait for a manual task,
+//! such as an approval, earliest deadline first. It also lists blockers: problems that stop
+//! requests until an administrator resolves them.
 //!
-//! If the ledger (the database of requests) does not respond, the page shows the last cached list.
+//! If the ledger does not respond, the page shows the last cached list.
 
 use std::sync::Arc;
 

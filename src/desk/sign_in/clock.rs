@@ -1,5 +1,5 @@
 //! The wall clock against which the sign-in sessions, cookies and OpenID Connect ID tokens of the
-//! desk (web console) expire. Unit tests get a clock that does not advance.
+//! desk expire. Unit tests get a clock that does not advance.
 
 use jiff::Timestamp;
 

@@ -1,5 +1,5 @@
-//! Encrypted, expiring cookies that hold the sign-in state of the desk (web console). Only the desk
-//! replicas of one `RightsWorkflow` can read or issue them.
+//! Encrypted, expiring cookies that hold the sign-in state of the desk. Only the desk replicas of
+//! one `RightsWorkflow` can read or issue them.
 //!
 //! The operator provides the keys, so every replica accepts every session without server-side
 //! storage. Cookies are never visible to scripts or to other hosts.

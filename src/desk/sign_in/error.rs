@@ -1,5 +1,5 @@
-//! The error of a failed OpenID Connect sign-in to the desk (web console). It can quote the user's
-//! claims, so it is shown only to that user.
+//! The error of a failed OpenID Connect sign-in to the desk. It can quote the user's claims, so it
+//! is shown only to that user.
 
 use std::error::Error;
 use std::fmt;

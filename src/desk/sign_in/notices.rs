@@ -1,5 +1,5 @@
-//! The pages that the desk (web console) shows around sign-in and sign-out, mostly to users who are
-//! not signed in or lack permission. Each error page explains the problem and its remedy.
+//! The pages that the desk shows around sign-in and sign-out, mostly to users who are not signed in
+//! or lack permission. Each error page explains the problem and its remedy.
 //!
 //! They show no data from privacy requests and no navigation.
 

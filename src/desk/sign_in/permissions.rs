@@ -1,5 +1,5 @@
-//! Asks the Kubernetes API server which RBAC verbs a user of the desk (web console) has on the
-//! privacy requests of its `RightsWorkflow`, and caches the results.
+//! Asks the Kubernetes API server which RBAC verbs a user of the desk has on the privacy requests
+//! of its `RightsWorkflow`, and caches the results.
 //!
 //! Users are never identified by a header that a proxy could set. Tokens and names are never
 //! logged.

@@ -1,5 +1,5 @@
-//! The client with which the desk (web console) signs users in at an OpenID Connect identity
-//! provider: discovery, the authorization code flow with PKCE, token refresh and sign-out.
+//! The client with which the desk signs users in at an OpenID Connect identity provider: discovery,
+//! the authorization code flow with PKCE, token refresh and sign-out.
 //!
 //! The `openidconnect` crate implements OpenID Connect and verifies ID tokens. Errors can quote
 //! claims, so they are shown only to the user whom they concern. Only discovery errors are logged.

@@ -1,5 +1,5 @@
 //! Shares one OpenID Connect token refresh among the concurrent HTTP requests of a user's session
-//! in the desk (web console).
+//! in the desk.
 //!
 //! Providers that rotate refresh tokens accept each only once, while a browser may send several
 //! requests with the same cookie.

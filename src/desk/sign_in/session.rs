@@ -1,5 +1,5 @@
-//! The session of a user who signed in to the desk (web console) at an OpenID Connect provider: the
-//! content of the session cookie, and when it expires. Times are Unix seconds.
+//! The session of a user who signed in to the desk at an OpenID Connect provider: the content of
+//! the session cookie, and when it expires. Times are Unix seconds.
 //!
 //! A session expires one hour after the provider last confirmed the user. A refresh token renews it
 //! in the background. If the session has no refresh token, a page load shortly before the expiry

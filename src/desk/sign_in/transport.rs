@@ -1,6 +1,5 @@
 //! The HTTPS client through which the `openidconnect` crate calls the identity provider when users
-//! sign in to the desk (web console). It limits call time and response size, and follows no
-//! redirects.
+//! sign in to the desk. It limits call time and response size, and follows no redirects.
 
 use std::fmt::Display;
 use std::time::Duration;

@@ -1,10 +1,9 @@
 //! Defines the aggregate statistics on privacy requests that the gateway's `GET /v1/counts` and
 //! `kubectl domicile requests` report.
 //!
-//! A step is the work for one request at one target (a system that holds personal data). A finding
-//! is a problem with the rules that select a data subject's data in a target, such as an omission
-//! (data that no rule covers). Some JSON names are unusual: `weight` is a severity, `raised` counts
-//! urgent failing steps, and `ended` counts finished requests.
+//! A finding is a problem with the rules that select a data subject's data in a target, such as an
+//! omission (data that no rule covers). Some JSON names are unusual: `weight` is a severity,
+//! `raised` counts urgent failing steps, and `ended` counts finished requests.
 //!
 //! Other Domicile versions also deserialize these types, so every field that is added must be
 //! optional or have a default.

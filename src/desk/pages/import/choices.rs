@@ -1,5 +1,5 @@
-//! Converts the fields of the spreadsheet import form in the desk (web console) to settings for the
-//! spreadsheet parser, such as the date order or the meaning of a column. Performs no I/O.
+//! Converts the fields of the spreadsheet import form in the desk to settings for the spreadsheet
+//! parser, such as the date order or the meaning of a column. Performs no I/O.
 //!
 //! The form has these fields:
 //!

@@ -1,5 +1,5 @@
 //! Compresses and encrypts an uploaded spreadsheet of privacy requests, or its import results, so
-//! that the desk (web console) can carry it from page to page in a hidden form field.
+//! that the desk can carry it from page to page in a hidden form field.
 //!
 //! The payload is encrypted with the keys of the desk's `RightsWorkflow`, bound to one user, and
 //! stored only in that user's page. Any desk replica can therefore decrypt it, none has to keep it,

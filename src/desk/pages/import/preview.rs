@@ -1,6 +1,6 @@
-//! Builds the preview that the desk (web console) shows before it imports a spreadsheet of privacy
-//! requests: the column mapping, questions about ambiguities, sample requests, and the rows that
-//! cannot be submitted.
+//! Builds the preview that the desk shows before it imports a spreadsheet of privacy requests: the
+//! column mapping, questions about ambiguities, sample requests, and the rows that cannot be
+//! submitted.
 //!
 //! Only the samples contain data subjects' identifiers. This module performs no I/O.
 

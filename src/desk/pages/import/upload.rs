@@ -1,5 +1,5 @@
-//! Reads the multipart form with which a user of the desk (web console) uploads a spreadsheet of
-//! privacy requests, and enforces its size limits.
+//! Reads the multipart form with which a user of the desk uploads a spreadsheet of privacy
+//! requests, and enforces its size limits.
 //!
 //! A body whose declared length exceeds the limit is not read. Errors never quote the content.
 

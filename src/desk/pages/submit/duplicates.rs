@@ -1,6 +1,5 @@
-//! Detects whether the data subject of a privacy request that was just submitted in the desk (web
-//! console) already has an open request of the same type, so that the confirmation page can note
-//! it.
+//! Detects whether the data subject of a privacy request that was just submitted in the desk
+//! already has an open request of the same type, so that the confirmation page can note it.
 
 use domicile_ledger::LedgerError;
 use domicile_requests::identifier_variants::normalize;

@@ -1,6 +1,5 @@
-//! Instantiates the generic types of the `openidconnect` crate for signing in to the desk (web
-//! console), so that they keep non-standard claims and accept the token responses of more
-//! providers.
+//! Instantiates the generic types of the `openidconnect` crate for signing in to the desk, so that
+//! they keep non-standard claims and accept the token responses of more providers.
 
 use std::time::Duration;
 
