@@ -1,5 +1,4 @@
-//! Turns audit log events (who did what to a privacy request) into English text for the desk, the
-//! privacy team's web console.
+//! Turns audit log events (who did what to a privacy request) into English text for the desk.
 //!
 //! Events that this release does not recognize are still shown.
 
@@ -74,6 +73,7 @@ pub fn describe_action(event: &AuditEvent) -> String {
         "extend-hold" => {
             "extended a legal hold to a changed system, or to the account of its address"
         }
+        "decide-retention" => "decided on the data that was retained for a legal hold",
         "release-hold" => "released a legal hold",
         "except" => "recorded an exception",
         "confirm-targets" => "confirmed the deletion in new or renamed systems",
@@ -83,6 +83,7 @@ pub fn describe_action(event: &AuditEvent) -> String {
         "permit" => "reset the lookup limit of another user",
         "fetch" => "downloaded the export",
         "look" if event.details.get("found").is_some() => "searched for a data subject",
+        "look" if event.details.get("notes").is_some() => "viewed the notes of a denied request",
         "look" if detail("hold").is_some() => "viewed the data subject of a legal hold",
         "look" => "viewed the identifiers of the data subject",
         "retire" => "closed the pending work for a removed system",

@@ -1,5 +1,5 @@
-//! The HTTP routes of the desk (the web console for privacy requests), and the layout, caching and
-//! error responses that all pages share. Pages read from the ledger (the database of requests).
+//! The HTTP routes of the desk, and the layout, caching and error responses that all pages share.
+//! Pages read from the ledger.
 //!
 //! - `overview`: counts, a weekly trend and the next deadlines
 //! - `tasks`: requests that are waiting for a user
@@ -15,7 +15,7 @@
 //! - `manual_tasks`: the tasks of a system without an API; `task_upload`: their export files
 //! - `legal_holds`: suspended erasures; `exceptions`: the denial of a deletion at some targets
 //! - `letters`: letters to the data subject
-//! - `submit`: the new-request form; `import`: spreadsheet import
+//! - `submit`: the new-request form; `import`: spreadsheet import; `opt_ins`: renewed consent
 //! - `subject_data`: a data subject's identifiers and export
 //! - `compliance_metrics`, `register`: yearly reports
 //! - `audit_log`: the audit log
@@ -46,6 +46,7 @@ mod letters;
 mod lists;
 mod lookup_limits;
 mod manual_tasks;
+mod opt_ins;
 mod overview;
 mod reference;
 mod refusals;
@@ -153,6 +154,10 @@ pub fn router(desk: Arc<Desk>) -> Router {
         .route("/tasks/{target}/files/{id}", post(task_upload::upload))
         .route("/requests/{id}/accounts", post(accounts::select))
         .route("/requests/{id}/casework", post(casework::update))
+        .route(
+            "/requests/{id}/notes",
+            get(actions::redirect_to_tasks).post(casework::show_notes),
+        )
         .route("/requests/{id}/exceptions", post(exceptions::record))
         .route("/holds", get(legal_holds::list_page))
         .route(
@@ -163,6 +168,8 @@ pub fn router(desk: Arc<Desk>) -> Router {
             "/holds/{id}",
             get(legal_holds::hold_page).post(legal_holds::update),
         )
+        .route("/opt-in", get(opt_ins::page).post(opt_ins::record))
+        .route("/opt-in/recorded", get(opt_ins::confirmation))
         .route("/overview", get(overview::page))
         .route("/file", get(submit::page).post(submit::submit_request))
         .route("/filed/{id}", get(submit::receipt_page))

@@ -59,6 +59,13 @@ pub fn kind_label(kind: PrivacyRequestKind) -> &'static str {
     }
 }
 
+/// Returns the type of a request in a list.
+#[must_use]
+pub fn row_kind_label(entry: &RequestRow) -> String {
+    let prefix = if entry.is_appeal { "Appeal: " } else { "" };
+    format!("{prefix}{}", kind_label(entry.kind))
+}
+
 #[must_use]
 pub fn request_heading(kind: PrivacyRequestKind) -> &'static str {
     match kind {
@@ -273,6 +280,8 @@ pub fn task_label(task: TaskKind) -> &'static str {
         TaskKind::Resubmit => "Resubmit",
         TaskKind::Acknowledge => "Acknowledge",
         TaskKind::Respond => "Send response",
+        TaskKind::OnHold => "Held deletion",
+        TaskKind::Manual => "Manual task",
     }
 }
 
@@ -314,6 +323,8 @@ pub fn task_instructions(task: TaskKind, view: &RequestView, targets: &[String])
         TaskKind::Acknowledge => {
             "Send the data subject an acknowledgment of the request, then mark the letter as sent.".to_owned()
         }
+        // The page has a section of its own for this work.
+        TaskKind::OnHold | TaskKind::Manual => String::new(),
         TaskKind::Respond => {
             "Send the data subject the final response, then mark the letter as sent. Marking it as sent deletes the contact \
              address.".to_owned()
@@ -369,6 +380,12 @@ pub fn task_summary(entry: &RequestRow) -> String {
             "The contact address expires before the response deadline".to_owned()
         }
         Some(TaskKind::Respond) => "The request is closed".to_owned(),
+        Some(TaskKind::Manual) => {
+            format!("Carry out the request in {}", join_names(&entry.targets))
+        }
+        Some(TaskKind::OnHold) => {
+            "If the legal hold will outlast the deadline, record an exception".to_owned()
+        }
         None => String::new(),
     }
 }

@@ -1,5 +1,5 @@
 //! The operations with which staff work on open privacy requests. The gateway (the HTTPS API) and
-//! the desk (the web console) share them, including their validation and their error messages.
+//! the desk share them, including their validation and their error messages.
 //!
 //! This module defines the session. [`crate::assignment`], [`crate::notes`],
 //! [`crate::corrections`], [`crate::manual_tasks`] and [`crate::case_files`] add the operations,
@@ -113,6 +113,10 @@ impl Casework {
             "hold-released" => "the legal hold was released; place a new one",
             "hold-id-reused" => {
                 "this idempotency key or form was used for a different or a released hold; use a new key, or reload the form"
+            }
+            "nothing-retained" => "the legal hold is active, or no exception retained data for it",
+            "not-resubmitted" => {
+                "no deletion request for this data subject was submitted since the release; submit one first"
             }
             "no-task" => NO_UPLOAD_TASK,
             _ => return Err(decode_error().into()),

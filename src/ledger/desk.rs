@@ -1,6 +1,5 @@
-//! Reads the data that the desk (web console) shows: manual tasks, lists of privacy requests, the
-//! overview and request details. A step is the work for one privacy request at one target, a system
-//! that holds personal data. An omission is data in a target that its erasure rules do not cover.
+//! Reads the data that the desk shows: manual tasks, lists of privacy requests, the overview and
+//! request details. An omission is data in a target that its erasure rules do not cover.
 //!
 //! The results contain no personal data of data subjects. `functions/tasks.sql` decides which tasks
 //! exist.
@@ -45,7 +44,7 @@ const FIND_BY_ID_SUFFIX_QUERY: Query = Query {
     timeout: Duration::from_secs(10),
 };
 const LIST_TASKS_QUERY: Query = Query {
-    sql: select_with_lsn!("desk.tasks($1, coalesce($2, '-infinity'), $3, $4, $5)"),
+    sql: select_with_lsn!("desk.task_page($1, coalesce($2, '-infinity'), $3, $4, $5)"),
     types: &[
         Type::TEXT_ARRAY,
         Type::TIMESTAMPTZ,
@@ -70,9 +69,7 @@ const LIST_OPEN_QUERY: Query = Query {
     timeout: Duration::from_secs(3),
 };
 const LIST_ASSIGNED_QUERY: Query = Query {
-    sql: select_with_lsn!(
-        "(SELECT coalesce(jsonb_agg(a ORDER BY a.deadline, a.id), '[]') FROM staff.assigned_requests($1, $2, $3, $4, $5, $6, $7) a)"
-    ),
+    sql: select_with_lsn!("desk.list_assigned($1, $2, $3, $4, $5, $6, $7)"),
     types: &[
         Type::TEXT_ARRAY,
         Type::TEXT,
@@ -124,10 +121,14 @@ pub enum TaskKind {
     Acknowledge,
     /// Send the final response to a closed request.
     Respond,
+    /// Record an exception or extend the deadline, unless the legal hold ends in time.
+    OnHold,
+    /// Carry out the request at manual targets.
+    Manual,
 }
 
 impl TaskKind {
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 9] = [
         Self::Approve,
         Self::ReviewNoMatch,
         Self::ExecuteManually,
@@ -135,6 +136,8 @@ impl TaskKind {
         Self::Resubmit,
         Self::Acknowledge,
         Self::Respond,
+        Self::OnHold,
+        Self::Manual,
     ];
 }
 
@@ -152,6 +155,10 @@ pub struct RequestRow {
     /// or accepts an omission.
     #[serde(default)]
     pub held: bool,
+    #[serde(default)]
+    pub on_legal_hold: bool,
+    #[serde(default)]
+    pub is_appeal: bool,
     /// The time of receipt, from which the deadlines are computed.
     pub received_at: Timestamp,
     /// The legal deadline, including any extension.
@@ -174,7 +181,7 @@ pub struct RequestRow {
     /// The purposes of an opt-out. Set only in the list of a manual target's tasks.
     #[serde(default)]
     pub purposes: Vec<String>,
-    /// Targets that need another identifier.
+    /// Targets that need another identifier, or that have a manual task.
     #[serde(default)]
     pub targets: Vec<String>,
     /// When the export expires.
@@ -245,6 +252,9 @@ pub struct TaskList {
     /// The number of legal holds whose review date has come.
     #[serde(default)]
     pub due_holds: u32,
+    /// The oldest released holds whose retained data awaits a decision.
+    #[serde(default)]
+    pub undecided_holds: Vec<Uuid>,
     /// Problems that need an administrator.
     #[serde(rename = "troubles")]
     pub blockers: Vec<RequestBlocker>,
@@ -264,6 +274,12 @@ pub struct RequestDetails {
     /// Whether the request is a correction for which staff can enter values.
     #[serde(default)]
     pub accepts_correction: bool,
+    /// Whether the request was denied, and its notes are still kept.
+    #[serde(default)]
+    pub has_denial_notes: bool,
+    /// The same for the original of an appeal.
+    #[serde(default)]
+    pub original_has_notes: bool,
     /// The ID of the last audit entry that changed the request, or 0 if there is none.
     last_entry: i64,
 }

@@ -1,5 +1,5 @@
-//! Installs the SQL functions (`functions/*.sql`) of the ledger, the database of privacy requests.
-//! They implement all state transitions of a request.
+//! Installs the SQL functions (`functions/*.sql`) of the ledger. They implement all state
+//! transitions of a request.
 //!
 //! Each function has a single, current definition. This module changes no stored data.
 //! [`mod@super::migrate`] decides when it runs, and holds back the clients' calls meanwhile.
@@ -16,6 +16,7 @@ const FUNCTION_FILES: &[&str] = &[
     include_str!("functions/appeals.sql"),
     include_str!("functions/audit_log.sql"),
     include_str!("functions/casework.sql"),
+    include_str!("functions/closed_cases.sql"),
     include_str!("functions/closing.sql"),
     include_str!("functions/clusters.sql"),
     include_str!("functions/counts.sql"),
@@ -73,7 +74,7 @@ mod tests {
     use crate::migrate::SCHEMA_VERSION;
 
     /// The current schema version and the digest of its functions.
-    const VERSION_AND_DIGEST: (i32, &str) = (44, "b5d606a666ff568d");
+    const VERSION_AND_DIGEST: (i32, &str) = (45, "2acfaa8822c9d31a");
 
     fn lines() -> impl Iterator<Item = &'static str> {
         let files = std::iter::once(TABLE_FUNCTIONS_SQL).chain(FUNCTION_FILES.iter().copied());

@@ -1,10 +1,9 @@
-//! Handles the forms with which a user of the desk (web console) acts on one privacy request, for
-//! example to approve, deny, extend or close it.
+//! Handles the forms with which a user of the desk acts on one privacy request, for example to
+//! approve, deny, extend or close it.
 //!
-//! Each form carries the version of the request that the page showed, and the ledger (the database
-//! of privacy requests) rejects the action if the request has changed since. Afterwards the user
-//! sees the next request that waits for the same kind of manual work (task), or the reason why
-//! nothing changed.
+//! Each form carries the version of the request that the page showed, and the ledger rejects the
+//! action if the request has changed since. Afterwards the user sees the next request that waits
+//! for the same kind of manual work (task), or the reason why nothing changed.
 
 use std::sync::Arc;
 
@@ -25,6 +24,7 @@ use uuid::Uuid;
 use super::action_notices::{
     InvalidFormError, conflict, invalid_form, outcome_unknown, version_conflict, wrong_state,
 };
+use super::casework::{error_page, open_session};
 use super::form_values::{decode_version, from_wire_name};
 use super::{
     LEDGER_TIMEOUT, UserExtension, closing_checks, decode_cursor, forbidden, ledger_unavailable,
@@ -36,7 +36,7 @@ use crate::ui_text;
 use crate::user::{Permissions, User};
 
 /// The fields of all action forms. Each action uses only some of them.
-#[derive(Debug, Deserialize)]
+#[derive(Deserialize)]
 pub(super) struct ActionForm {
     /// The version of the request that the page showed. See [`super::form_values::encode_version`].
     #[serde(rename = "seen")]
@@ -48,11 +48,13 @@ pub(super) struct ActionForm {
     reason: Option<String>,
     /// The legal provision under which a request is denied as exempt.
     section: Option<String>,
+    /// The text of a denial for another reason.
+    explanation: Option<String>,
     /// How a request is closed: `done` (fulfilled) or `nobody-found` (no data matched).
     outcome: Option<String>,
     /// Present if Domicile should email the extension notice.
     email: Option<String>,
-    /// The letter to mark as sent.
+    /// The letter to mark as sent or bounced.
     letter: Option<String>,
     /// The language in which the page showed it.
     language: Option<String>,
@@ -68,7 +70,7 @@ pub(super) struct ActionForm {
 fn required_verb(action_name: &str, permissions: Permissions) -> Option<(&'static str, bool)> {
     match action_name {
         "approve" | "refuse" => Some(("approve", permissions.approve)),
-        "withdraw" | "extend" | "retry" | "close" | "supersede" | "letter" => {
+        "withdraw" | "extend" | "retry" | "close" | "supersede" | "letter" | "bounce" => {
             Some(("update", permissions.update))
         }
         "hand-over" => Some(("fetch", permissions.fetch)),
@@ -109,7 +111,7 @@ pub(super) async fn apply_action(
     if action_name == "close" && version.state == RequestState::Ready && !user.permissions.fetch {
         return forbidden(&desk, &user, "fetch");
     }
-    let action = match &*action_name {
+    let mut action = match &*action_name {
         "extend" => match build_extension(&desk, id, &form).await {
             Ok(action) => action,
             Err(rejection) => return *rejection,
@@ -126,6 +128,21 @@ pub(super) async fn apply_action(
             Err(InvalidFormError(message)) => return invalid_form(id, message),
         },
     };
+    if let RequestAction::Refuse(refusal) = &mut action
+        && let Some(text) = form
+            .explanation
+            .as_deref()
+            .filter(|text| !text.trim().is_empty())
+    {
+        let back_url = format!("/requests/{id}");
+        let session = match open_session(&desk, &user, &back_url) {
+            Ok(session) => session,
+            Err(rejection) => return *rejection,
+        };
+        if let Err(error) = session.explain_refusal(id, refusal, text).await {
+            return error_page(&error, &back_url);
+        }
+    }
     let checked = match action {
         RequestAction::Supersede => {
             closing_checks::check_replacement(&desk, id, form.replacement.as_deref()).await
@@ -208,6 +225,13 @@ fn parse_action(action_name: &str, form: &ActionForm) -> Result<RequestAction, I
                 ))?,
             }
         }
+        "bounce" => RequestAction::Bounce {
+            letter: form
+                .letter
+                .as_deref()
+                .and_then(from_wire_name)
+                .ok_or(InvalidFormError("Select the email that bounced."))?,
+        },
         "close" => {
             let outcome = non_empty(&form.outcome);
             let is_valid = outcome
@@ -231,7 +255,11 @@ fn parse_action(action_name: &str, form: &ActionForm) -> Result<RequestAction, I
                     "Enter the legal provision for the exemption, such as Civ. Code 1798.105(d)(8).",
                 ));
             }
-            RequestAction::Refuse(Refusal { reason, section })
+            RequestAction::Refuse(Refusal {
+                reason,
+                section,
+                explanation: None,
+            })
         }
     })
 }
@@ -324,6 +352,7 @@ mod tests {
             section: Some(section.to_owned()),
             outcome: None,
             email: None,
+            explanation: None,
             letter: None,
             language: None,
             replacement: None,
@@ -337,6 +366,7 @@ mod tests {
         let exempt = Refusal {
             reason: RefusalReason::Exempt,
             section: Some("Civ. Code 1798.105(d)(8)".to_owned()),
+            explanation: None,
         };
         assert_eq!(
             refused("exempt", " Civ. Code 1798.105(d)(8) "),
@@ -345,6 +375,7 @@ mod tests {
         let not_verifiable = Refusal {
             reason: RefusalReason::NotVerifiable,
             section: None,
+            explanation: None,
         };
         assert_eq!(
             refused("not-verifiable", "x"),

@@ -125,7 +125,7 @@ fn parse_filter_value<T: DeserializeOwned>(value: &str) -> Result<Option<T>, Err
 pub(super) struct ListRow {
     pub(super) id: Uuid,
     pub(super) short_reference: String,
-    pub(super) kind: &'static str,
+    pub(super) kind: String,
     pub(super) due: DueDate,
     pub(super) closed: Option<ClosedAt>,
     pub(super) status: ui_text::Badge,
@@ -145,7 +145,7 @@ impl ListRow {
         Self {
             id: entry.id,
             short_reference: short_reference(entry.id),
-            kind: ui_text::kind_label(entry.kind),
+            kind: ui_text::row_kind_label(entry),
             due: context.due_date(entry.deadline, now),
             closed: entry.closed_at.map(|at| ClosedAt {
                 at,
@@ -162,6 +162,9 @@ impl ListRow {
 /// Describes how many target systems have completed the request, or why it is on hold. Empty if it
 /// is not being executed.
 fn describe_progress(entry: &RequestRow) -> String {
+    if entry.on_legal_hold {
+        return "On legal hold".to_owned();
+    }
     if entry.held {
         return "On hold: some data is not covered by the workflow's rules".to_owned();
     }

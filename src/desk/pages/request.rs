@@ -1,9 +1,9 @@
 //! Serves the page of one privacy request. It shows the deadline, the manual task that the request
 //! waits for, the available actions, the audit history, and the evidence of what was done at each
-//! target (a system that holds personal data).
+//! target.
 //!
-//! The data comes from the ledger (the database of privacy requests). The data subject's
-//! identifiers stay hidden until the user reveals them.
+//! The data comes from the ledger. The data subject's identifiers stay hidden until the user
+//! reveals them.
 
 use std::sync::Arc;
 
@@ -101,6 +101,8 @@ struct RequestPage {
     /// Whether Domicile emails the request's letters.
     is_mailed: bool,
     unsent_emails: Vec<String>,
+    /// The emails for which the user can record a bounce.
+    accepted_emails: Vec<(String, &'static str)>,
     export_expires: Option<DisplayTime>,
     closed_at: Option<DisplayTime>,
     /// Whether the request was closed after its deadline.
@@ -364,6 +366,11 @@ fn build_page(
         },
         is_mailed: !view.notices.is_empty(),
         unsent_emails: email_status::describe_unsent(&view),
+        accepted_emails: if user.permissions.update {
+            email_status::list_accepted(&view)
+        } else {
+            Vec::new()
+        },
         heading: ui_text::request_heading(view.kind),
         appeal: view.appeal.clone(),
         can_appeal: user.permissions.create && view.is_appealable(),

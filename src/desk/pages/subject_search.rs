@@ -1,6 +1,5 @@
-//! The search page of the desk (web console): finds a data subject's privacy requests by one
-//! identifier, such as an email address. The ledger (the database of requests) receives only hashes
-//! of the value.
+//! The search page of the desk: finds a data subject's privacy requests by one identifier, such as
+//! an email address. The ledger receives only hashes of the value.
 //!
 //! The search covers the common variants of the value. The form uses POST so that the value never
 //! appears in a URL, and the results have a URL of their own. The value is never displayed again.
@@ -37,7 +36,7 @@ pub(super) struct SearchResultRow {
     pub(super) id: Uuid,
     pub(super) short_reference: String,
     pub(super) received: String,
-    pub(super) kind: &'static str,
+    pub(super) kind: String,
     pub(super) status: ui_text::Badge,
 }
 
@@ -47,7 +46,7 @@ impl From<&RequestRow> for SearchResultRow {
             id: entry.id,
             short_reference: short_reference(entry.id),
             received: format_date(deadline_context(entry).receipt_date()),
-            kind: ui_text::kind_label(entry.kind),
+            kind: ui_text::row_kind_label(entry),
             status: ui_text::status_badge(entry.state, entry.disposition()),
         }
     }

@@ -1,8 +1,8 @@
-//! Serves the start page of the desk (web console). It lists the privacy requests that wait for a
-//! manual task, such as an approval, earliest deadline first. It also lists blockers: problems that
-//! stop requests until an administrator resolves them.
+//! Serves the start page of the desk. It lists the privacy requests that wait for a manual task,
+//! such as an approval, earliest deadline first. It also lists blockers: problems that stop
+//! requests until an administrator resolves them.
 //!
-//! If the ledger (the database of requests) does not respond, the page shows the last cached list.
+//! If the ledger does not respond, the page shows the last cached list.
 
 use std::sync::Arc;
 
@@ -35,12 +35,11 @@ struct TaskListParams {
 
 struct TaskRow {
     id: uuid::Uuid,
-    /// Distinguishes the two rows of a request that has an acknowledgment (`a`) and other work
-    /// (`r`) pending.
+    /// Distinguishes the rows of a request that has several tasks.
     row_prefix: &'static str,
     short_reference: String,
     due: DueDate,
-    kind: &'static str,
+    kind: String,
     task: &'static str,
     summary: String,
 }
@@ -51,6 +50,8 @@ impl TaskRow {
         let due_at = entry.task_due.unwrap_or(entry.deadline);
         let (row_prefix, due) = match entry.task {
             Some(TaskKind::Acknowledge) => ("a", context.acknowledgment_due_date(due_at, now)),
+            Some(TaskKind::OnHold) => ("h", context.due_date(due_at, now)),
+            Some(TaskKind::Manual) => ("m", context.due_date(due_at, now)),
             _ => ("r", context.due_date(due_at, now)),
         };
         Self {
@@ -58,8 +59,11 @@ impl TaskRow {
             row_prefix,
             short_reference: short_reference(entry.id),
             due,
-            kind: ui_text::kind_label(entry.kind),
-            task: entry.task.map_or("", ui_text::task_label),
+            kind: ui_text::row_kind_label(entry),
+            task: match entry.task {
+                Some(TaskKind::Approve) if entry.is_appeal => "Decide appeal",
+                task => task.map_or("", ui_text::task_label),
+            },
             summary: ui_text::task_summary(entry),
         }
     }
@@ -160,6 +164,8 @@ struct TasksPage {
     /// The manual targets with open tasks, each with the number of requests.
     manual_tasks: Vec<(String, String)>,
     due_holds: u32,
+    /// IDs and short references.
+    undecided_holds: Vec<(uuid::Uuid, String)>,
     rows: Vec<TaskRow>,
     is_first_page: bool,
     next_url: Option<String>,
@@ -231,6 +237,12 @@ pub(super) async fn page(
             .manual_tasks
             .iter()
             .map(|(target, count)| (target.clone(), ui_text::request_count(*count)))
+            .collect(),
+        undecided_holds: list
+            .undecided_holds
+            .iter()
+            .filter(|_| user.permissions.hold)
+            .map(|id| (*id, short_reference(*id)))
             .collect(),
         filters: task_filters(&list, selected_task),
         bulk: BulkActionBar::new(&list, selected_task, &user, freshness.as_of.unwrap_or(now))

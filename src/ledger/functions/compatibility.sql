@@ -93,7 +93,13 @@ LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
         ELSE 'whole' END) x (answer)
 $$;
 
--- For version 22, which rejects counts of unknown task kinds. Replaced by desk.tasks.
+-- For version 36, which rejects counts of unknown task kinds. Replaced by desk.task_page.
+CREATE OR REPLACE FUNCTION desk.tasks(task_kinds text[], after_time timestamptz, after_id uuid, max_rows integer, max_count integer) RETURNS jsonb
+LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+    SELECT desk.task_page(task_kinds, after_time, after_id, max_rows, max_count) #- '{counts,on-hold}' #- '{counts,manual}'
+$$;
+
+-- The same for version 22.
 CREATE OR REPLACE FUNCTION desk.to_do(task_kinds text[], after_time timestamptz, after_id uuid, max_rows integer, max_count integer) RETURNS jsonb
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT desk.tasks(task_kinds, after_time, after_id, max_rows, max_count) #- '{counts,acknowledge}' #- '{counts,respond}'
@@ -235,7 +241,7 @@ $$;
 
 CREATE OR REPLACE FUNCTION gateway.opt_in(lookup_keys bytea[], lifted text[], consented_at timestamptz, actor text) RETURNS text
 LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
-    SELECT gateway.record_consent(lookup_keys, NULL, NULL, lifted, consented_at, actor)
+    SELECT staff.record_consent(lookup_keys, NULL, NULL, lifted, consented_at, actor)
 $$;
 
 -- For workers of version 36. They would misread the candidates that later workers

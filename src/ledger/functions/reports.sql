@@ -62,12 +62,11 @@ LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET enable_s
 $$;
 
 -- Returns what the Rust function OutcomeInputs::outcome needs to know of a closed request.
-CREATE OR REPLACE FUNCTION ledger.outcome_inputs(request_id uuid) RETURNS jsonb
-LANGUAGE plpgsql STABLE STRICT SET search_path = pg_catalog, pg_temp SET enable_seqscan = off AS $$
+CREATE OR REPLACE FUNCTION ledger.outcome_inputs(c ledger.closed) RETURNS jsonb
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    RETURN (SELECT jsonb_build_object('kind', c.kind, 'regimes', c.regimes, 'state', c.state, 'decision', c.decision - 'by' - 'at',
-                                      'steps', ledger.reduce_steps(c.steps))
-            FROM ledger.closed c WHERE c.id = request_id);
+    RETURN jsonb_build_object('kind', c.kind, 'regimes', c.regimes, 'state', c.state, 'decision', c.decision - 'by' - 'at',
+                               'steps', ledger.reduce_steps(c.steps));
 END
 $$;
 
@@ -130,7 +129,7 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET j
                CASE WHEN c.late AND cardinality(c.regimes) > 1 AND y.law <> '' THEN
                    jsonb_build_object('received', c.received, 'answered', c.answered, 'extended', c.extended) END AS timing,
                sum(c.n) AS n, nullif(split_part(c.kind, '/', 2), '') AS limit_scope,
-               coalesce(c.outcome_inputs, ledger.outcome_inputs((min(ARRAY[c.example]))[1])) AS outcome_inputs
+               coalesce(c.outcome_inputs, (SELECT ledger.outcome_inputs(e) FROM ledger.closed e WHERE e.id = (min(ARRAY[c.example]))[1])) AS outcome_inputs
         FROM counted c CROSS JOIN LATERAL unnest(CASE c.regimes WHEN '{appeals}' THEN c.regimes ELSE array_append(c.regimes, '') END) AS l (law)
         JOIN years y ON y.law = l.law AND c.received >= y.begins AND c.received < y.ends
         GROUP BY 1, c.kind, 3, 4, 5, 6, 7, 8, c.outcome_group, c.outcome_inputs) x
@@ -156,7 +155,7 @@ SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off S
             'responded_at', c.responded_at, 'outcome_inputs', inputs, 'days', t.days, 'late', t.late,
             'systems', jsonb_path_query_array(c.steps, '$[*] ? (@.outcome.outcome != "retired" && !exists(@.evidence.exception) && !(@.operation == "resolve")).target'))
         FROM ledger.report_attributes(request_ids, NULL, NULL) t JOIN ledger.closed c ON c.id = t.id
-        CROSS JOIN ledger.outcome_inputs(CASE WHEN t.outcome_group IS NOT NULL THEN c.id END) inputs) x
+        LEFT JOIN ledger.outcome_inputs(c) inputs ON t.outcome_group IS NOT NULL) x
 $$;
 
 -- Scans up to `max_rows` requests after the ID `after_id`, and returns the register entries of those

@@ -124,6 +124,13 @@ const WORK: &[(i32, &[Work])] = &[
             "ledger.closed (closed_at) WHERE outcome_key IS NULL",
         )],
     ),
+    (
+        45,
+        &[Work::Index(
+            "step_awaiting_held_rows",
+            "ledger.step (deadline) WHERE state = 'waiting' AND last_failure = 'legal-hold'",
+        )],
+    ),
 ];
 
 /// Runs the pending work.

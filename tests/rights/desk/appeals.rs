@@ -1,6 +1,14 @@
 //! Tests how the desk records, decides and reports an appeal.
 
-use super::fixture::{CANARY, DeskFixture, PageResponse, auditor, team_lead};
+use std::sync::Arc;
+
+use domicile::requests::model::PrivacyRequestKind;
+
+use super::canary_submission;
+use super::casework::post;
+use super::fixture::{
+    CANARY, DeskFixture, PageResponse, auditor, desk_with_second_identifier, team_lead,
+};
 use crate::with_timeout;
 
 #[track_caller]
@@ -63,6 +71,9 @@ async fn appeal_is_decided_by_another_user_and_counted_separately() {
         let page = fixture.get(&format!("/requests/{original}")).await;
         assert_shows(&page, &path);
         assert_shows(&page, "You recorded an appeal");
+        assert_shows(&fixture.get("/").await, "Decide appeal");
+        assert_shows(&fixture.get("/open").await, "Appeal: Correction");
+        assert!(!fixture.get("/ended").await.text.contains("Appeal: "));
         assert_shows(&fixture.get(&path).await, "/approve");
 
         fixture.set_user(team_lead("ada"));
@@ -73,6 +84,7 @@ async fn appeal_is_decided_by_another_user_and_counted_separately() {
 
         fixture.set_user(team_lead("ben"));
         deny(&fixture, &appeal).await;
+        assert_shows(&fixture.get("/ended").await, "Appeal: Correction");
         let letter = fixture.get(&format!("{path}/letters")).await;
         assert_shows(&letter, "We have denied your appeal because");
         assert_shows(&letter, "complaint");
@@ -87,6 +99,77 @@ async fn appeal_is_decided_by_another_user_and_counted_separately() {
             assert_shows(&metrics, "Appeals,received,0,0,1,");
             assert!(!metrics.text.contains("received,0,0,2"), "{}", metrics.text);
         }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn form_warns_if_the_appeal_would_need_a_third_user() {
+    with_timeout(async {
+        let mut fixture = DeskFixture::new().await;
+        fixture.set_user(team_lead("ada"));
+        let deletion = canary_submission(PrivacyRequestKind::Deletion);
+        let id = fixture.ledger.submit(&deletion, &fixture.targets()).await;
+        deny(&fixture, &id.to_string()).await;
+        for (name, kind, warns) in [
+            ("ben", "deletion", true),
+            ("ada", "deletion", false),
+            ("ben", "access", false),
+        ] {
+            let desk = desk_with_second_identifier(&fixture.ledger, team_lead(name));
+            let kinds = [serde_json::from_value(kind.into()).unwrap()];
+            let desk = Arc::into_inner(desk)
+                .unwrap()
+                .with_two_person_approval(&kinds);
+            fixture.set_desk(Arc::new(desk));
+            let form = fixture.get(&format!("/file?appeal={id}")).await;
+            assert_eq!(form.text.contains("a third person"), warns, "{name} {kind}");
+        }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn reviewer_reads_the_notes_of_a_denial_until_they_expire() {
+    with_timeout(async {
+        let mut fixture = DeskFixture::new().await;
+        fixture.set_user(team_lead("ada"));
+        let fields = "channel=operator&who.email=a%40mail.example";
+        let form = fixture.get("/file").await;
+        let id = submitted_id(
+            &fixture
+                .submit_form(&form, "/file", &format!("kind=correction&{fields}"))
+                .await,
+        );
+        let path = format!("/requests/{id}");
+        post(
+            &fixture,
+            &format!("{path}/casework"),
+            &format!("note={CANARY}"),
+        )
+        .await;
+        deny(&fixture, &id).await;
+        // The contact address gets a key of its own.
+        let ledger = &fixture.ledger;
+        assert_eq!(ledger.worker.rotate_contacts(&ledger.keyring).await, Ok(1));
+        assert_shows(&post(&fixture, &path, "").await, "a@mail.example");
+
+        let notes = format!("{path}/notes");
+        fixture.set_user(auditor());
+        assert_eq!(post(&fixture, &notes, "").await.status, 403);
+        fixture.set_user(team_lead("ben"));
+        let form = fixture.get(&format!("/file?appeal={id}")).await;
+        let appeal = submitted_id(&fixture.submit_form(&form, "/file", fields).await);
+        let page = fixture.get(&format!("/requests/{appeal}")).await;
+        assert!(!page.text.contains(CANARY));
+        assert_shows(&fixture.submit_form(&page, &notes, "").await, CANARY);
+        let superuser = &fixture.ledger.superuser;
+        let reads = "SELECT FROM ledger.audit_entry WHERE entry::jsonb -> 'details' ? 'notes'";
+        assert_eq!(superuser.execute(reads, &[]).await.unwrap(), 1);
+
+        let expire = "UPDATE ledger.closed_case SET expires_at = now()";
+        superuser.batch_execute(expire).await.unwrap();
+        assert_eq!(post(&fixture, &notes, "").await.status, 410);
     })
     .await;
 }

@@ -35,12 +35,16 @@ async fn staff_complete_tasks_correct_assign_and_add_notes() {
         let actions: String = superuser.query_one(actions, &[&id]).await.unwrap().get(0);
         assert_eq!(actions, "file assign assign note note look");
         superuser.batch_execute("SET bytea_output = escape").await.unwrap();
-        for table in ["request", "closed", "step", "record"] {
+        for table in ["request", "closed", "step", "audit_entry"] {
             let dump = format!("SELECT string_agg(t::text, '') FROM ledger.{table} t");
             let dump: String = superuser.query_one(&dump, &[]).await.unwrap().get(0);
             assert!(!dump.contains(CANARY), "{table}");
         }
         assert!(!captured_logs().contains(CANARY));
+
+        let refusal = json!({"reason": "other", "explanation": CANARY});
+        assert_eq!(act(&mut ada, &id, "refuse", &refusal).await.status, 200);
+        assert_eq!(act(&mut ada, &id, "reveal", &json!({})).await.body["notes"][2]["text"], CANARY);
 
         let id = submit(&mut ada, "deletion", false).await;
         drop(gateway);
