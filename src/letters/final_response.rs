@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use domicile_api::rights_targets::OptOutPurpose;
 use domicile_requests::actions::Letter;
 use domicile_requests::model::PrivacyRequestKind;
 use domicile_requests::outcome::{Conclusion, Disposition, Limitation, Outcome, Residue};
@@ -22,7 +23,7 @@ pub(crate) fn draft(
     now: Timestamp,
 ) -> Option<LetterDraft> {
     if view.kind == PrivacyRequestKind::OptOut && !view.notices.is_empty() {
-        conceal_match(&mut outcome);
+        conceal_match(&mut outcome, &view.purposes);
     }
     if matches!(
         outcome.conclusion,
@@ -99,12 +100,15 @@ fn join(parts: impl IntoIterator<Item: Into<String>>, separator: &str) -> Option
 
 /// Removes the results of an emailed opt-out. Its requester is not verified, so the response must
 /// not reveal who is a customer. Any step can depend on that.
-fn conceal_match(outcome: &mut Outcome) {
+fn conceal_match(outcome: &mut Outcome, purposes: &[OptOutPurpose]) {
     // Only the purpose `processing` skips a shared address, and staff verify those requests.
     outcome
         .limitations
         .retain(|limitation| *limitation == Limitation::SharedIdentifier);
-    if outcome.conclusion == Conclusion::NoMatch {
+    let is_verified = purposes.contains(&OptOutPurpose::Processing);
+    if outcome.conclusion == Conclusion::NoMatch
+        || outcome.conclusion == Conclusion::NotAttributable && !is_verified
+    {
         outcome.conclusion = Conclusion::Fulfilled;
     }
 }

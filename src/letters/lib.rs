@@ -70,6 +70,12 @@ pub struct RenderedLetter {
 }
 
 impl RenderedLetter {
+    /// Returns whether the letter can be sent without a change.
+    #[must_use]
+    pub fn is_complete(&self) -> bool {
+        !self.text.is_empty() && !self.has_blanks && self.missing_content.is_empty()
+    }
+
     /// Puts [`EXPLANATION_MARKER`] where the reason belongs. Returns `None` if the text has no such place.
     #[must_use]
     pub fn mark_explanation(self) -> Option<Self> {
@@ -96,15 +102,21 @@ impl LetterDraft {
         let custom = templates.render(language, &self.template_names, &self.placeholders);
         let is_custom = custom.is_some();
         let text = custom.unwrap_or_else(|| format!("{}\n{}", self.text, templates.signature()));
-        let required =
-            REQUIRED_PLACEHOLDERS
-                .iter()
-                .filter_map(|name| match self.placeholders.get(name)? {
-                    Some(PlaceholderValue::Text(value)) if self.text.contains(value) => {
-                        Some(value.trim())
-                    }
-                    _ => None,
-                });
+        // A template that would promise a date for residual copies loses that line if there is none.
+        let mut dated = self.placeholders.clone();
+        dated.insert("copies-until", Some(PlaceholderValue::Date(Date::ZERO)));
+        let promises_date = templates
+            .render(language, &self.template_names, &dated)
+            .is_some_and(|other| other != text);
+        let required = REQUIRED_PLACEHOLDERS
+            .iter()
+            .chain(promises_date.then_some(&"copies-remain"))
+            .filter_map(|name| match self.placeholders.get(name)? {
+                Some(PlaceholderValue::Text(value)) if self.text.contains(value) => {
+                    Some(value.trim())
+                }
+                _ => None,
+            });
         RenderedLetter {
             is_custom,
             language: if is_custom {
@@ -516,6 +528,20 @@ mod tests {
             );
             assert_eq!(text.contains("To appeal"), is_partial, "{text}");
         }
+    }
+
+    #[test]
+    fn only_a_verified_opt_out_learns_that_no_account_was_selected() {
+        let text = |purpose: &str, accounts: u32| {
+            let lookup = json!({"operation": "resolve", "evidence": {"accounts": accounts, "selectedAccounts": 0}});
+            let mut request = closed_request(&lookup);
+            request["kind"] = json!("opt-out");
+            request["purposes"] = json!([purpose]);
+            request["notices"] = json!([{"letter": "answer", "state": "queued"}]);
+            draft_texts(&request).remove(0).1
+        };
+        assert_eq!(text("sale", 2), text("sale", 0));
+        assert!(text("processing", 2).contains("We have not carried out your request"));
     }
 
     #[test]

@@ -213,12 +213,17 @@ impl OutcomeInputs {
                 Conclusion::Resubmitted
             }
             RequestState::Expired => Conclusion::Expired,
-            // Staff found nothing in the systems that were left to them, but a target had a match.
-            RequestState::NobodyFound if self.kind.is_manual() && has_effect => {
-                Conclusion::Fulfilled
-            }
+
             RequestState::NobodyFound if has_unselected_match => Conclusion::NotAttributable,
             RequestState::NobodyFound => Conclusion::NoMatch,
+            RequestState::Closed
+                if has_unselected_match
+                    && self.kind.is_manual()
+                    && !has_effect
+                    && self.decision.is_none() =>
+            {
+                Conclusion::NotAttributable
+            }
             // Staff have carried out the rest, and an opt-out takes effect without a match.
             RequestState::Closed if self.kind.is_manual() || has_effect => Conclusion::Fulfilled,
             RequestState::Closed if any(StepResult::Retained) => Conclusion::AllRetained,

@@ -189,7 +189,8 @@ async fn render(
     page.respond(desk, headers, &body)
 }
 
-/// Returns a letter as the page showed it, or `None` if the request no longer has that version.
+/// Returns a letter as the page showed it, or `None` if the user had to complete it, or the request
+/// has changed since.
 pub(super) async fn shown_letter(
     desk: &Desk,
     id: Uuid,
@@ -197,21 +198,26 @@ pub(super) async fn shown_letter(
     letter: Letter,
     language: &str,
 ) -> Result<Option<SentLetter>, LedgerError> {
-    let details = desk
-        .reader
-        .get_request(id)
-        .await?
-        .value
-        .filter(|details| details.version() == version);
+    let details = desk.reader.get_request(id).await?.value;
+    let progress = |version: RequestVersion| (version.state.is_terminal(), version.last_entry_id);
+    if details
+        .as_ref()
+        .is_some_and(|details| progress(details.version()) < progress(version))
+    {
+        return Err(LedgerError::Unavailable(
+            "the standby that responded is behind",
+        ));
+    }
+    let details = details.filter(|details| details.version() == version);
     let mut drafts = details
         .iter()
         .flat_map(|details| available_drafts(&details.view, Timestamp::now()));
     let draft = drafts.find(|draft| draft.letter == letter);
-    Ok(draft.map(|draft| {
-        draft
-            .render(&CustomTemplates::load(&desk.letters_dir), language)
-            .into()
-    }))
+    let rendered =
+        draft.map(|draft| draft.render(&CustomTemplates::load(&desk.letters_dir), language));
+    Ok(rendered
+        .filter(RenderedLetter::is_complete)
+        .map(SentLetter::from))
 }
 
 /// Selects a language that has templates. Tries the requested language, then the browser's

@@ -296,6 +296,7 @@ DECLARE
     was_blocked boolean;
     final_state text;
     manual_work jsonb;
+    is_partly_applied boolean;
 BEGIN
     PERFORM ledger.require_quorum_commit();
     IF outcome NOT IN ('done', 'refused', 'nobody-found') THEN
@@ -311,7 +312,10 @@ BEGIN
     ELSIF current_state <> 'in-review' THEN
         RETURN 'too-late';
     ELSIF ledger.is_manual_kind(request_kind) THEN
-        IF outcome IS NULL OR outcome <> 'refused' AND ledger.has_pending_step(request_id, 'resolve') THEN
+        is_partly_applied := EXISTS (SELECT FROM ledger.step s JOIN ledger.queue q ON q.id = s.queue
+                                     WHERE s.request = request_id AND q.operation <> 'resolve' AND s.evidence @> '{"found": true}');
+        -- A refusal would lift the suppression of the purposes that a target has applied.
+        IF outcome IS NULL OR (CASE outcome WHEN 'refused' THEN is_partly_applied ELSE ledger.has_pending_step(request_id, 'resolve') END) THEN
             RETURN 'too-late';
         ELSIF (outcome = 'done' OR outcome = 'nobody-found' AND request_kind = 'opt-out') AND (
             ledger.has_pending_step(request_id, ledger.operation_of(request_kind)) OR EXISTS (SELECT FROM ledger.target t WHERE ledger.is_step_missing(request_id, t)))
@@ -321,11 +325,11 @@ BEGIN
             PERFORM ledger.advance_requests(ARRAY[request_id]);
             RETURN 'too-late';
         END IF;
-        SELECT ledger.manual_work(r) INTO manual_work FROM ledger.request r WHERE r.id = request_id AND outcome = 'done';
+        SELECT ledger.manual_work(r) INTO manual_work FROM ledger.request r WHERE r.id = request_id AND outcome <> 'refused';
         DELETE FROM ledger.step s WHERE s.request = request_id AND s.state <> 'done';
         -- The backfill misses an opt-out whose submission was waiting for the migration's lock.
         PERFORM ledger.suppress(ARRAY[request_id]);
-        final_state := CASE outcome WHEN 'nobody-found' THEN 'nobody-found' ELSE 'closed' END;
+        final_state := CASE WHEN outcome = 'nobody-found' AND NOT is_partly_applied THEN 'nobody-found' ELSE 'closed' END;
     ELSIF EXISTS (SELECT FROM ledger.target t WHERE ledger.is_step_missing(request_id, t)) THEN
         UPDATE ledger.request SET state = 'open', blocked_by_omission = false WHERE id = request_id;
         PERFORM ledger.add_missing_steps(ARRAY[request_id]);

@@ -32,7 +32,8 @@ BEGIN
         facts := (coalesce(facts #> '{erased,0}', '{}') || coalesce(facts #> '{erased,1}', '{}') || coalesce(facts -> 'probed', '{}')) - details
             - '{found,rows}'::text[] || facts - '{erased,probed}'::text[] - details - CASE WHEN step ? 'omissions' THEN '' ELSE 'rows' END
             || CASE WHEN NOT facts ? 'erased' THEN '{}'::jsonb
-                    WHEN facts ? 'retained' AND NOT facts @? '$.erased[*] ? (!exists(@.rows) || @.rows.* > 0)' THEN '{"erased": []}'
+                    WHEN (facts ? 'retained' OR facts @? '$.erased[*].sharedRowsKeptIn')
+                        AND NOT facts @? '$.erased[*] ? (!exists(@.rows) || @.rows.* > 0)' THEN '{"erased": []}'
                     ELSE '{"erased": [{}]}' END;
         IF facts ?| '{retained,withheld,rows}' THEN
             facts := regexp_replace(facts::text, '([^\\]": )\d+', '\1 1', 'g');

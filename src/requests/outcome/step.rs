@@ -157,7 +157,7 @@ impl StepOutcome {
                 FreeSpaceResidue(_) => self.leave_unbounded("free space of tables"),
                 StaleViews(_) | StaleViewsUnknown(_) => self.leave_unbounded("materialized views"),
                 // Only `residueDays` states that something removes the replicas.
-                ReplicaBuckets(_) if evidence.has(FactKind::DefaultResidue) => {
+                ReplicaBuckets(_) | Replicated(true) if has_assumed_residue(step) => {
                     self.leave_unbounded("replica buckets");
                 }
                 BinaryLogs(_) => {
@@ -274,9 +274,7 @@ fn classify(outcome: Option<&FinalOutcome>, evidence: &Evidence) -> StepResult {
         Some(FinalOutcome::Excepted { .. }) => {
             retained(has_erasure(evidence) || !evidence.has(FactKind::Exception))
         }
-        Some(FinalOutcome::Absent | FinalOutcome::Bounded { .. })
-            if evidence.has(FactKind::Retained) =>
-        {
+        Some(FinalOutcome::Absent | FinalOutcome::Bounded { .. }) if keeps_rows(evidence) => {
             let changed_no_row = |erasure: &Evidence| {
                 erasure
                     .rows()
@@ -298,6 +296,20 @@ fn classify(outcome: Option<&FinalOutcome>, evidence: &Evidence) -> StepResult {
             Some(true) | None => StepResult::Done,
         },
     }
+}
+
+fn keeps_rows(evidence: &Evidence) -> bool {
+    let erasures = evidence.erasures().unwrap_or_default();
+    evidence.has(FactKind::Retained)
+        || erasures
+            .iter()
+            .chain([evidence])
+            .any(|part| part.has(FactKind::SharedRowsKept))
+}
+
+fn has_assumed_residue(step: &StepView) -> bool {
+    let probe = step.evidence.as_ref().and_then(Evidence::probe);
+    probe.is_some_and(|probe| probe.has(FactKind::DefaultResidue))
 }
 
 fn has_erasure(evidence: &Evidence) -> bool {

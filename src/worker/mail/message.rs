@@ -3,7 +3,7 @@
 //! The validated recipient address is the only part of an email that the requester supplies.
 
 use domicile_ledger::outbox::ClaimedNotice;
-use domicile_letters::{CustomTemplates, EXPLANATION_MARKER, available_drafts};
+use domicile_letters::{CustomTemplates, EXPLANATION_MARKER, RenderedLetter, available_drafts};
 use domicile_requests::actions::{Letter, SentLetter};
 use domicile_requests::notices::{NoticeFailure, format_message_id};
 use lettre::Message;
@@ -66,9 +66,7 @@ impl Composer<'_> {
                 Some(_) => letter.mark_explanation(),
                 None => Some(letter),
             })
-            .filter(|letter| {
-                !letter.text.is_empty() && !letter.has_blanks && letter.missing_content.is_empty()
-            })
+            .filter(RenderedLetter::is_complete)
             .map(SentLetter::from)
             .ok_or(NoticeFailure::Incomplete)
     }
@@ -134,6 +132,23 @@ mod tests {
         let email = String::from_utf8(message.formatted()).unwrap();
         assert!(email.replace("=\r\n", "").contains("ninth"), "{email}");
         assert!(!stored.body.contains("ninth"));
+    }
+
+    #[test]
+    fn custom_template_with_a_date_for_copies_must_say_if_there_is_none() {
+        let outcome = json!({"outcome": "bounded", "until": "2027-02-01T00:00:00Z"});
+        let request = json!({"steps": [{"state": "done", "outcome": outcome, "evidence": {"probed": {"staysInVolumes": ["v"]}}}]});
+        for (template, is_sent) in [
+            ("Gelöscht.", true),
+            ("Guten Tag\nGelöscht bis {copies-until}.", false),
+            ("Gelöscht.\n{copies-until}\n{copies-remain}", true),
+        ] {
+            assert_eq!(
+                render(Letter::Answer, template, &request).is_ok(),
+                is_sent,
+                "{template}"
+            );
+        }
     }
 
     #[test]

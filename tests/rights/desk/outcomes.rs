@@ -49,6 +49,7 @@ fn results(kind: &str, count: u32) -> Vec<Piece> {
             (bounded(json!({"found": true, "erased": erased(count), "retained": retained})), &[Done, Kept]),
             (bounded(json!({"found": true, "erased": erased(0), "retained": retained})), &[Kept]),
             (bounded(json!({"found": true, "erased": [{"sharedRowsKeptIn": ["thread"]}, {}]})), &[Done, Gap]),
+            (bounded(json!({"found": true, "erased": [{"sharedRowsKeptIn": ["thread"], "rows": {"thread": 0}}]})), &[Kept]),
             (json!({"outcome": {"outcome": "excepted", "section": "Art. 17(3)(e)"}, "evidence": {"exception": "legal-claims"}}), &[Kept]),
             (step("attested", json!({"attestation": "notified"})), &[Gap]),
         ],
@@ -75,6 +76,7 @@ fn erasure_details() -> Vec<Piece> {
         (probed("mayStayInFreeSpaceOf", json!(["customer"])), &[Unbounded]),
         (probed("staysInBackups", json!("backups are suspended")), &[Unbounded]),
         (probed("staysInVolumes", json!(["shop-3"])), &[Unbounded]),
+        (json!({"evidence": {"probed": {"copiedTo": ["mirror"], "residue": "assumed"}}}), &[Unbounded]),
         (probed("notSearchedBy", json!({"orders": ["phone"]})), &[Gap]),
         (probed("leftToRetention", json!(["clicks"])), &[Gap]),
         (probed("ofANewerRelease", json!(1)), &[]),
@@ -261,7 +263,12 @@ async fn all_renderings_state_the_outcome_that_the_evidence_holds() {
                 outcome.grounds.iter().all(|ground| letter.contains(ground)),
                 "{case:?}"
             );
-            assert!(!case.has(Kept) || !outcome.grounds.is_empty(), "{case:?}");
+            assert!(
+                !case.has(Kept)
+                    || !outcome.grounds.is_empty()
+                    || letter.contains("also belong to other people"),
+                "{case:?}"
+            );
 
             let has_residue = case.has(Done)
                 && case

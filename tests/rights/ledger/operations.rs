@@ -355,6 +355,11 @@ async fn purpose_that_no_target_applies_waits_for_staff() {
             status().await,
             (RequestState::InReview, Some(vec![OptOutPurpose::Marketing]))
         );
+        // A refusal would lift the opt-out of sale.
+        assert_eq!(
+            act(&fixture, id, close_as("refused")).await,
+            ActionOutcome::TooLate
+        );
         assert_eq!(
             act(&fixture, id, close_as("done")).await,
             ActionOutcome::Applied
