@@ -9,9 +9,10 @@ use tokio_postgres::{Error, Transaction};
 /// Functions that table definitions reference. They are created before the migrations run.
 pub(super) const TABLE_FUNCTIONS_SQL: &str = include_str!("functions/table_support.sql");
 
-/// All other functions. They may reference any table, and each other in any order. Only the
-/// wrappers in the last file need the others to exist.
+/// All other functions. They may reference any table, and each other in any order. Only a body
+/// that is one `RETURN` expression, and the wrappers in the last file, must follow what they call.
 const FUNCTION_FILES: &[&str] = &[
+    include_str!("functions/queues.sql"),
     include_str!("functions/actions.sql"),
     include_str!("functions/appeals.sql"),
     include_str!("functions/audit_log.sql"),
@@ -29,7 +30,6 @@ const FUNCTION_FILES: &[&str] = &[
     include_str!("functions/manual_targets.sql"),
     include_str!("functions/omissions.sql"),
     include_str!("functions/outbox.sql"),
-    include_str!("functions/queues.sql"),
     include_str!("functions/reports.sql"),
     include_str!("functions/request_kinds.sql"),
     include_str!("functions/resolution.sql"),
@@ -74,7 +74,7 @@ mod tests {
     use crate::migrate::SCHEMA_VERSION;
 
     /// The current schema version and the digest of its functions.
-    const VERSION_AND_DIGEST: (i32, &str) = (45, "2680defeccf185db");
+    const VERSION_AND_DIGEST: (i32, &str) = (45, "fa9ba92734c50ad7");
 
     fn lines() -> impl Iterator<Item = &'static str> {
         let files = std::iter::once(TABLE_FUNCTIONS_SQL).chain(FUNCTION_FILES.iter().copied());

@@ -189,14 +189,10 @@ $$;
 --
 -- `current_timeline` is the current timeline. With `assume_lost_claim`, this also applies to a step without any recorded
 -- claim. Other operations have no such evidence, because a retry finds the same data again.
-CREATE OR REPLACE FUNCTION ledger.pending_evidence(s ledger.step, current_timeline integer, assume_lost_claim boolean) RETURNS jsonb
-LANGUAGE plpgsql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
-BEGIN
+CREATE OR REPLACE FUNCTION ledger.pending_evidence(s ledger.step, current_timeline integer, assume_lost_claim boolean) RETURNS jsonb IMMUTABLE
     RETURN CASE WHEN NOT ledger.is_erasure_queue(s.queue) THEN NULL
                 WHEN s.timeline = current_timeline OR s.attempts = 0 AND (s.timeline = -current_timeline OR NOT assume_lost_claim) THEN s.erasure
                 ELSE ledger.add_unconfirmed_attempt(s.erasure) END;
-END
-$$;
 
 -- Returns the evidence of what a step in any state has erased or may have erased, or null. It must
 -- survive when the step is reset, or ends without a worker.

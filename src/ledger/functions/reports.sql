@@ -12,15 +12,16 @@ $$;
 
 -- Reduces the steps of a closed request to what decides its disposition. Without names, times and
 -- counts, requests fall into few groups.
--- Facts that are not listed here stay, so a new fact can make reports slower, but not wrong.
 CREATE OR REPLACE FUNCTION ledger.reduce_steps(all_steps jsonb) RETURNS jsonb
 LANGUAGE plpgsql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     details CONSTANT text[] := '{readAt,readFrom,erasedAt,answeredAt,position,transactionId,system,server,notedForRestores,standbys,replicas,
         secondaries,shards,counted,after,keys,messages,documents,records,files,versions,unfinishedUploads,tombstones,bytes,lockedVersions,
         lockedUntil,softDeletedUntil,oplogDays,residue,disk,binaryLogs,mayStayInFreeSpaceOf,earlierDeletion,attestedBy,exceptedBy,by,at}';
-    -- The concatenation decompresses the value once.
-    steps jsonb := all_steps || '[]';
+    -- A test in src/requests/evidence keeps this list complete.
+    limiting CONSTANT text[] := '{retained,attestation,notSearchedBy,notRead,leftToRetention,sharedIdentifiers,sharedRowsKeptIn,withheld,unreadableTables,partlyExportedTables}';
+    -- This expression decompresses the value once.
+    steps jsonb := all_steps #> '{}';
     has_retired boolean := steps @> '[{"outcome": {"outcome": "retired"}}]';
     reduced jsonb[] := '{}';
     step jsonb;
@@ -29,19 +30,26 @@ BEGIN
     FOR i IN 0 .. jsonb_array_length(steps) - 1 LOOP
         step := steps -> i;
         facts := step -> 'evidence';
-        facts := (coalesce(facts #> '{erased,0}', '{}') || coalesce(facts #> '{erased,1}', '{}') || coalesce(facts -> 'probed', '{}')) - details
-            - '{found,rows}'::text[] || facts - '{erased,probed}'::text[] - details - CASE WHEN step ? 'omissions' THEN '' ELSE 'rows' END
-            || CASE WHEN NOT facts ? 'erased' THEN '{}'::jsonb
-                    WHEN (facts ? 'retained' OR facts @? '$.erased[*].sharedRowsKeptIn')
-                        AND NOT facts @? '$.erased[*] ? (!exists(@.rows) || @.rows.* > 0)' THEN '{"erased": []}'
-                    ELSE '{"erased": [{}]}' END;
-        IF facts ?| '{retained,withheld,rows}' THEN
-            facts := regexp_replace(facts::text, '([^\\]": )\d+', '\1 1', 'g');
+        -- Most steps are plain erasures, for which a constant saves building several JSON values.
+        IF facts ? 'probed' AND NOT (has_retired OR step ? 'omissions' OR facts ?| limiting OR facts -> 'probed' ?| limiting
+                                     OR step -> 'outcome' ? 'section' OR facts @? '$.erased[*].sharedRowsKeptIn') THEN
+            step := CASE facts -> 'found' WHEN 'false' THEN '{"state": "done", "outcome": {"outcome": "absent"}, "evidence": {"found": false}}'::jsonb
+                    ELSE '{"state": "done", "outcome": {"outcome": "absent"}}' END;
+        ELSE
+            facts := (coalesce(facts #> '{erased,0}', '{}') || coalesce(facts #> '{erased,1}', '{}') || coalesce(facts -> 'probed', '{}')) - details
+                - '{found,rows}'::text[] || facts - '{erased,probed}'::text[] - details - CASE WHEN step ? 'omissions' THEN '' ELSE 'rows' END
+                || CASE WHEN NOT facts ? 'erased' THEN '{}'::jsonb
+                        WHEN (facts ? 'retained' OR facts @? '$.erased[*].sharedRowsKeptIn')
+                            AND NOT facts @? '$.erased[*] ? (!exists(@.rows) || @.rows.* > 0)' THEN '{"erased": []}'
+                        ELSE '{"erased": [{}]}' END;
+            IF facts ?| '{retained,withheld,rows}' THEN
+                facts := regexp_replace(facts::text, '([^\\]": )\d+', '\1 1', 'g');
+            END IF;
+            step := jsonb_build_object(
+                'state', 'done', 'target', CASE WHEN has_retired THEN step -> 'target' ELSE '""' END, 'operation', step -> 'operation',
+                'outcome', CASE WHEN step -> 'outcome' ? 'until' THEN '{"outcome": "absent"}' ELSE step -> 'outcome' END, 'evidence', facts,
+                'omissions', jsonb_path_query_array(step, '$.omissions[*] ? (!(@.accepted.reason == "NobodyInIt"))'));
         END IF;
-        step := jsonb_build_object(
-            'state', 'done', 'target', CASE WHEN has_retired THEN step -> 'target' ELSE '""' END, 'operation', step -> 'operation',
-            'outcome', CASE WHEN step -> 'outcome' ? 'until' THEN '{"outcome": "absent"}' ELSE step -> 'outcome' END, 'evidence', facts,
-            'omissions', jsonb_path_query_array(step, '$.omissions[*] ? (!(@.accepted.reason == "NobodyInIt"))'));
         IF step <> ALL (reduced) THEN
             reduced := reduced || step;
         END IF;

@@ -17,17 +17,13 @@ $$;
 -- that was retired by a resubmission does, because the new request covers the target. Workers of
 -- earlier releases do not report their rules digest, and load new rules up to two minutes late.
 -- A decision by staff does not depend on the rules.
-CREATE OR REPLACE FUNCTION ledger.is_step_current(s ledger.step, t ledger.target) RETURNS boolean
-LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
-BEGIN
+CREATE OR REPLACE FUNCTION ledger.is_step_current(s ledger.step, t ledger.target) RETURNS boolean STABLE
     RETURN CASE WHEN s.state <> 'done' OR s.outcome IN ('excepted', 'attested') THEN true
                 WHEN s.outcome = 'retired' THEN s.evidence ->> 'reason' = 'filed-anew'
                     OR s.evidence ->> 'reason' = 'unresolved' AND coalesce(s.rules = t.rules, true)
                 WHEN s.finished_at <= t.system_changed_at THEN false
                 WHEN s.rules IS NULL THEN s.finished_at >= t.rules_changed_at + interval '2 minutes'
                 ELSE s.rules = t.rules END;
-END
-$$;
 
 -- Returns whether a request needs a step at a target, and has none that covers its configuration.
 CREATE OR REPLACE FUNCTION ledger.is_step_missing(request_id uuid, t ledger.target) RETURNS boolean

@@ -37,6 +37,27 @@ const RELEASED: &str = r#"[
   {"reason": "erased-by-hand"}, {"reason": "filed-anew"}, {"reason": "unresolved"}, {"reason": "rule-removed"}
 ]"#;
 
+/// Asserts that `ledger.reduce_steps` lists a fact if it limits an outcome.
+fn assert_reaches_reports(fact: &Evidence) {
+    let sql = include_str!("../../ledger/functions/reports.sql");
+    let list = sql
+        .lines()
+        .find(|line| line.contains("limiting CONSTANT"))
+        .unwrap();
+    let step = json!({"state": "done", "outcome": {"outcome": "absent"}, "evidence": fact});
+    let request = json!({"kind": "deletion", "regimes": [], "state": "closed", "steps": [step]});
+    let outcome = crate::outcome::OutcomeInputs::deserialize(request)
+        .unwrap()
+        .outcome();
+    if outcome.is_partial() && !fact.has(FactKind::Erasures) && !fact.has(FactKind::Probe) {
+        assert!(
+            list.split(['{', ',', '}'])
+                .any(|key| fact.contains_key(key)),
+            "add to reports.sql: {fact:?}"
+        );
+    }
+}
+
 #[test]
 fn released_formats_are_known_and_every_fact_round_trips() {
     let mut samples: Vec<Evidence> = serde_json::from_str(RELEASED).unwrap();
@@ -45,6 +66,7 @@ fn released_formats_are_known_and_every_fact_round_trips() {
         assert_eq!(Evidence::from_iter(sample.facts()), sample);
         for fact in sample.facts() {
             variants.insert(discriminant(&fact));
+            assert_reaches_reports(&Evidence::from([fact.clone()]));
             match fact {
                 Fact::Erasures(nested) | Fact::Shards(nested) => samples.extend(nested),
                 Fact::Probe(nested) => samples.push(nested),

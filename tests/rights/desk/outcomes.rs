@@ -129,6 +129,9 @@ impl Case {
                 json_patch::merge(&mut step, &patch);
                 truths.extend(meaning);
             }
+            if step["evidence"]["erased"].is_array() {
+                step["evidence"]["probed"]["readFrom"] = json!("primary");
+            }
             steps.push(step);
         }
         let selected_accounts =
