@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use domicile_api::rights_targets::{Resolution, TableErasure};
 use domicile_api::table_name;
 use domicile_requests::model::Identifiers;
+use domicile_requests::resolution::details::AccountDetails;
 use domicile_requests::resolution::{AccountSearch, FoundAccounts, account_key, share_value};
 use domicile_shared::target_error::TargetError;
 
@@ -83,6 +84,62 @@ impl<'a> AccountTable<'a> {
         Ok(results)
     }
 
+    /// Reads the `displayColumns` of the accounts that have no details yet. The query is separate
+    /// from the search, so that the values cannot affect which accounts are found.
+    pub async fn add_details(
+        &self,
+        results: &mut SubjectResults<FoundAccounts>,
+    ) -> Result<(), TargetError> {
+        if self.resolution.display_columns.is_empty() {
+            return Ok(());
+        }
+        let mut by_columns = BTreeMap::<_, Vec<(usize, Identifiers)>>::new();
+        for (index, found) in results.iter().enumerate() {
+            let Ok(found) = found else { continue };
+            for account in found.matches.iter().chain(&found.named) {
+                if !found.details.contains_key(&self.key(account)) {
+                    let accounts = by_columns.entry(self.columns_of(account)).or_default();
+                    accounts.push((index, account.clone()));
+                }
+            }
+        }
+        for (columns, accounts) in by_columns {
+            let subjects = Vec::from_iter(
+                accounts
+                    .iter()
+                    .map(|(_, identifiers)| Subject { identifiers }),
+            );
+            let query = self.lookup_by(columns);
+            let rows = self.connector.resolve(&query, &subjects).await?;
+            for ((index, _), rows) in accounts.iter().zip(rows) {
+                if let (Some(Ok(found)), Ok(rows)) = (results.get_mut(*index), rows) {
+                    found.details.extend(rows.iter().map(AccountDetails::split));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the columns that hold these identifiers, in the form of `where`.
+    fn columns_of(&self, identifiers: &Identifiers) -> BTreeMap<String, String> {
+        let mut columns = self.resolution.columns.clone();
+        let yielded = self.resolution.yields.iter();
+        columns.extend(yielded.map(|(name, column)| (column.clone(), name.clone())));
+        columns.retain(|_, name| identifiers.has(name));
+        columns
+    }
+
+    fn lookup_by(&self, columns: BTreeMap<String, String>) -> Resolution {
+        let mut query = Resolution {
+            columns,
+            ..self.resolution.clone()
+        };
+        query
+            .compare
+            .retain(|comparison| query.columns.contains_key(&comparison.column));
+        query
+    }
+
     fn key(&self, account: &Identifiers) -> Identifiers {
         account_key(self.resolution, account)
     }
@@ -124,15 +181,7 @@ impl<'a> AccountTable<'a> {
                 .flat_map(|found| self.unmatched_keys(search, &found.matches))
             {
                 let key = self.with_qualifiers(key, search);
-                let mut columns = self.resolution.columns.clone();
-                columns.extend(
-                    self.resolution
-                        .yields
-                        .iter()
-                        .map(|(name, column)| (column.clone(), name.clone())),
-                );
-                columns.retain(|_, name| key.has(name));
-                let (indexes, keys) = by_columns.entry(columns).or_default();
+                let (indexes, keys) = by_columns.entry(self.columns_of(&key)).or_default();
                 indexes.push(index);
                 keys.push(key);
             }
@@ -225,13 +274,8 @@ impl<'a> AccountTable<'a> {
         if subjects.is_empty() {
             return Ok(Vec::new());
         }
-        let mut query = Resolution {
-            columns,
-            ..self.resolution.clone()
-        };
-        query
-            .compare
-            .retain(|comparison| query.columns.contains_key(&comparison.column));
+        let mut query = self.lookup_by(columns);
+        query.display_columns.clear();
         for (column, name) in self
             .resolution
             .columns

@@ -150,7 +150,7 @@ pub trait Connector: Send + Sync {
     }
 
     /// Looks up the accounts that match each subject on the primary, and returns the identifiers
-    /// that each account yields.
+    /// that each account yields, with the details of any `displayColumns` attached.
     fn resolve<'a>(
         &'a self,
         resolution: &'a Resolution,

@@ -5,6 +5,7 @@ use domicile_api::rights_targets::{IdentifierRequirements, Resolution, TableEras
 use domicile_requests::identifier_variants::trim;
 use domicile_requests::model::Identifiers;
 use domicile_requests::resolution::MAX_ACCOUNTS;
+use domicile_requests::resolution::details::AccountDetails;
 use domicile_shared::target_error::{FailureReason, TargetError};
 
 use crate::bisection::{BatchItem, validate_subjects};
@@ -62,15 +63,17 @@ impl<'a> AccountMatches<'a> {
         )
     }
 
-    /// Adds an account, given its values in the order of `yields`. An empty value counts as missing,
-    /// because it would match unrelated data. An account without any value is ignored.
+    /// Adds an account, given its values in the order of `yields` and then `displayColumns`. An empty
+    /// value counts as missing, because it would match unrelated data. An account without any value is
+    /// ignored.
     pub fn add(
         &mut self,
         subject: &BatchItem<'_>,
         values: impl IntoIterator<Item = Option<String>>,
     ) {
-        let pairs = self.resolution.yields.keys().zip(values);
-        let account: Identifiers = pairs
+        let mut values = values.into_iter();
+        let pairs = self.resolution.yields.keys().zip(&mut values);
+        let mut account: Identifiers = pairs
             .filter_map(|(name, value)| Some((name, value.filter(|v| !trim(v).is_empty())?)))
             .collect();
         let is_invalid =
@@ -82,6 +85,7 @@ impl<'a> AccountMatches<'a> {
             );
             return self.fail(subject, TargetError::new(FailureReason::Refused, message));
         }
+        AccountDetails::new(&self.resolution.display_columns, values).attach_to(&mut account);
         if let Some(Ok(accounts)) = self.results.get_mut(subject.index)
             && account != Identifiers::default()
             && let Err(position) = accounts.binary_search(&account)

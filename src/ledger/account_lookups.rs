@@ -79,7 +79,10 @@ impl History {
             .candidates
             .as_ref()
             .map(|c| keyring.decrypt_candidates(key, c));
-        Ok((submitted, candidates.transpose()?))
+        Ok((
+            submitted,
+            candidates.transpose()?.map(|(accounts, _)| accounts),
+        ))
     }
 }
 
@@ -271,6 +274,15 @@ impl<'a> PendingResolution<'a> {
             Vec::from_iter(search_forms.map(search_hash)),
             Vec::from_iter(hold_forms.map(search_hash)),
         );
+        let mut candidates = decision.candidates.clone();
+        if decision.summary.awaits_selection {
+            for account in &mut candidates {
+                let key = account_key(self.lookup.resolution, account);
+                if let Some(details) = self.lookup.found.details.get(&key) {
+                    details.attach_to(account);
+                }
+            }
+        }
         Ok(json!({
             "request": self.key.request,
             "lane": self.step.step.queue,
@@ -284,7 +296,7 @@ impl<'a> PendingResolution<'a> {
             "folded_hashes": folded_hashes,
             "shared_hashes": shared_hashes,
             "replaced_hashes": replaced_hashes,
-            "candidates": encode_bytea(keyring.encrypt_json(&self.key, CANDIDATES_PURPOSE, &decision.candidates)?),
+            "candidates": encode_bytea(keyring.encrypt_json(&self.key, CANDIDATES_PURPOSE, &candidates)?),
             "selected_accounts": decision.selection,
             "unresolved_targets": decision.unresolved_targets,
         }))

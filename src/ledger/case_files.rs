@@ -15,6 +15,7 @@ use crate::encryption::{CryptoError, Keyring, WrappedKey};
 use crate::notes::{NOTE_PURPOSE, Note};
 use crate::pool::Query;
 use domicile_requests::model::{CorrectionValues, Identifiers};
+use domicile_requests::resolution::details::AccountDetails;
 
 /// Returns the tickets, or NULL if the user has reached the limit.
 const LOG_ACCESS_QUERY: Query = Query {
@@ -36,6 +37,8 @@ pub struct CaseFile {
     pub notes: Vec<Note>,
     /// The matching accounts, while staff must select among them.
     pub candidates: Vec<Identifiers>,
+    /// The details of each of `candidates`.
+    pub candidate_details: Vec<AccountDetails>,
 }
 
 impl CaseFile {
@@ -57,8 +60,10 @@ impl CaseFile {
         let notes = notes.map(|note| keyring.decrypt_json(&key, NOTE_PURPOSE, note));
         let candidates = encrypted.candidates.as_ref();
         let candidates = candidates.map(|c| keyring.decrypt_candidates(&key, c));
+        let (candidates, candidate_details) = candidates.transpose()?.unwrap_or_default();
         Ok(Self {
-            candidates: candidates.transpose()?.unwrap_or_default(),
+            candidates,
+            candidate_details,
             identifiers: match &*encrypted.ciphertext {
                 [] => Identifiers::default(),
                 bytes => keyring.decrypt_identifiers(request, key.epoch, &key.bytes, bytes)?,

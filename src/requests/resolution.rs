@@ -4,12 +4,17 @@
 //! This module defines the result, as stored in the evidence of the resolve step.
 //!
 //! - `decision`: decides which accounts and identifiers a request applies to, without I/O
+//! - `details`: the values by which staff tell accounts apart
 
 pub mod decision;
+pub mod details;
+
+use std::collections::BTreeMap;
 
 use domicile_api::rights_targets::Resolution;
 use uuid::Uuid;
 
+use self::details::AccountDetails;
 use crate::evidence::{Evidence, Fact, RetirementReason};
 use crate::identifier_variants::normalize;
 use crate::model::Identifiers;
@@ -79,6 +84,8 @@ pub struct FoundAccounts {
     pub named: Vec<Identifiers>,
     /// Each other address of the named and known accounts, with all accounts that have it now.
     pub holders: Vec<(Identifiers, Vec<Identifiers>)>,
+    /// The details of the matching and named accounts, by [`account_key`]. No decision uses them.
+    pub details: BTreeMap<Identifiers, AccountDetails>,
 }
 
 impl FoundAccounts {
@@ -189,7 +196,7 @@ mod tests {
         let found = |matches, named| FoundAccounts {
             matches: accounts(matches),
             named: accounts(named),
-            holders: Vec::new(),
+            ..FoundAccounts::default()
         };
         let mut merged = found(&["1"], &["2", "4"]);
         merged.merge(found(&["1", "2", "3"], &["4"]), &resolution);

@@ -187,6 +187,7 @@ mod tests {
             (json!([own, {"id": "45"}]), json!({})),
         ] {
             let found = FoundAccounts {
+                details: Default::default(),
                 matches: from_value(json!([{"id": "44", "email": "old"}])).unwrap(),
                 named: from_value(json!([own])).unwrap(),
                 holders: from_value(json!([[{"email": "new"}, holders]])).unwrap(),

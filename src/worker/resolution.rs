@@ -43,8 +43,19 @@ pub async fn resolve_batch(
             .get(index)
             .is_some_and(|step| step.kind == PrivacyRequestKind::OptOut)
     };
-    let matches =
+    let mut matches =
         search_accounts((connector, copies), resolution, rules, searches, is_opt_out).await?;
+    let mut sources = vec![connector];
+    for copy in copies {
+        sources.push(&**copy);
+    }
+    for source in sources {
+        let table = AccountTable::new(source, resolution, rules);
+        // Most requests need no selection, so a failure must not stop the batch.
+        if let Err(error) = table.add_details(&mut matches).await {
+            tracing::warn!(%error, "failed to read spec.resolve.displayColumns");
+        }
+    }
     let lookups = steps.iter().zip(&matches);
     let lookups =
         Vec::from_iter(lookups.filter_map(|(step, found)| Some((*step, found.as_ref().ok()?))));

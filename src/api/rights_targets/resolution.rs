@@ -46,6 +46,16 @@ pub struct Resolution {
     #[schemars(schema_with = "yields_schema")]
     pub yields: BTreeMap<String, String>,
 
+    /// Columns of `table` that staff see when they select among matching accounts, such as `[name, last_login]`. The values are cut
+    /// to 100 characters, and are never used as identifiers. Must be unset for a Webhook target.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(
+        length(max = 4),
+        inner(length(min = 1, max = 64), regex(pattern = table_name::COLUMN))
+    )]
+    #[x_kube(merge_strategy = ListMerge::Set)]
+    pub display_columns: Vec<String>,
+
     /// What happens if the lookup finds no account, which can mean that the account has another address. With `Proceed`, or if unset, the
     /// rules that search by the address run without an account. With `Review`, the request waits for staff. Opt-outs wait only for the
     /// purpose `processing`.

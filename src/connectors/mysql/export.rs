@@ -213,7 +213,7 @@ fn sorted_columns(catalog: &Catalog, rule: &ResolvedRule) -> Vec<(String, Column
 
 /// Returns the expression that selects a column for export. Dates and times are selected as
 /// strings.
-fn export_expression(column: &ColumnInfo, expression: &str) -> String {
+pub(super) fn export_expression(column: &ColumnInfo, expression: &str) -> String {
     match column.kind {
         ColumnType::Temporal => format!("CAST({expression} AS CHAR)"),
         _ => expression.to_owned(),
@@ -221,7 +221,7 @@ fn export_expression(column: &ColumnInfo, expression: &str) -> String {
 }
 
 /// Converts a column value to JSON.
-fn value_to_json(column: &ColumnInfo, value: &SqlValue) -> Value {
+pub(super) fn value_to_json(column: &ColumnInfo, value: &SqlValue) -> Value {
     match value {
         SqlValue::NULL => Value::Null,
         SqlValue::Int(n) => json!(n),

@@ -243,7 +243,7 @@ fn missing_table_error(name: &QualifiedName) -> TargetError {
 }
 
 /// Looks up a column, and fails if it is not in the catalog.
-fn require_column<'t>(
+pub fn require_column<'t>(
     name: &str,
     table: &'t TableInfo,
     column: &str,

@@ -5,7 +5,7 @@ use super::connection::TargetConnection;
 use super::error::ConnectorError;
 use super::parameters::BatchParameters;
 use super::queries::{ParameterLayout, account_lookup_sql};
-use super::rules::{ResolvedRule, refused_error, resolve_rules};
+use super::rules::{ResolvedRule, readable_column, refused_error, resolve_rules};
 use super::{PostgreSqlConnector, begin_and_read_catalog, statements};
 use crate::connector::{Subject, SubjectResults};
 use crate::resolution::{AccountMatches, lookup_rules};
@@ -42,7 +42,11 @@ impl PostgreSqlConnector {
         let (mut matches, batch) = AccountMatches::new(resolution, subjects);
         let rule = self.begin_lookup(connection, resolution).await?;
         let layout = ParameterLayout::new(std::slice::from_ref(&rule));
-        let sql = account_lookup_sql(&rule, &layout, resolution.yields.values());
+        let columns = resolution
+            .yields
+            .values()
+            .chain(&resolution.display_columns);
+        let sql = account_lookup_sql(&rule, &layout, columns);
         let parameters = BatchParameters::new(&layout, &batch);
         let client = &connection.session.client;
         let query = async {
@@ -65,10 +69,16 @@ impl PostgreSqlConnector {
         resolution: &Resolution,
     ) -> Result<ResolvedRule, ConnectorError> {
         let rules = lookup_rules(resolution);
+        // The catalog has only the columns that rules name. These may be of any type, so
+        // `resolve_rules` must not see them.
+        let mut listed = rules.clone();
+        for column in &resolution.display_columns {
+            listed[0].columns.entry(column.clone()).or_default();
+        }
         let begin_sql = self.begin_read_only_sql();
         let queries = Box::pin(async {
             let (row, catalog) =
-                begin_and_read_catalog(connection, &begin_sql, statements::IS_STANDBY_SQL, &rules)
+                begin_and_read_catalog(connection, &begin_sql, statements::IS_STANDBY_SQL, &listed)
                     .await?;
             Ok((row.try_get::<_, String>(0)? != "false", catalog))
         });
@@ -93,6 +103,12 @@ impl PostgreSqlConnector {
         }
         catalog.set_grantor(self.grantor());
         let rules = resolve_rules(&rules, &catalog).map_err(ConnectorError::for_batch)?;
+        if let Some(table) = catalog.tables.get(&0) {
+            for column in &resolution.display_columns {
+                readable_column(&listed[0].table, table, column)
+                    .map_err(ConnectorError::for_batch)?;
+            }
+        }
         let rule = rules
             .into_iter()
             .next()

@@ -269,7 +269,7 @@ fn check_table(rule: &TableErasure, table: &CatalogTable) -> Result<(), TargetEr
 
 /// Returns a column's definition. Fails if the column does not exist or the worker's role cannot
 /// read it.
-fn readable_column<'t>(
+pub fn readable_column<'t>(
     name: &str,
     table: &'t CatalogTable,
     column: &str,

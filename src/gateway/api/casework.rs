@@ -8,6 +8,7 @@ use axum::extract::{Path, Request as HttpRequest, State};
 use domicile_ledger::casework::CaseworkError;
 use domicile_ledger::log_fields::record_request_id;
 use domicile_requests::model::{CorrectionValues, Identifiers};
+use domicile_requests::resolution::details::AccountDetails;
 use jiff::Timestamp;
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -62,6 +63,14 @@ pub struct CaseFile {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schema(value_type = Vec<Object>, required = false)]
     candidates: Vec<Identifiers>,
+    /// The values of `spec.resolve.displayColumns` by column, for each of `candidates` in the same order. Absent if there are none.
+    #[serde(rename = "candidateDetails", skip_serializing_if = "has_no_details")]
+    #[schema(value_type = Vec<Object>, required = false)]
+    candidate_details: Vec<AccountDetails>,
+}
+
+fn has_no_details(details: &[AccountDetails]) -> bool {
+    details.iter().all(AccountDetails::is_empty)
 }
 
 /// A staff note.
@@ -224,5 +233,6 @@ pub async fn reveal(
         correction: file.correction.map(|values| values.0),
         notes: notes.collect(),
         candidates: file.candidates,
+        candidate_details: file.candidate_details,
     }))
 }

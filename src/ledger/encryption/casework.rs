@@ -11,6 +11,7 @@ use crate::account_lookups::CANDIDATES_PURPOSE;
 use crate::{ClaimedStep, KeyedHash};
 use domicile_requests::evidence::{Evidence, Fact, FactKind};
 use domicile_requests::model::Identifiers;
+use domicile_requests::resolution::details::AccountDetails;
 
 /// The purpose of the ciphertext of row keys.
 const ROW_KEYS: &str = "keys";
@@ -59,18 +60,20 @@ impl Keyring {
         serde_json::from_slice(&plaintext).map_err(|_| CryptoError::Decrypt)
     }
 
-    /// Decrypts the accounts that a lookup found, with the identifiers' current names.
+    /// Decrypts the accounts that a lookup found, with the identifiers' current names, and the
+    /// details of each.
     pub(crate) fn decrypt_candidates(
         &self,
         key: &WrappedKey,
         ciphertext: &[u8],
-    ) -> Result<Vec<Identifiers>, CryptoError> {
-        let mut accounts: Vec<Identifiers> =
-            self.decrypt_json(key, CANDIDATES_PURPOSE, ciphertext)?;
+    ) -> Result<(Vec<Identifiers>, Vec<AccountDetails>), CryptoError> {
+        let stored: Vec<Identifiers> = self.decrypt_json(key, CANDIDATES_PURPOSE, ciphertext)?;
+        let (mut accounts, details): (Vec<_>, Vec<_>) =
+            stored.iter().map(AccountDetails::split).unzip();
         for account in &mut accounts {
             account.rename(&self.scheme().renames);
         }
-        Ok(accounts)
+        Ok((accounts, details))
     }
 
     /// Adds the keys of a step's erased rows to its evidence, encrypted. The ledger takes them out.

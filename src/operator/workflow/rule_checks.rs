@@ -98,6 +98,7 @@ fn check_resolution(spec: &RightsWorkflowSpec, resolution: &Resolution) -> anyho
         columns,
         compare,
         yields,
+        display_columns,
         if_no_account: _,
     } = resolution;
     let target = spec.targets.iter().find(|t| t.name == *name);
@@ -111,6 +112,10 @@ fn check_resolution(spec: &RightsWorkflowSpec, resolution: &Resolution) -> anyho
         ensure!(
             table.is_none() && compare.is_empty(),
             "target {name} is a webhook: remove table and compare"
+        );
+        ensure!(
+            display_columns.is_empty(),
+            "target {name} is a webhook, which has no columns: remove displayColumns"
         );
     } else if let Some(sql) = SqlRules::from_target(target) {
         let table = table

@@ -432,7 +432,7 @@ mod tests {
         FoundAccounts {
             matches: from_value(matches).unwrap(),
             named: from_value(named).unwrap(),
-            holders: Vec::new(),
+            ..FoundAccounts::default()
         }
     }
 

@@ -19,6 +19,7 @@ use super::webhook::{self, WebhookFixture};
 const SCHEMA: &str = "CREATE TABLE customer (id int PRIMARY KEY, email varchar(40), card varchar(9)); \
     CREATE TABLE orders (id int PRIMARY KEY, customer_id int); CREATE TABLE guest (email varchar(40) PRIMARY KEY); \
     INSERT INTO customer VALUES (1, 'One', 'a'), (3, 'two', NULL), (2, 'two', ''), (4, 'twö', 'b'); \
+    ALTER TABLE customer ADD seen date; UPDATE customer SET seen = '2024-05-01' WHERE id = 1; \
     INSERT INTO orders VALUES (1, NULL), (2, 1); INSERT INTO guest VALUES (CONCAT('guest', '@lookup.example'))";
 
 fn rules() -> Vec<TableErasure> {
@@ -48,18 +49,28 @@ async fn assert_mistyped_id_reveals_its_account(connector: &dyn Connector) {
     let resolution = json!({
         "target": "app", "table": "customer", "where": {"email": "email"},
         "compare": [{"column": "email", "like": "AnyCase"}], "yields": {"customerId": "id"},
+        "displayColumns": ["seen", "card"],
     });
-    let resolution = from_value(resolution).unwrap();
+    let mut resolution: Resolution = from_value(resolution).unwrap();
     let search = AccountSearch {
         submitted: identifiers(&[("email", "oNE"), ("customerId", "4")]),
         known: Vec::new(),
     };
     let table = AccountTable::new(connector, &resolution, &[]);
-    let found = table.search(&[search]).await.unwrap().remove(0).unwrap();
+    let mut results = table.search(&[search]).await.unwrap();
+    table.add_details(&mut results).await.unwrap();
+    let found = results.remove(0).unwrap();
     assert_eq!(
         json!([found.matches, found.named]),
         json!([[{"customerId": "1", "email": "One"}], [{"customerId": "4", "email": "twö"}]])
     );
+    assert_eq!(
+        json!(Vec::from_iter(found.details)),
+        json!([[{"customerId": "1"}, {"card": "a", "seen": "2024-05-01"}], [{"customerId": "4"}, {"card": "b"}]])
+    );
+    resolution.display_columns.push("nickname".into());
+    let error = connector.resolve(&resolution, &[]).await.unwrap_err();
+    assert!(error.detail.contains("no column nickname"), "{error}");
 }
 
 async fn assert_sql_lookup(connector: &dyn Connector) {

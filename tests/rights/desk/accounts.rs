@@ -11,6 +11,7 @@ use domicile::requests::model::{
 };
 use domicile::requests::operations::Operation;
 use domicile::requests::resolution::FoundAccounts;
+use domicile::requests::resolution::details::AccountDetails;
 use domicile::requests::workflow_file::Target;
 use serde_json::{from_value, json};
 use uuid::Uuid;
@@ -42,8 +43,17 @@ fn resolution() -> Resolution {
 /// Completes the pending resolve step with the accounts of these numbers.
 async fn find_accounts(ledger: &LedgerFixture, numbers: &[u8]) {
     let account = |n| Identifiers::from_iter([("customerId", format!("{CANARY}-{n}"))]);
+    // The value differs in each lookup, like the time of the last login.
+    let details = |n| {
+        let value = format!("<q>nickname-{n} {}", Uuid::now_v7());
+        (
+            account(n),
+            AccountDetails::new(&["name".to_owned()], [Some(value)]),
+        )
+    };
     let found = FoundAccounts {
         matches: numbers.iter().map(account).collect(),
+        details: numbers.iter().map(details).collect(),
         ..FoundAccounts::default()
     };
     finish_lookup(ledger, &found).await;
@@ -137,7 +147,24 @@ async fn shared_address_needs_selection_except_for_opt_out() {
         "{}",
         page.text
     );
+    assert!(!page.text.contains("nickname"), "{}", page.text);
     let page = fixture.submit_form(&page, &path, "").await;
+    let second = page
+        .text
+        .lines()
+        .find(|line| line.contains("nickname-2"))
+        .unwrap();
+    assert!(
+        second.contains("value=\"2\"") && !second.contains("<q>"),
+        "{second}"
+    );
+    let sql = "SELECT length(candidates) FROM ledger.request WHERE id = $1";
+    let with_details: i32 = ledger
+        .superuser
+        .query_one(sql, &[&id])
+        .await
+        .unwrap()
+        .get(0);
     assert!(page.text.contains(&format!("{CANARY}-2")), "{}", page.text);
     for (fields, status) in [
         ("", 400),
@@ -161,6 +188,9 @@ async fn shared_address_needs_selection_except_for_opt_out() {
     assert!(
         page.text.contains(&format!("{CANARY}-2")) && !page.text.contains(&format!("{CANARY}-1"))
     );
+    assert!(!page.text.contains("nickname"), "{}", page.text);
+    let stored = ledger.superuser.query_one(sql, &[&id]).await.unwrap();
+    assert!(stored.get::<_, i32>(0) < with_details);
     assert_eq!(page.text.matches("selected the accounts").count(), 1);
     assert_eq!(ledger.finish_steps("shop", Some(true)).await, 1);
     let letters = fixture.get(&format!("{path}/letters")).await.text;

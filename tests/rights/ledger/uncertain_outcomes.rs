@@ -30,7 +30,7 @@ fn redis_target(keys: &[&str]) -> Target {
 /// Returns evidence in the format that a worker reports.
 fn erasure_evidence(found: bool) -> Evidence {
     let evidence = json!({"erased": [{"keys": 1}], "found": found, "probed": {"keys": 0}});
-    serde_json::from_value(evidence.clone()).unwrap()
+    serde_json::from_value(evidence).unwrap()
 }
 
 /// Returns a successful result from a worker that uses the rules of `target_config`.
