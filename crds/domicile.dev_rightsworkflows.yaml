@@ -1013,6 +1013,9 @@ spec:
                   - th-pdpa
                   - tr-kvkk
                   - tw-pdpa
+                  - us-al
+                  - us-la
+                  - us-ok
                   type: string
                 maxItems: 64
                 minItems: 1
@@ -1085,6 +1088,19 @@ spec:
                     x-kubernetes-list-map-keys:
                     - column
                     x-kubernetes-list-type: map
+                  displayColumns:
+                    description: >-
+                      Columns of `table` that staff see when they select among matching accounts,
+                      such as `[name, last_login]`. The values are cut to 100 characters, and are never
+                      used as identifiers. Must be unset for a Webhook target.
+                    items:
+                      maxLength: 64
+                      minLength: 1
+                      pattern: ^[ -~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]+$
+                      type: string
+                    maxItems: 4
+                    type: array
+                    x-kubernetes-list-type: set
                   ifNoAccount:
                     description: Handling of a request whose lookup finds no account.
                     enum:
