@@ -74,7 +74,7 @@ mod tests {
     use crate::migrate::SCHEMA_VERSION;
 
     /// The current schema version and the digest of its functions.
-    const VERSION_AND_DIGEST: (i32, &str) = (45, "fa9ba92734c50ad7");
+    const VERSION_AND_DIGEST: (i32, &str) = (45, "8f0028d7692b9cf3");
 
     fn lines() -> impl Iterator<Item = &'static str> {
         let files = std::iter::once(TABLE_FUNCTIONS_SQL).chain(FUNCTION_FILES.iter().copied());

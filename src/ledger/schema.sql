@@ -77,6 +77,20 @@ CREATE INDEX closed_by_time ON ledger.closed USING btree (state, closed_at, id);
 CREATE INDEX closed_other ON ledger.closed USING btree (kind, state, closed_at, id) WHERE kind <> 'deletion'::text;
 CREATE INDEX closed_without_outcome_key ON ledger.closed USING btree (closed_at) WHERE outcome_key IS NULL;
 
+CREATE TABLE ledger.closed_case (
+    id uuid NOT NULL,
+    expires_at timestamp with time zone NOT NULL DEFAULT (now() + '4320:00:00'::interval),
+    epoch date NOT NULL,
+    wrapped_key bytea NOT NULL,
+    wrapped_at timestamp with time zone NOT NULL,
+    spellings bytea,
+    notes bytea[],
+    explanation bytea,
+    PRIMARY KEY (id)
+);
+CREATE INDEX closed_case_by_epoch ON ledger.closed_case USING btree (epoch);
+CREATE INDEX closed_case_by_expiry ON ledger.closed_case USING btree (expires_at);
+
 CREATE TABLE ledger.contact (
     request uuid NOT NULL,
     due_at timestamp with time zone NOT NULL,
@@ -157,6 +171,7 @@ CREATE TABLE ledger.legal_hold (
     spellings bytea,
     reference bytea,
     resolved_at timestamp with time zone,
+    awaits_decision boolean,
     PRIMARY KEY (id),
     CHECK (basis = ANY (ARRAY['litigation'::text, 'law-enforcement'::text, 'regulatory'::text, 'other'::text])),
     CHECK (hashes <> '{}'::bytea[])
@@ -165,6 +180,7 @@ CREATE INDEX legal_hold_by_hash ON ledger.legal_hold USING gin (hashes) WITH (fa
 CREATE INDEX legal_hold_by_key ON ledger.legal_hold USING btree (key_fingerprint) WHERE released_at IS NULL;
 CREATE INDEX legal_hold_released ON ledger.legal_hold USING btree (released_at) WHERE released_at IS NOT NULL;
 CREATE INDEX legal_hold_by_lookup ON ledger.legal_hold USING btree (resolved_at) WHERE spellings IS NOT NULL;
+CREATE INDEX legal_hold_undecided ON ledger.legal_hold USING btree (released_at) WHERE awaits_decision;
 
 CREATE TABLE ledger.message (
     request uuid NOT NULL,
@@ -417,6 +433,7 @@ CREATE INDEX step_due ON ledger.step USING btree (queue, due_at) WHERE state = A
 CREATE INDEX step_unidentified ON ledger.step USING btree (deadline, request) WHERE last_failure = 'identifier'::text AND (state = ANY (ARRAY['ready'::text, 'leased'::text, 'waiting'::text])) AND NOT settling;
 CREATE INDEX step_failing ON ledger.step USING btree (queue) WHERE failures >= 5 AND last_failure <> 'identifier'::text AND (state = ANY (ARRAY['ready'::text, 'leased'::text, 'waiting'::text])) AND NOT settling;
 CREATE INDEX step_parked ON ledger.step USING btree (request) WHERE state = 'parked'::text;
+CREATE INDEX step_awaiting_held_rows ON ledger.step USING btree (deadline) WHERE state = 'waiting'::text AND last_failure = 'legal-hold'::text;
 
 CREATE TABLE ledger.subject_index (
     request uuid NOT NULL,

@@ -212,8 +212,9 @@ BEGIN
         FOR UPDATE SKIP LOCKED) o;
     IF purged_ids IS NOT NULL THEN
         INSERT INTO ledger.purged_count (received, kind, regimes, outcome_inputs, days, late, answered, extended, n)
-        SELECT t.received, t.kind, t.regimes, ledger.outcome_inputs(c), t.days, t.late, t.answered, t.extended, count(*)
-        FROM ledger.report_attributes(purged_ids, NULL, NULL) t JOIN ledger.closed c ON c.id = t.id GROUP BY 1, 2, 3, 4, 5, 6, 7, 8;
+        SELECT t.received, t.kind, t.regimes, (SELECT ledger.outcome_inputs(c) FROM ledger.closed c WHERE c.id = (min(ARRAY[t.id]))[1]),
+               t.days, t.late, t.answered, t.extended, count(*)
+        FROM ledger.report_attributes(purged_ids, NULL, NULL) t GROUP BY 1, 2, 3, coalesce(t.outcome_group, uuid_send(t.id)), 5, 6, 7, 8;
         PERFORM ledger.preserve_erasures(purged_ids);
         DELETE FROM ledger.closed WHERE id = ANY (purged_ids);
         DELETE FROM ledger.closed_case WHERE id = ANY (purged_ids);

@@ -2,7 +2,8 @@
 SELECT E'-- The current tables and types of the ledger. Generated from migrations/; see docs/dev/ledger.md.\n' || string_agg(concat(
     format(CASE c.relkind WHEN 'r' THEN E'\nCREATE TABLE %s (\n    ' ELSE E'\nCREATE TYPE %s AS (\n    ' END, c.oid::regclass),
     array_to_string(
-        ARRAY(SELECT concat_ws(' ', a.attname, format_type(a.atttypid, a.atttypmod), CASE WHEN a.attnotnull THEN 'NOT NULL' END,
+        ARRAY(SELECT concat_ws(' ', concat('-- ' || col_description(c.oid, a.attnum) || E'\n    ', a.attname),
+                  format_type(a.atttypid, a.atttypmod), CASE WHEN a.attnotnull THEN 'NOT NULL' END,
                   CASE WHEN a.attidentity <> '' THEN 'GENERATED ALWAYS AS IDENTITY'
                        WHEN a.attgenerated <> '' THEN format('GENERATED ALWAYS AS (%s) STORED', pg_get_expr(d.adbin, d.adrelid))
                        ELSE 'DEFAULT ' || pg_get_expr(d.adbin, d.adrelid) END)
