@@ -1,7 +1,8 @@
 -- Exceptions, which waive one request's erasure at a target.
 
--- Ends a deletion request's steps at these targets without erasing, either all of them or none.
--- A target that appears later may be one of them under a new name, so it waits for staff.confirm_targets.
+-- Ends a deletion request's steps at these targets without erasing, all or none, under the legal `provision`. Returns
+-- changed, already, closed, unknown, own-decision (the request is an appeal against the actor's decision) or
+-- no-pending-erasure (a target's step is missing, done or leased, or has already erased data).
 CREATE OR REPLACE FUNCTION staff.record_exception(request_id uuid, actor text, target_names text[], provision text, reason text, has_desk boolean)
 RETURNS text
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off AS $$
@@ -11,7 +12,7 @@ DECLARE
     action jsonb := jsonb_build_object('act', 'except', 'details', jsonb_build_object(
         'targets', array_to_string(target_names, ', '), 'section', provision, 'reason', reason));
 BEGIN
-    IF EXISTS (SELECT FROM ledger.request_changes(request_id, 0) c WHERE c.entry @> action) THEN
+    IF EXISTS (SELECT FROM ledger.request_changes(request_id, after_entry => 0) c WHERE c.entry @> action) THEN
         RETURN 'already';
     ELSIF rejection IS NOT NULL OR ledger.reviews_own_decision(request_id, actor, action) THEN
         RETURN coalesce(rejection, 'own-decision');
@@ -31,18 +32,20 @@ BEGIN
         evidence = (coalesce(ledger.erasure_evidence(s), '{}') - 'found')
                    || jsonb_build_object('exception', reason, 'exceptedBy', actor)
     WHERE s.request = request_id AND s.queue = ANY (queues) AND s.state NOT IN ('done', 'leased');
+    -- A target that appears later may be an excepted one under a new name, so it waits for staff.confirm_targets.
     UPDATE ledger.request r
     SET confirmed_targets = ARRAY(SELECT q.target FROM ledger.step s JOIN ledger.queue q ON q.id = s.queue WHERE s.request = request_id)
     WHERE r.id = request_id AND r.confirmed_targets IS NULL;
     PERFORM ledger.append_audit_entry(request_id, actor, action);
-    -- As in desk.act.
+    -- With a desk, final responses are tracked. Turn that on now, because the request may close below.
     INSERT INTO ledger.response_tracking SELECT WHERE has_desk ON CONFLICT DO NOTHING;
     PERFORM ledger.complete_requests(ARRAY[request_id]);
     RETURN 'changed';
 END
 $$;
 
--- Records that a request's exceptions do not extend to the targets at which it has gained a step since.
+-- Confirms that a request's exceptions do not extend to the targets added since, and resumes its steps there. Returns
+-- changed, already, no-new-targets, closed, unknown or own-decision (an appeal against the actor's decision).
 CREATE OR REPLACE FUNCTION staff.confirm_targets(request_id uuid, actor text) RETURNS text
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off AS $$
 DECLARE
@@ -52,7 +55,7 @@ DECLARE
         WHERE r.id = request_id AND s.state = 'parked' AND q.target <> ALL (r.confirmed_targets) ORDER BY 1);
 BEGIN
     IF target_names = '{}' THEN
-        RETURN CASE WHEN EXISTS (SELECT FROM ledger.request_changes(request_id, 0) c WHERE c.entry ->> 'act' = 'confirm-targets') THEN 'already'
+        RETURN CASE WHEN EXISTS (SELECT FROM ledger.request_changes(request_id, after_entry => 0) c WHERE c.entry ->> 'act' = 'confirm-targets') THEN 'already'
                     ELSE coalesce(rejection, 'no-new-targets') END;
     ELSIF ledger.reviews_own_decision(request_id, actor, '{"act": "except"}') THEN
         RETURN 'own-decision';

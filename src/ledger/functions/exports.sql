@@ -1,19 +1,18 @@
 -- Stores, serves and expires the encrypted exports of access requests.
 
--- Stores the next chunk of an export for the holder of the step's lease. Chunk 0 replaces all
--- chunks from earlier claims. Returns one of:
+-- Stores the next chunk of an export for the holder of the step's lease. Chunk 0 replaces all chunks from earlier
+-- claims. Returns one of:
 --   kept  the chunk is stored, possibly by an earlier call whose response was lost
 --   lost  the lease was lost, or there was a failover; the export must restart
---   full  the request's export has reached 1 GiB
+--   full  the request's export has reached 1 GiB (4096 chunks of 256 KiB)
 --
--- Chunks do not wait for the quorum, so a failover may lose this attempt's chunks and bring back
--- those of an earlier attempt.
+-- Chunks do not wait for the quorum, so a failover may lose this attempt's chunks and bring back those of an earlier
+-- attempt.
 CREATE OR REPLACE FUNCTION worker.store_export_chunk(request_id uuid, queue_id integer, lease_token uuid, chunk_number integer, chunk bytea) RETURNS text
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 DECLARE last_number integer;
 BEGIN
-    -- The step's completion follows in the same WAL and waits for the quorum, which covers the
-    -- chunks.
+    -- The step's completion follows in the same WAL and waits for the quorum, which covers the chunks.
     PERFORM set_config('synchronous_commit', 'off', true);
     PERFORM FROM ledger.step s WHERE s.request = request_id AND s.queue = queue_id AND s.lease = lease_token
         AND s.timeline = ledger.timeline() FOR UPDATE;
@@ -21,14 +20,14 @@ BEGIN
         RETURN 'lost';
     END IF;
     IF chunk_number = 0 THEN
-        DELETE FROM ledger.export_chunk p WHERE p.request = request_id AND p.queue = queue_id;
+        DELETE FROM ledger.export_chunk c WHERE c.request = request_id AND c.queue = queue_id;
     END IF;
-    SELECT coalesce(max(p.number), -1) INTO last_number FROM ledger.export_chunk p WHERE p.request = request_id AND p.queue = queue_id;
+    SELECT coalesce(max(c.number), -1) INTO last_number FROM ledger.export_chunk c WHERE c.request = request_id AND c.queue = queue_id;
     IF last_number = chunk_number THEN
         RETURN 'kept';
     ELSIF last_number <> chunk_number - 1 THEN
         RETURN 'lost';
-    ELSIF (SELECT count(*) FROM ledger.export_chunk p WHERE p.request = request_id) >= 4096 THEN
+    ELSIF (SELECT count(*) FROM ledger.export_chunk c WHERE c.request = request_id) >= 4096 THEN
         RETURN 'full';
     END IF;
     INSERT INTO ledger.export_chunk (request, queue, number, ciphertext) VALUES (request_id, queue_id, chunk_number, chunk);
@@ -36,19 +35,19 @@ BEGIN
 END
 $$;
 
--- Marks an export step with `chunk_count` chunks as done. Returns false if the lease was lost or chunks
--- are missing.
+-- Marks an export step as done, and advances a request with no step left. `digest` identifies the worker's rules.
+-- Returns false if the lease was lost, there was a failover since the claim, or the step lacks `chunk_count` chunks.
 CREATE OR REPLACE FUNCTION worker.complete_export(request_id uuid, queue_id integer, lease_token uuid, chunk_count integer, evidence jsonb, digest text) RETURNS boolean
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     PERFORM ledger.require_quorum_commit();
-    -- Serialize per request, as in worker.finish_steps.
+    -- Serialize per request, so that the worker of its last step sees all other steps as done.
     PERFORM FROM ledger.request WHERE id = request_id FOR UPDATE;
     UPDATE ledger.step s
     SET state = 'done', outcome = 'exported', lease = NULL, worker = NULL, due_at = NULL, evidence = complete_export.evidence,
         rules = digest, finished_at = now()
     WHERE s.request = request_id AND s.queue = queue_id AND s.lease = lease_token AND s.timeline = ledger.timeline()
-        AND chunk_count = (SELECT count(*) FROM ledger.export_chunk p WHERE p.request = request_id AND p.queue = queue_id);
+        AND chunk_count = (SELECT count(*) FROM ledger.export_chunk c WHERE c.request = request_id AND c.queue = queue_id);
     IF NOT FOUND THEN
         RETURN false;
     END IF;
@@ -57,15 +56,15 @@ BEGIN
 END
 $$;
 
--- Closes up to `max_rows` requests whose export was not downloaded in time.
+-- Closes up to `max_rows` requests whose export was not delivered in time, and returns their number.
 CREATE OR REPLACE FUNCTION worker.expire_exports(max_rows integer) RETURNS integer
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 DECLARE expired uuid[];
 BEGIN
     PERFORM ledger.require_quorum_commit();
-    SELECT array_agg(x.id) INTO expired FROM (
+    SELECT array_agg(due.id) INTO expired FROM (
         SELECT r.id FROM ledger.request r WHERE r.state = 'ready' AND ledger.export_expiry(r) < now()
-        LIMIT max_rows FOR UPDATE SKIP LOCKED) x;
+        LIMIT max_rows FOR UPDATE SKIP LOCKED) due;
     IF expired IS NULL THEN
         RETURN 0;
     END IF;
@@ -74,14 +73,15 @@ BEGIN
 END
 $$;
 
--- Returns when an export expires: a week after the deadline, or a week after it became ready if
--- that was later. By then, staff have been alerted that the request is overdue.
+-- Returns when a request's export expires, or null if none is ready: a week after the deadline, or a week after it
+-- became ready if that was later. By then, staff have been alerted that the request is overdue.
 CREATE OR REPLACE FUNCTION ledger.export_expiry(r ledger.request) RETURNS timestamptz
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT CASE WHEN r.state = 'ready' THEN greatest(r.ready_at, r.deadline) + interval '7 days' END
 $$;
 
--- Checks that a request's export can be downloaded. Returns 'changed' if so.
+-- Locks a request and checks that its export can be downloaded. Returns an action's result: changed (allowed; the
+-- caller writes the audit entry, which needs the quorum), too-late (not ready, expired or closed) or unknown.
 CREATE OR REPLACE FUNCTION ledger.check_download(request_id uuid) RETURNS text
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE is_available boolean;
@@ -93,28 +93,27 @@ BEGIN
 END
 $$;
 
--- Logs the download of an export. Returns a ticket for desk.archive, or null if no export is
--- available.
+-- Logs the download of an export. Returns a ticket for desk.archive, or null if no export is available.
 CREATE OR REPLACE FUNCTION desk.log_download(request_id uuid, actor text) RETURNS bigint
 LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT CASE WHEN ledger.check_download(request_id) = 'changed' THEN ledger.append_audit_entry(request_id, actor, '{"act": "fetch"}') END
 $$;
 
--- Returns what is needed to read a finished export: the wrapped request key, and each target's
--- chunk count. Returns nothing for an expired export, even if no worker has deleted it yet.
+-- Returns what is needed to read a finished export: the wrapped request key and, in `parts`, each target's queue ID
+-- (`lane`) and chunk count (`pieces`), except for skipped targets. Returns no row unless it is ready and unexpired.
 CREATE OR REPLACE FUNCTION gateway.archive(request_id uuid) RETURNS TABLE (epoch date, wrapped_key bytea, ready_at timestamptz, parts jsonb)
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT r.epoch, r.wrapped_key, r.ready_at,
            (SELECT jsonb_agg(jsonb_build_object(
                 'target', q.target, 'lane', s.queue, 'evidence', s.evidence, 'exported_at', s.finished_at,
-                'pieces', (SELECT count(*) FROM ledger.export_chunk p WHERE p.request = s.request AND p.queue = s.queue))
+                'pieces', (SELECT count(*) FROM ledger.export_chunk c WHERE c.request = s.request AND c.queue = s.queue))
                 ORDER BY q.target, s.queue)
             FROM ledger.step s JOIN ledger.queue q ON q.id = s.queue WHERE s.request = r.id AND s.outcome IN ('exported', 'attested'))
     FROM ledger.request r WHERE r.id = request_id AND r.state = 'ready' AND ledger.export_expiry(r) >= now()
 $$;
 
--- Like gateway.archive and gateway.export_chunks. A download can outlast its ticket, so chunks require
--- only that the request has a committed audit entry for a download.
+-- Exchanges a ticket of desk.log_download for an export's wrapped key and, in `parts`, each target's queue, evidence
+-- and chunk count. Returns no row if the ticket is uncommitted or over a minute old, or the export is gone.
 CREATE OR REPLACE FUNCTION desk.archive(ticket bigint) RETURNS TABLE (epoch date, wrapped_key bytea, ready_at timestamptz, parts jsonb)
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT * FROM gateway.archive(ledger.ticket_request(ticket, 'fetch'))
@@ -123,12 +122,14 @@ $$;
 -- Returns up to `max_rows` chunks of a finished export, starting at `first_number`.
 CREATE OR REPLACE FUNCTION gateway.export_chunks(request_id uuid, queue_id integer, first_number integer, max_rows integer) RETURNS TABLE (number integer, ciphertext bytea)
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
-    SELECT p.number, p.ciphertext FROM ledger.export_chunk p
-    WHERE p.request = request_id AND p.queue = queue_id AND p.number >= first_number AND p.number < first_number + max_rows
+    SELECT c.number, c.ciphertext FROM ledger.export_chunk c
+    WHERE c.request = request_id AND c.queue = queue_id AND c.number >= first_number AND c.number < first_number + max_rows
         AND EXISTS (SELECT FROM ledger.request r WHERE r.id = request_id AND r.state = 'ready')
-    ORDER BY p.number
+    ORDER BY c.number
 $$;
 
+-- Returns up to `max_rows` chunks of a finished export, starting at `first_number`. A download can outlast its ticket,
+-- so this requires only that the request has a committed audit entry for a download (`fetch`).
 CREATE OR REPLACE FUNCTION desk.export_chunks(request_id uuid, queue_id integer, first_number integer, max_rows integer) RETURNS TABLE (number integer, ciphertext bytea)
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT * FROM gateway.export_chunks(request_id, queue_id, first_number, max_rows)

@@ -1,8 +1,8 @@
 -- Keeps the ciphertexts and hashes of legal holds usable as keys change.
 
--- Returns the keys of active holds, their open deletion requests and closed cases that an earlier day's key
--- wraps, in ID order. A hold is also returned, with its spellings, if it needs hashes under the key
--- `fingerprint`.
+-- Returns a page, in ID order, of the keys to rewrap because an earlier day's key wraps them: those of active holds,
+-- their open deletion requests and closed cases. `fingerprint` identifies the worker's hash key. If that is the current
+-- one, holds that were hashed under another are also returned, and only they have `spellings`, to be hashed again.
 CREATE OR REPLACE FUNCTION worker.outdated_hold_keys(fingerprint bytea, today date, after_id uuid, max_rows integer)
 RETURNS TABLE (id uuid, epoch date, wrapped_key bytea, spellings bytea)
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off AS $$
@@ -11,17 +11,17 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET j
             AND fingerprint = (SELECT s.key_fingerprint FROM ledger.suppression_state s) THEN h.spellings END AS spellings
         FROM ledger.legal_hold h WHERE h.released_at IS NULL
         UNION ALL
-        SELECT k.id, k.epoch, k.wrapped_key, NULL FROM ledger.closed_case k WHERE k.epoch < today AND k.expires_at > now()
+        SELECT c.id, c.epoch, c.wrapped_key, NULL FROM ledger.closed_case c WHERE c.epoch < today AND c.expires_at > now()
         UNION ALL
         SELECT r.id, r.epoch, r.wrapped_key, NULL
-        FROM unnest(ledger.matching_requests(ARRAY(SELECT unnest(h.hashes) FROM ledger.legal_hold h WHERE h.released_at IS NULL))) m (id)
-        CROSS JOIN LATERAL (SELECT * FROM ledger.request q WHERE q.id = m.id OFFSET 0) r WHERE r.kind = 'deletion') x
-    WHERE x.id > after_id AND (x.epoch < today OR x.spellings IS NOT NULL) ORDER BY x.id LIMIT max_rows
+        FROM unnest(ledger.matching_requests(ARRAY(SELECT unnest(h.hashes) FROM ledger.legal_hold h WHERE h.released_at IS NULL))) matched (id)
+        CROSS JOIN LATERAL (SELECT * FROM ledger.request req WHERE req.id = matched.id OFFSET 0) r WHERE r.kind = 'deletion') candidate
+    WHERE candidate.id > after_id AND (candidate.epoch < today OR candidate.spellings IS NOT NULL) ORDER BY candidate.id LIMIT max_rows
 $$;
 
--- Stores the rewrapped key of a hold or a request, and any new hashes of a hold. The old hashes
--- stay, because earlier requests have them. Waits for the quorum, because the operator destroys a
--- day's key once no row refers to it.
+-- Stores the rewrapped key of the hold, request or closed case `owner_id`, unless its key is no longer `old_key`. A
+-- hold also gains any `new_hashes`, made with the hash key `fingerprint`. Its old hashes stay, because earlier requests
+-- have them. Waits for the quorum, because the operator destroys a day's key once no row refers to it.
 CREATE OR REPLACE FUNCTION worker.replace_hold_key(
     owner_id uuid, old_key bytea, new_epoch date, new_key bytea, new_hashes bytea[], fingerprint bytea) RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
@@ -33,7 +33,7 @@ BEGIN
     WHERE h.id = owner_id AND h.wrapped_key = old_key;
     UPDATE ledger.request r SET epoch = new_epoch, wrapped_key = new_key, rewrapped_at = now()
     WHERE r.id = owner_id AND r.wrapped_key = old_key;
-    UPDATE ledger.closed_case k SET epoch = new_epoch, wrapped_key = new_key, wrapped_at = now()
-    WHERE k.id = owner_id AND k.wrapped_key = old_key;
+    UPDATE ledger.closed_case c SET epoch = new_epoch, wrapped_key = new_key, wrapped_at = now()
+    WHERE c.id = owner_id AND c.wrapped_key = old_key;
 END
 $$;

@@ -1,12 +1,12 @@
--- Legal holds, which suspend the erasure of a data subject, and exceptions, which waive one
--- request's erasure at a target.
+-- Legal holds, which suspend the erasure of a data subject.
 --
--- worker.claim_steps enforces holds, however a step became ready. It shares an advisory lock that placing
--- and releasing take exclusively, so a claim either precedes a hold, which then reports it, or sees
--- the hold. Parking a step earlier only keeps it out of the queue and shows why it waits.
+-- worker.claim_steps enforces holds, however a step became ready. It shares an advisory lock that placing and releasing
+-- take exclusively, so a claim either precedes a hold, which then reports it, or sees the hold. Parking a step earlier
+-- only keeps it out of the queue and shows why it waits.
 --
 -- Workers also keep other requests from erasing a held data subject's rows.
 
+-- Returns whether any legal hold is active.
 CREATE OR REPLACE FUNCTION ledger.has_legal_holds() RETURNS boolean
 LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET jit = off AS $$
 BEGIN
@@ -14,6 +14,7 @@ BEGIN
 END
 $$;
 
+-- Returns whether a deletion request currently waits for a legal hold, rather than for approval or anything else.
 CREATE OR REPLACE FUNCTION ledger.is_on_hold(r ledger.request) RETURNS boolean
 LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
@@ -21,24 +22,24 @@ BEGIN
 END
 $$;
 
--- Returns the active holds that share an identifier with a request, and cover a target.
+-- Returns the IDs of the active holds that share an identifier with a request, and do not exclude the target.
 CREATE OR REPLACE FUNCTION ledger.covering_holds(request_id uuid, target_name text) RETURNS uuid[]
 LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan
 SET enable_seqscan = off SET enable_bitmapscan = on AS $$
 BEGIN
     RETURN ARRAY(
-        SELECT x.id FROM (
+        SELECT matched.id FROM (
             SELECT h.id, h.released_at, h.excluded_targets FROM ledger.legal_hold h
-            WHERE h.hashes && (ARRAY(SELECT m.search_hash FROM ledger.subject_index m WHERE m.request = request_id)
+            WHERE h.hashes && (ARRAY(SELECT i.search_hash FROM ledger.subject_index i WHERE i.request = request_id)
                                || (SELECT r.folded_hashes FROM ledger.request r WHERE r.id = request_id))
             -- OFFSET 0 leaves the planner only the index on the hashes.
-            OFFSET 0) x
-        WHERE x.released_at IS NULL AND target_name <> ALL (x.excluded_targets));
+            OFFSET 0) matched
+        WHERE matched.released_at IS NULL AND target_name <> ALL (matched.excluded_targets));
 END
 $$;
 
--- Returns whether a target is covered by a hold whose hash key was replaced. Such a hold could
--- apply to any request. Unlike `<>`, the two ranges use the index.
+-- Returns whether a target is covered by a hold whose hash key was replaced. Such a hold could apply to any request.
+-- Unlike `<>`, the two ranges use the index.
 CREATE OR REPLACE FUNCTION ledger.has_unmatchable_hold(target_name text) RETURNS boolean
 LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
 DECLARE current_key bytea := (SELECT s.key_fingerprint FROM ledger.suppression_state s WHERE s.singleton);
@@ -46,13 +47,14 @@ BEGIN
     RETURN EXISTS (
         SELECT FROM (SELECT h.excluded_targets FROM ledger.legal_hold h WHERE h.released_at IS NULL AND h.key_fingerprint < current_key
                      UNION ALL
-                     SELECT h.excluded_targets FROM ledger.legal_hold h WHERE h.released_at IS NULL AND h.key_fingerprint > current_key) x
-        WHERE target_name <> ALL (x.excluded_targets));
+                     SELECT h.excluded_targets FROM ledger.legal_hold h WHERE h.released_at IS NULL AND h.key_fingerprint > current_key) unmatchable
+        WHERE target_name <> ALL (unmatchable.excluded_targets));
 END
 $$;
 
--- Returns the `reason` and `detail` of why no request may erase data at a target, or null. Until its
--- first lookup, a hold may lack the ID of its account. It counts once it is `min_age` old.
+-- Returns the `reason` and `detail` of why no request may erase data at a target, or null. Each cause is a hold that
+-- cannot be matched to requests: it is missing, its hash key is lost, or its account has not been looked up yet. Status
+-- reports pass `min_age` to ignore the last cause for younger holds.
 CREATE OR REPLACE FUNCTION ledger.hold_suspension(target_name text, min_age interval DEFAULT NULL) RETURNS jsonb
 LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET jit = off AS $$
 BEGIN
@@ -73,7 +75,8 @@ BEGIN
 END
 $$;
 
--- Returns whether a gateway has reported that the workflow has the reason LedgerReplaced.
+-- Returns whether a gateway has reported that legal holds may be missing from this ledger, for example because it
+-- replaced the ledger that stored them. All erasures are then suspended.
 CREATE OR REPLACE FUNCTION ledger.lacks_holds() RETURNS boolean
 LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET jit = off AS $$
 BEGIN
@@ -81,22 +84,23 @@ BEGIN
 END
 $$;
 
--- Gateways repeat this call at least once a minute. Each cluster's operator decides by itself, so a recent
--- report of another cluster stands.
+-- Records whether legal holds may be missing from this ledger, which suspends all erasures. Gateways call this at least
+-- once a minute. Each cluster decides by itself, so with several, a report is cleared only after two minutes.
 CREATE OR REPLACE FUNCTION gateway.report_missing_holds(are_missing boolean) RETURNS void
 LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     UPDATE ledger.suppression_state SET holds_missing_at = CASE WHEN are_missing THEN now() END
     WHERE are_missing OR holds_missing_at < now() - CASE WHEN ledger.is_multi_cluster() THEN interval '2 minutes' ELSE '0' END
 $$;
 
--- Indexes the folded hashes by which a request matches a hold, for ledger.matching_requests.
+-- Adds to ledger.subject_index those of a request's folded hashes (of normalized forms of its identifiers) that one of
+-- these holds has, so that a search by the hold's hashes finds the request, for example on release.
 CREATE OR REPLACE FUNCTION ledger.index_folded_hashes(request_id uuid, hold_ids uuid[]) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET enable_seqscan = off AS $$
 BEGIN
     INSERT INTO ledger.subject_index (request, search_hash)
     SELECT r.id, unnest(r.folded_hashes) FROM ledger.request r WHERE r.id = request_id
     INTERSECT SELECT request_id, unnest(h.hashes) FROM ledger.legal_hold h WHERE h.id = ANY (hold_ids)
-    EXCEPT SELECT m.request, m.search_hash FROM ledger.subject_index m WHERE m.request = request_id;
+    EXCEPT SELECT i.request, i.search_hash FROM ledger.subject_index i WHERE i.request = request_id;
 END
 $$;
 
@@ -104,13 +108,13 @@ $$;
 CREATE OR REPLACE FUNCTION ledger.matching_requests(hashes bytea[]) RETURNS uuid[]
 LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off AS $$
 BEGIN
-    RETURN ARRAY(SELECT DISTINCT x.request FROM (SELECT m.request FROM ledger.subject_index m WHERE m.search_hash = ANY (hashes) OFFSET 0) x);
+    RETURN ARRAY(SELECT DISTINCT matched.request FROM (SELECT i.request FROM ledger.subject_index i WHERE i.search_hash = ANY (hashes) OFFSET 0) matched);
 END
 $$;
 
--- Returns whether the caller must park an erasure step. If so, the hold cannot be released before
--- the caller commits, so the release finds the step. Waiting for a release that has already begun
--- could deadlock: the step becomes ready instead, and the claim decides.
+-- Locks the active holds that cover a request at a target. Returns whether it locked any, in which case the caller must
+-- park the erasure step. A release then waits for the caller's commit, and finds the step. Waiting for a release that
+-- has already begun could deadlock, so that hold is skipped: the step becomes ready, and the claim decides.
 CREATE OR REPLACE FUNCTION ledger.lock_covering_holds(request_id uuid, target_name text) RETURNS boolean
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE hold_ids uuid[] := CASE WHEN ledger.has_legal_holds() THEN ledger.covering_holds(request_id, target_name) ELSE '{}' END;
@@ -123,7 +127,7 @@ BEGIN
 END
 $$;
 
--- Parks those of the locked erasure steps that a hold covers, and returns the others.
+-- Takes the ctids of erasure steps that the caller has locked. Parks those that a hold covers, and returns the others.
 CREATE OR REPLACE FUNCTION ledger.park_held_steps(steps tid[]) RETURNS tid[]
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET enable_seqscan = off AS $$
 DECLARE step record;
@@ -137,7 +141,7 @@ BEGIN
         -- Record now that a failover may have lost a claim, because resuming resets the timeline.
         UPDATE ledger.step s
         SET state = 'parked', due_at = NULL, failures = 0, last_failure = NULL, detail = NULL,
-            erasure = ledger.pending_evidence(s, ledger.timeline(), NOT step.manual)
+            erasure = ledger.pending_evidence(s, ledger.timeline(), assume_lost_claim => NOT step.manual)
         WHERE s.ctid = step.ctid;
         steps := array_remove(steps, step.ctid);
     END LOOP;
@@ -145,22 +149,23 @@ BEGIN
 END
 $$;
 
--- Returns those of a claim's erasure steps that may be leased.
+-- Takes the ctids of a claim's locked erasure steps, parks those under a hold, and returns the others. If all erasures
+-- at the target are suspended, returns none, and records the cause as the failure of the target's queues.
 CREATE OR REPLACE FUNCTION ledger.enforce_holds(steps tid[], target_name text) RETURNS tid[]
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET jit = off AS $$
 BEGIN
     IF ledger.hold_suspension(target_name) IS NULL THEN
         RETURN ledger.park_held_steps(steps);
     END IF;
-    -- A short wait for a lookup is no failure of the target.
+    -- A short wait for a hold's lookup is no failure. To save WAL, renew a failure only when it is about to expire.
     UPDATE ledger.queue q SET failure = cause ->> 'reason', detail = cause ->> 'detail', failure_expires_at = now() + interval '20 seconds'
-    FROM ledger.hold_suspension(target_name, '1 minute') cause
+    FROM ledger.hold_suspension(target_name, min_age => '1 minute') cause
     WHERE cause IS NOT NULL AND q.target = target_name AND q.operation = 'erase' AND coalesce(q.failure_expires_at < now() + interval '10 seconds', true);
     RETURN '{}';
 END
 $$;
 
--- Lists the erasure steps that a hold covers, of the latest 100 matching requests, with a status:
+-- Lists the erasure steps that a hold covers, of the latest 100 matching requests, as {request, target, status}:
 --   pending   no worker has erased data
 --   started   a worker is erasing data or may have done so, or the task was offered to staff
 --   finished  the erasure is complete
@@ -169,29 +174,31 @@ CREATE OR REPLACE FUNCTION ledger.covered_erasures(h ledger.legal_hold) RETURNS 
 LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
 BEGIN
     RETURN (
-        SELECT coalesce(jsonb_agg(to_jsonb(x) ORDER BY x.request DESC, x.target), '[]')
-        FROM (SELECT id FROM unnest(ledger.matching_requests(h.hashes)) id ORDER BY id DESC LIMIT 100) m CROSS JOIN LATERAL (
+        SELECT coalesce(jsonb_agg(to_jsonb(covered) ORDER BY covered.request DESC, covered.target), '[]')
+        FROM (SELECT id FROM unnest(ledger.matching_requests(h.hashes)) id ORDER BY id DESC LIMIT 100) matched CROSS JOIN LATERAL (
             SELECT s.request, q.target, CASE
                 WHEN s.outcome IN ('excepted', 'retired') THEN CASE WHEN s.evidence ? 'erased' THEN 'started' ELSE 'retained' END
                 WHEN s.state = 'done' THEN 'finished'
                 WHEN s.state = 'leased' OR s.settling OR s.erasure IS NOT NULL OR q.manual AND (
-                    SELECT r.state = 'open' AND r.submitted_at < h.placed_at FROM ledger.request r WHERE r.id = m.id) THEN 'started'
+                    SELECT r.state = 'open' AND r.submitted_at < h.placed_at FROM ledger.request r WHERE r.id = matched.id) THEN 'started'
                 ELSE 'pending' END AS status
-            FROM ledger.step s JOIN ledger.queue q ON q.id = ANY (ARRAY[s.queue]) WHERE s.request = m.id AND q.operation = 'erase'
+            FROM ledger.step s JOIN ledger.queue q ON q.id = ANY (ARRAY[s.queue]) WHERE s.request = matched.id AND q.operation = 'erase'
             UNION ALL
             SELECT c.id, s ->> 'target', CASE
                 WHEN c.state = 'withdrawn' OR s #>> '{outcome,outcome}' IN ('excepted', 'retired')
                     THEN CASE WHEN s -> 'evidence' ? 'erased' THEN 'started' ELSE 'retained' END
                 WHEN s ? 'outcome' THEN 'finished' WHEN s -> 'attempts' <> '0' THEN 'started' ELSE 'retained' END
+            -- Only erasure steps lack `operation`. A withdrawn request counts only if it has a decision: a denial.
             FROM ledger.closed c CROSS JOIN jsonb_array_elements(c.steps) s
-            WHERE c.id = m.id AND c.kind = 'deletion' AND NOT s ? 'operation' AND (c.state <> 'withdrawn' OR c.decision IS NOT NULL)
-            OFFSET 0) x
-        WHERE x.target <> ALL (h.excluded_targets));
+            WHERE c.id = matched.id AND c.kind = 'deletion' AND NOT s ? 'operation' AND (c.state <> 'withdrawn' OR c.decision IS NOT NULL)
+            OFFSET 0) covered
+        WHERE covered.target <> ALL (h.excluded_targets));
 END
 $$;
 
--- Returns the hold `hold_id` with its erasures or, if that is null, the active holds that follow
--- `after_id` in the order of their review dates.
+-- Returns the hold `hold_id` with its erasures or, if that is null, a page of the active holds by review date, after
+-- the hold `after_id` (null for the first page). `reference` is the encrypted case reference. In `hold_view`,
+-- `unmatchable` means that the hash key has changed, and `protects_rows` that workers can read the identifiers.
 CREATE OR REPLACE FUNCTION staff.legal_holds(hold_id uuid, after_id uuid, max_rows integer)
 RETURNS TABLE (epoch date, wrapped_key bytea, reference bytea, hold_view jsonb)
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off AS $$
@@ -202,10 +209,10 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET j
         'protects_rows', h.spellings IS NOT NULL, 'erasures', CASE h.id WHEN hold_id THEN ledger.covered_erasures(h) END)
     FROM ledger.legal_hold h
     WHERE h.id = ANY (hold_id || ARRAY(
-        SELECT a.id FROM ledger.legal_hold a
-        WHERE hold_id IS NULL AND a.released_at IS NULL
-            AND ((a.review_by, a.id) > (SELECT p.review_by, p.id FROM ledger.legal_hold p WHERE p.id = after_id)) IS NOT FALSE
-        ORDER BY a.review_by, a.id LIMIT max_rows))
+        SELECT active.id FROM ledger.legal_hold active
+        WHERE hold_id IS NULL AND active.released_at IS NULL
+            AND ((active.review_by, active.id) > (SELECT previous.review_by, previous.id FROM ledger.legal_hold previous WHERE previous.id = after_id)) IS NOT FALSE
+        ORDER BY active.review_by, active.id LIMIT max_rows))
     ORDER BY h.review_by, h.id
 $$;
 
@@ -215,8 +222,7 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET jit = off AS $$
     SELECT count(*) FROM ledger.legal_hold h WHERE h.released_at IS NULL AND h.review_by <= (now() AT TIME ZONE 'UTC')::date
 $$;
 
--- Parks the erasure steps and manual tasks that a new or extended hold covers. The caller has the
--- advisory lock.
+-- Parks the erasure steps and manual tasks that a new or extended hold covers. The caller has the advisory lock.
 CREATE OR REPLACE FUNCTION ledger.park_matching_requests(h ledger.legal_hold) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET jit = off AS $$
 DECLARE request_ids uuid[];
@@ -233,7 +239,8 @@ BEGIN
 END
 $$;
 
--- Places a hold, whose columns are in `fields`. Returns changed, already or hold-id-reused.
+-- Places a hold, whose columns are in `fields`, and parks the erasures that it covers. Returns changed, already (the
+-- same hold is active) or hold-id-reused (the ID belongs to a different or released hold).
 CREATE OR REPLACE FUNCTION staff.place_hold(fields jsonb, actor text) RETURNS text
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off AS $$
 DECLARE h ledger.legal_hold := jsonb_populate_record(NULL::ledger.legal_hold, fields);
@@ -243,17 +250,19 @@ BEGIN
     SELECT clock_timestamp(), now(), actor, NULL INTO h.placed_at, h.wrapped_at, h.placed_by, h.released_at;
     INSERT INTO ledger.legal_hold SELECT h.* ON CONFLICT DO NOTHING;
     IF NOT FOUND THEN
-        RETURN (SELECT CASE WHEN o.content = h.content AND o.released_at IS NULL THEN 'already' ELSE 'hold-id-reused' END
-                FROM ledger.legal_hold o WHERE o.id = h.id);
+        RETURN (SELECT CASE WHEN existing.content = h.content AND existing.released_at IS NULL THEN 'already' ELSE 'hold-id-reused' END
+                FROM ledger.legal_hold existing WHERE existing.id = h.id);
     END IF;
     PERFORM ledger.park_matching_requests(h);
-    PERFORM ledger.append_audit_entry(NULL, actor, jsonb_build_object('act', 'place-hold', 'details', jsonb_build_object(
+    PERFORM ledger.append_audit_entry(request_id => NULL, actor => actor, action => jsonb_build_object(
+        'act', 'place-hold', 'details', jsonb_build_object(
         'hold', h.id, 'basis', h.basis, 'reviewBy', h.review_by, 'excludedTargets', nullif(array_to_string(h.excluded_targets, ', '), ''))));
     RETURN 'changed';
 END
 $$;
 
--- Records that a hold is still needed, with the date of its next review.
+-- Records that a hold is still needed, with the date of its next review. Returns changed, already (it has that date),
+-- hold-released or unknown.
 CREATE OR REPLACE FUNCTION staff.review_hold(hold_id uuid, actor text, next_review date) RETURNS text
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
@@ -263,13 +272,13 @@ BEGIN
         RETURN coalesce((SELECT CASE WHEN h.released_at IS NULL THEN 'already' ELSE 'hold-released' END
                          FROM ledger.legal_hold h WHERE h.id = hold_id), 'unknown');
     END IF;
-    PERFORM ledger.append_audit_entry(NULL, actor, jsonb_build_object(
+    PERFORM ledger.append_audit_entry(request_id => NULL, actor => actor, action => jsonb_build_object(
         'act', 'review-hold', 'details', jsonb_build_object('hold', hold_id, 'reviewBy', next_review)));
     RETURN 'changed';
 END
 $$;
 
--- Releases a hold, and resumes the erasures that no other hold covers.
+-- Releases a hold, and resumes the erasures that no other hold covers. Returns changed, already or unknown.
 CREATE OR REPLACE FUNCTION staff.release_hold(hold_id uuid, actor text) RETURNS text
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off AS $$
 DECLARE
@@ -278,26 +287,29 @@ DECLARE
 BEGIN
     PERFORM ledger.require_quorum_commit();
     PERFORM pg_advisory_xact_lock(hashtext('ledger.legal_hold'));
-    -- Waits for the callers of ledger.lock_covering_holds.
-    SELECT * INTO h FROM ledger.legal_hold o WHERE o.id = hold_id FOR UPDATE;
+    -- Waits for transactions that are parking a step under this hold (ledger.lock_covering_holds).
+    SELECT * INTO h FROM ledger.legal_hold stored WHERE stored.id = hold_id FOR UPDATE;
     IF NOT FOUND OR h.released_at IS NOT NULL THEN
         RETURN CASE WHEN FOUND THEN 'already' ELSE 'unknown' END;
     END IF;
-    UPDATE ledger.legal_hold o SET released_at = now(), epoch = NULL, wrapped_key = NULL, spellings = NULL, reference = NULL WHERE o.id = hold_id;
+    UPDATE ledger.legal_hold stored SET released_at = now(), epoch = NULL, wrapped_key = NULL, spellings = NULL, reference = NULL WHERE stored.id = hold_id;
     request_ids := ledger.matching_requests(h.hashes);
     PERFORM FROM ledger.request r WHERE r.id = ANY (request_ids) ORDER BY r.id FOR UPDATE;
+    -- If an exception retained data, staff must now decide about that data, and need the identifiers to do so.
     IF ledger.has_excepted_erasure(h) THEN
-        UPDATE ledger.legal_hold o SET awaits_decision = true WHERE o.id = hold_id;
+        UPDATE ledger.legal_hold stored SET awaits_decision = true WHERE stored.id = hold_id;
         INSERT INTO ledger.closed_case (id, epoch, wrapped_key, wrapped_at, spellings)
         SELECT h.id, h.epoch, h.wrapped_key, h.wrapped_at, h.spellings WHERE h.spellings IS NOT NULL;
     END IF;
     request_ids := ARRAY(SELECT r.id FROM ledger.request r WHERE r.id = ANY (request_ids) AND ledger.waiting_for(r) = 'hold');
     PERFORM ledger.recheck_resolutions(request_ids);
     PERFORM ledger.advance_requests(request_ids);
+    -- Retry every erasure that waits for held rows, because a step does not record which hold protects them.
     UPDATE ledger.step s SET due_at = now() WHERE s.ctid = ANY (ARRAY(
-        SELECT w.ctid FROM ledger.queue q JOIN ledger.step w ON w.queue = q.id
-        WHERE q.operation = 'erase' AND w.state = 'waiting' AND ledger.awaits_held_rows(w) FOR UPDATE OF w SKIP LOCKED));
-    PERFORM ledger.append_audit_entry(NULL, actor, jsonb_build_object('act', 'release-hold', 'details', jsonb_build_object('hold', hold_id)));
+        SELECT waiting.ctid FROM ledger.queue q JOIN ledger.step waiting ON waiting.queue = q.id
+        WHERE q.operation = 'erase' AND waiting.state = 'waiting' AND ledger.awaits_held_rows(waiting) FOR UPDATE OF waiting SKIP LOCKED));
+    PERFORM ledger.append_audit_entry(request_id => NULL, actor => actor, action => jsonb_build_object(
+        'act', 'release-hold', 'details', jsonb_build_object('hold', hold_id)));
     RETURN 'changed';
 END
 $$;
@@ -310,14 +322,15 @@ BEGIN
 END
 $$;
 
--- Returns the encrypted identifiers of the holds that cover a target.
+-- Returns the encrypted identifiers of the active holds that cover a target, whose rows no erasure may change.
 CREATE OR REPLACE FUNCTION worker.held_subjects(target_name text) RETURNS TABLE (id uuid, epoch date, wrapped_key bytea, spellings bytea)
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off AS $$
     SELECT h.id, h.epoch, h.wrapped_key, h.spellings FROM ledger.legal_hold h
     WHERE h.released_at IS NULL AND h.spellings IS NOT NULL AND target_name <> ALL (h.excluded_targets)
 $$;
 
--- Returns the active holds whose accounts no worker has looked up, if the workflow resolves identities.
+-- Returns the active holds whose accounts no worker has looked up, if the workflow resolves identities. A lookup needs
+-- the encrypted identifiers (`spellings`), which only active holds have.
 CREATE OR REPLACE FUNCTION ledger.unresolved_holds() RETURNS SETOF ledger.legal_hold
 LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET jit = off AS $$
 BEGIN
@@ -327,7 +340,8 @@ BEGIN
 END
 $$;
 
--- Returns the encrypted identifiers of a page of the holds that are due for a lookup, new ones first.
+-- Returns the encrypted identifiers (`spellings`, which only active holds have) of up to 200 holds whose accounts are
+-- due for a lookup: first those that never had one (`is_new`), then those whose last is over five minutes old.
 CREATE OR REPLACE FUNCTION worker.unresolved_holds() RETURNS TABLE (id uuid, epoch date, wrapped_key bytea, spellings bytea, is_new boolean)
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off AS $$
     SELECT h.id, h.epoch, h.wrapped_key, h.spellings, h.resolved_at IS NULL FROM ledger.legal_hold h
@@ -335,17 +349,19 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET j
     ORDER BY h.resolved_at NULLS FIRST LIMIT 200
 $$;
 
--- Returns the encrypted identifiers of the open deletions that match a hold, and have found an account.
+-- Returns the encrypted identifiers of up to 50 open deletions that match a hold and have resolved to an account. If
+-- one has already erased that account, a new hold can learn the account's ID only from the request.
 CREATE OR REPLACE FUNCTION worker.held_deletions(hold_id uuid) RETURNS TABLE (id uuid, epoch date, wrapped_key bytea, identifiers bytea)
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off AS $$
     SELECT r.id, r.epoch, r.wrapped_key, r.ciphertext
-    FROM ledger.legal_hold h CROSS JOIN unnest(ledger.matching_requests(h.hashes)) m (id)
-    CROSS JOIN LATERAL (SELECT * FROM ledger.request q WHERE q.id = m.id OFFSET 0) r
+    FROM ledger.legal_hold h CROSS JOIN unnest(ledger.matching_requests(h.hashes)) matched (id)
+    CROSS JOIN LATERAL (SELECT * FROM ledger.request req WHERE req.id = matched.id OFFSET 0) r
     WHERE h.id = hold_id AND r.kind = 'deletion' AND r.selected_accounts <> '{}' LIMIT 50
 $$;
 
--- Records the lookups of holds. Only a hold that gets further identifiers has `spellings` and `hashes`.
--- A result counts only if the hold still has the `old_spellings` that the worker read.
+-- Records the account lookups of holds. A result that found further identifiers has the new `spellings` and the added
+-- `hashes`: it extends the hold and parks the erasures now covered, which needs the advisory lock. A result is ignored
+-- unless the hold still has the `old_spellings` that the worker read, and the worker's hash key.
 CREATE OR REPLACE FUNCTION worker.resolve_holds(results jsonb) RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off AS $$
 DECLARE result record;
@@ -353,32 +369,35 @@ BEGIN
     PERFORM ledger.require_quorum_commit();
     PERFORM pg_advisory_xact_lock(hashtext('ledger.legal_hold')) WHERE results @? '$[*].hashes[*]';
     FOR result IN
-        SELECT * FROM jsonb_to_recordset(results) AS g (id uuid, old_spellings bytea, spellings bytea, hashes bytea[], key_fingerprint bytea) ORDER BY id
+        SELECT * FROM jsonb_to_recordset(results) AS given (id uuid, old_spellings bytea, spellings bytea, hashes bytea[], key_fingerprint bytea) ORDER BY id
     LOOP
         UPDATE ledger.legal_hold h SET resolved_at = now(), spellings = coalesce(result.spellings, h.spellings), hashes = h.hashes || result.hashes
         WHERE h.id = result.id AND h.spellings = result.old_spellings AND h.key_fingerprint = result.key_fingerprint;
         IF FOUND AND result.spellings IS NOT NULL THEN
             PERFORM ledger.park_matching_requests(h) FROM ledger.legal_hold h WHERE h.id = result.id;
-            PERFORM ledger.append_audit_entry(NULL, NULL, jsonb_build_object('act', 'extend-hold', 'details', jsonb_build_object('hold', result.id)));
+            PERFORM ledger.append_audit_entry(request_id => NULL, actor => NULL, action => jsonb_build_object(
+                'act', 'extend-hold', 'details', jsonb_build_object('hold', result.id)));
         END IF;
     END LOOP;
 END
 $$;
 
--- Returns a digest of the holds that cover a target, or null. It is volatile so that it sees each hold that
--- precedes a claim in the same statement. A ciphertext's authentication tag changes if the hold is extended.
+-- Returns a digest of the holds that cover a target, or null if none does. Workers reload the holds when it changes. It
+-- includes each ciphertext's last 16 bytes, the authentication tag, which changes if the hold is extended. The function
+-- is volatile so that it sees each hold that precedes a claim in the same statement.
 CREATE OR REPLACE FUNCTION worker.held_subjects_digest(target_name text) RETURNS text
 LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off AS $$
 BEGIN
     IF NOT ledger.has_legal_holds() THEN
         RETURN NULL;
     END IF;
-    RETURN (SELECT encode(sha256(string_agg(uuid_send(h.id) || substring(h.spellings FROM length(h.spellings) - 15), '' ORDER BY h.id)), 'hex') FROM worker.held_subjects(target_name) h);
+    RETURN (SELECT encode(sha256(string_agg(uuid_send(h.id) || substring(h.spellings FROM length(h.spellings) - 15), '' ORDER BY h.id)), 'hex')
+            FROM worker.held_subjects(target_name) h);
 END
 $$;
 
--- Logs a user's access to a hold's identifiers. Returns a ticket for staff.hold_identifiers, -1 if the
--- user is rate-limited, or null if they no longer exist. See desk.log_identifier_access.
+-- Logs a user's access to a hold's identifiers. Returns the audit entry's ID as a ticket for staff.hold_identifiers, -1
+-- if the user is rate-limited, or null if the identifiers no longer exist.
 CREATE OR REPLACE FUNCTION staff.log_hold_access(hold_id uuid, actor text) RETURNS bigint
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
@@ -388,11 +407,13 @@ BEGIN
     ELSIF ledger.is_rate_limited(actor) THEN
         RETURN -1;
     END IF;
-    RETURN ledger.append_audit_entry(NULL, actor, jsonb_build_object('act', 'look', 'details', jsonb_build_object('hold', hold_id)));
+    RETURN ledger.append_audit_entry(request_id => NULL, actor => actor, action => jsonb_build_object(
+        'act', 'look', 'details', jsonb_build_object('hold', hold_id)));
 END
 $$;
 
--- Exchanges a ticket under the conditions of ledger.ticket_request.
+-- Exchanges a ticket of staff.log_hold_access for the hold's encrypted identifiers. Returns no row if the ticket is
+-- over a minute old, or from this transaction, which could roll back the audit entry after reading them.
 CREATE OR REPLACE FUNCTION staff.hold_identifiers(ticket bigint) RETURNS TABLE (id uuid, epoch date, wrapped_key bytea, spellings bytea)
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT h.id, h.epoch, h.wrapped_key, h.spellings

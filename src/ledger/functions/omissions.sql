@@ -1,13 +1,15 @@
 -- Tracks omissions (data that a workflow's rules do not cover) and their acceptance.
 
--- Returns the name by which an omission is accepted. Workers of earlier releases report no name, so
--- the finding's text is used instead.
+-- Returns the name by which an omission is accepted: the finding's `about`. Workers of earlier releases report none, so
+-- the finding's text (`detail`) is used instead.
 CREATE OR REPLACE FUNCTION ledger.omission_name(finding jsonb) RETURNS text
 LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT left(coalesce(finding ->> 'about', finding ->> 'detail'), 500)
 $$;
 
--- Rebuilds ledger.omission from the workers' findings and the acceptances.
+-- Rebuilds ledger.omission from the acceptances and the current targets' findings of weight `leaves-out`. A
+-- `deferrable` finding comes from a check that an upgrade added. It counts as accepted until the target's rules change,
+-- so that the upgrade stalls no request. Of duplicates, an accepted one wins, then one that is not deferrable.
 CREATE OR REPLACE FUNCTION ledger.rebuild_omissions() RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE changed boolean;
@@ -15,21 +17,20 @@ BEGIN
     -- Serialize rebuilds, so that each sees the findings of the others.
     LOCK TABLE ledger.omission IN SHARE ROW EXCLUSIVE MODE;
     WITH reported AS (
-        SELECT DISTINCT ON (f.target, x.name) f.target, x.name, x.item ->> 'detail' AS detail,
-               coalesce(a.justification, CASE WHEN x.item @> '{"deferrable": true}' AND t.rules = t.rules_before_upgrade THEN
+        SELECT DISTINCT ON (f.target, entry.name) f.target, entry.name, entry.item ->> 'detail' AS detail,
+               coalesce(a.justification, CASE WHEN entry.item @> '{"deferrable": true}' AND t.rules = t.rules_before_upgrade THEN
                    '{"reason": "PendingReview", "because": "found by an upgrade of Domicile, and not reviewed yet"}'::jsonb END) AS accepted
         FROM ledger.finding f
         LEFT JOIN ledger.target t ON t.name = f.target
-        CROSS JOIN LATERAL (SELECT item, ledger.omission_name(item) AS name FROM jsonb_array_elements(f.findings) AS j (item)) x
-        -- An acceptance can quote the finding's name, its current text, or the text that earlier
-        -- releases gave it.
+        CROSS JOIN LATERAL (SELECT item, ledger.omission_name(item) AS name FROM jsonb_array_elements(f.findings) AS j (item)) entry
+        -- An acceptance can quote the finding's name, its current text, or the text that earlier releases gave it.
         LEFT JOIN ledger.acceptance a ON a.target = f.target
-            AND a.omission IN (x.name, left(x.item ->> 'detail', 500), x.item ->> 'legacyDetail')
-        WHERE x.item ->> 'weight' = 'leaves-out' AND NOT ledger.is_retired_target(f.target)
-        ORDER BY f.target, x.name, a.justification IS NULL, x.item ? 'deferrable', x.item ->> 'detail', a.omission),
+            AND a.omission IN (entry.name, left(entry.item ->> 'detail', 500), entry.item ->> 'legacyDetail')
+        WHERE entry.item ->> 'weight' = 'leaves-out' AND NOT ledger.is_retired_target(f.target)
+        ORDER BY f.target, entry.name, a.justification IS NULL, entry.item ? 'deferrable', entry.item ->> 'detail', a.omission),
     deleted AS (
         DELETE FROM ledger.omission o
-        WHERE NOT EXISTS (SELECT FROM reported l WHERE l.target = o.target AND l.name = o.name) RETURNING 1),
+        WHERE NOT EXISTS (SELECT FROM reported r WHERE r.target = o.target AND r.name = o.name) RETURNING 1),
     upserted AS (
         INSERT INTO ledger.omission AS o (target, name, detail, accepted) SELECT * FROM reported
         ON CONFLICT (target, name) DO UPDATE SET detail = excluded.detail, accepted = excluded.accepted
@@ -41,10 +42,9 @@ BEGIN
 END
 $$;
 
--- Returns whether erasures at a target must wait, because they would remove the only link to rows
--- that the rules omit. If so, reports that as the reason why the target's steps are blocked. The
--- wait extends to two minutes after a change of the rules, since a worker may use the former rules
--- for that long, unless the caller's `digest` is that of the new ones.
+-- Returns whether erasures at a target must wait, because they would remove the only link to rows that the rules omit.
+-- If so, records that as the failure of its erasure queues. The wait lasts until two minutes after the rules change,
+-- since a worker may use the former rules for that long, unless the caller's rules `digest` is the new one.
 CREATE OR REPLACE FUNCTION ledger.block_erasures(target_name text, digest text) RETURNS boolean
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE explanation text;
@@ -73,8 +73,8 @@ BEGIN
 END
 $$;
 
--- Takes steps as formatted by ledger.format_step, and adds the target's omissions and their
--- acceptances to each finished erasure or export.
+-- Takes a JSON array of formatted steps, and returns it with the target's `omissions`, if any, added to each finished
+-- erasure or export. Those are the steps without the key `operation`.
 CREATE OR REPLACE FUNCTION ledger.with_omissions(steps jsonb) RETURNS jsonb
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT coalesce(jsonb_agg(s.item || CASE WHEN s.item ->> 'state' = 'done' AND NOT s.item ? 'operation' AND o.listed IS NOT NULL
@@ -87,11 +87,10 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
         FROM ledger.omission o WHERE o.target = s.item ->> 'target') AS o (listed)
 $$;
 
--- Stores the findings of a worker's coverage scan of a target. `digest` identifies the scanned
--- rules, and is null if the worker knows no revision of the workflow. Returns false if the workflow
--- has different rules.
+-- Stores the findings of a worker's coverage scan of a target. `digest` identifies the scanned rules, and is null if
+-- the worker knows no revision of the workflow. Returns false, and stores nothing, if the target has different rules.
 --
--- A scan with a blocking finding may be incomplete, so the omissions from earlier scans are kept.
+-- A scan with a blocking finding (`fails`) may be incomplete, so earlier omissions (`leaves-out`) are kept.
 CREATE OR REPLACE FUNCTION worker.report_findings(target_name text, region text, digest text, new_findings jsonb) RETURNS boolean
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 #variable_conflict use_column
@@ -114,8 +113,9 @@ BEGIN
 END
 $$;
 
--- Publishes the workflow's accepted omissions. Ignored unless `revision` is the stored revision.
--- Each element has a `target`, an `omission` and the justification.
+-- Replaces the workflow's accepted omissions. Each element of `accepted` has a `target` and an `omission`; its other
+-- fields are the justification. Of duplicates, the first wins. Does nothing if `revision` is not the stored one, or if
+-- the operators of a multi-cluster store publish the list instead (`coordinated`).
 CREATE OR REPLACE FUNCTION worker.publish_acceptances(revision bigint, accepted jsonb) RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 #variable_conflict use_column
@@ -131,7 +131,7 @@ BEGIN
         FROM jsonb_array_elements(publish_acceptances.accepted) WITH ORDINALITY AS j (item, n) ORDER BY 1, 2, n),
     deleted AS (
         DELETE FROM ledger.acceptance a
-        WHERE NOT EXISTS (SELECT FROM published s WHERE s.target = a.target AND s.omission = a.omission) RETURNING 1),
+        WHERE NOT EXISTS (SELECT FROM published p WHERE p.target = a.target AND p.omission = a.omission) RETURNING 1),
     upserted AS (
         INSERT INTO ledger.acceptance AS a (target, omission, justification) SELECT * FROM published
         ON CONFLICT (target, omission) DO UPDATE SET justification = excluded.justification WHERE a.justification <> excluded.justification RETURNING 1)
@@ -142,9 +142,8 @@ BEGIN
 END
 $$;
 
--- Resumes up to `max_rows` blocked requests once no unaccepted omission remains. They close, or are
--- executed again at targets whose rules have changed. Returns their number. Call it again until
--- that is 0.
+-- Resumes up to `max_rows` blocked requests once no unaccepted omission remains. They close, or are executed again at
+-- targets whose rules have changed. Returns their number. Call it again until that is 0.
 CREATE OR REPLACE FUNCTION worker.resume_blocked_requests(max_rows integer) RETURNS integer
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 DECLARE request_ids uuid[];
@@ -164,18 +163,18 @@ BEGIN
 END
 $$;
 
--- Supplements observer.census. Its findings, which include acceptances, replace those of the
--- census. Also counts the requests that are blocked by unaccepted omissions.
+-- Returns, for the workflow's status, the number of requests that unaccepted omissions block (`held`, unrelated to
+-- legal holds), and all `findings` of current targets. An accepted omission has its justification in `accepted`.
 CREATE OR REPLACE FUNCTION observer.omissions() RETURNS jsonb
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT jsonb_build_object(
         'held', (SELECT count(*) FROM ledger.request r WHERE r.blocked_by_omission),
-        'findings', coalesce((SELECT jsonb_agg(jsonb_build_object('target', f.target, 'region', f.region) || x.item
+        'findings', coalesce((SELECT jsonb_agg(jsonb_build_object('target', f.target, 'region', f.region) || entry.item
                                                || CASE WHEN o.accepted IS NULL THEN '{}'
                                                        ELSE jsonb_build_object('accepted', o.accepted) END
                                                ORDER BY f.target, f.region)
-            FROM ledger.finding f CROSS JOIN LATERAL jsonb_array_elements(f.findings) AS x (item)
+            FROM ledger.finding f CROSS JOIN LATERAL jsonb_array_elements(f.findings) AS entry (item)
             LEFT JOIN ledger.omission o
-                ON x.item ->> 'weight' = 'leaves-out' AND o.target = f.target AND o.name = ledger.omission_name(x.item)
+                ON entry.item ->> 'weight' = 'leaves-out' AND o.target = f.target AND o.name = ledger.omission_name(entry.item)
             WHERE NOT ledger.is_retired_target(f.target)), '[]'))
 $$;

@@ -1,8 +1,8 @@
--- Yearly statistics and the request register, for statutory reports and auditors. The results
--- contain no personal data of data subjects.
+-- Yearly statistics and the request register, for statutory reports and auditors. The results contain no personal data
+-- of data subjects.
 
--- Returns the kind under which yearly reports count an opt-out. A request to limit (11 CCR 7027) has
--- the suffix `/only`, or `/combined` if it also has other purposes.
+-- Returns the kind under which yearly reports count an opt-out. A request to limit the use of sensitive data
+-- (California, 11 CCR 7027) has the suffix `/only`, or `/combined` if it also has other purposes.
 CREATE OR REPLACE FUNCTION ledger.opt_out_category(purposes text[]) RETURNS text
 LANGUAGE plpgsql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
@@ -10,15 +10,16 @@ BEGIN
 END
 $$;
 
--- Reduces the steps of a closed request to what decides its disposition. Without names, times and
--- counts, requests fall into few groups.
+-- Reduces a closed request's steps to a JSON array of distinct steps with only what decides the request's outcome.
+-- Without names, times and counts, requests fall into few groups. In a step's evidence, `erased` lists the erasure
+-- attempts, and `probed` is the check that followed them.
 CREATE OR REPLACE FUNCTION ledger.reduce_steps(all_steps jsonb) RETURNS jsonb
 LANGUAGE plpgsql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    details CONSTANT text[] := '{readAt,readFrom,erasedAt,answeredAt,position,transactionId,system,server,notedForRestores,standbys,replicas,
+    ignored_keys CONSTANT text[] := '{readAt,readFrom,erasedAt,answeredAt,position,transactionId,system,server,notedForRestores,standbys,replicas,
         secondaries,shards,counted,after,keys,messages,documents,records,files,versions,unfinishedUploads,tombstones,bytes,lockedVersions,
         lockedUntil,softDeletedUntil,oplogDays,residue,disk,binaryLogs,mayStayInFreeSpaceOf,earlierDeletion,attestedBy,exceptedBy,by,at}';
-    -- A test in src/requests/evidence keeps this list complete.
+    -- The evidence keys that can make an outcome less than complete. A test in src/requests/evidence checks the list.
     limiting CONSTANT text[] := '{retained,attestation,notSearchedBy,notRead,leftToRetention,sharedIdentifiers,sharedRowsKeptIn,withheld,unreadableTables,partlyExportedTables}';
     -- This expression decompresses the value once.
     steps jsonb := all_steps #> '{}';
@@ -36,15 +37,20 @@ BEGIN
             step := CASE facts -> 'found' WHEN 'false' THEN '{"state": "done", "outcome": {"outcome": "absent"}, "evidence": {"found": false}}'::jsonb
                     ELSE '{"state": "done", "outcome": {"outcome": "absent"}}' END;
         ELSE
-            facts := (coalesce(facts #> '{erased,0}', '{}') || coalesce(facts #> '{erased,1}', '{}') || coalesce(facts -> 'probed', '{}')) - details
-                - '{found,rows}'::text[] || facts - '{erased,probed}'::text[] - details - CASE WHEN step ? 'omissions' THEN '' ELSE 'rows' END
+            -- Flatten the first two attempts and the probe into the evidence. `rows` matters only with omissions.
+            -- `erased` becomes [] if data was retained and no row was erased, and otherwise [{}].
+            facts := (coalesce(facts #> '{erased,0}', '{}') || coalesce(facts #> '{erased,1}', '{}') || coalesce(facts -> 'probed', '{}')) - ignored_keys
+                - '{found,rows}'::text[] || facts - '{erased,probed}'::text[] - ignored_keys - CASE WHEN step ? 'omissions' THEN '' ELSE 'rows' END
                 || CASE WHEN NOT facts ? 'erased' THEN '{}'::jsonb
                         WHEN (facts ? 'retained' OR facts @? '$.erased[*].sharedRowsKeptIn')
                             AND NOT facts @? '$.erased[*] ? (!exists(@.rows) || @.rows.* > 0)' THEN '{"erased": []}'
                         ELSE '{"erased": [{}]}' END;
             IF facts ?| '{retained,withheld,rows}' THEN
+                -- Replace every count with 1.
                 facts := regexp_replace(facts::text, '([^\\]": )\d+', '\1 1', 'g');
             END IF;
+            -- Target names matter only if a step was retired. Data that expires by itself (`until`) counts as absent.
+            -- Omissions that were accepted as free of data subjects' data (`NobodyInIt`) do not count.
             step := jsonb_build_object(
                 'state', 'done', 'target', CASE WHEN has_retired THEN step -> 'target' ELSE '""' END, 'operation', step -> 'operation',
                 'outcome', CASE WHEN step -> 'outcome' ? 'until' THEN '{"outcome": "absent"}' ELSE step -> 'outcome' END, 'evidence', facts,
@@ -58,19 +64,21 @@ BEGIN
 END
 $$;
 
--- Returns the value for closed.outcome_key, which spares reports from reducing every request's steps.
+-- Returns the value for closed.outcome_key: a 16-byte digest of those parts of a closed request's steps that decide its
+-- outcome. Reports group by it, instead of reading every request's steps.
 CREATE OR REPLACE FUNCTION ledger.outcome_key(steps jsonb) RETURNS bytea STABLE RETURN substring(sha256(jsonb_send(ledger.reduce_steps(steps))) FOR 16);
 
--- Fills that column for up to `max_rows` requests that earlier releases closed, and returns their number.
+-- Fills closed.outcome_key for up to `max_rows` requests that earlier releases closed, and returns their number.
 CREATE OR REPLACE FUNCTION worker.backfill_outcome_keys(max_rows integer) RETURNS integer
 LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
     WITH filled AS (
         UPDATE ledger.closed c SET outcome_key = ledger.outcome_key(c.steps)
-        WHERE c.id = ANY (ARRAY(SELECT o.id FROM ledger.closed o WHERE o.outcome_key IS NULL LIMIT max_rows FOR UPDATE SKIP LOCKED)) RETURNING 1)
+        WHERE c.id = ANY (ARRAY(SELECT unfilled.id FROM ledger.closed unfilled WHERE unfilled.outcome_key IS NULL LIMIT max_rows FOR UPDATE SKIP LOCKED)) RETURNING 1)
     SELECT count(*) FROM filled
 $$;
 
--- Returns what the Rust function OutcomeInputs::outcome needs to know of a closed request.
+-- Returns the facts from which clients compute a closed request's outcome (OutcomeInputs in Rust). Omits who decided
+-- and when, and the steps' details, so that similar requests have equal results.
 CREATE OR REPLACE FUNCTION ledger.outcome_inputs(c ledger.closed) RETURNS jsonb
 LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
@@ -79,77 +87,83 @@ BEGIN
 END
 $$;
 
--- Returns the attributes by which reports group closed requests: for `request_ids` or, if that is
--- null, for all that were received in the given range. Requests of one kind and `outcome_group` have
--- the same outcome. The group is null while the final response is pending.
--- Once the contact address has expired, the outcome counts, with null `days`.
+-- Returns the attributes by which reports group closed requests: for `request_ids` or, if that is null, for all
+-- received in [`begins`, `ends`). Appeals have the pseudo-law `appeals`. `days` is the response time, rounded up.
+-- Requests of one kind and `outcome_group` have the same outcome. The group is null while the final response is
+-- pending. Once the contact address has expired, the outcome counts, with null `days`.
 --
--- `late` refers to the earliest deadline of the request's laws. For a late request under several
--- laws, `answered` (the hour of the response, or the current hour without one) and `extended` let
--- the caller decide under which of them it is late.
+-- `late` refers to the earliest deadline of the request's laws. For a late request under several laws, `answered` (the
+-- hour of the response, or the current hour without one) and `extended` let the caller decide under which it is late.
 CREATE OR REPLACE FUNCTION ledger.report_attributes(request_ids uuid[], begins timestamptz, ends timestamptz)
 RETURNS TABLE (id uuid, received timestamptz, kind text, regimes text[], outcome_group bytea, days integer, late boolean,
                answered timestamptz, extended boolean)
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET jit = off AS $$
     SELECT c.id, date_trunc('hour', c.received_at, 'UTC'), CASE c.kind WHEN 'opt-out' THEN ledger.opt_out_category(c.purposes) ELSE c.kind END,
-           CASE WHEN c.id IN (SELECT p.request FROM ledger.appeal p) THEN '{appeals}' ELSE c.regimes END,
-           CASE WHEN a.answered_at IS NOT NULL OR c.closed_at <= now() - ledger.contact_retention()
+           CASE WHEN c.id IN (SELECT a.request FROM ledger.appeal a) THEN '{appeals}' ELSE c.regimes END,
+           CASE WHEN response.answered_at IS NOT NULL OR c.closed_at <= now() - ledger.contact_retention()
                 THEN coalesce(c.outcome_key, ledger.outcome_key(c.steps)) || textsend(concat(c.state, c.regimes, c.decision - 'by' - 'at')) END,
-           CASE WHEN a.answered_at IS NOT NULL THEN greatest(ceil(extract(epoch FROM a.answered_at - c.received_at) / 86400), 1)::integer END,
-           l.late,
-           CASE WHEN l.late AND cardinality(c.regimes) > 1 THEN date_trunc('hour', coalesce(a.answered_at, now()), 'UTC') END,
-           CASE WHEN l.late THEN c.extended_to IS NOT NULL END
-    FROM (SELECT * FROM ledger.closed q WHERE q.id = ANY (request_ids)
+           CASE WHEN response.answered_at IS NOT NULL THEN greatest(ceil(extract(epoch FROM response.answered_at - c.received_at) / 86400), 1)::integer END,
+           lateness.late,
+           CASE WHEN lateness.late AND cardinality(c.regimes) > 1 THEN date_trunc('hour', coalesce(response.answered_at, now()), 'UTC') END,
+           CASE WHEN lateness.late THEN c.extended_to IS NOT NULL END
+    FROM (SELECT * FROM ledger.closed src WHERE src.id = ANY (request_ids)
           UNION ALL
-          SELECT * FROM ledger.closed q WHERE request_ids IS NULL AND q.received_at >= begins AND q.received_at < ends) c
-    CROSS JOIN LATERAL (SELECT CASE WHEN c.response_required THEN c.responded_at ELSE c.closed_at END) a (answered_at)
-    CROSS JOIN LATERAL (SELECT coalesce(a.answered_at, now()) > coalesce(c.extended_to, c.answer_by)) l (late)
+          SELECT * FROM ledger.closed src WHERE request_ids IS NULL AND src.received_at >= begins AND src.received_at < ends) c
+    CROSS JOIN LATERAL (SELECT CASE WHEN c.response_required THEN c.responded_at ELSE c.closed_at END) response (answered_at)
+    CROSS JOIN LATERAL (SELECT coalesce(response.answered_at, now()) > coalesce(c.extended_to, c.answer_by)) lateness (late)
 $$;
 
--- Counts a year's requests by law and by ledger.report_attributes.
--- Each law has its own date range, and the empty law stands for all requests.
--- Purged requests are counted from ledger.purged_count. Appeals count only under the pseudo-law `appeals`.
+-- Counts a year's closed, purged and open requests. The parallel arrays give each law its date range. The law '' stands
+-- for all requests except appeals, which count only under `appeals`. Returns a JSON array of groups, each with its size
+-- `n`, law, kind, response time in `days`, `late`, and:
+--   outcome_inputs           the facts that decide the outcome, read from one example request; absent while pending
+--   answer, reason, grounds  the outcome as earlier releases stored it, and as their desks expect it
+--   timing                   for late requests under several laws, the times that decide under which they are late
+--   limit_scope              `only` or `combined`, for opt-outs that limit the use of sensitive data
 CREATE OR REPLACE FUNCTION desk.compliance_metrics(laws text[], begins timestamptz[], ends timestamptz[]) RETURNS jsonb
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off AS $$
     WITH
     years AS MATERIALIZED (SELECT * FROM unnest(laws, begins, ends) AS y (law, begins, ends)),
     span AS MATERIALIZED (SELECT min(y.begins) AS begins, max(y.ends) AS ends FROM years y),
     counted AS (
-        SELECT t.received, t.kind, t.regimes, t.outcome_group, CASE WHEN t.outcome_group IS NOT NULL THEN t.id END AS example,
+        SELECT src.received, src.kind, src.regimes, src.outcome_group, CASE WHEN src.outcome_group IS NOT NULL THEN src.id END AS example,
                NULL::jsonb AS outcome_inputs, NULL AS answer, NULL AS reason, NULL::text[] AS grounds,
-               t.days, t.late, 1 AS n, t.answered, t.extended
-        FROM span s CROSS JOIN LATERAL ledger.report_attributes(NULL, s.begins, s.ends) t
+               src.days, src.late, 1 AS n, src.answered, src.extended
+        FROM span s CROSS JOIN LATERAL ledger.report_attributes(request_ids => NULL, begins => s.begins, ends => s.ends) src
         UNION ALL
-        SELECT t.received, t.kind, t.regimes, NULL, NULL, t.outcome_inputs, t.answer, t.reason, t.grounds, t.days, t.late, t.n,
+        SELECT src.received, src.kind, src.regimes, NULL, NULL, src.outcome_inputs, src.answer, src.reason, src.grounds, src.days, src.late, src.n,
                -- Rows from earlier releases have only `days`, which gives the latest possible hour.
-               coalesce(t.answered, t.received + make_interval(hours => 24 * t.days)), coalesce(t.extended, false)
-        FROM ledger.purged_count t
-        WHERE t.received >= (SELECT s.begins FROM span s) AND t.received < (SELECT s.ends FROM span s)
+               coalesce(src.answered, src.received + make_interval(hours => 24 * src.days)), coalesce(src.extended, false)
+        FROM ledger.purged_count src
+        WHERE src.received >= (SELECT s.begins FROM span s) AND src.received < (SELECT s.ends FROM span s)
         UNION ALL
         SELECT date_trunc('hour', r.received_at, 'UTC'), CASE r.kind WHEN 'opt-out' THEN ledger.opt_out_category(r.purposes) ELSE r.kind END,
-               CASE WHEN r.id IN (SELECT p.request FROM ledger.appeal p) THEN '{appeals}' ELSE r.regimes END,
+               CASE WHEN r.id IN (SELECT a.request FROM ledger.appeal a) THEN '{appeals}' ELSE r.regimes END,
                NULL, NULL, NULL, NULL, NULL, NULL, NULL, r.deadline < now(), 1,
                date_trunc('hour', now(), 'UTC'), r.extended_to IS NOT NULL
         FROM ledger.request r
         WHERE r.received_at >= (SELECT s.begins FROM span s) AND r.received_at < (SELECT s.ends FROM span s))
-    SELECT coalesce(jsonb_agg(ledger.former_outcome(x.outcome_inputs) || jsonb_strip_nulls(to_jsonb(x))), '[]')
+    SELECT coalesce(jsonb_agg(ledger.former_outcome(grouped.outcome_inputs) || jsonb_strip_nulls(to_jsonb(grouped))), '[]')
     FROM (
         SELECT y.law, split_part(c.kind, '/', 1) AS kind, c.answer, c.reason, c.grounds, c.days, c.late,
                CASE WHEN c.late AND cardinality(c.regimes) > 1 AND y.law <> '' THEN
                    jsonb_build_object('received', c.received, 'answered', c.answered, 'extended', c.extended) END AS timing,
                sum(c.n) AS n, nullif(split_part(c.kind, '/', 2), '') AS limit_scope,
-               coalesce(c.outcome_inputs, (SELECT ledger.outcome_inputs(e) FROM ledger.closed e WHERE e.id = (min(ARRAY[c.example]))[1])) AS outcome_inputs
+               -- There is no min(uuid), hence the array.
+               coalesce(c.outcome_inputs, (SELECT ledger.outcome_inputs(example_row) FROM ledger.closed example_row WHERE example_row.id = (min(ARRAY[c.example]))[1])) AS outcome_inputs
         FROM counted c CROSS JOIN LATERAL unnest(CASE c.regimes WHEN '{appeals}' THEN c.regimes ELSE array_append(c.regimes, '') END) AS l (law)
         JOIN years y ON y.law = l.law AND c.received >= y.begins AND c.received < y.ends
-        GROUP BY 1, c.kind, 3, 4, 5, 6, 7, 8, c.outcome_group, c.outcome_inputs) x
+        GROUP BY 1, c.kind, 3, 4, 5, 6, 7, 8, c.outcome_group, c.outcome_inputs) grouped
 $$;
 
--- Formats requests as register entries, in ID order.
+-- Returns the register entries of open and closed requests, as a JSON array in ID order. `systems` lists the targets
+-- that were searched, so it omits retired, excepted and resolution steps. `outcome_inputs` is absent while the final
+-- response is pending. ledger.former_outcome adds the outcome in the form that desks of earlier releases expect.
 CREATE OR REPLACE FUNCTION ledger.register_entries(request_ids uuid[]) RETURNS jsonb
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp
 SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off SET enable_mergejoin = off AS $$
-    SELECT coalesce(jsonb_agg(jsonb_strip_nulls(x.entry || jsonb_build_object(
-        'appeal_of', (SELECT p.original FROM ledger.appeal p WHERE p.request = x.id))) ORDER BY x.id), '[]') FROM (
+    SELECT coalesce(jsonb_agg(jsonb_strip_nulls(formatted.entry || jsonb_build_object(
+        'appeal_of', (SELECT a.original FROM ledger.appeal a WHERE a.request = formatted.id))) ORDER BY formatted.id), '[]') FROM (
         SELECT r.id, jsonb_build_object(
             'id', r.id, 'kind', r.kind, 'regimes', to_jsonb(r.regimes), 'channel', r.channel, 'received_at', r.received_at,
             'deadline', r.deadline, 'extension_reason', r.extension_reason, 'answer', 'open', 'late', r.deadline < now(),
@@ -161,36 +175,36 @@ SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off S
         SELECT c.id, ledger.former_outcome(inputs) || jsonb_build_object(
             'id', c.id, 'kind', c.kind, 'regimes', to_jsonb(c.regimes), 'channel', c.channel, 'received_at', c.received_at,
             'deadline', coalesce(c.extended_to, c.answer_by), 'extension_reason', c.extension_reason, 'closed_at', c.closed_at,
-            'responded_at', c.responded_at, 'outcome_inputs', inputs, 'days', t.days, 'late', t.late,
+            'responded_at', c.responded_at, 'outcome_inputs', inputs, 'days', attrs.days, 'late', attrs.late,
             'systems', jsonb_path_query_array(c.steps, '$[*] ? (@.outcome.outcome != "retired" && !exists(@.evidence.exception) && !(@.operation == "resolve")).target'))
-        FROM ledger.report_attributes(request_ids, NULL, NULL) t JOIN ledger.closed c ON c.id = t.id
-        LEFT JOIN ledger.outcome_inputs(c) inputs ON t.outcome_group IS NOT NULL) x
+        FROM ledger.report_attributes(request_ids, begins => NULL, ends => NULL) attrs JOIN ledger.closed c ON c.id = attrs.id
+        LEFT JOIN ledger.outcome_inputs(c) inputs ON attrs.outcome_group IS NOT NULL) formatted
 $$;
 
--- Scans up to `max_rows` requests after the ID `after_id`, and returns the register entries of those
--- received in the range. `next` is the cursor for the next page. A request keeps its ID when it
--- closes, so it appears exactly once however slowly the pages are read.
+-- Scans up to `max_rows` requests after the ID `after_id`, and returns as `entries` the register entries of those
+-- received in [`begins`, `ends`). `next` is the cursor for the next page, and is absent on the last. A request keeps
+-- its ID when it closes, so it appears exactly once however slowly the pages are read.
 CREATE OR REPLACE FUNCTION desk.register(begins timestamptz, ends timestamptz, after_id uuid, max_rows integer) RETURNS jsonb
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp
 SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off SET enable_mergejoin = off AS $$
     WITH scanned AS MATERIALIZED (
-        SELECT x.* FROM (
+        SELECT merged.* FROM (
             (SELECT r.id, r.received_at FROM ledger.request r WHERE r.id > after_id ORDER BY r.id LIMIT max_rows)
             UNION ALL
-            (SELECT c.id, c.received_at FROM ledger.closed c WHERE c.id > after_id ORDER BY c.id LIMIT max_rows)) x
-        ORDER BY x.id LIMIT max_rows)
+            (SELECT c.id, c.received_at FROM ledger.closed c WHERE c.id > after_id ORDER BY c.id LIMIT max_rows)) merged
+        ORDER BY merged.id LIMIT max_rows)
     SELECT jsonb_strip_nulls(jsonb_build_object(
-        'next', (SELECT l.id FROM scanned l ORDER BY l.id OFFSET max_rows - 1 LIMIT 1),
-        'entries', ledger.register_entries(ARRAY(SELECT l.id FROM scanned l WHERE l.received_at >= begins AND l.received_at < ends))))
+        'next', (SELECT s.id FROM scanned s ORDER BY s.id OFFSET max_rows - 1 LIMIT 1),
+        'entries', ledger.register_entries(ARRAY(SELECT s.id FROM scanned s WHERE s.received_at >= begins AND s.received_at < ends))))
 $$;
 
--- Returns a pseudorandom sample of the requests received in the range. The same seed selects the
--- same requests.
+-- Returns the register entries of a pseudorandom sample of up to `max_rows` requests received in [`begins`, `ends`).
+-- The same seed selects the same requests.
 CREATE OR REPLACE FUNCTION desk.sample(begins timestamptz, ends timestamptz, seed bigint, max_rows integer) RETURNS jsonb
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off AS $$
     SELECT ledger.register_entries(ARRAY(
-        SELECT x.id FROM (
-            SELECT r.id, r.received_at FROM ledger.request r UNION ALL SELECT c.id, c.received_at FROM ledger.closed c) x
-        WHERE x.received_at >= begins AND x.received_at < ends
-        ORDER BY uuid_hash_extended(x.id, seed), x.id LIMIT max_rows))
+        SELECT candidate.id FROM (
+            SELECT r.id, r.received_at FROM ledger.request r UNION ALL SELECT c.id, c.received_at FROM ledger.closed c) candidate
+        WHERE candidate.received_at >= begins AND candidate.received_at < ends
+        ORDER BY uuid_hash_extended(candidate.id, seed), candidate.id LIMIT max_rows))
 $$;
