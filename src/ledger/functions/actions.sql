@@ -1,9 +1,10 @@
--- User actions on requests, from the gateway or the desk. Each action writes its audit entry in the
--- same transaction.
+-- User actions on requests, from the gateway or the desk, as {"act": name, "details": parameters}. ledger.apply_action
+-- writes their audit entries. The result codes are `changed`, `already` (nothing to do), `too-late` (the request's
+-- state does not allow the action), `unknown` (no such request) and `own` (another user must decide).
 
--- Applies an action on behalf of `actor`, whom the caller has authorized. `action` holds the action's
--- name in `act` and its parameters in `details`. Returns changed, already, too-late, unknown, or
--- own (`actor` submitted the request and may not approve it, or decided the original of an appeal).
+-- Applies and audits an action on behalf of `actor`, whom the caller has authorized. `action` holds its name in `act`
+-- and its parameters in `details`. Returns a result code, or `own` if another user must decide, because `actor`
+-- submitted the request or decided the original of an appeal. For a download (`fetch`), `changed` means permitted.
 CREATE OR REPLACE FUNCTION ledger.apply_action(request_id uuid, actor text, action jsonb) RETURNS text
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -17,7 +18,7 @@ BEGIN
     result := CASE action ->> 'act'
         WHEN 'approve' THEN CASE WHEN ledger.needs_second_approver(request_id, actor) THEN 'own' ELSE ledger.approve(request_id) END
         WHEN 'refuse' THEN ledger.refuse(request_id, actor, details ->> 'reason', details ->> 'section', (details ->> 'explanation')::bytea)
-        WHEN 'withdraw' THEN ledger.withdraw(request_id, NULL)
+        WHEN 'withdraw' THEN ledger.withdraw(request_id, refusal => NULL)
         WHEN 'extend' THEN ledger.extend_deadline(request_id, (details ->> 'to')::timestamptz, details ->> 'reason')
         WHEN 'announce-extension' THEN ledger.announce_extension(request_id, (details ->> 'to')::timestamptz, details ->> 'reason')
         WHEN 'retry' THEN ledger.retry(request_id)
@@ -30,6 +31,7 @@ BEGIN
     IF result IS NULL THEN
         RAISE EXCEPTION 'unknown action for a request' USING ERRCODE = 'DR007';
     ELSIF result = 'changed' THEN
+        -- A refusal's explanation may contain personal data, so it is not logged.
         PERFORM ledger.append_audit_entry(request_id, actor, action #- '{details,explanation}');
         PERFORM ledger.cancel_notice(request_id, action);
     END IF;
@@ -37,24 +39,23 @@ BEGIN
 END
 $$;
 
--- Applies a user action to a request. See ledger.apply_action.
+-- Applies and audits an action on behalf of `actor`, whom the gateway has authorized. Returns a result code.
 CREATE OR REPLACE FUNCTION gateway.act(request_id uuid, actor text, action jsonb) RETURNS text
 LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT ledger.apply_action(request_id, actor, action)
 $$;
 
--- Like gateway.act, in a workflow with a desk. Enables response tracking for the same reason as
--- desk.act.
+-- Applies and audits an action in a workflow with a desk, and returns a result code. First enables response tracking,
+-- because a workflow that scales to zero may not have run a worker to do so.
 CREATE OR REPLACE FUNCTION gateway.act_tracked(request_id uuid, actor text, action jsonb) RETURNS text
 LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     INSERT INTO ledger.response_tracking DEFAULT VALUES ON CONFLICT DO NOTHING;
     SELECT ledger.apply_action(request_id, actor, action)
 $$;
 
--- Applies an action only if the request is still in `seen_state` and no audit entry after
--- `seen_entry` (0 if none) has changed it. Otherwise returns `moved` with the latest change. A
--- repeated call, after a lost response or a double click, applies the action only once. The field
--- `content` of the action `letter` is stored apart from the audit log.
+-- Applies an action if the request is as the user saw it: in `seen_state`, and unchanged since the audit entry
+-- `seen_entry` (0 if none). Returns {"answer": result code}, or else {"answer": "moved", "deed": the audit entry of the
+-- latest change, if any}. The `content` of the action `letter` is stored apart from the audit log.
 CREATE OR REPLACE FUNCTION desk.act(request_id uuid, actor text, action jsonb, seen_state text, seen_entry bigint) RETURNS jsonb
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -65,14 +66,14 @@ DECLARE
 BEGIN
     action := action - 'content';
     PERFORM ledger.require_quorum_commit();
-    -- Workers normally enable this, but a workflow that scales to zero may not have run one since
-    -- it got its desk.
+    -- Workers normally enable this, but a workflow that scales to zero may not have run one since it got its desk.
     INSERT INTO ledger.response_tracking DEFAULT VALUES ON CONFLICT DO NOTHING;
     SELECT state INTO current_state FROM ledger.request WHERE id = request_id FOR UPDATE;
     IF NOT FOUND THEN
         SELECT state INTO current_state FROM ledger.closed WHERE id = request_id;
     END IF;
     SELECT jsonb_agg(c.entry ORDER BY c.id) INTO later_changes FROM ledger.request_changes(request_id, seen_entry) c;
+    -- The user has already applied this action: the response was lost, or the form was sent twice.
     IF later_changes -> 0 @> ((action #- '{details,explanation}') || jsonb_build_object('by', actor)) THEN
         RETURN '{"answer": "changed"}';
     ELSIF later_changes IS NOT NULL OR current_state <> seen_state THEN
@@ -84,12 +85,9 @@ BEGIN
 END
 $$;
 
--- Applies an action to the requests that are still in `seen_state`, in one transaction. A request
--- whose last change was the same action by the same user also counts as changed, because the
--- earlier response may have been lost.
---
--- Returns the number of changed requests, of those that another user must approve because `actor`
--- submitted them, and of all others.
+-- Applies an action to the requests that are still in `seen_state`, in one transaction. Returns the number of `changed`
+-- requests, of the actor's `own`, which another user must decide, and of all `others`. A request whose last change was
+-- the same action by the same user counts as changed, because the earlier response may have been lost.
 CREATE OR REPLACE FUNCTION desk.act_in_bulk(request_ids uuid[], actor text, action jsonb, seen_state text) RETURNS jsonb
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -99,18 +97,19 @@ DECLARE
     own_count integer := 0;
 BEGIN
     PERFORM ledger.require_quorum_commit();
-    -- As in desk.act.
+    -- A workflow that scales to zero may not have run a worker to enable this.
     INSERT INTO ledger.response_tracking DEFAULT VALUES ON CONFLICT DO NOTHING;
     -- Lock in ID order to avoid deadlocks between concurrent bulk actions.
     PERFORM FROM ledger.request WHERE id = ANY (request_ids) ORDER BY id FOR UPDATE;
-    FOR request_id IN SELECT DISTINCT w FROM unnest(request_ids) w ORDER BY w LOOP
+    FOR request_id IN SELECT DISTINCT given_id FROM unnest(request_ids) given_id ORDER BY given_id LOOP
         IF EXISTS (SELECT FROM ledger.request WHERE id = request_id AND state = seen_state) THEN
             result := ledger.apply_action(request_id, actor, action);
             changed_count := changed_count + (result = 'changed')::integer;
             own_count := own_count + (result = 'own')::integer;
         ELSE
             changed_count := changed_count + coalesce((
-                SELECT c.entry @> (action || jsonb_build_object('by', actor)) FROM ledger.request_changes(request_id, 0) c ORDER BY c.id DESC LIMIT 1),
+                SELECT c.entry @> (action || jsonb_build_object('by', actor))
+                FROM ledger.request_changes(request_id, after_entry => 0) c ORDER BY c.id DESC LIMIT 1),
                 false)::integer;
         END IF;
     END LOOP;
@@ -118,18 +117,19 @@ BEGIN
 END
 $$;
 
--- Returns whether another user must approve a request, because `actor` submitted it under the
--- two-person rule.
+-- Returns whether a request awaits an approval that `actor` may not give under the two-person rule: the audit entry of
+-- its submission (`file`) names `actor` and does not permit self-approval.
 CREATE OR REPLACE FUNCTION ledger.needs_second_approver(request_id uuid, actor text) RETURNS boolean
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT EXISTS (SELECT FROM ledger.request WHERE id = request_id AND state = 'awaiting-approval')
-        AND EXISTS (SELECT FROM ledger.audit_entry r
-                    WHERE r.request = request_id AND r.entry::jsonb @> jsonb_build_object('act', 'file', 'by', actor)
-                        AND NOT r.entry::jsonb @> '{"details": {"selfApproval": true}}')
+        AND EXISTS (SELECT FROM ledger.audit_entry e
+                    WHERE e.request = request_id AND e.entry::jsonb @> jsonb_build_object('act', 'file', 'by', actor)
+                        AND NOT e.entry::jsonb @> '{"details": {"selfApproval": true}}')
 $$;
 
--- Approves a request after a user has verified the data subject's identity. Adds steps for targets
--- that were added since submission.
+-- Approves a request after a user has verified the data subject's identity, and starts its steps, including those for
+-- targets added since submission. A request that steps cannot carry out goes to review. Returns a result code:
+-- `too-late` if the request ended unfulfilled, or if staff must first select among the matching accounts.
 CREATE OR REPLACE FUNCTION ledger.approve(request_id uuid) RETURNS text
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
 DECLARE current_state text;
@@ -147,18 +147,16 @@ BEGIN
     END IF;
     PERFORM ledger.recheck_resolutions(ARRAY[request_id]);
     UPDATE ledger.request r SET state = CASE WHEN ledger.is_executable(r) THEN 'open' ELSE 'in-review' END WHERE r.id = request_id;
+    -- An opt-out enters the suppression list once it is approved.
     PERFORM ledger.suppress(ARRAY[request_id]);
     PERFORM ledger.advance_requests(ARRAY[request_id]);
     RETURN 'changed';
 END
 $$;
 
--- Withdraws a request, or refuses it if `refusal` (the decision, including the user) is set.
---
--- Allowed only while no data can have been erased: no step has erased data, is settling or is
--- leased. A request without a match can be withdrawn, and so can an access request until it closes.
--- An opt-out or a correction can be withdrawn unless a step is leased or was applied.
--- Failed attempts remain in the closed request's steps.
+-- Withdraws a request, or refuses it if `refusal` (the value for closed.decision) is set. A refusal's encrypted
+-- `explanation` is kept for an appeal, and failed attempts remain in the closed request's steps. Returns a result code:
+-- `too-late` if the request closed in another way, or if a step may have changed data at a target.
 CREATE OR REPLACE FUNCTION ledger.withdraw(request_id uuid, refusal jsonb, explanation bytea DEFAULT NULL) RETURNS text
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -177,12 +175,15 @@ BEGIN
     END IF;
     -- A claim locks its step but not the request. Locking the steps rules out a concurrent claim.
     PERFORM FROM ledger.step WHERE request = request_id ORDER BY queue FOR UPDATE;
+    -- Exports and lookups only read. Another step may have changed data if it is running, or if it ran and did not
+    -- report `found: false`. A step that was retired, or excepted before any attempt, ran only if it lists erasures.
     IF EXISTS (SELECT FROM ledger.step s JOIN ledger.queue q ON q.id = s.queue
                WHERE s.request = request_id AND q.operation NOT IN ('export', 'resolve')
                  AND (s.state = 'leased'
                       OR CASE WHEN s.outcome = 'retired' OR s.outcome = 'excepted' AND s.attempts = 0 THEN s.evidence ? 'erased'
-                              ELSE s.state = 'done' OR s.settling OR ledger.pending_evidence(s, current_timeline, false) IS NOT NULL END
-                         AND coalesce(s.evidence, ledger.pending_evidence(s, current_timeline, false)) -> 'found' IS DISTINCT FROM 'false')) THEN
+                              ELSE s.state = 'done' OR s.settling
+                                   OR ledger.pending_evidence(s, current_timeline, assume_lost_claim => false) IS NOT NULL END
+                         AND coalesce(s.evidence, ledger.pending_evidence(s, current_timeline, assume_lost_claim => false)) -> 'found' IS DISTINCT FROM 'false')) THEN
         RETURN 'too-late';
     END IF;
     PERFORM ledger.keep_notes(request_id, explanation) WHERE refusal IS NOT NULL;
@@ -197,14 +198,14 @@ BEGIN
     PERFORM ledger.close_requests(ARRAY[request_id], CASE WHEN refusal IS NULL THEN 'withdrawn'
                                                     WHEN ledger.is_manual_kind(request_kind) THEN 'closed' ELSE 'refused' END);
     UPDATE ledger.closed SET decision = refusal WHERE id = request_id AND refusal IS NOT NULL;
-    PERFORM ledger.lift_suppression(request_id, NULL, NULL);
+    PERFORM ledger.lift_suppression(request_id, lifted => NULL, search_hashes => NULL);  -- Null means all.
     RETURN 'changed';
 END
 $$;
 
--- Refuses a request. Reports count the `reason`: `not-verifiable` (the requester's identity cannot
--- be verified), `not-the-person` (the requester is not the data subject), `exempt` (a legal
--- exemption applies) or `other`.
+-- Refuses a request under the optional legal provision `section`, with an optional encrypted `explanation`. `reason` is
+-- `not-verifiable` (the requester's identity), `not-the-person` (the requester is not the data subject), `exempt` (by
+-- law) or `other`. Returns a result code: `too-late` if it closed otherwise or a step may have changed data.
 CREATE OR REPLACE FUNCTION ledger.refuse(request_id uuid, actor text, reason text, section text, explanation bytea) RETURNS text
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
@@ -216,7 +217,8 @@ BEGIN
 END
 $$;
 
--- Extends the legal deadline. Allowed once per request.
+-- Extends the legal deadline of a request and its unfinished steps, at most once. Returns a result code: `too-late` if
+-- the request is closed or was extended to another time.
 CREATE OR REPLACE FUNCTION ledger.extend_deadline(request_id uuid, new_deadline timestamptz, reason text) RETURNS text
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -238,9 +240,9 @@ BEGIN
 END
 $$;
 
--- Retries failed steps immediately, or re-executes a request that is in review, for example after a
--- rule was corrected. A request that an omission blocked keeps the evidence of its earlier erasures. Does not apply to
--- requests that are executed manually.
+-- Retries failed steps immediately, or re-executes a request that is in review, for example after a rule was corrected.
+-- Returns a result code: `already` if no step is waiting for a retry, and `too-late` if the request is closed,
+-- unapproved or left to staff.
 CREATE OR REPLACE FUNCTION ledger.retry(request_id uuid) RETURNS text
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -250,7 +252,8 @@ DECLARE
     resolves_again boolean;
 BEGIN
     PERFORM ledger.require_quorum_commit();
-    SELECT r.state, ledger.is_executable(r), r.blocked_by_omission INTO current_state, executable, was_blocked FROM ledger.request r WHERE id = request_id FOR UPDATE;
+    SELECT r.state, ledger.is_executable(r), r.blocked_by_omission INTO current_state, executable, was_blocked
+    FROM ledger.request r WHERE id = request_id FOR UPDATE;
     IF NOT FOUND THEN
         RETURN CASE WHEN EXISTS (SELECT FROM ledger.closed WHERE id = request_id) THEN 'too-late' ELSE 'unknown' END;
     ELSIF ledger.has_pending_step(request_id, 'resolve') THEN
@@ -262,9 +265,10 @@ BEGIN
         UPDATE ledger.request SET state = 'open', blocked_by_omission = false WHERE id = request_id;
         -- A repeated lookup keeps the accounts that were found, and detects a recycled address.
         resolves_again := ledger.repeat_lookup(request_id);
-        -- The deadline may have been extended in the meantime. Steps that were retired by a
-        -- resubmission are retried too: their target still exists, and its rules may no longer need
-        -- the missing identifier.
+        -- Reset the steps that workers finished, with the current deadline. If the lookup repeats, so do the steps that
+        -- it left without an identifier (`unresolved`). Decisions by staff stand, except a resubmission (`filed-anew`),
+        -- because the rules may no longer need the missing identifier. Retired steps and blocked requests may have
+        -- erased data, so that part of their evidence moves to `erasure` for the next attempt.
         UPDATE ledger.step s
         SET erasure = CASE WHEN ledger.is_erasure_queue(s.queue) AND (s.outcome = 'retired' OR was_blocked) AND s.evidence ? 'erased'
                            THEN s.evidence - ARRAY['probed', 'reason', 'by', 'at'] END,
@@ -282,12 +286,10 @@ BEGIN
 END
 $$;
 
--- Closes a request after a user has completed its manual task: reviewed a request without a match,
--- executed or refused a correction or opt-out (see `outcome`), or delivered an export.
---
--- A request cannot close as "no match" before every target was searched. If a target was added or
--- its rules changed, the request is reopened instead. Nor can a user close a request despite an
--- unaccepted omission: omissions are accepted for the whole workflow, with a reason.
+-- Closes a request after a user has delivered its export, confirmed that it has no match, or handled a correction or
+-- opt-out. Only the last needs an `outcome`: done, refused or nobody-found. Returns a result code. `too-late` also
+-- means "not yet": a step is pending, an omission is unaccepted, or a target is new or has new rules, in which case the
+-- request is reopened.
 CREATE OR REPLACE FUNCTION ledger.close_manually(request_id uuid, actor text, outcome text) RETURNS text
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -295,6 +297,7 @@ DECLARE
     request_kind text;
     was_blocked boolean;
     final_state text;
+    result text;
     manual_work jsonb;
     is_partly_applied boolean;
 BEGIN
@@ -302,11 +305,12 @@ BEGIN
     IF outcome NOT IN ('done', 'refused', 'nobody-found') THEN
         RAISE EXCEPTION 'invalid outcome for closing a request manually' USING ERRCODE = 'DR006';
     END IF;
-    SELECT state, kind, blocked_by_omission INTO current_state, request_kind, was_blocked FROM ledger.request WHERE id = request_id FOR UPDATE;
+    SELECT state, kind, blocked_by_omission INTO current_state, request_kind, was_blocked
+    FROM ledger.request WHERE id = request_id FOR UPDATE;
     IF NOT FOUND THEN
-        SELECT CASE WHEN state = 'nobody-found' OR decision IS NOT NULL THEN 'already' ELSE 'too-late' END INTO final_state
+        SELECT CASE WHEN state = 'nobody-found' OR decision IS NOT NULL THEN 'already' ELSE 'too-late' END INTO result
         FROM ledger.closed WHERE id = request_id;
-        RETURN coalesce(final_state, 'unknown');
+        RETURN coalesce(result, 'unknown');
     ELSIF current_state = 'ready' THEN
         final_state := 'closed';
     ELSIF current_state <> 'in-review' THEN
@@ -314,11 +318,12 @@ BEGIN
     ELSIF ledger.is_manual_kind(request_kind) THEN
         is_partly_applied := EXISTS (SELECT FROM ledger.step s JOIN ledger.queue q ON q.id = s.queue
                                      WHERE s.request = request_id AND q.operation <> 'resolve' AND s.evidence @> '{"found": true}');
-        -- A refusal would lift the suppression of the purposes that a target has applied.
+        -- A refusal would lift the suppression of purposes that a target has applied. Other outcomes await the lookup.
         IF outcome IS NULL OR (CASE outcome WHEN 'refused' THEN is_partly_applied ELSE ledger.has_pending_step(request_id, 'resolve') END) THEN
             RETURN 'too-late';
         ELSIF (outcome = 'done' OR outcome = 'nobody-found' AND request_kind = 'opt-out') AND (
-            ledger.has_pending_step(request_id, ledger.operation_of(request_kind)) OR EXISTS (SELECT FROM ledger.target t WHERE ledger.is_step_missing(request_id, t)))
+            ledger.has_pending_step(request_id, ledger.operation_of(request_kind))
+            OR EXISTS (SELECT FROM ledger.target t WHERE ledger.is_step_missing(request_id, t)))
         THEN
             -- A target has yet to receive the request.
             UPDATE ledger.request r SET state = 'open' WHERE r.id = request_id AND ledger.is_executable(r);
@@ -327,7 +332,7 @@ BEGIN
         END IF;
         SELECT ledger.manual_work(r) INTO manual_work FROM ledger.request r WHERE r.id = request_id AND outcome <> 'refused';
         DELETE FROM ledger.step s WHERE s.request = request_id AND s.state <> 'done';
-        -- The backfill misses an opt-out whose submission was waiting for the migration's lock.
+        -- An opt-out that was submitted during the migration that added the suppression list may not be on it yet.
         PERFORM ledger.suppress(ARRAY[request_id]);
         final_state := CASE WHEN outcome = 'nobody-found' AND NOT is_partly_applied THEN 'nobody-found' ELSE 'closed' END;
     ELSIF EXISTS (SELECT FROM ledger.target t WHERE ledger.is_step_missing(request_id, t)) THEN
@@ -337,8 +342,7 @@ BEGIN
     ELSIF EXISTS (SELECT FROM ledger.omission o WHERE o.accepted IS NULL) THEN
         RETURN 'too-late';
     ELSIF was_blocked THEN
-        -- The request is about to be resumed anyway. Let its steps decide the final state, because
-        -- data may have been erased.
+        -- No omission blocks it any more. Its steps decide the final state, because data may have been erased.
         PERFORM ledger.complete_requests(ARRAY[request_id]);
         IF NOT EXISTS (SELECT FROM ledger.request WHERE id = request_id) THEN
             RETURN 'already';
@@ -349,9 +353,10 @@ BEGIN
     ELSE
         final_state := 'nobody-found';
     END IF;
-    PERFORM ledger.keep_notes(request_id, NULL) WHERE outcome = 'refused';
+    PERFORM ledger.keep_notes(request_id, encrypted_explanation => NULL) WHERE outcome = 'refused';
     PERFORM ledger.close_requests(ARRAY[request_id], final_state);
-    PERFORM ledger.lift_suppression(request_id, NULL, NULL) WHERE request_kind = 'opt-out' AND outcome = 'refused';
+    PERFORM ledger.lift_suppression(request_id, lifted => NULL, search_hashes => NULL)  -- Null means all.
+    WHERE request_kind = 'opt-out' AND outcome = 'refused';
     UPDATE ledger.closed
     SET decision = jsonb_strip_nulls(jsonb_build_object('by', actor, 'at', now(), 'outcome', outcome, 'manual_work', manual_work)),
         -- Delivering the export meets the deadline, even if the closing letter follows later.
@@ -362,8 +367,8 @@ BEGIN
 END
 $$;
 
--- Retires the steps that fail because an identifier is missing, after the request was resubmitted
--- with that identifier.
+-- Retires the steps that fail for lack of an identifier, after the request was resubmitted with it (`filed-anew`), and
+-- closes the request if no other step remains. Returns a result code: `too-late` if it has no such step.
 CREATE OR REPLACE FUNCTION ledger.supersede(request_id uuid, actor text) RETURNS text
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -383,7 +388,7 @@ BEGIN
         RETURN CASE WHEN EXISTS (SELECT FROM ledger.step s WHERE s.request = request_id AND s.evidence ->> 'reason' = 'filed-anew')
                     THEN 'already' ELSE 'too-late' END;
     END IF;
-    PERFORM ledger.retire_steps(ARRAY[request_id], failing_queues, 'filed-anew', actor);
+    PERFORM ledger.retire_steps(ARRAY[request_id], failing_queues, reason => 'filed-anew', actor => actor);
     PERFORM ledger.unpark_steps(ARRAY[request_id]);
     PERFORM ledger.complete_requests(ARRAY[request_id]);
     RETURN 'changed';

@@ -1,15 +1,14 @@
 -- Closes requests once they are done at every target that the workflow has at that time.
 
--- Advances those of the given requests that are done at every target. The caller must have locked
--- them.
---
--- If no target had a match, the request goes to review or closes as nobody-found. That does not
--- apply if no target was searched. An access request becomes ready, and stays open until its export
--- is delivered. While an unaccepted omission exists, all of these requests are blocked instead.
---
--- Omissions do not concern opt-outs and corrections. An opt-out also closes without a match, because
--- its suppression is in effect. Staff take over an unmatched correction, and either kind if all of
--- its targets were removed or ledger.manual_work remains.
+-- Moves each of these requests whose steps are all done to its next state. The caller must have locked them. Verdicts:
+--   late       outdated, because a target was added or its rules changed: gets the missing steps
+--   applied    an opt-out or correction that needs no more work: closes (an opt-out even without a match)
+--   unapplied  an opt-out or correction that staff must finish: goes to review
+--   exported   an access request with data: becomes ready for delivery
+--   matched    a target had data, or none was searched because users retired all steps: closes
+--   unmatched  no target had data: goes to review or closes as nobody-found (the default for a government registry)
+--   null       stays as it is, because it waits for staff
+-- While an unaccepted omission exists, exported, matched and unmatched requests are blocked in review instead.
 CREATE OR REPLACE FUNCTION ledger.complete_requests(request_ids uuid[]) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp
 SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off SET enable_mergejoin = off AS $$
@@ -21,42 +20,42 @@ DECLARE
     matched uuid[];
     exported uuid[];
     unmatched uuid[];
-    reviewed uuid[];
+    in_review uuid[];
 BEGIN
-    SELECT array_agg(x.request) FILTER (WHERE v.verdict = 'late'), array_agg(x.request) FILTER (WHERE v.verdict = 'matched'),
-           array_agg(x.request) FILTER (WHERE v.verdict = 'exported'), array_agg(x.request) FILTER (WHERE v.verdict = 'unmatched'),
-           array_agg(x.request) FILTER (WHERE v.verdict = 'applied'), array_agg(x.request) FILTER (WHERE v.verdict = 'unapplied')
+    SELECT array_agg(steps.request) FILTER (WHERE v.verdict = 'late'), array_agg(steps.request) FILTER (WHERE v.verdict = 'matched'),
+           array_agg(steps.request) FILTER (WHERE v.verdict = 'exported'), array_agg(steps.request) FILTER (WHERE v.verdict = 'unmatched'),
+           array_agg(steps.request) FILTER (WHERE v.verdict = 'applied'), array_agg(steps.request) FILTER (WHERE v.verdict = 'unapplied')
     INTO outdated, matched, exported, unmatched, applied, unapplied
-    FROM (SELECT s.request, coalesce(array_agg(q.target) FILTER (WHERE ledger.is_step_current(s, t)), '{}') AS targets,
-                 -- Evidence without `found` is from an earlier release or follows a lost response,
-                 -- so there may have been data. A retired step counts only if an erasure at its
-                 -- target was confirmed. Otherwise the other steps decide.
+    FROM (SELECT s.request, coalesce(array_agg(q.target) FILTER (WHERE ledger.is_step_current(s, t)), '{}') AS covered_targets,
+                 -- Evidence without `found` is from an earlier release or follows a lost response, so there may have
+                 -- been data. A retired step counts only if an erasure at its target was confirmed (not `unanswered`).
                  bool_or(CASE WHEN s.outcome = 'attested' THEN s.evidence @> '{"found": true}' OR s.evidence ? 'erased'
                               WHEN s.outcome <> 'retired' THEN s.evidence -> 'found' IS DISTINCT FROM 'false'
                               ELSE s.evidence @> '{"found": true}' OR NOT s.evidence @> '{"found": false}'
                                    AND jsonb_path_exists(s.evidence, '$.erased[*] ? (!exists(@.unanswered))') END) AS found,
-                 -- Null unless every step was retired.
+                 -- Null unless every step was retired. `unresolved` (the lookup gave no identifier) means no match.
                  CASE WHEN bool_and(s.outcome = 'retired')
-                      THEN array_agg(s.evidence ->> 'reason') FILTER (WHERE s.outcome = 'retired') END AS retired_for,
+                      THEN array_agg(s.evidence ->> 'reason') FILTER (WHERE s.outcome = 'retired') END AS retirement_reasons,
                  bool_or(s.outcome = 'retired' AND s.evidence ->> 'reason' = 'filed-anew') AS is_resubmitted,
-                 bool_or(s.outcome IN ('exported', 'attested')) AS exported
+                 bool_or(s.outcome IN ('exported', 'attested')) AS has_export
           FROM ledger.step s JOIN ledger.queue q ON q.id = s.queue LEFT JOIN ledger.target t ON t.name = q.target
+          -- A pending lookup delays the request, but a finished one says nothing about the target's data.
           WHERE s.request = ANY (request_ids) AND (q.operation <> 'resolve' OR s.state <> 'done')
-          GROUP BY s.request HAVING bool_and(s.state = 'done')) x
+          GROUP BY s.request HAVING bool_and(s.state = 'done')) steps
     CROSS JOIN LATERAL (
         SELECT CASE
             WHEN r.state IN ('in-review', 'ready') AND NOT r.blocked_by_omission THEN NULL
-            WHEN NOT x.targets @> CASE r.kind WHEN 'deletion' THEN erasure_targets ELSE ledger.required_targets(r.id) END THEN 'late'
+            WHEN NOT steps.covered_targets @> CASE r.kind WHEN 'deletion' THEN erasure_targets ELSE ledger.required_targets(r.id) END THEN 'late'
             WHEN r.state = 'awaiting-approval' THEN NULL
             WHEN ledger.is_manual_kind(r.kind) THEN CASE
-                WHEN x.is_resubmitted THEN 'applied'
+                WHEN steps.is_resubmitted THEN 'applied'
                 WHEN ledger.manual_work(r) IS NOT NULL THEN 'unapplied'
-                WHEN x.found OR r.kind = 'opt-out' AND coalesce('unresolved' = ANY (x.retired_for), true) THEN 'applied' ELSE 'unapplied' END
-            WHEN x.found AND x.exported AND r.kind = 'access' THEN 'exported'
-            WHEN x.found OR 'filed-anew' = ANY (x.retired_for) OR 'unresolved' <> ALL (x.retired_for) THEN 'matched'
+                WHEN steps.found OR r.kind = 'opt-out' AND coalesce('unresolved' = ANY (steps.retirement_reasons), true) THEN 'applied' ELSE 'unapplied' END
+            WHEN steps.found AND steps.has_export AND r.kind = 'access' THEN 'exported'
+            WHEN steps.found OR 'filed-anew' = ANY (steps.retirement_reasons) OR 'unresolved' <> ALL (steps.retirement_reasons) THEN 'matched'
             ELSE 'unmatched' END
         -- OFFSET 0 forces one lookup and one evaluation for each request.
-        FROM ledger.request r WHERE r.id = x.request OFFSET 0) v (verdict);
+        FROM ledger.request r WHERE r.id = steps.request OFFSET 0) v (verdict);
     IF applied IS NOT NULL THEN
         PERFORM ledger.close_requests(applied, 'closed');
     END IF;
@@ -82,8 +81,8 @@ BEGIN
         WITH sent_to_review AS (
             UPDATE ledger.request r SET state = 'in-review', blocked_by_omission = false
             WHERE r.id = ANY (unmatched) AND coalesce(r.review_if_no_match, r.channel <> 'registry') RETURNING r.id)
-        SELECT coalesce(array_agg(w.id), '{}') INTO reviewed FROM sent_to_review w;
-        unmatched := ARRAY(SELECT n FROM unnest(unmatched) n WHERE n <> ALL (reviewed));
+        SELECT coalesce(array_agg(r.id), '{}') INTO in_review FROM sent_to_review r;
+        unmatched := ARRAY(SELECT request_id FROM unnest(unmatched) request_id WHERE request_id <> ALL (in_review));
         IF unmatched <> '{}' THEN
             PERFORM ledger.close_requests(unmatched, 'nobody-found');
         END IF;
@@ -91,14 +90,12 @@ BEGIN
 END
 $$;
 
--- Moves requests to ledger.closed, and deletes their encrypted identifiers, exports and messages.
--- Erasure requests without a match are also added to ledger.erased, because a backup may contain
--- the data subject.
+-- Moves requests to ledger.closed in `final_state`, and deletes their encrypted identifiers, exports and messages. The
+-- state 'refused' is stored as 'withdrawn'. Completed deletions enter ledger.erased even without a match, because a
+-- backup may contain the data subject. Deletions that may have left data behind enter ledger.partial_erasure.
 --
--- In a workflow with a desk, the identifiers move to ledger.contact if a final response is owed.
--- None is owed for a withdrawn or unreadable request, one that another request replaces, or one
--- from a government registry. `final_state` is the final state, or 'refused', which is stored as
--- 'withdrawn'.
+-- In a workflow with a desk, the identifiers move to ledger.contact if a final response is owed. None is owed for a
+-- withdrawn or unreadable request, one that was resubmitted (`filed-anew`), or one from a government registry.
 CREATE OR REPLACE FUNCTION ledger.close_requests(request_ids uuid[], final_state text) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp
 SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off SET enable_mergejoin = off AS $$
@@ -113,18 +110,19 @@ BEGIN
                                    outcome_key, response_required)
         SELECT r.id, r.kind, r.regimes, r.channel, CASE final_state WHEN 'refused' THEN 'withdrawn' ELSE final_state END, r.received_at, r.submitted_at,
                r.acknowledge_by, r.answer_by, r.extended_to, r.extension_reason, r.subject, r.idempotency, r.content, r.purposes, r.source,
-               o.steps, ledger.outcome_key(o.steps),
-               tracks_response AND r.channel <> 'registry' AND NOT v.steps @> '[{"evidence": {"reason": "filed-anew"}}]'
-                   -- Otherwise each preference signal that the targets processed would become a task.
-                   AND (r.source IS NULL OR v.steps = '[]')
+               annotated.steps, ledger.outcome_key(annotated.steps),
+               tracks_response AND r.channel <> 'registry' AND NOT formatted.steps @> '[{"evidence": {"reason": "filed-anew"}}]'
+                   -- A preference signal (it has a `source`) that targets processed must not become a task for staff.
+                   AND (r.source IS NULL OR formatted.steps = '[]')
         FROM ledger.request r CROSS JOIN LATERAL (
+            -- The lookup comes first. The IDs of queues other than erasure queues are negative.
             SELECT coalesce(jsonb_agg(ledger.format_step(s, q) ORDER BY q.operation <> 'resolve', abs(s.queue)), '[]')
-            FROM ledger.step s JOIN ledger.queue q ON q.id = s.queue WHERE s.request = r.id) v (steps)
-        CROSS JOIN LATERAL (SELECT CASE WHEN has_omissions THEN ledger.with_omissions(v.steps) ELSE v.steps END OFFSET 0) o (steps)
+            FROM ledger.step s JOIN ledger.queue q ON q.id = s.queue WHERE s.request = r.id) formatted (steps)
+        CROSS JOIN LATERAL (SELECT CASE WHEN has_omissions THEN ledger.with_omissions(formatted.steps) ELSE formatted.steps END OFFSET 0) annotated (steps)
         WHERE r.id = ANY (request_ids)
         RETURNING id, kind = 'deletion' AND (final_state = 'unreadable' OR steps @?
             '$[*].evidence ? (exists(@.exception) || exists(@.retained) || @.reason == "filed-anew")') AS is_partial)
-    SELECT array_agg(e.id) INTO partial_ids FROM inserted e WHERE e.is_partial;
+    SELECT array_agg(c.id) INTO partial_ids FROM inserted c WHERE c.is_partial;
     IF partial_ids IS NOT NULL THEN
         INSERT INTO ledger.partial_erasure (request, name, hash)
         SELECT r.id, r.names[i], substring(r.hashes FROM 32 * i - 31 FOR 32)
@@ -142,8 +140,7 @@ BEGIN
         SELECT r.names[i], substring(r.hashes FROM 32 * i - 31 FOR 32), r.id
         FROM ledger.request r CROSS JOIN LATERAL generate_series(1, cardinality(r.names)) i
         WHERE r.id = ANY (request_ids) AND r.kind = 'deletion'
-          -- Skip duplicates: two values of one identifier, which are adjacent, may have the same
-          -- hash.
+          -- Skip duplicates: two values of one identifier, which are adjacent, may have the same 32-byte hash.
           AND (i = 1 OR r.names[i] <> r.names[i - 1]
                OR position(substring(r.hashes FROM 32 * i - 31 FOR 32) IN substring(r.hashes FOR 32 * i - 32)) = 0);
     END IF;
@@ -158,9 +155,9 @@ BEGIN
 END
 $$;
 
--- Closes up to `max_rows` requests that are unreadable because their key was lost: those submitted
--- before the loss was accepted (`lost_before`) under the key of `key_day`, or under any key if `key_day` is
--- null. Erasures that an omission blocks are skipped, because they need no key to close.
+-- Closes up to `max_rows` requests whose key was lost, and returns their number. Also discards other ciphertexts under
+-- that key. This affects what was encrypted before the loss was accepted (`lost_before`) under the daily key of
+-- `key_day`, or under any key if that is null. Deletions that an omission blocks need no key to close, and are skipped.
 CREATE OR REPLACE FUNCTION worker.close_unreadable_requests(key_day date, lost_before timestamptz, max_rows integer) RETURNS integer
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 DECLARE unreadable uuid[];
@@ -172,14 +169,14 @@ BEGIN
     -- A legal hold stays in effect without its case reference.
     UPDATE ledger.legal_hold h SET epoch = NULL, wrapped_key = NULL, spellings = NULL, reference = NULL
     WHERE h.epoch = coalesce(key_day, h.epoch) AND h.wrapped_at < lost_before;
-    DELETE FROM ledger.closed_case k WHERE k.epoch = coalesce(key_day, k.epoch) AND k.wrapped_at < lost_before;
+    DELETE FROM ledger.closed_case kept WHERE kept.epoch = coalesce(key_day, kept.epoch) AND kept.wrapped_at < lost_before;
     -- Filter by the indexed epoch, because many requests may have been submitted since. A gateway's
     -- clock may be off by a day.
-    SELECT array_agg(x.id) INTO unreadable FROM (
+    SELECT array_agg(batch.id) INTO unreadable FROM (
         SELECT r.id FROM ledger.request r
         WHERE r.epoch BETWEEN coalesce(key_day, '-infinity') AND coalesce(key_day, (lost_before AT TIME ZONE 'UTC')::date + 1)
             AND coalesce(r.rewrapped_at, r.submitted_at) < lost_before AND NOT (r.blocked_by_omission AND r.kind = 'deletion')
-        LIMIT max_rows FOR UPDATE SKIP LOCKED) x;
+        LIMIT max_rows FOR UPDATE SKIP LOCKED) batch;
     IF unreadable IS NULL THEN
         RETURN 0;
     END IF;
@@ -188,48 +185,53 @@ BEGIN
 END
 $$;
 
--- Deletes a batch of requests that closed more than `months` months ago, and returns their number.
--- Audit entries of the same age lose their content unless their request is still open, but keep
--- their place in the chain. ledger.erased and the counts for yearly reports are kept.
+-- Deletes the requests that closed more than `months` months ago, up to `max_rows` for each state, and returns their
+-- number. Their counts for reports and the hashes of erased data subjects are kept. Also deletes expired closed cases,
+-- and holds that were released that long ago and await no decision. Audit entries of that age lose their content unless
+-- their request is still open, but keep their place in the chain.
 CREATE OR REPLACE FUNCTION worker.purge_closed_requests(months integer, max_rows integer) RETURNS integer
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
 SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off SET enable_mergejoin = off AS $$
 DECLARE
     purged_ids uuid[];
 BEGIN
+    -- A purge that a failover loses is repeated, so the commit need not wait for the quorum.
     PERFORM set_config('synchronous_commit', 'local', true);
     IF months < 1 THEN
         RAISE EXCEPTION 'the retention period must be at least one month' USING ERRCODE = 'DR003';
     END IF;
     PERFORM ledger.extend_audit_chain();
-    SELECT array_agg(o.id) INTO purged_ids
-    FROM unnest(ARRAY['closed', 'nobody-found', 'withdrawn', 'unreadable', 'expired']) AS t (state) CROSS JOIN LATERAL (
+    SELECT array_agg(batch.id) INTO purged_ids
+    FROM unnest(ARRAY['closed', 'nobody-found', 'withdrawn', 'unreadable', 'expired']) AS s (state) CROSS JOIN LATERAL (
         SELECT c.id FROM ledger.closed c
-        WHERE c.state = t.state AND c.closed_at < now() - make_interval(months => months)
+        WHERE c.state = s.state AND c.closed_at < now() - make_interval(months => months)
             -- A month can be shorter than the retention of a contact address.
-            AND NOT EXISTS (SELECT FROM ledger.contact k WHERE k.request = c.id AND k.expires_at > now())
+            AND NOT EXISTS (SELECT FROM ledger.contact WHERE contact.request = c.id AND contact.expires_at > now())
         ORDER BY c.closed_at, c.id LIMIT max_rows
-        FOR UPDATE SKIP LOCKED) o;
+        FOR UPDATE SKIP LOCKED) batch;
     IF purged_ids IS NOT NULL THEN
+        -- Requests of one `outcome_group` share their outcome, so any one supplies its inputs (uuid has no min(), but
+        -- arrays do). A request without a group is counted on its own.
         INSERT INTO ledger.purged_count (received, kind, regimes, outcome_inputs, days, late, answered, extended, n)
-        SELECT t.received, t.kind, t.regimes, (SELECT ledger.outcome_inputs(c) FROM ledger.closed c WHERE c.id = (min(ARRAY[t.id]))[1]),
-               t.days, t.late, t.answered, t.extended, count(*)
-        FROM ledger.report_attributes(purged_ids, NULL, NULL) t GROUP BY 1, 2, 3, coalesce(t.outcome_group, uuid_send(t.id)), 5, 6, 7, 8;
+        SELECT a.received, a.kind, a.regimes, (SELECT ledger.outcome_inputs(c) FROM ledger.closed c WHERE c.id = (min(ARRAY[a.id]))[1]),
+               a.days, a.late, a.answered, a.extended, count(*)
+        FROM ledger.report_attributes(purged_ids, begins => NULL, ends => NULL) a
+        GROUP BY 1, 2, 3, coalesce(a.outcome_group, uuid_send(a.id)), 5, 6, 7, 8;
         PERFORM ledger.preserve_erasures(purged_ids);
         DELETE FROM ledger.closed WHERE id = ANY (purged_ids);
         DELETE FROM ledger.closed_case WHERE id = ANY (purged_ids);
         DELETE FROM ledger.sent_letter WHERE request = ANY (purged_ids);
         DELETE FROM ledger.notice WHERE request = ANY (purged_ids);
-        DELETE FROM ledger.subject_index m WHERE m.request = ANY (purged_ids) AND NOT EXISTS (SELECT FROM ledger.partial_erasure e WHERE e.request = m.request);
+        DELETE FROM ledger.subject_index i WHERE i.request = ANY (purged_ids) AND NOT EXISTS (SELECT FROM ledger.partial_erasure e WHERE e.request = i.request);
         DELETE FROM ledger.appeal WHERE request = ANY (purged_ids);
     END IF;
     DELETE FROM ledger.legal_hold h WHERE h.released_at < now() - make_interval(months => months) AND h.awaits_decision IS NOT TRUE;
-    DELETE FROM ledger.closed_case k WHERE k.expires_at <= now();
+    DELETE FROM ledger.closed_case kept WHERE kept.expires_at <= now();
     UPDATE ledger.audit_entry e SET entry = NULL, request = NULL, signature = NULL, signatures = NULL WHERE e.id IN (
-        SELECT o.id FROM ledger.audit_entry o
-        WHERE o.entry IS NOT NULL AND o.number IS NOT NULL AND o.at < now() - make_interval(months => months)
-            AND NOT EXISTS (SELECT FROM ledger.request r WHERE r.id = o.request)
-        ORDER BY o.at LIMIT max_rows);
+        SELECT aged.id FROM ledger.audit_entry aged
+        WHERE aged.entry IS NOT NULL AND aged.number IS NOT NULL AND aged.at < now() - make_interval(months => months)
+            AND NOT EXISTS (SELECT FROM ledger.request r WHERE r.id = aged.request)
+        ORDER BY aged.at LIMIT max_rows);
     RETURN coalesce(cardinality(purged_ids), 0);
 END
 $$;

@@ -7,7 +7,8 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT nullif(current_setting('domicile.cluster', true), '')
 $$;
 
--- Fails unless the client is an operator. Gateways can also call the observer's functions.
+-- Fails unless the client is an operator, whose role is `rights-WORKFLOW-observer`. Grants do not ensure this, because
+-- gateways can also call the observer's functions.
 CREATE OR REPLACE FUNCTION ledger.require_operator() RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
@@ -17,7 +18,8 @@ BEGIN
 END
 $$;
 
--- Pins keys, given as hexadecimal fingerprints by key name. Other names keep their pins.
+-- Records (pins) the encryption keys that all clusters have agreed on, so that clients cannot store data under others.
+-- `fingerprints` maps key names to hexadecimal fingerprints. Other names keep their pins. Sorting avoids deadlocks.
 CREATE OR REPLACE FUNCTION observer.pin_keys(fingerprints jsonb) RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
@@ -29,7 +31,7 @@ BEGIN
 END
 $$;
 
--- Returns whether observer.pin_keys would change nothing.
+-- Returns whether each key in `fingerprints` ({key name: hexadecimal fingerprint}) is pinned with that fingerprint.
 CREATE OR REPLACE FUNCTION observer.are_keys_pinned(fingerprints jsonb) RETURNS boolean
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT NOT EXISTS (SELECT FROM jsonb_each_text(fingerprints) f LEFT JOIN ledger.key_pin p ON p.name = f.key

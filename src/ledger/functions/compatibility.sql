@@ -1,9 +1,16 @@
--- Compatibility functions for clients of schema versions 5, 11, 22 and 36, which keep running against
--- this schema and reject values that they do not know.
--- A function can be removed once `compatible_since` exceeds the versions that its comment names.
+-- Functions for clients of schema versions 5, 11, 22 and 36, which keep running against this schema and reject values
+-- that they do not know. A function can be removed once `compatible_since` exceeds the versions that its comment names.
+--
+-- Submissions are parallel arrays of the fields of shared.submission: `approvals` is needs_approval, `reviews` is
+-- review_if_no_match, and `sealeds` is ciphertext. `target_regions` parallels `targets`, and `capabilities` maps a
+-- target to its operations and purposes. Elements of `regimes`, `names` and `target_regions` are comma-separated. Each
+-- result row has a 1-based position (`number`) and `how`: new, same (a repetition) or conflict (same ID or idempotency
+-- key, other content). In claims, `lane` is the queue, `filed_at` is submitted_at, and `sealed` is the ciphertext.
 
--- The next two are for version 36. `hashes` has a 32-byte hash for each name, then a 16-byte search
--- hash for each (which versions 5 and 11 omit), and then any folded hashes.
+-- For version 36: submits a batch of requests. Each element of `hashes` has a 32-byte hash for each name, then a
+-- 16-byte search hash for each, and then any 16-byte folded hashes. Versions 5 and 11 send only the first part, whose
+-- first halves then serve as search hashes. `self_approvable` lists the requests that `actor` may also approve. If it
+-- is null, no audit entries are written.
 CREATE OR REPLACE FUNCTION gateway.submit(
     ids uuid[], kinds text[], regimes text[], channels text[], approvals boolean[], received timestamptz[],
     acknowledge timestamptz[], answer timestamptz[], subjects bytea[], idempotencies bytea[], contents bytea[],
@@ -14,13 +21,15 @@ LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT * FROM gateway.submit_requests(ARRAY(
         SELECT ROW(ids[i], kinds[i], string_to_array(regimes[i], ','), channels[i], approvals[i], ids[i] = ANY (self_approvable), reviews[i],
             received[i], acknowledge[i], answer[i], subjects[i], idempotencies[i], contents[i], epochs[i], wrapped_keys[i], sealeds[i],
-            messages[i], name_list, substring(hashes[i] FOR 32 * n),
-            ARRAY(SELECT substring(hashes[i] FROM CASE WHEN length(hashes[i]) > 32 * n THEN 32 * n + 16 * k ELSE 32 * k END + 1 FOR 16)
-                  FROM generate_series(0, n - 1) k),
-            ARRAY(SELECT substring(hashes[i] FROM generate_series(48 * n + 1, length(hashes[i]), 16) FOR 16)), options[i])::shared.submission
-        FROM generate_subscripts(ids, 1) i, string_to_array(names[i], ',') name_list, cardinality(name_list) n ORDER BY i),
+            messages[i], name_list, substring(hashes[i] FOR 32 * name_count),
+            ARRAY(SELECT substring(hashes[i] FROM CASE WHEN length(hashes[i]) > 32 * name_count THEN 32 * name_count + 16 * k ELSE 32 * k END + 1 FOR 16)
+                  FROM generate_series(0, name_count - 1) k),
+            ARRAY(SELECT substring(hashes[i] FROM generate_series(48 * name_count + 1, length(hashes[i]), 16) FOR 16)), options[i])::shared.submission
+        FROM generate_subscripts(ids, 1) i, string_to_array(names[i], ',') name_list, cardinality(name_list) name_count ORDER BY i),
         ledger.parse_targets(targets, target_regions, capabilities), CASE WHEN self_approvable IS NOT NULL THEN coalesce(actor, '') END)
 $$;
+
+-- For version 36: submits a batch of requests as `actor`, who may also approve those with the option `selfApproval`.
 CREATE OR REPLACE FUNCTION desk.submit(
     ids uuid[], kinds text[], regimes text[], channels text[], approvals boolean[], received timestamptz[],
     acknowledge timestamptz[], answer timestamptz[], subjects bytea[], idempotencies bytea[], contents bytea[],
@@ -31,10 +40,10 @@ LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT * FROM gateway.submit(
         ids, kinds, regimes, channels, approvals, received, acknowledge, answer, subjects, idempotencies, contents, epochs,
         wrapped_keys, sealeds, names, hashes, reviews, messages, targets, target_regions, capabilities, options, actor,
-        ARRAY(SELECT g.id FROM unnest(ids, options) AS g (id, option) WHERE g.option ? 'selfApproval'))
+        ARRAY(SELECT given.id FROM unnest(ids, options) AS given (id, option) WHERE given.option ? 'selfApproval'))
 $$;
 
--- The next two are for version 22.
+-- For version 22: submits a batch of requests without audit entries, to targets that only erase and export.
 CREATE OR REPLACE FUNCTION gateway.take_in(
     ids uuid[], kinds text[], regimes text[], channels text[], approvals boolean[], received timestamptz[],
     acknowledge timestamptz[], answer timestamptz[], subjects bytea[], idempotencies bytea[], contents bytea[],
@@ -44,9 +53,11 @@ RETURNS TABLE (number integer, how text, request uuid)
 LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT * FROM gateway.submit(
         ids, kinds, regimes, channels, approvals, received, acknowledge, answer, subjects, idempotencies, contents, epochs,
-        wrapped_keys, sealeds, names, hashes, reviews, messages, targets, target_regions, NULL, NULL, NULL, NULL)
+        wrapped_keys, sealeds, names, hashes, reviews, messages, targets, target_regions,
+        /* capabilities */ NULL, /* options */ NULL, /* actor */ NULL, /* self_approvable */ NULL)
 $$;
 
+-- For version 22: submits a batch of requests as `actor`, who may not approve them. Targets only erase and export.
 CREATE OR REPLACE FUNCTION desk.take_in(
     ids uuid[], kinds text[], regimes text[], channels text[], approvals boolean[], received timestamptz[],
     acknowledge timestamptz[], answer timestamptz[], subjects bytea[], idempotencies bytea[], contents bytea[],
@@ -56,11 +67,12 @@ RETURNS TABLE (number integer, how text, request uuid)
 LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT * FROM gateway.submit(
         ids, kinds, regimes, channels, approvals, received, acknowledge, answer, subjects, idempotencies, contents, epochs,
-        wrapped_keys, sealeds, names, hashes, reviews, messages, targets, target_regions, NULL, NULL, actor, '{}')
+        wrapped_keys, sealeds, names, hashes, reviews, messages, targets, target_regions,
+        /* capabilities */ NULL, /* options */ NULL, actor, /* self_approvable */ '{}')
 $$;
 
--- For versions up to 22, which reject the outcomes `applied` and `attested`: moves these to the key
--- `result`, which only later versions read.
+-- For versions up to 22, which reject the outcomes `applied` and `attested`. Returns the JSON array `steps` with each
+-- such outcome object moved from the step's key `outcome` to `result`, which only later versions read.
 CREATE OR REPLACE FUNCTION ledger.rename_new_outcomes(steps jsonb) RETURNS jsonb
 LANGUAGE plpgsql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
@@ -73,13 +85,16 @@ BEGIN
 END
 $$;
 
--- For desks up to version 36, which expect the ledger to classify the result of ledger.outcome_inputs.
+-- For desks up to version 36: classifies a request from `inputs`, its {state, decision, steps} or null while pending.
+-- `answer` is open, refused, withdrawn, lapsed, again (resubmitted), nothing (no match), part (data was retained) or
+-- whole (fulfilled). `grounds` lists the legal grounds for refusing or retaining: cited sections, the bases of
+-- retention, and the justifications of omissions that are kept on purpose (`KeptKnowingly`).
 CREATE OR REPLACE FUNCTION ledger.former_outcome(inputs jsonb) RETURNS jsonb
 LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT jsonb_build_object('answer', answer,
         'reason', CASE answer WHEN 'refused' THEN coalesce(inputs #>> '{decision,reason}', 'other') END,
-        'grounds', ARRAY(SELECT DISTINCT jsonb_path_query(inputs, p::jsonpath) FROM unnest(ARRAY[
-            'strict $.**.section', 'strict $.**.basis', 'strict $.** ? (@.reason == "KeptKnowingly").because']) p
+        'grounds', ARRAY(SELECT DISTINCT jsonb_path_query(inputs, ground_path::jsonpath) FROM unnest(ARRAY[
+            'strict $.**.section', 'strict $.**.basis', 'strict $.** ? (@.reason == "KeptKnowingly").because']) ground_path
             WHERE answer IN ('refused', 'part') ORDER BY 1))
     FROM (SELECT CASE
         WHEN inputs IS NULL THEN 'open'
@@ -90,22 +105,24 @@ LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
         WHEN inputs ->> 'state' = 'nobody-found' THEN 'nothing'
         WHEN inputs @? '$.steps[*] ? (exists(@.outcome.section) || exists(@.evidence.retained)
                                       || @.omissions[*].accepted.reason == "KeptKnowingly")' THEN 'part'
-        ELSE 'whole' END) x (answer)
+        ELSE 'whole' END) classified (answer)
 $$;
 
--- For version 36, which rejects counts of unknown task kinds. Replaced by desk.task_page.
+-- For version 36: returns a page of staff tasks after the cursor (`after_time`, `after_id`), and their counts by kind
+-- up to `max_count`, without the two counts that this version rejects. Replaced by desk.task_page.
 CREATE OR REPLACE FUNCTION desk.tasks(task_kinds text[], after_time timestamptz, after_id uuid, max_rows integer, max_count integer) RETURNS jsonb
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT desk.task_page(task_kinds, after_time, after_id, max_rows, max_count) #- '{counts,on-hold}' #- '{counts,manual}'
 $$;
 
--- The same for version 22.
+-- For version 22: returns a page of staff tasks after the cursor (`after_time`, `after_id`), and their counts by kind
+-- up to `max_count`, without the counts that this version rejects. Replaced by desk.task_page.
 CREATE OR REPLACE FUNCTION desk.to_do(task_kinds text[], after_time timestamptz, after_id uuid, max_rows integer, max_count integer) RETURNS jsonb
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT desk.tasks(task_kinds, after_time, after_id, max_rows, max_count) #- '{counts,acknowledge}' #- '{counts,respond}'
 $$;
 
--- For version 11: submits requests without messages.
+-- For version 11: submits a batch of requests without messages from the data subjects.
 CREATE OR REPLACE FUNCTION gateway.accept(
     ids uuid[], kinds text[], regimes text[], channels text[], approvals boolean[], received timestamptz[],
     acknowledge timestamptz[], answer timestamptz[], subjects bytea[], idempotencies bytea[], contents bytea[],
@@ -114,10 +131,10 @@ CREATE OR REPLACE FUNCTION gateway.accept(
 RETURNS TABLE (number integer, how text, request uuid)
 LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT * FROM gateway.take_in(ids, kinds, regimes, channels, approvals, received, acknowledge, answer, subjects,
-        idempotencies, contents, epochs, wrapped_keys, sealeds, names, hashes, reviews, NULL, targets, target_regions)
+        idempotencies, contents, epochs, wrapped_keys, sealeds, names, hashes, reviews, /* messages */ NULL, targets, target_regions)
 $$;
 
--- For version 5: submits requests without the review flag.
+-- For version 5: submits a batch of requests without messages, and with the default for review_if_no_match.
 CREATE OR REPLACE FUNCTION gateway.file(
     ids uuid[], kinds text[], regimes text[], channels text[], approvals boolean[], received timestamptz[],
     acknowledge timestamptz[], answer timestamptz[], subjects bytea[], idempotencies bytea[], contents bytea[],
@@ -127,10 +144,11 @@ RETURNS TABLE (number integer, how text, request uuid)
 LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT * FROM gateway.take_in(ids, kinds, regimes, channels, approvals, received, acknowledge, answer, subjects,
         idempotencies, contents, epochs, wrapped_keys, sealeds, names, hashes,
-        array_fill(NULL::boolean, ARRAY[cardinality(ids)]), NULL, targets, target_regions)
+        /* reviews */ array_fill(NULL::boolean, ARRAY[cardinality(ids)]), /* messages */ NULL, targets, target_regions)
 $$;
 
--- For version 5, which gets only the evidence of steps whose outcome it does not know. Replaced by gateway.view.
+-- For version 5: returns a request with its steps, or null if it is unknown. Maps the state to one that this version
+-- knows, and removes the step outcomes that it would reject. Replaced by gateway.view.
 CREATE OR REPLACE FUNCTION gateway.read(request_id uuid) RETURNS jsonb
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT v || jsonb_build_object('state', ledger.former_state(v ->> 'state'), 'steps', ARRAY(
@@ -138,43 +156,46 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     FROM gateway.view(request_id) v WHERE v IS NOT NULL
 $$;
 
--- For version 11: closes a request with an outcome. Replaced by gateway.act.
+-- For version 11: closes a request manually as done, refused or nobody-found. Returns an action's result code.
 CREATE OR REPLACE FUNCTION gateway.conclude(request_id uuid, actor text, outcome text) RETURNS text
 LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT ledger.apply_action(request_id, actor, jsonb_build_object('act', 'close', 'details', jsonb_build_object('outcome', outcome)))
 $$;
 
--- For version 11: retires steps after a resubmission. Replaced by gateway.act.
+-- For version 11: retires the steps that lack an identifier, after a resubmission. Returns an action's result code.
 CREATE OR REPLACE FUNCTION gateway.supersede(request_id uuid, actor text) RETURNS text
 LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT ledger.apply_action(request_id, actor, '{"act": "supersede"}')
 $$;
 
--- The next four are for versions 5 and 11, which do not send the user. Replaced by gateway.act.
+-- For versions 5 and 11, which send no user: approves a request. Returns an action's result code.
 CREATE OR REPLACE FUNCTION gateway.approve(request_id uuid) RETURNS text
 LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
-    SELECT ledger.apply_action(request_id, NULL, '{"act": "approve"}')
+    SELECT ledger.apply_action(request_id, actor => NULL, action => '{"act": "approve"}')
 $$;
 
+-- For versions 5 and 11, which send no user: withdraws a request. Returns an action's result code.
 CREATE OR REPLACE FUNCTION gateway.withdraw(request_id uuid) RETURNS text
 LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
-    SELECT ledger.apply_action(request_id, NULL, '{"act": "withdraw"}')
+    SELECT ledger.apply_action(request_id, actor => NULL, action => '{"act": "withdraw"}')
 $$;
 
+-- For versions 5 and 11, which send no user: retries a request's steps. Returns an action's result code.
 CREATE OR REPLACE FUNCTION gateway.retry(request_id uuid) RETURNS text
 LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
-    SELECT ledger.apply_action(request_id, NULL, '{"act": "retry"}')
+    SELECT ledger.apply_action(request_id, actor => NULL, action => '{"act": "retry"}')
 $$;
 
+-- For versions 5 and 11, which send no user: moves the deadline to `extended`. Returns an action's result code.
 CREATE OR REPLACE FUNCTION gateway.extend(request_id uuid, extended timestamptz, reason text) RETURNS text
 LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
-    SELECT ledger.apply_action(request_id, NULL, jsonb_build_object('act', 'extend', 'details', jsonb_build_object('to', extended, 'reason', reason)))
+    SELECT ledger.apply_action(request_id, actor => NULL,
+        action => jsonb_build_object('act', 'extend', 'details', jsonb_build_object('to', extended, 'reason', reason)))
 $$;
 
--- For version 5: records step results.
---
--- These workers run no coverage scans, so their results serve as their heartbeat. A failure without
--- erasure evidence is treated as a possibly lost response.
+-- For version 5: records step results, given as parallel arrays of the fields of worker.step_result (`hows` is status).
+-- Returns for each whether its lease was still valid. These workers run no coverage scans, so their results refresh
+-- `scanned_at` as a heartbeat. A failure (`retry`) without evidence may have erased data, and is recorded as such.
 CREATE OR REPLACE FUNCTION worker.finish(
     requests uuid[], queues integer[], leases uuid[], hows text[], seconds double precision[], reasons text[],
     outcomes text[], untils timestamptz[], sections text[], evidences jsonb[])
@@ -184,34 +205,33 @@ SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off S
     UPDATE ledger.finding f SET scanned_at = now() FROM ledger.queue q
     WHERE q.id = ANY (queues) AND q.target = f.target AND f.scanned_at < now() - interval '1 minute';
     SELECT worker.conclude(requests, queues, leases, hows, seconds, reasons,
-        array_fill(NULL::text, ARRAY[cardinality(requests)]), outcomes, untils, sections,
-        ARRAY(SELECT CASE WHEN g.how = 'retry' AND g.evidence IS NULL THEN ledger.add_unconfirmed_attempt(s.erasure) ELSE g.evidence END
-              FROM unnest(requests, queues, hows, evidences) WITH ORDINALITY AS g (request, queue, how, evidence, n)
-              LEFT JOIN ledger.step s ON s.request = g.request AND s.queue = g.queue
-              ORDER BY g.n),
-        array_fill(NULL::text, ARRAY[cardinality(requests)]))
+        /* details */ array_fill(NULL::text, ARRAY[cardinality(requests)]), outcomes, untils, sections,
+        ARRAY(SELECT CASE WHEN given.how = 'retry' AND given.evidence IS NULL THEN ledger.add_unconfirmed_attempt(s.erasure) ELSE given.evidence END
+              FROM unnest(requests, queues, hows, evidences) WITH ORDINALITY AS given (request, queue, how, evidence, n)
+              LEFT JOIN ledger.step s ON s.request = given.request AND s.queue = given.queue
+              ORDER BY given.n),
+        /* digests */ array_fill(NULL::text, ARRAY[cardinality(requests)]))
 $$;
 
--- For version 11: stores a worker's findings without a rules digest. Replaced by
--- worker.report_findings.
+-- For version 11: stores the findings of a worker's coverage scan of a target, without a digest of the scanned rules.
 CREATE OR REPLACE FUNCTION worker.report(target_name text, region text, new_findings jsonb) RETURNS void
 LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
-    SELECT worker.report_findings(target_name, region, NULL, new_findings)
+    SELECT worker.report_findings(target_name, region, /* digest */ NULL, new_findings)
 $$;
 
--- For version 5: counts requests and steps, with requests in review counted as open.
--- Replaced by observer.census.
+-- For version 5: returns the counts of observer.census without the keys that this version rejects. Requests that are in
+-- review or ready count as open.
 CREATE OR REPLACE FUNCTION observer.counts() RETURNS jsonb
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
-    SELECT (t - 'ended' - 'findings' - 'others') || jsonb_build_object('requests', (
-        SELECT coalesce(jsonb_agg(jsonb_strip_nulls(to_jsonb(q))), '[]') FROM (
+    SELECT (census - 'ended' - 'findings' - 'others') || jsonb_build_object('requests', (
+        SELECT coalesce(jsonb_agg(jsonb_strip_nulls(to_jsonb(merged))), '[]') FROM (
             SELECT ledger.former_state(r.state) AS state, sum(r.count) AS count, min(r.nearest_deadline) AS nearest_deadline,
                    sum(r.overdue) AS overdue, sum(r.within_day) AS within_day, sum(r.within_week) AS within_week,
                    sum(r.within_month) AS within_month
-            FROM jsonb_to_recordset(t -> 'requests') AS r (state text, count bigint, nearest_deadline timestamptz,
+            FROM jsonb_to_recordset(census -> 'requests') AS r (state text, count bigint, nearest_deadline timestamptz,
                 overdue bigint, within_day bigint, within_week bigint, within_month bigint)
-            GROUP BY 1) q))
-    FROM observer.census() t
+            GROUP BY 1) merged))
+    FROM observer.census() census
 $$;
 
 -- Maps a request state to one that version 5 knows.
@@ -221,31 +241,37 @@ LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
                 WHEN state IN ('unreadable', 'expired') THEN 'withdrawn' ELSE state END
 $$;
 
--- The next two are for version 22, which rejects unknown fields. Replaced by gateway.audit_page and desk.audit_page.
+-- For version 22: returns a JSON array of up to `max_rows` audit entries after the sequence number `after`, without the
+-- clusters' `signatures`, which this version rejects. Replaced by gateway.audit_page.
 CREATE OR REPLACE FUNCTION gateway.record(after bigint, max_rows integer) RETURNS jsonb
 LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT coalesce(jsonb_agg(e.entry - 'signatures' ORDER BY e.n), '[]')
     FROM jsonb_array_elements(ledger.audit_entries(after, max_rows)) WITH ORDINALITY AS e (entry, n)
 $$;
 
+-- For desks of version 22: returns a JSON array of up to `max_rows` audit entries after the sequence number `after`.
 CREATE OR REPLACE FUNCTION desk.record(after bigint, max_rows integer) RETURNS jsonb
 LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT gateway.record(after, max_rows)
 $$;
 
--- For gateways of version 36.
+-- For version 36: looks up `hashes` in the suppression list. Returns `complete_since` and `entries`, each as [0-based
+-- position, purposes, time of erasure], or null if `fingerprint` is not that of the registered hash key.
 CREATE OR REPLACE FUNCTION gateway.look_up(hashes bytea[], fingerprint bytea) RETURNS jsonb
 LANGUAGE sql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
-    SELECT gateway.look_up_keys(hashes, NULL, fingerprint, NULL)
+    SELECT gateway.look_up_keys(hashes, /* overridden_by */ NULL, fingerprint, /* known_names */ NULL)
 $$;
 
+-- For version 36: records a consent to the purposes `lifted` for the hashed identifiers `lookup_keys`. Returns
+-- `lifted`, or changes nothing and returns `newer` (an opt-out followed the consent) or `pending` (one is still open).
 CREATE OR REPLACE FUNCTION gateway.opt_in(lookup_keys bytea[], lifted text[], consented_at timestamptz, actor text) RETURNS text
 LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
-    SELECT staff.record_consent(lookup_keys, NULL, NULL, lifted, consented_at, actor)
+    SELECT staff.record_consent(lookup_keys, /* overridden_by */ NULL, /* given */ NULL, lifted, consented_at, actor)
 $$;
 
--- For workers of version 36. They would misread the candidates that later workers
--- store, so they get no request that has any, and its step waits for another worker.
+-- For version 36: returns the `submitted` identifiers of requests and what earlier identity lookups recorded. These
+-- workers would misread the candidates of later workers (which always set `contradicted`) or of another resolving
+-- target, so such requests are left out, and their steps wait for a newer worker.
 CREATE OR REPLACE FUNCTION worker.resolution_history(request_ids uuid[])
 RETURNS TABLE (id uuid, submitted bytea, candidates bytea, selected_accounts integer[], shared_hashes bytea[], age_seconds bigint,
                restricts_processing boolean)
@@ -255,38 +281,45 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     WHERE r.id = ANY (request_ids) AND r.contradicted IS NULL AND NOT r.resolver_changed
 $$;
 
--- The next four are for workers up to version 36. Replaced by worker.claim_steps and worker.finish_steps.
+-- For versions up to 36: leases up to `max_rows` erasure steps at a target for `seconds`, earliest deadline first.
 CREATE OR REPLACE FUNCTION worker.claim(target_name text, region text, worker_name text, max_rows integer, seconds double precision)
 RETURNS TABLE (request uuid, lane integer, lease uuid, until timestamptz, kind text, received_at timestamptz,
                filed_at timestamptz, deadline timestamptz, attempts integer, failures integer, settling boolean,
                erasure jsonb, epoch date, wrapped_key bytea, sealed bytea)
 LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT request, queue, lease, until, kind, received_at, submitted_at, deadline, attempts, failures, settling, erasure, epoch, wrapped_key, ciphertext
-    FROM worker.claim_steps(target_name, region, 'erase', worker_name, max_rows, seconds, NULL)
+    FROM worker.claim_steps(target_name, region, 'erase', worker_name, max_rows, seconds, /* digest */ NULL)
 $$;
+
+-- For versions up to 36: leases the export step with the earliest deadline at a target, if any, for `seconds`.
 CREATE OR REPLACE FUNCTION worker.claim_export(target_name text, region text, worker_name text, seconds double precision)
 RETURNS TABLE (request uuid, lane integer, lease uuid, until timestamptz, kind text, received_at timestamptz,
                filed_at timestamptz, deadline timestamptz, attempts integer, failures integer, settling boolean,
                erasure jsonb, epoch date, wrapped_key bytea, sealed bytea)
 LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT request, queue, lease, until, kind, received_at, submitted_at, deadline, attempts, failures, settling, erasure, epoch, wrapped_key, ciphertext
-    FROM worker.claim_steps(target_name, region, 'export', worker_name, 1, seconds, NULL)
+    FROM worker.claim_steps(target_name, region, 'export', worker_name, /* max_rows */ 1, seconds, /* digest */ NULL)
 $$;
+
+-- For version 36: leases up to `max_rows` steps of an operation at a target for `seconds`, earliest deadline first.
 CREATE OR REPLACE FUNCTION worker.claim_operation(
     target_name text, region text, operation text, worker_name text, max_rows integer, seconds double precision)
 RETURNS TABLE (request uuid, lane integer, lease uuid, until timestamptz, kind text, received_at timestamptz,
                filed_at timestamptz, deadline timestamptz, attempts integer, failures integer, settling boolean,
                erasure jsonb, epoch date, wrapped_key bytea, sealed bytea, purposes text[], correction bytea)
 LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
-    SELECT * FROM worker.claim_steps(target_name, region, operation, worker_name, max_rows, seconds, NULL)
+    SELECT * FROM worker.claim_steps(target_name, region, operation, worker_name, max_rows, seconds, /* digest */ NULL)
 $$;
+
+-- For versions up to 36: records step results, given as parallel arrays of the fields of worker.step_result, in order.
+-- Returns for each whether it was accepted: false if its lease was lost. Replaced by worker.finish_steps.
 CREATE OR REPLACE FUNCTION worker.conclude(
     requests uuid[], queues integer[], leases uuid[], hows text[], seconds double precision[], reasons text[],
     details text[], outcomes text[], untils timestamptz[], sections text[], evidences jsonb[], digests text[])
 RETURNS boolean[]
 LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT worker.finish_steps(ARRAY(
-        SELECT ROW(g.*)::worker.step_result FROM unnest(requests, queues, leases, hows, seconds, reasons, details, outcomes, untils, sections, evidences, digests) g))
+        SELECT ROW(given.*)::worker.step_result FROM unnest(requests, queues, leases, hows, seconds, reasons, details, outcomes, untils, sections, evidences, digests) given))
 $$;
 
 -- Creates a wrapper under the former name of each renamed function. The third value is the former
