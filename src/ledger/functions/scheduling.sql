@@ -1,22 +1,20 @@
--- Decides which steps a request needs, and when they may start. The lock order is requests by ID,
--- then their steps.
+-- Decides which steps a request needs, and when they may start. The lock order is requests by ID, then their steps.
 
 -- Returns the names of the published targets at which a request needs a step.
 CREATE OR REPLACE FUNCTION ledger.required_targets(request_id uuid) RETURNS text[]
 LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off AS $$
-DECLARE r ledger.request := (SELECT q FROM ledger.request q WHERE q.id = request_id);
+DECLARE r ledger.request := (SELECT stored FROM ledger.request stored WHERE stored.id = request_id);
 BEGIN
     RETURN ARRAY(SELECT t.name FROM ledger.target t WHERE ledger.needs_step(r, t.operations, t.purposes) ORDER BY t.name);
 END
 $$;
 
--- Returns whether a step covers its target's current configuration: the step is still pending, or
--- was done under the current rules, at the current system.
---
--- A step that was retired because its target was removed does not, since the target is back. One
--- that was retired by a resubmission does, because the new request covers the target. Workers of
--- earlier releases do not report their rules digest, and load new rules up to two minutes late.
--- A decision by staff does not depend on the rules.
+-- Returns whether a step covers its target's current configuration, and so need not be repeated. The cases, in order:
+--   - A pending step does, and so does a decision by staff, which does not depend on the rules.
+--   - A retired step does if a resubmitted request covers the target (`filed-anew`), or it was skipped for lack of an
+--     account (`unresolved`) under the same rules. Otherwise its target had been removed, and is now back.
+--   - Any other step must have finished at the current system, under the current rules. Workers of earlier releases
+--     report no rules digest, and load new rules up to two minutes late.
 CREATE OR REPLACE FUNCTION ledger.is_step_current(s ledger.step, t ledger.target) RETURNS boolean STABLE
     RETURN CASE WHEN s.state <> 'done' OR s.outcome IN ('excepted', 'attested') THEN true
                 WHEN s.outcome = 'retired' THEN s.evidence ->> 'reason' = 'filed-anew'
@@ -25,7 +23,8 @@ CREATE OR REPLACE FUNCTION ledger.is_step_current(s ledger.step, t ledger.target
                 WHEN s.rules IS NULL THEN s.finished_at >= t.rules_changed_at + interval '2 minutes'
                 ELSE s.rules = t.rules END;
 
--- Returns whether a request needs a step at a target, and has none that covers its configuration.
+-- Returns whether an open request needs a step at a target, and has none that is pending or still valid under the
+-- target's configuration. A resolve step does not count, because it only looks up accounts.
 CREATE OR REPLACE FUNCTION ledger.is_step_missing(request_id uuid, t ledger.target) RETURNS boolean
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT ledger.needs_step(r, t.operations, t.purposes) AND NOT EXISTS (
@@ -34,8 +33,8 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     FROM ledger.request r WHERE r.id = request_id
 $$;
 
--- Adds or resets steps for targets that are new, or whose rules changed after the step was done.
--- Keeps the evidence of erasures under the former rules.
+-- Gives these requests a step at each target that needs one, and resets the finished steps that no longer cover their
+-- target's rules or system. The caller must have locked the requests.
 CREATE OR REPLACE FUNCTION ledger.add_missing_steps(request_ids uuid[]) RETURNS void
 LANGUAGE sql SET search_path = pg_catalog, pg_temp SET jit = off AS $$
     SELECT ledger.recheck_skipped_targets(request_ids);
@@ -46,18 +45,18 @@ LANGUAGE sql SET search_path = pg_catalog, pg_temp SET jit = off AS $$
     WHERE r.id = ANY (request_ids) AND ledger.is_step_missing(r.id, t)
     ON CONFLICT (request, queue) DO UPDATE
     SET (state, due_at) = (
-            -- A step that finished under old rules after the change came from a worker that has not
-            -- reloaded yet, so delay it. A worker of an earlier release would otherwise repeat the
-            -- step until its result counts.
+            -- A step that finished under old rules after the change came from a worker that has not reloaded yet, so
+            -- delay it. A worker of an earlier release would otherwise repeat the step until its result counts.
             SELECT CASE WHEN has_stale_worker THEN 'waiting' ELSE excluded.state END,
                    CASE WHEN has_stale_worker AND s.rules IS NULL THEN t.rules_changed_at + interval '2 minutes'
                         WHEN has_stale_worker THEN now() + interval '10 seconds' END
             FROM ledger.queue q JOIN ledger.target t ON t.name = q.target
             CROSS JOIN LATERAL (SELECT excluded.state = 'ready' AND NOT q.manual AND s.finished_at >= greatest(t.rules_changed_at, t.system_changed_at)
-                                       AND (s.outcome <> 'retired' OR s.rules IS NOT NULL)) x (has_stale_worker)
+                                       AND (s.outcome <> 'retired' OR s.rules IS NOT NULL)) staleness (has_stale_worker)
             WHERE q.id = s.queue),
         deadline = excluded.deadline, outcome = NULL, until = NULL, section = NULL, evidence = NULL, finished_at = NULL,
         rules = NULL, timeline = excluded.timeline,
+        -- Keep the evidence of what was erased, without that of the outdated verification or retirement.
         erasure = CASE WHEN ledger.is_erasure_queue(s.queue) AND s.evidence ? 'erased'
                        THEN s.evidence - ARRAY['probed', 'reason', 'by', 'at'] END
 $$;
@@ -72,8 +71,9 @@ BEGIN
 END
 $$;
 
--- Returns whether a request's step at a target may start. A request is 'open' only once it is
--- approved and, for a correction, has its values. A resolution step starts without any condition.
+-- Returns whether a request's step at a target may start: the request is `open` (approved and, for a correction, with
+-- its values), its lookup has finished, staff have confirmed the target if the request has an exception, and no legal
+-- hold covers the erasure. Locks any covering holds. Does not apply to resolve steps, which start at once.
 CREATE OR REPLACE FUNCTION ledger.may_start(r ledger.request, target_name text) RETURNS boolean
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
@@ -82,21 +82,25 @@ BEGIN
 END
 $$;
 
--- Returns why a request's steps do not start, or null.
+-- Returns what a request's steps wait for, or null if it is none of these:
+--   resolution  the lookup of the data subject's accounts
+--   approval    approval by staff
+--   exception   confirmation by staff: the request has an exception, and all parked steps are at unconfirmed targets
+--   hold        a legal hold: it is the only other cause of a parked step, and can also protect a step's rows
 CREATE OR REPLACE FUNCTION ledger.waiting_for(r ledger.request) RETURNS text
 LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off AS $$
 BEGIN
     RETURN CASE WHEN ledger.has_pending_step(r.id, 'resolve') THEN 'resolution'
                 WHEN r.state = 'awaiting-approval' THEN 'approval'
                 WHEN r.state = 'open' THEN coalesce((
+                    -- bool_and is null if no step is parked.
                     SELECT CASE bool_and(coalesce(q.target <> ALL (r.confirmed_targets), false)) WHEN true THEN 'exception' WHEN false THEN 'hold' END
                     FROM ledger.step s JOIN ledger.queue q ON q.id = ANY (ARRAY[s.queue]) WHERE s.request = r.id AND s.state = 'parked'),
                     (SELECT 'hold' FROM ledger.step s WHERE ledger.has_legal_holds() AND s.request = r.id AND ledger.awaits_held_rows(s) LIMIT 1)) END;
 END
 $$;
 
--- Makes the parked steps of these requests ready if they may start. The caller must have locked the
--- requests.
+-- Makes the parked steps of these requests ready if they may start. The caller must have locked the requests.
 CREATE OR REPLACE FUNCTION ledger.unpark_steps(request_ids uuid[]) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET enable_bitmapscan = off AS $$
 BEGIN
@@ -107,7 +111,8 @@ BEGIN
 END
 $$;
 
--- Parks the unfinished steps of locked requests in these queues, and takes away their leases.
+-- Parks the unfinished steps of these requests in these queues, and revokes their leases. Keeps the evidence of what
+-- they may have erased. The caller must have locked the requests.
 CREATE OR REPLACE FUNCTION ledger.park_steps(request_ids uuid[], queues integer[]) RETURNS void
 LANGUAGE sql SET search_path = pg_catalog, pg_temp SET jit = off AS $$
     UPDATE ledger.step s
@@ -123,7 +128,7 @@ BEGIN
     -- A request in review, or with a finished export, gets new steps only when it is reopened.
     -- OFFSET 0 keeps the planner from choosing the index on the state.
     PERFORM ledger.add_missing_steps(ARRAY(
-        SELECT r.id FROM (SELECT q.id, q.state FROM ledger.request q WHERE q.id = ANY (request_ids) OFFSET 0) r
+        SELECT r.id FROM (SELECT stored.id, stored.state FROM ledger.request stored WHERE stored.id = ANY (request_ids) OFFSET 0) r
         WHERE r.state NOT IN ('in-review', 'ready')));
     PERFORM ledger.unpark_steps(request_ids);
     PERFORM ledger.complete_requests(request_ids);

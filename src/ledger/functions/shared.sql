@@ -20,7 +20,8 @@ BEGIN
 END
 $$;
 
--- Locks an open request for a durable change and returns null, or else returns closed or unknown.
+-- Locks an open request, and makes the commit wait for the quorum. Returns null on success, or else the result code for
+-- the caller to return: `closed`, or `unknown` if there is no such request.
 CREATE OR REPLACE FUNCTION ledger.lock_open_request(request_id uuid) RETURNS text
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN

@@ -1,15 +1,15 @@
 -- Stores new requests, from the gateway or the desk.
 
--- Submits a batch of requests atomically. Each gets a step for every target that can carry it
--- out. Returns for each array element its 1-based position, the request's ID and one of:
+-- Stores a batch of requests atomically, each with a step at those of `targets` that can carry it out. Returns for each
+-- submission its 1-based position (`number`), the request's ID, and the `result`:
 --   new       the request was stored
 --   same      a request with the same ID or idempotency key and the same content exists
 --   conflict  the ID or idempotency key exists with different content; nothing was stored
+--   unknown   the duplicate that prevented the insert is gone; nothing was stored
+-- Unless `actor` is null, each new request gets an audit entry (`file`) in that user's name.
 --
--- Unless `actor` is null, each new request gets an audit entry in that user's name.
---
--- Replanning the statements would almost double the cost of a small batch, so they use generic
--- plans. Each plan must remain efficient even if it was made while the tables were empty.
+-- Replanning the statements would almost double the cost of a small batch, so they use generic plans. Each plan must
+-- remain efficient even if it was made while the tables were empty.
 CREATE OR REPLACE FUNCTION gateway.submit_requests(submissions shared.submission[], targets shared.target[], actor text)
 RETURNS TABLE (number integer, result text, request uuid)
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
@@ -30,19 +30,19 @@ BEGIN
         RAISE EXCEPTION 'a request requires at least one target' USING ERRCODE = 'DR001';
     END IF;
     queues := ledger.ensure_queues(targets);
-    SELECT array_agg(g.id), count(g.message) > 0, bool_and(g.kind = 'deletion' AND g.options IS NULL)
+    SELECT array_agg(submission.id), count(submission.message) > 0, bool_and(submission.kind = 'deletion' AND submission.options IS NULL)
         AND NOT EXISTS (SELECT FROM unnest(targets) t WHERE 'erase' <> ALL (t.operations))
-    INTO ids, has_messages, is_plain_erasure FROM unnest(submissions) g;
+    INTO ids, has_messages, is_plain_erasure FROM unnest(submissions) submission;
 
     -- Insert in a fixed order to avoid deadlocks between concurrent duplicate submissions.
     WITH inserted AS (
         INSERT INTO ledger.request (id, kind, regimes, channel, state, received_at, acknowledge_by, answer_by, subject,
                                     idempotency, content, epoch, wrapped_key, ciphertext, names, hashes, review_if_no_match, folded_hashes)
-        SELECT g.id, g.kind, g.regimes, g.channel,
-               CASE WHEN g.needs_approval THEN 'awaiting-approval' WHEN ledger.is_manual_kind(g.kind) THEN 'in-review' ELSE 'open' END,
-               g.received_at, g.acknowledge_by, g.answer_by, g.subject_hash, g.idempotency_hash, g.content_hash, g.key_epoch,
-               g.wrapped_key, g.ciphertext, g.names, g.exact_hashes, g.review_if_no_match, nullif(g.folded_hashes, '{}')
-        FROM unnest(submissions) g ORDER BY g.idempotency_hash, g.id
+        SELECT submission.id, submission.kind, submission.regimes, submission.channel,
+               CASE WHEN submission.needs_approval THEN 'awaiting-approval' WHEN ledger.is_manual_kind(submission.kind) THEN 'in-review' ELSE 'open' END,
+               submission.received_at, submission.acknowledge_by, submission.answer_by, submission.subject_hash, submission.idempotency_hash, submission.content_hash, submission.key_epoch,
+               submission.wrapped_key, submission.ciphertext, submission.names, submission.exact_hashes, submission.review_if_no_match, nullif(submission.folded_hashes, '{}')
+        FROM unnest(submissions) submission ORDER BY submission.idempotency_hash, submission.id
         ON CONFLICT DO NOTHING
         RETURNING id)
     SELECT coalesce(array_agg(id), '{}') INTO new_ids FROM inserted;
@@ -57,24 +57,25 @@ BEGIN
                                ORDER BY c.idempotency LIMIT 1));
     IF closed_ids IS NOT NULL THEN
         DELETE FROM ledger.request WHERE id = ANY (closed_ids);
-        new_ids := ARRAY(SELECT f FROM unnest(new_ids) f WHERE f <> ALL (closed_ids));
+        new_ids := ARRAY(SELECT new_id FROM unnest(new_ids) new_id WHERE new_id <> ALL (closed_ids));
     END IF;
 
     INSERT INTO ledger.subject_index (request, search_hash)
-    SELECT DISTINCT g.id, unnest(g.search_hashes) FROM unnest(submissions) g
-    WHERE cardinality(new_ids) = cardinality(ids) OR g.id = ANY (new_ids);
+    SELECT DISTINCT submission.id, unnest(submission.search_hashes) FROM unnest(submissions) submission
+    -- The first condition skips the array search if all requests are new.
+    WHERE cardinality(new_ids) = cardinality(ids) OR submission.id = ANY (new_ids);
 
     IF has_messages THEN
         INSERT INTO ledger.message (request, ciphertext)
-        SELECT g.id, g.message FROM unnest(submissions) g
-        WHERE g.message IS NOT NULL AND g.id = ANY (new_ids)
+        SELECT submission.id, submission.message FROM unnest(submissions) submission
+        WHERE submission.message IS NOT NULL AND submission.id = ANY (new_ids)
         ON CONFLICT DO NOTHING;
     END IF;
 
     IF actor IS NOT NULL THEN
-        PERFORM ledger.append_audit_entry(f.id, actor, CASE WHEN submissions[array_position(ids, f.id)].self_approvable
+        PERFORM ledger.append_audit_entry(stored.id, actor, CASE WHEN submissions[array_position(ids, stored.id)].self_approvable
             THEN '{"act": "file", "details": {"selfApproval": true}}'::jsonb ELSE '{"act": "file"}' END)
-        FROM unnest(new_ids) f (id) ORDER BY array_position(ids, f.id);
+        FROM unnest(new_ids) stored (id) ORDER BY array_position(ids, stored.id);
     END IF;
 
     IF is_plain_erasure AND NOT ledger.has_legal_holds() THEN
@@ -83,64 +84,67 @@ BEGIN
         SELECT r.id, q.id, CASE r.state WHEN 'open' THEN 'ready' ELSE 'parked' END, r.deadline, r.received_at
         FROM ledger.request r CROSS JOIN unnest(queues) q (id) WHERE r.id = ANY (new_ids);
     ELSE
-        new_options := ARRAY(SELECT submissions[array_position(ids, f.id)].options FROM unnest(new_ids) f (id));
+        new_options := ARRAY(SELECT submissions[array_position(ids, stored.id)].options FROM unnest(new_ids) stored (id));
         PERFORM ledger.create_steps(new_ids, new_options, targets, queues);
         PERFORM ledger.apply_options(new_ids, new_options);
     END IF;
 
     IF cardinality(new_ids) = cardinality(ids) THEN
-        RETURN QUERY SELECT g.n::integer, 'new', g.id FROM unnest(ids) WITH ORDINALITY AS g (id, n);
+        RETURN QUERY SELECT submission.n::integer, 'new', submission.id FROM unnest(ids) WITH ORDINALITY AS submission (id, n);
         RETURN;
     END IF;
     -- Duplicates are rare, so plan this lookup for the current table sizes.
     SET LOCAL plan_cache_mode = force_custom_plan;
     RETURN QUERY
-    SELECT g.n::integer,
-           CASE WHEN g.id = ANY (new_ids) AND g.n = array_position(ids, g.id) THEN 'new'
-                WHEN f.content = g.content THEN 'same'
-                WHEN f.content IS NOT NULL THEN 'conflict'
+    SELECT submission.n::integer,
+           CASE WHEN submission.id = ANY (new_ids) AND submission.n = array_position(ids, submission.id) THEN 'new'
+                WHEN stored.content = submission.content THEN 'same'
+                WHEN stored.content IS NOT NULL THEN 'conflict'
                 ELSE 'unknown' END,
-           coalesce(f.id, g.id)
-    FROM (SELECT s.id, s.idempotency_hash, s.content_hash, s.ordinality FROM unnest(submissions) WITH ORDINALITY s) g (id, idempotency, content, n)
+           coalesce(stored.id, submission.id)
+    FROM (SELECT s.id, s.idempotency_hash, s.content_hash, s.ordinality FROM unnest(submissions) WITH ORDINALITY s) submission (id, idempotency, content, n)
     LEFT JOIN LATERAL (
-        SELECT x.id, x.content FROM (
-            SELECT 1 AS rank, r.id, r.content FROM ledger.request r WHERE r.idempotency = g.idempotency
-            UNION ALL SELECT 2, c.id, c.content FROM ledger.closed c WHERE c.idempotency = g.idempotency
-            UNION ALL SELECT 3, r.id, r.content FROM ledger.request r WHERE r.id = g.id
-            UNION ALL SELECT 4, c.id, c.content FROM ledger.closed c WHERE c.id = g.id) x
-        ORDER BY x.rank LIMIT 1) f ON true;
+        SELECT candidate.id, candidate.content FROM (
+            SELECT 1 AS rank, r.id, r.content FROM ledger.request r WHERE r.idempotency = submission.idempotency
+            UNION ALL SELECT 2, c.id, c.content FROM ledger.closed c WHERE c.idempotency = submission.idempotency
+            UNION ALL SELECT 3, r.id, r.content FROM ledger.request r WHERE r.id = submission.id
+            UNION ALL SELECT 4, c.id, c.content FROM ledger.closed c WHERE c.id = submission.id) candidate
+        ORDER BY candidate.rank LIMIT 1) stored ON true;
 END
 $$;
 
--- Like gateway.submit_requests. STRICT rules out a submission without an audit entry.
+-- Stores requests that the user `actor` entered at the desk. Returns for each its 1-based position, its ID, and whether
+-- it is `new`, the `same` as a stored one, or in `conflict` with one that has its ID or idempotency key. STRICT makes a
+-- call with a null `actor` do nothing, so the desk cannot submit without an audit entry.
 CREATE OR REPLACE FUNCTION desk.submit_requests(submissions shared.submission[], targets shared.target[], actor text)
 RETURNS TABLE (number integer, result text, request uuid)
 LANGUAGE sql STRICT SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT * FROM gateway.submit_requests(submissions, targets, actor)
 $$;
 
--- Creates the steps of new requests at the submitter's targets, whose erasure queues are `queues`.
--- The published targets may be outdated while a worker pool is scaled to zero.
+-- Creates the steps of new requests. `options` is parallel to `request_ids`, and `queues` has the erasure queue of each
+-- of `targets`. These come from the submitter, because ledger.target may be outdated while no worker runs.
 CREATE OR REPLACE FUNCTION ledger.create_steps(request_ids uuid[], options jsonb[], targets shared.target[], queues integer[]) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE target_names text[] := ARRAY(SELECT t.name FROM unnest(targets) t);
 BEGIN
+    -- An opt-out's steps depend on its purposes, so store those first. It needs no review if a target handles one.
     UPDATE ledger.request r
-    SET purposes = p.purposes, source = g.option ->> 'source',
-        state = CASE WHEN r.state = 'in-review' AND p.purposes && ANY (SELECT t.purposes FROM unnest(targets) t)
+    SET purposes = requested.purposes, source = submission.option ->> 'source',
+        state = CASE WHEN r.state = 'in-review' AND requested.purposes && ANY (SELECT t.purposes FROM unnest(targets) t)
                      THEN 'open' ELSE r.state END
-    FROM unnest(request_ids, options) AS g (id, option) CROSS JOIN LATERAL ledger.purposes_of(
-        'opt-out', nullif(ARRAY(SELECT jsonb_array_elements_text(g.option -> 'purposes')), '{}')) p (purposes)
+    FROM unnest(request_ids, options) AS submission (id, option) CROSS JOIN LATERAL ledger.purposes_of(
+        'opt-out', nullif(ARRAY(SELECT jsonb_array_elements_text(submission.option -> 'purposes')), '{}')) requested (purposes)
     -- The function hides the condition on the kind from the planner, which could choose its index.
-    WHERE r.id = ANY (ARRAY[g.id]) AND ledger.operation_of(r.kind) = 'opt-out';
+    WHERE r.id = ANY (ARRAY[submission.id]) AND ledger.operation_of(r.kind) = 'opt-out';
 
-    -- If the configuration was reloaded after validation, the resolving target may be gone. Any
-    -- queue serves until ledger.publish_operations moves the step.
+    -- `resolveAt` names the target that looks up the accounts. It may be gone if the configuration was reloaded after
+    -- validation. Then any queue serves until ledger.publish_operations moves the step.
     INSERT INTO ledger.step (request, queue, state, deadline, received_at)
-    SELECT r.id, ledger.operation_queue(queues[coalesce(array_position(target_names, g.option ->> 'resolveAt'), 1)], 'resolve'), 'ready',
+    SELECT r.id, ledger.operation_queue(queues[coalesce(array_position(target_names, submission.option ->> 'resolveAt'), 1)], 'resolve'), 'ready',
            r.deadline, r.received_at
-    FROM unnest(request_ids, options) AS g (id, option) JOIN ledger.request r ON r.id = ANY (ARRAY[g.id])
-    WHERE g.option ? 'resolveAt';
+    FROM unnest(request_ids, options) AS submission (id, option) JOIN ledger.request r ON r.id = ANY (ARRAY[submission.id])
+    WHERE submission.option ? 'resolveAt';
 
     INSERT INTO ledger.step (request, queue, state, deadline, received_at)
     SELECT r.id, ledger.operation_queue(t.queue, ledger.operation_of(r.kind)),
@@ -150,18 +154,18 @@ BEGIN
 END
 $$;
 
--- Passes the options of new requests to the features that use them. An element of `options` is null
--- if the request has none.
+-- Completes the submission of new requests: links appeals to their originals, indexes further spellings, adds opt-outs
+-- to the suppression list, and queues acknowledgments. `options` has an object or null for each of `request_ids`.
 CREATE OR REPLACE FUNCTION ledger.apply_options(request_ids uuid[], options jsonb[]) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    PERFORM ledger.record_appeal(g.id, (g.option ->> 'appealOf')::uuid)
-    FROM unnest(request_ids, options) AS g (id, option) WHERE g.option ? 'appealOf';
-    -- The canonical forms of identifiers, by which lookups match the spellings that the rules match.
+    PERFORM ledger.record_appeal(submission.id, (submission.option ->> 'appealOf')::uuid)
+    FROM unnest(request_ids, options) AS submission (id, option) WHERE submission.option ? 'appealOf';
+    -- `spellings` has the search hashes of the identifiers' canonical forms, so that searches match as the rules do.
     INSERT INTO ledger.subject_index (request, search_hash)
-    SELECT DISTINCT g.id, decode(hash, 'hex')
-    FROM unnest(request_ids, options) AS g (id, option), jsonb_array_elements_text(g.option -> 'spellings') AS hash
-    WHERE decode(hash, 'hex') <> ALL (ARRAY(SELECT m.search_hash FROM ledger.subject_index m WHERE m.request = g.id));
+    SELECT DISTINCT submission.id, decode(hash, 'hex')
+    FROM unnest(request_ids, options) AS submission (id, option), jsonb_array_elements_text(submission.option -> 'spellings') AS hash
+    WHERE decode(hash, 'hex') <> ALL (ARRAY(SELECT indexed.search_hash FROM ledger.subject_index indexed WHERE indexed.request = submission.id));
     PERFORM ledger.suppress(request_ids);
     PERFORM ledger.queue_acknowledgments(request_ids, options);
 END

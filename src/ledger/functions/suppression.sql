@@ -1,31 +1,32 @@
--- Maintains and reads the suppression list.
+-- Maintains and reads the suppression list. An entry's status is its suppressed purposes, and whether it is erased.
 --
--- A lookup key is the 32-byte hash of one identifier, or the concatenated hashes of a composite
--- identifier, such as a tenant and an ID. A composite key matches the requests that have an entry
--- for each part, and has the status of any of these entries. An entry without a status is therefore
--- kept as long as another entry of its request has one.
+-- A lookup key is the 32-byte hash of one identifier, whose first 16 bytes are its search hash, or the concatenated
+-- hashes of a composite identifier, such as a tenant and an ID. A composite key matches the requests that have an entry
+-- for each part, and has the status of any of these entries. An entry without a status is therefore kept as long as
+-- another entry of its request has one.
 --
--- An auxiliary identifier is one by which no rule selects a data subject, so it may be a tenant ID.
--- For such a key, `overridden_by` lists the caller's other identifier names, separated by commas.
--- Those decide about every request that has one of them.
+-- An auxiliary identifier is one by which no rule selects a data subject, so it may be a tenant ID. `overridden_by` has
+-- an element for each key: null or, for an auxiliary key, the comma-separated names of the caller's other identifiers.
+-- The key then matches no request that has an identifier with one of those names.
 
--- Lists the known identifiers of those requests that are opt-outs. Called again when a request is
--- approved or gains identifiers. An appeal, and the purpose `processing`, take effect only on
--- approval. `processing` can lock an account, so it also waits for the lookup, and is never listed
--- for an address that another account has.
+-- Adds or updates a suppression entry for each identifier of those requests that are opt-outs. Called on submission,
+-- and when a request is approved or gains identifiers. An appeal, or a request with the purpose `processing`, is added
+-- only on approval. `processing` can lock an account, so it also waits for the account lookup, and is never set for an
+-- address that another account has. An entry is `shared` if the lookup found several accounts.
 CREATE OR REPLACE FUNCTION ledger.suppress(request_ids uuid[]) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET jit = off
 SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off SET enable_mergejoin = off AS $$
 BEGIN
     INSERT INTO ledger.suppression AS s (hash, request, since, names, shared, purposes)
-    SELECT m.search_hash, r.id, r.received_at, ARRAY(SELECT DISTINCT replace(n, ' (shared)', '') FROM unnest(r.names) n ORDER BY 1),
-           (SELECT count(*) > 0 FROM ledger.step p WHERE p.request = r.id AND p.evidence @@ '$.accounts > 1'),
-           CASE WHEN 'processing' = ANY (r.purposes) AND (m.shared OR ledger.has_pending_step(r.id, 'resolve'))
+    -- The lookup appends " (shared)" to the name of such an address. Entries have the plain name.
+    SELECT identifier.search_hash, r.id, r.received_at, ARRAY(SELECT DISTINCT replace(name, ' (shared)', '') FROM unnest(r.names) name ORDER BY 1),
+           (SELECT count(*) > 0 FROM ledger.step lookup WHERE lookup.request = r.id AND lookup.evidence @@ '$.accounts > 1'),
+           CASE WHEN 'processing' = ANY (r.purposes) AND (identifier.shared OR ledger.has_pending_step(r.id, 'resolve'))
                 THEN array_remove(r.purposes, 'processing') ELSE r.purposes END
     -- OFFSET 0 keeps the planner from choosing an index on the kind or the state.
-    FROM (SELECT q.id, q.state, q.received_at, q.names, ledger.purposes_of(q.kind, q.purposes) AS purposes
-          FROM ledger.request q WHERE q.id = ANY (request_ids) OFFSET 0) r
-    CROSS JOIN LATERAL (SELECT n.search_hash, bool_or(n.shared) AS shared FROM ledger.subject_index n WHERE n.request = r.id GROUP BY 1) m
+    FROM (SELECT stored.id, stored.state, stored.received_at, stored.names, ledger.purposes_of(stored.kind, stored.purposes) AS purposes
+          FROM ledger.request stored WHERE stored.id = ANY (request_ids) OFFSET 0) r
+    CROSS JOIN LATERAL (SELECT indexed.search_hash, bool_or(indexed.shared) AS shared FROM ledger.subject_index indexed WHERE indexed.request = r.id GROUP BY 1) identifier
     WHERE r.purposes IS NOT NULL AND (r.state <> 'awaiting-approval'
         OR 'processing' <> ALL (r.purposes) AND (SELECT count(*) = 0 FROM ledger.appeal a WHERE a.request = r.id))
     ON CONFLICT (hash, request) DO UPDATE SET shared = s.shared OR excluded.shared, purposes = excluded.purposes, names = excluded.names
@@ -33,73 +34,81 @@ BEGIN
 END
 $$;
 
--- Suppresses all purposes for those closing deletion requests that retain data, because that data
--- may be used only for the reason that it was retained for.
+-- Suppresses all purposes for those closing deletion requests that retain data, by an exception or a rule, because that
+-- data may be used only for the reason that it was retained for. An identifier that another account shares gets an
+-- entry without purposes, which serves only to match composite keys.
 CREATE OR REPLACE FUNCTION ledger.suppress_retained(request_ids uuid[]) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET enable_bitmapscan = off AS $$
 DECLARE
-    retaining uuid[] := ARRAY(SELECT s.request FROM ledger.step s
+    retaining_ids uuid[] := ARRAY(SELECT s.request FROM ledger.step s
                               WHERE s.request = ANY (request_ids) AND ledger.is_erasure_queue(s.queue) IS TRUE AND (s.outcome = 'excepted' OR s.evidence ? 'retained'));
 BEGIN
-    IF retaining <> '{}' THEN
+    IF retaining_ids <> '{}' THEN
         INSERT INTO ledger.suppression (hash, request, since, names, purposes)
-        SELECT m.search_hash, m.request, now(), (SELECT r.names FROM ledger.request r WHERE r.id = m.request),
-               CASE WHEN m.shared THEN '{}' ELSE '{sale,advertising,profiling,sensitive,marketing,processing}'::text[] END
-        FROM ledger.subject_index m WHERE m.request = ANY (retaining)
+        SELECT indexed.search_hash, indexed.request, now(), (SELECT r.names FROM ledger.request r WHERE r.id = indexed.request),
+               CASE WHEN indexed.shared THEN '{}' ELSE '{sale,advertising,profiling,sensitive,marketing,processing}'::text[] END
+        FROM ledger.subject_index indexed WHERE indexed.request = ANY (retaining_ids)
         ON CONFLICT DO NOTHING;
     END IF;
 END
 $$;
 
--- Keeps the search hashes of erased data subjects whose closed requests are about to be purged.
--- ledger.erased has only the exact spellings.
+-- Copies the search hashes of completed deletion requests to the suppression list before the requests are purged, so
+-- that lookups still report the erasure in any spelling; ledger.erased has only the exact ones. An identifier that
+-- another account shares is not marked as erased.
 CREATE OR REPLACE FUNCTION ledger.preserve_erasures(request_ids uuid[]) RETURNS void
 LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     INSERT INTO ledger.suppression (hash, request, since, erased, purposes)
-    SELECT m.search_hash, c.id, c.closed_at, NOT bool_or(m.shared), '{}'::text[]
-    FROM ledger.closed c JOIN ledger.subject_index m ON m.request = c.id
+    SELECT indexed.search_hash, c.id, c.closed_at, NOT bool_or(indexed.shared), '{}'::text[]
+    FROM ledger.closed c JOIN ledger.subject_index indexed ON indexed.request = c.id
     WHERE c.id = ANY (request_ids) AND c.kind = 'deletion' AND c.state IN ('closed', 'nobody-found')
     GROUP BY 1, 2, 3
     ON CONFLICT (hash, request) DO UPDATE SET erased = excluded.erased
 $$;
 
--- Returns whether the identifiers of a consent show that a request is the same data subject's: one of
--- them selects the subject or the request had no other, and none has another value than it had.
+-- Returns whether a consent comes from the data subject of a request in the suppression list, or null if `given` is
+-- empty. `given` has an object for each identifier of the consent: its current and former `names`, the search `hashes`
+-- of its values, and whether it is `auxiliary`.
 CREATE OR REPLACE FUNCTION ledger.is_same_subject(request_id uuid, given jsonb) RETURNS boolean
 LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off AS $$
 DECLARE
     listed_hashes bytea[] := ARRAY(SELECT s.hash FROM ledger.suppression s WHERE s.request = request_id);
+    -- Each entry repeats the names of its request's identifiers, so max() only picks one copy.
     listed_names text[] := (SELECT max(s.names) FROM ledger.suppression s WHERE s.request = request_id);
 BEGIN
-    RETURN (SELECT NOT bool_or(coalesce(g.names && listed_names, false) AND NOT g.hashes && listed_hashes)
-                   AND (bool_or(NOT g.auxiliary AND g.hashes && listed_hashes)
+    -- No identifier may have another value than in the request.
+    RETURN (SELECT NOT bool_or(coalesce(identifier.names && listed_names, false) AND NOT identifier.hashes && listed_hashes)
+                   -- Also, a non-auxiliary one must match, or the consent must name all of the request's identifiers.
+                   AND (bool_or(NOT identifier.auxiliary AND identifier.hashes && listed_hashes)
                         OR coalesce(jsonb_path_query_array(given, '$[*].names[*]') ?& listed_names, false))
-            FROM jsonb_to_recordset(given) AS g (names text[], hashes bytea[], auxiliary boolean));
+            FROM jsonb_to_recordset(given) AS identifier (names text[], hashes bytea[], auxiliary boolean));
 END
 $$;
 
--- Removes purposes (all, if null) from the entries of a closed request. If the request matched
--- several accounts, or `is_same_subject` is false, only the entries with `search_hashes` change (all,
--- if null). Returns whether any entry changed.
+-- Removes the purposes `lifted` (all, if null) from a closed request's entries, and returns whether any changed. If the
+-- entries may be another person's, because they are `shared` or `is_same_subject` is false, only those with
+-- `search_hashes` change (all, if null). Deletes the request's entries once none has a status.
 CREATE OR REPLACE FUNCTION ledger.lift_suppression(request_id uuid, lifted text[], search_hashes bytea[], is_same_subject boolean DEFAULT true)
 RETURNS boolean
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET enable_seqscan = off AS $$
 DECLARE changed boolean;
 BEGIN
-    UPDATE ledger.suppression s SET purposes = ARRAY(SELECT p FROM unnest(s.purposes) p WHERE p <> ALL (coalesce(lifted, s.purposes)))
+    UPDATE ledger.suppression s SET purposes = ARRAY(SELECT purpose FROM unnest(s.purposes) purpose WHERE purpose <> ALL (coalesce(lifted, s.purposes)))
     WHERE s.request = request_id AND s.purposes && coalesce(lifted, s.purposes)
         AND (is_same_subject AND NOT s.shared OR search_hashes IS NULL OR s.hash = ANY (search_hashes));
     changed := FOUND;
     DELETE FROM ledger.suppression s WHERE s.request = request_id
-        AND NOT EXISTS (SELECT FROM ledger.suppression o WHERE o.request = request_id AND (o.purposes <> '{}' OR o.erased));
-    -- Repeats of a signal share an idempotency key. The next one must opt the data subject out again.
+        AND NOT EXISTS (SELECT FROM ledger.suppression sibling WHERE sibling.request = request_id AND (sibling.purposes <> '{}' OR sibling.erased));
+    -- Repeats of an opt-out signal (a request with a `source`) share an idempotency key. The next must count as new.
     UPDATE ledger.closed c SET idempotency = NULL WHERE changed AND c.id = request_id AND c.source IS NOT NULL;
     RETURN changed;
 END
 $$;
 
--- Returns the entries of the requests that match a composite key. Matching when reading, instead of
--- storing a combined hash, also finds the requests from before the rules combined the identifiers.
+-- Returns the status of the requests that have every part of a composite key, in one or more rows each: the `purposes`
+-- suppressed `since` a time, and the time of erasure or null. Searches ledger.suppression, and for erasures also
+-- ledger.subject_index and ledger.erased. Matching when reading, instead of storing a combined hash, also finds the
+-- requests from before the rules combined the identifiers.
 CREATE OR REPLACE FUNCTION ledger.match_composite_key(lookup_key bytea)
 RETURNS TABLE (request uuid, since timestamptz, purposes text[], erased_at timestamptz)
 LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp
@@ -109,55 +118,56 @@ DECLARE
     rarest bytea;
     part bytea;
     max_rows bigint := 4;
-    listed uuid[];
-    mentioned uuid[];
+    suppressed_ids uuid[];
+    indexed_ids uuid[];
     erased_ids uuid[];
 BEGIN
-    -- A tenant can have millions of entries, so start from a part that has few.
+    -- A tenant can have millions of entries, so start from a part with at most `max_rows`, raising that until one fits.
     WHILE rarest IS NULL LOOP
         SELECT p INTO rarest FROM unnest(parts) p
         WHERE NOT EXISTS (SELECT FROM ledger.suppression s WHERE s.hash = substring(p FOR 16)
-                          UNION ALL SELECT FROM ledger.subject_index m WHERE m.search_hash = substring(p FOR 16)
+                          UNION ALL SELECT FROM ledger.subject_index indexed WHERE indexed.search_hash = substring(p FOR 16)
                           UNION ALL SELECT FROM ledger.erased e WHERE e.hash = p OFFSET max_rows);
         max_rows := max_rows * 4;
     END LOOP;
     SELECT ARRAY(SELECT s.request FROM ledger.suppression s WHERE s.hash = substring(rarest FOR 16)),
-           ARRAY(SELECT m.request FROM ledger.subject_index m WHERE m.search_hash = substring(rarest FOR 16)),
-           ARRAY(SELECT e.request FROM ledger.erased e WHERE e.hash = rarest) INTO listed, mentioned, erased_ids;
-    -- OFFSET 0 keeps the planner from reading all entries of the other parts.
+           ARRAY(SELECT indexed.request FROM ledger.subject_index indexed WHERE indexed.search_hash = substring(rarest FOR 16)),
+           ARRAY(SELECT e.request FROM ledger.erased e WHERE e.hash = rarest) INTO suppressed_ids, indexed_ids, erased_ids;
+    -- Keep the requests that also have each other part. OFFSET 0 prevents reading all of a part's entries.
     FOREACH part IN ARRAY array_remove(parts, rarest) LOOP
-        SELECT ARRAY(SELECT r FROM unnest(listed) r WHERE EXISTS (
-                   SELECT FROM ledger.suppression s WHERE s.hash = substring(part FOR 16) AND s.request = r OFFSET 0)),
-               ARRAY(SELECT m.request FROM (SELECT n.request, n.search_hash FROM ledger.subject_index n WHERE n.request = ANY (mentioned) OFFSET 0) m
-                     WHERE m.search_hash = substring(part FOR 16)),
-               ARRAY(SELECT r FROM unnest(erased_ids) r WHERE EXISTS (
+        SELECT ARRAY(SELECT request_id FROM unnest(suppressed_ids) request_id WHERE EXISTS (
+                   SELECT FROM ledger.suppression s WHERE s.hash = substring(part FOR 16) AND s.request = request_id OFFSET 0)),
+               ARRAY(SELECT indexed.request FROM (SELECT stored.request, stored.search_hash FROM ledger.subject_index stored WHERE stored.request = ANY (indexed_ids) OFFSET 0) indexed
+                     WHERE indexed.search_hash = substring(part FOR 16)),
+               ARRAY(SELECT request_id FROM unnest(erased_ids) request_id WHERE EXISTS (
                    SELECT FROM ledger.erased e
-                   WHERE e.hash = part AND e.name = (SELECT n.name FROM ledger.erased n WHERE n.hash = part LIMIT 1) AND e.request = r OFFSET 0))
-        INTO listed, mentioned, erased_ids;
+                   -- The name only completes the primary key.
+                   WHERE e.hash = part AND e.name = (SELECT stored.name FROM ledger.erased stored WHERE stored.hash = part LIMIT 1) AND e.request = request_id OFFSET 0))
+        INTO suppressed_ids, indexed_ids, erased_ids;
     END LOOP;
-    IF listed || mentioned || erased_ids = '{}' THEN
+    IF suppressed_ids || indexed_ids || erased_ids = '{}' THEN
         RETURN;
     END IF;
     parts := ARRAY(SELECT substring(p FOR 16) FROM unnest(parts) p);
     RETURN QUERY
         SELECT s.request, s.since, s.purposes, CASE WHEN s.erased THEN s.since END
-        FROM (SELECT * FROM ledger.suppression n WHERE n.request = ANY (listed) OFFSET 0) s WHERE s.hash = ANY (parts)
+        FROM (SELECT * FROM ledger.suppression stored WHERE stored.request = ANY (suppressed_ids) OFFSET 0) s WHERE s.hash = ANY (parts)
         UNION ALL
-        SELECT m.request, NULL, '{}', (SELECT CASE WHEN c.kind = 'deletion' AND c.state IN ('closed', 'nobody-found') THEN c.closed_at END
-                                       FROM ledger.closed c WHERE c.id = ANY (ARRAY[m.request]))
-        FROM (SELECT * FROM ledger.subject_index n WHERE n.request = ANY (mentioned) OFFSET 0) m WHERE m.search_hash = ANY (parts) AND NOT m.shared
+        SELECT indexed.request, NULL, '{}', (SELECT CASE WHEN c.kind = 'deletion' AND c.state IN ('closed', 'nobody-found') THEN c.closed_at END
+                                       FROM ledger.closed c WHERE c.id = ANY (ARRAY[indexed.request]))
+        FROM (SELECT * FROM ledger.subject_index stored WHERE stored.request = ANY (indexed_ids) OFFSET 0) indexed WHERE indexed.search_hash = ANY (parts) AND NOT indexed.shared
         UNION ALL
         SELECT e.request, NULL, '{}', e.erased_at FROM ledger.erased e WHERE e.hash = rarest AND e.request = ANY (erased_ids);
 END
 $$;
 
--- Records a data subject's consent. Each request that it overrides gets an audit entry. Returns:
+-- Records a data subject's consent to the purposes `lifted`, and removes them from the entries of the requests that
+-- match `lookup_keys`. Each changed request gets an audit entry. Returns:
 --   lifted   none of the purposes is suppressed for these keys any more
 --   newer    nothing changed, because an opt-out was received after the consent
 --   pending  nothing changed, because an opt-out is open, and its steps could undo the consent
---
--- `given` has an object for each of the caller's identifiers, with its `names`, the search `hashes` of
--- its values, and whether it is `auxiliary`.
+-- `given` describes the consent's identifiers as [{names, hashes, auxiliary}]. If they do not show that a request is
+-- the same data subject's, only its entries for these keys change.
 CREATE OR REPLACE FUNCTION staff.record_consent(
     lookup_keys bytea[], overridden_by text[], given jsonb, lifted text[], consented_at timestamptz, actor text) RETURNS text
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
@@ -165,26 +175,26 @@ DECLARE
     search_hashes bytea[] := ARRAY(SELECT substring(k FROM i FOR 16) FROM unnest(lookup_keys) k, generate_series(1, length(k), 32) i);
     request_ids uuid[];
     request_id uuid;
-    latest timestamptz;
+    latest_opt_out timestamptz;
     refusal text;
 BEGIN
     PERFORM ledger.require_quorum_commit();
-    SELECT coalesce(array_agg(DISTINCT s.request ORDER BY s.request), '{}'), max(s.since) INTO request_ids, latest
-    FROM (SELECT n.request, n.since, n.purposes FROM unnest(lookup_keys, overridden_by) AS k (hash, overriding)
-          JOIN ledger.suppression n ON n.hash = ANY (ARRAY[substring(k.hash FOR 16)])
-          WHERE length(k.hash) <= 32 AND (n.names && string_to_array(k.overriding, ',')) IS NOT TRUE
+    SELECT coalesce(array_agg(DISTINCT matched.request ORDER BY matched.request), '{}'), max(matched.since) INTO request_ids, latest_opt_out
+    FROM (SELECT entry.request, entry.since, entry.purposes FROM unnest(lookup_keys, overridden_by) AS k (hash, overriding)
+          JOIN ledger.suppression entry ON entry.hash = ANY (ARRAY[substring(k.hash FOR 16)])
+          WHERE length(k.hash) <= 32 AND (entry.names && string_to_array(k.overriding, ',')) IS NOT TRUE
           UNION ALL
-          SELECT c.request, c.since, c.purposes FROM unnest(lookup_keys) k, ledger.match_composite_key(k) c WHERE length(k) > 32) s
+          SELECT c.request, c.since, c.purposes FROM unnest(lookup_keys) k, ledger.match_composite_key(k) c WHERE length(k) > 32) matched
     -- An open request lists `processing` only after its lookup.
-    WHERE s.purposes && lifted OR (SELECT r.purposes FROM ledger.request r WHERE r.id = s.request) && lifted;
-    IF latest > consented_at THEN
+    WHERE matched.purposes && lifted OR (SELECT r.purposes FROM ledger.request r WHERE r.id = matched.request) && lifted;
+    IF latest_opt_out > consented_at THEN
         refusal := 'newer';
     ELSIF EXISTS (SELECT FROM ledger.request r WHERE r.id = ANY (request_ids)) THEN
         refusal := 'pending';
     END IF;
-    -- A refusal reveals that the data subject has opted out. The entry changes no request.
+    -- A refusal reveals that the data subject has opted out, so audit it, but not as a change of any request.
     IF refusal IS NOT NULL THEN
-        PERFORM ledger.append_audit_entry(NULL, actor, jsonb_build_object('act', 'opt-in-refused', 'details',
+        PERFORM ledger.append_audit_entry(request_id => NULL, actor => actor, action => jsonb_build_object('act', 'opt-in-refused', 'details',
             jsonb_build_object('purposes', lifted, 'consentedAt', consented_at, 'found', request_ids)));
         RETURN refusal;
     END IF;
@@ -200,8 +210,9 @@ BEGIN
 END
 $$;
 
--- Records which hash key is in use, and returns true. A new key matches none of the earlier entries and
--- holds, so each submission calls this first.
+-- Records the fingerprint of the key with which identifiers are hashed. Each submission calls this first. A new key
+-- matches no earlier entry or hold, so after a change the list is complete only from now on. Always returns true, so
+-- that the call fits in a WHERE clause.
 CREATE OR REPLACE FUNCTION staff.use_hash_key(fingerprint bytea) RETURNS boolean
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
@@ -212,7 +223,8 @@ BEGIN
 END
 $$;
 
--- Gateways repeat this call, so it need not wait for the quorum.
+-- Records the fingerprint of the key with which a gateway hashes identifiers. If it replaces another, the list is
+-- complete only from now on. Gateways repeat this call, so it need not wait for the quorum.
 CREATE OR REPLACE FUNCTION gateway.register_hash_key(fingerprint bytea) RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
@@ -221,8 +233,8 @@ BEGIN
 END
 $$;
 
--- Records the current and former names of the workflow's identifiers. A name is forgotten only while
--- nothing has been hashed.
+-- Records the current and former names of the workflow's identifiers. A hash depends on the name, so a lookup that
+-- lacks a recorded name is incomplete. Other names are therefore deleted only while no hash is stored.
 CREATE OR REPLACE FUNCTION gateway.register_identifiers(known_names text[]) RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
@@ -232,37 +244,38 @@ BEGIN
 END
 $$;
 
--- Returns the entries for the lookup keys in `hashes`, each as [0-based position, purposes, time of
--- erasure], or null if the hashes are not under the registered key. The result is incomplete if
--- `known_names` lacks a name that the workflow has used. Also runs on standbys.
---
--- The function is volatile so that it takes its snapshot after the caller has read the replay
--- position. Its generic plan must remain efficient even if it was made while the tables were empty.
+-- Looks up the keys in `hashes`, also on standbys. Returns null unless `fingerprint` is the registered hash key's, or:
+--   entries         [0-based position of the key, suppressed purposes, time of erasure or null] for each match. An
+--                   auxiliary key never reports an erasure, because it does not identify a data subject.
+--   complete_since  since when the list is complete; now, if `known_names` lacks a name that identifiers have had
+-- The function is volatile so that it takes its snapshot after the caller has read the replay position. Its generic
+-- plan must remain efficient even if it was made while the tables were empty.
 CREATE OR REPLACE FUNCTION gateway.look_up_keys(hashes bytea[], overridden_by text[], fingerprint bytea, known_names text[]) RETURNS jsonb
 LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp
 SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off SET plan_cache_mode = force_generic_plan AS $$
 BEGIN
     RETURN (
         SELECT jsonb_build_object('complete_since', CASE WHEN EXISTS (SELECT FROM ledger.identifier_name n WHERE n.name <> ALL (known_names))
-                                                         THEN now() ELSE t.complete_since END, 'entries', ARRAY(
-            SELECT jsonb_build_array(h.number - 1, x.purposes, x.erased_at)
-            FROM unnest(hashes, overridden_by) WITH ORDINALITY AS h (hash, overriding, number) CROSS JOIN LATERAL (
-                SELECT s.purposes, CASE WHEN s.erased AND h.overriding IS NULL THEN s.since END AS erased_at
+                                                         THEN now() ELSE list_state.complete_since END, 'entries', ARRAY(
+            SELECT jsonb_build_array(lookup.number - 1, status.purposes, status.erased_at)
+            FROM unnest(hashes, overridden_by) WITH ORDINALITY AS lookup (hash, overriding, number) CROSS JOIN LATERAL (
+                SELECT s.purposes, CASE WHEN s.erased AND lookup.overriding IS NULL THEN s.since END AS erased_at
                 FROM ledger.suppression s
-                WHERE s.hash = substring(h.hash FOR 16) AND (s.names && string_to_array(h.overriding, ',')) IS NOT TRUE
+                WHERE s.hash = substring(lookup.hash FOR 16) AND (s.names && string_to_array(lookup.overriding, ',')) IS NOT TRUE
                 UNION ALL
+                -- Erasures whose closed requests have not been purged yet.
                 SELECT '{}', (SELECT CASE WHEN c.kind = 'deletion' AND c.state IN ('closed', 'nobody-found') THEN c.closed_at END
-                              FROM ledger.closed c WHERE c.id = ANY (ARRAY[m.request]))
-                FROM ledger.subject_index m WHERE m.search_hash = substring(h.hash FOR 16) AND NOT m.shared AND h.overriding IS NULL
+                              FROM ledger.closed c WHERE c.id = ANY (ARRAY[indexed.request]))
+                FROM ledger.subject_index indexed WHERE indexed.search_hash = substring(lookup.hash FOR 16) AND NOT indexed.shared AND lookup.overriding IS NULL
                 UNION ALL
                 -- Erasures whose records an earlier release has purged.
-                SELECT '{}', e.erased_at FROM ledger.erased e WHERE e.hash = h.hash AND h.overriding IS NULL
-                OFFSET 0) x
-            WHERE length(h.hash) = 32 AND (x.purposes <> '{}' OR x.erased_at IS NOT NULL)
+                SELECT '{}', e.erased_at FROM ledger.erased e WHERE e.hash = lookup.hash AND lookup.overriding IS NULL
+                OFFSET 0) status
+            WHERE length(lookup.hash) = 32 AND (status.purposes <> '{}' OR status.erased_at IS NOT NULL)
             UNION ALL
-            SELECT jsonb_build_array(h.number - 1, x.purposes, x.erased_at)
-            FROM unnest(hashes) WITH ORDINALITY AS h (hash, number), ledger.match_composite_key(h.hash) x
-            WHERE length(h.hash) > 32 AND (x.purposes <> '{}' OR x.erased_at IS NOT NULL)))
-        FROM ledger.suppression_state t WHERE t.singleton AND t.key_fingerprint = fingerprint);
+            SELECT jsonb_build_array(lookup.number - 1, status.purposes, status.erased_at)
+            FROM unnest(hashes) WITH ORDINALITY AS lookup (hash, number), ledger.match_composite_key(lookup.hash) status
+            WHERE length(lookup.hash) > 32 AND (status.purposes <> '{}' OR status.erased_at IS NOT NULL)))
+        FROM ledger.suppression_state list_state WHERE list_state.singleton AND list_state.key_fingerprint = fingerprint);
 END
 $$;

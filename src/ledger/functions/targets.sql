@@ -1,20 +1,20 @@
--- Publishes the workflow's targets, and handles those that were removed, or whose name now stands for
--- other rules or another system. `capabilities` maps target names to objects with the arrays
--- `operations` and `purposes`.
+-- Publishes the workflow's targets, and handles those that were removed, or whose name now stands for other rules or
+-- another system. `capabilities` maps target names to objects with the arrays `operations` and `purposes`.
 
--- Combines the names of targets with their comma-separated regions and their capabilities.
+-- Builds targets from parallel arrays of names and comma-separated regions. A target that `capabilities` does not list
+-- gets the operations `erase` and `export`, and no purposes.
 CREATE OR REPLACE FUNCTION ledger.parse_targets(names text[], target_regions text[], capabilities jsonb DEFAULT NULL) RETURNS shared.target[]
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT ARRAY(SELECT jsonb_populate_record(ROW(t.name, string_to_array(t.regions, ','), '{erase,export}', '{}')::shared.target, capabilities -> t.name)
                  FROM unnest(names, target_regions) AS t (name, regions))
 $$;
 
--- Publishes the workflow's targets with their regions and rules digests.
+-- Replaces ledger.target with the targets of a `revision` of the workflow, given as parallel arrays of names,
+-- comma-separated regions and rules digests. Ignored while a multi-cluster store's operators publish the targets.
 --
--- A revision older than the stored one is ignored, unless the stored one has not been published for
--- five minutes. That happens when the API server is restored from a backup and revisions continue
--- from there. Regions can change within one revision, because they follow the store that a target
--- refers to. In a multi-cluster store, observer.adopt takes precedence.
+-- A revision older than the stored one is ignored too, unless the stored one has not been published for five minutes,
+-- as after the API server is restored from a backup. The same revision is applied again, because a target's regions
+-- follow the store that it refers to.
 CREATE OR REPLACE FUNCTION worker.publish_targets(revision bigint, names text[], target_regions text[], digests text[]) RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 #variable_conflict use_column
@@ -29,40 +29,40 @@ BEGIN
     END IF;
     PERFORM ledger.revoke_target_decisions(t.name) FROM ledger.target t WHERE (t.name, t.rules) NOT IN (SELECT * FROM unnest(names, digests));
     DELETE FROM ledger.target WHERE name <> ALL (names);
-    -- No step is updated here, because there may be many. Each request is checked when it is about
-    -- to close.
-    INSERT INTO ledger.target AS o (name, regions, queue, rules, rules_changed_at)
+    -- No step is updated here, because there may be many. Each request is checked when it is about to close.
+    INSERT INTO ledger.target AS stored (name, regions, queue, rules, rules_changed_at)
     SELECT t.name, string_to_array(t.regions, ','), t.queue, t.rules, now()
     FROM unnest(names, target_regions, ledger.ensure_queues(ledger.parse_targets(names, target_regions)), digests)
         AS t (name, regions, queue, rules)
     ON CONFLICT (name) DO UPDATE
     SET regions = excluded.regions, queue = excluded.queue, rules = excluded.rules,
-        rules_changed_at = CASE WHEN o.rules = excluded.rules THEN o.rules_changed_at ELSE now() END
-    WHERE (o.regions, o.queue, o.rules) IS DISTINCT FROM (excluded.regions, excluded.queue, excluded.rules);
+        rules_changed_at = CASE WHEN stored.rules = excluded.rules THEN stored.rules_changed_at ELSE now() END
+    WHERE (stored.regions, stored.queue, stored.rules) IS DISTINCT FROM (excluded.regions, excluded.queue, excluded.rules);
     DELETE FROM ledger.finding f
     WHERE NOT EXISTS (SELECT FROM ledger.target t WHERE t.name = f.target AND t.regions @> ARRAY[f.region]);
 END
 $$;
 
--- Publishes the configuration that the operators have merged from all clusters' manifests, and
--- returns the stored revision. Workers then cannot publish theirs until the store has one cluster
--- again. Unless `revision` is newer than the last merged one, nothing is written. With
--- `keep_others`, no target is removed.
+-- Publishes the workflow that the operators have merged from all clusters' manifests, if `revision` is newer than the
+-- last merged one. Returns the revision in effect. Workers then cannot publish until the store has one cluster again.
+--   names, target_regions, digests  each target's name, comma-separated regions and rules digest
+--   accepted                        the accepted omissions
+--   keep_others                     a cluster has yet to declare the workflow, so remove no target
 CREATE OR REPLACE FUNCTION observer.adopt(
     revision bigint, names text[], target_regions text[], digests text[], accepted jsonb, has_desk boolean, keep_others boolean)
 RETURNS bigint
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 #variable_conflict use_column
-DECLARE stored bigint := (SELECT r.revision FROM ledger.revision r WHERE r.coordinated);
+DECLARE stored_revision bigint := (SELECT r.revision FROM ledger.revision r WHERE r.coordinated);
 BEGIN
     PERFORM ledger.require_operator();
     IF NOT ledger.is_multi_cluster() THEN
         -- The caller's cluster was removed, so its targets are stale.
         RAISE EXCEPTION 'the store has only one cluster' USING ERRCODE = 'DR010';
-    ELSIF stored >= adopt.revision THEN
-        RETURN stored;
+    ELSIF stored_revision >= adopt.revision THEN
+        RETURN stored_revision;
     END IF;
-    -- The workers' functions act only while the flag is clear. The row stays locked meanwhile.
+    -- The workers' functions act only while `coordinated` is false. The row stays locked meanwhile.
     INSERT INTO ledger.revision AS r (revision) VALUES (adopt.revision)
     ON CONFLICT (singleton) DO UPDATE SET revision = excluded.revision, coordinated = false
     WHERE NOT r.coordinated OR r.revision < excluded.revision;
@@ -83,8 +83,9 @@ BEGIN
 END
 $$;
 
--- Stores the operations of the published targets, and makes pending steps follow a target that has
--- become manual or automated, or has taken over identity resolution.
+-- Stores the operations and purposes of the published targets, and makes pending steps follow a target that has become
+-- manual (it has no regions) or automated, or has taken over identity resolution. Callers repeat the call, so it leaves
+-- locked steps, and those beyond 5,000 per queue, for the next one.
 CREATE OR REPLACE FUNCTION ledger.publish_operations(capabilities jsonb) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE resolver ledger.target;
@@ -94,14 +95,14 @@ BEGIN
     WHERE t.name = e.key AND (t.operations, t.purposes) <> (c.operations, c.purposes);
     UPDATE ledger.queue q SET manual = NOT q.manual FROM ledger.target t WHERE t.name = q.target AND q.manual <> (t.regions = '{}');
 
-    -- No claim makes these steps ready again. Locked steps are left for the next call.
+    -- Workers ignore manual queues, so no claim would make their leased and waiting steps ready again.
     UPDATE ledger.step s
     SET state = 'ready', due_at = NULL, lease = NULL, worker = NULL, settling = false, failures = 0, last_failure = NULL, detail = NULL,
         erasure = CASE WHEN s.state = 'leased' AND ledger.is_erasure_queue(s.queue) THEN ledger.add_unconfirmed_attempt(s.erasure) ELSE s.erasure END
     WHERE s.ctid = ANY (ARRAY(
-        SELECT x.ctid FROM ledger.queue q CROSS JOIN LATERAL (
-            SELECT p.ctid FROM ledger.step p WHERE p.queue = q.id AND p.state IN ('leased', 'waiting')
-            ORDER BY p.due_at LIMIT 5000 FOR UPDATE SKIP LOCKED) x
+        SELECT batch.ctid FROM ledger.queue q CROSS JOIN LATERAL (
+            SELECT pending.ctid FROM ledger.step pending WHERE pending.queue = q.id AND pending.state IN ('leased', 'waiting')
+            ORDER BY pending.due_at LIMIT 5000 FOR UPDATE SKIP LOCKED) batch
         WHERE q.manual));
 
     SELECT * INTO resolver FROM ledger.target t WHERE 'resolve' = ANY (t.operations);
@@ -109,15 +110,16 @@ BEGIN
         UPDATE ledger.step s
         SET queue = ledger.operation_queue(resolver.queue, 'resolve'), state = 'ready', due_at = NULL, lease = NULL, worker = NULL
         WHERE s.ctid = ANY (ARRAY(
-            SELECT x.ctid FROM ledger.queue q CROSS JOIN LATERAL (
-                SELECT p.ctid FROM ledger.step p WHERE p.queue = q.id AND (p.state = 'ready' OR p.state IN ('leased', 'waiting'))
-                LIMIT 5000 FOR UPDATE SKIP LOCKED) x
+            SELECT batch.ctid FROM ledger.queue q CROSS JOIN LATERAL (
+                SELECT pending.ctid FROM ledger.step pending WHERE pending.queue = q.id AND (pending.state = 'ready' OR pending.state IN ('leased', 'waiting'))
+                LIMIT 5000 FOR UPDATE SKIP LOCKED) batch
             WHERE q.operation = 'resolve' AND q.target <> resolver.name));
     END IF;
 END
 $$;
 
--- Follows worker.publish_targets in the same transaction. Ignored unless that call's revision is in effect.
+-- Stores the targets' operations and purposes. Workers call it after worker.publish_targets, in the same transaction.
+-- Ignored unless `workflow_revision` is in effect and was published by a worker, not by the operators (`coordinated`).
 CREATE OR REPLACE FUNCTION worker.publish_operations(workflow_revision bigint, capabilities jsonb) RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
@@ -128,13 +130,14 @@ BEGIN
 END
 $$;
 
--- Follows observer.adopt in the same transaction. It also completes a revision that an operator of
--- an earlier release has published.
+-- Stores the targets' operations and purposes in a multi-cluster store. Ignored unless `workflow_revision` is the
+-- merged revision in effect. Operators call it after every observer.adopt, in the same transaction, so it also
+-- completes a revision that an earlier release published without operations.
 CREATE OR REPLACE FUNCTION observer.adopt_operations(workflow_revision bigint, capabilities jsonb) RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     PERFORM ledger.require_operator();
-    -- Unlike a row lock, this writes no WAL, so a poll that changes nothing needs no quorum.
+    -- Serializes the operators. Unlike a row lock, this writes no WAL, so a poll that changes nothing needs no quorum.
     PERFORM pg_advisory_xact_lock(hashtext('observer.adopt_operations'));
     IF EXISTS (SELECT FROM ledger.revision r WHERE r.revision = workflow_revision AND r.coordinated) THEN
         PERFORM ledger.publish_operations(capabilities);
@@ -142,76 +145,76 @@ BEGIN
 END
 $$;
 
--- Returns the targets at which a request must be done before it closes, so that a caller can tell
--- when a new target has taken effect.
+-- Returns the names of the published targets, so that a caller can tell when a new target has taken effect.
 CREATE OR REPLACE FUNCTION observer.targets() RETURNS text[]
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT coalesce(array_agg(t.name ORDER BY t.name), '{}') FROM ledger.target t
 $$;
 
--- Returns the rules digest of each target, by name. It identifies the version in effect when the
--- coordination database has no record of the target.
+-- Returns {target name: rules digest} for the published targets. From this, the operators of a multi-cluster store tell
+-- which version of a target is in effect if their own coordination database has no record of it.
 CREATE OR REPLACE FUNCTION observer.rules_digests() RETURNS jsonb
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT coalesce(jsonb_object_agg(t.name, t.rules), '{}') FROM ledger.target t WHERE t.rules IS NOT NULL
 $$;
 
--- Returns whether a target was removed from the workflow. Always false until a worker has published
--- the target list.
+-- Returns whether a target was removed from the workflow. Always false until the target list has been published.
 CREATE OR REPLACE FUNCTION ledger.is_retired_target(target_name text) RETURNS boolean
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT EXISTS (SELECT FROM ledger.target) AND NOT EXISTS (SELECT FROM ledger.target t WHERE t.name = target_name)
 $$;
 
--- Retires the steps of up to `max_rows` requests that wait for a removed target or operation, on
--- behalf of `actor`. Returns the number of requests, or -1 if the workflow still has the target with
--- all of its operations, or no worker has published the target list yet.
+-- Ends as `retired` the unfinished steps of up to `max_rows` requests that wait for a removed target or operation, on
+-- behalf of `actor`, and advances the requests. Returns their number, or -1 if the workflow still has the target with
+-- all of its operations, or no target list has been published yet.
 CREATE OR REPLACE FUNCTION gateway.retire(target_name text, reason text, actor text, max_rows integer) RETURNS integer
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
 SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off SET enable_mergejoin = off AS $$
 DECLARE
-    queues integer[] := ARRAY(SELECT q.id FROM ledger.queue q WHERE q.target = target_name AND ledger.is_retired_queue(q));
+    retired_queues integer[] := ARRAY(SELECT q.id FROM ledger.queue q WHERE q.target = target_name AND ledger.is_retired_queue(q));
     request_ids uuid[];
 BEGIN
     PERFORM ledger.require_quorum_commit();
-    IF queues = '{}' AND NOT ledger.is_retired_target(target_name) THEN
+    IF retired_queues = '{}' AND NOT ledger.is_retired_target(target_name) THEN
         RETURN -1;
     END IF;
-    SELECT array_agg(x.request) INTO request_ids FROM (
-        SELECT s.request FROM ledger.step s WHERE s.queue = ANY (queues) AND s.state = 'ready'
-        UNION SELECT s.request FROM ledger.step s WHERE s.queue = ANY (queues) AND s.state IN ('leased', 'waiting')
-        UNION SELECT s.request FROM ledger.step s WHERE s.queue = ANY (queues) AND s.state = 'parked'
-        LIMIT max_rows) x;
+    -- One branch for each partial index.
+    SELECT array_agg(pending.request) INTO request_ids FROM (
+        SELECT s.request FROM ledger.step s WHERE s.queue = ANY (retired_queues) AND s.state = 'ready'
+        UNION SELECT s.request FROM ledger.step s WHERE s.queue = ANY (retired_queues) AND s.state IN ('leased', 'waiting')
+        UNION SELECT s.request FROM ledger.step s WHERE s.queue = ANY (retired_queues) AND s.state = 'parked'
+        LIMIT max_rows) pending;
     IF request_ids IS NULL THEN
         RETURN 0;
     END IF;
     PERFORM FROM ledger.request WHERE id = ANY (request_ids) ORDER BY id FOR UPDATE;
-    PERFORM ledger.retire_steps(request_ids, queues, reason, actor);
+    PERFORM ledger.retire_steps(request_ids, retired_queues, reason, actor);
+    -- An opt-out's suppression entries may have waited for a resolve step that is now retired.
     PERFORM ledger.suppress(request_ids);
     PERFORM ledger.unpark_steps(request_ids);
     PERFORM ledger.complete_requests(request_ids);
-    PERFORM ledger.append_audit_entry(NULL, actor, jsonb_build_object('act', 'retire', 'details', jsonb_build_object(
+    PERFORM ledger.append_audit_entry(request_id => NULL, actor => actor, action => jsonb_build_object('act', 'retire', 'details', jsonb_build_object(
         'target', target_name, 'reason', reason, 'requests', cardinality(request_ids))));
     RETURN cardinality(request_ids);
 END
 $$;
 
--- Retires steps on behalf of a user, keeping the evidence of actual or possible earlier erasures.
--- The caller must have locked the requests.
+-- Ends the unfinished steps of these requests in these queues as `retired`, without carrying them out. The evidence
+-- records `actor`, `reason`, and what earlier attempts may have erased. The caller must have locked the requests.
 CREATE OR REPLACE FUNCTION ledger.retire_steps(request_ids uuid[], queues integer[], reason text, actor text) RETURNS void
 LANGUAGE sql SET search_path = pg_catalog, pg_temp
 SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off SET enable_mergejoin = off AS $$
     UPDATE ledger.step s
     SET state = 'done', outcome = 'retired', lease = NULL, worker = NULL, due_at = NULL, settling = false, erasure = NULL,
         evidence = CASE WHEN s.state = 'leased' AND ledger.is_erasure_queue(s.queue) THEN ledger.add_unconfirmed_attempt(s.erasure)
-                        ELSE coalesce(ledger.pending_evidence(s, ledger.timeline(), false), '{}') END
+                        ELSE coalesce(ledger.pending_evidence(s, ledger.timeline(), assume_lost_claim => false), '{}') END
                    || jsonb_build_object('reason', reason, 'by', actor, 'at', now()),
         finished_at = now()
     WHERE s.request = ANY (request_ids) AND s.queue = ANY (queues) AND s.state <> 'done'
 $$;
 
--- Withdraws the decisions that refer to a target by its name, which may now mean other data: holds no
--- longer exclude it, and requests with an exception wait until staff confirm it.
+-- Withdraws the decisions of staff about a target that was removed or has other rules or another system, because its
+-- name may now mean other data. Holds no longer exclude it, and requests with an exception wait until staff confirm it.
 CREATE OR REPLACE FUNCTION ledger.revoke_target_decisions(target_name text) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET jit = off AS $$
 DECLARE
@@ -222,7 +225,7 @@ BEGIN
         UPDATE ledger.legal_hold h SET excluded_targets = array_remove(h.excluded_targets, target_name)
         WHERE h.released_at IS NULL AND target_name = ANY (h.excluded_targets) RETURNING h.id
     LOOP
-        PERFORM ledger.append_audit_entry(NULL, NULL, jsonb_build_object(
+        PERFORM ledger.append_audit_entry(request_id => NULL, actor => NULL, action => jsonb_build_object(
             'act', 'extend-hold', 'details', jsonb_build_object('hold', hold_id, 'target', target_name)));
     END LOOP;
     UPDATE ledger.request r SET confirmed_targets = array_remove(r.confirmed_targets, target_name) WHERE r.id = ANY (request_ids);
@@ -230,7 +233,8 @@ BEGIN
 END
 $$;
 
--- Stores the identity of a system, and returns whether it replaces another.
+-- Records the identity of the system (such as a database) that the workers of one cluster and region, `source_name`,
+-- reach under a target's name. Returns true if it replaces another, and false if it is the first or unchanged.
 CREATE OR REPLACE FUNCTION ledger.store_system(target_name text, source_name text, current_identity text) RETURNS boolean
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
@@ -241,19 +245,21 @@ BEGIN
 END
 $$;
 
--- Records which system the workers with one source of credentials reach under a target's name.
--- If that has changed, the target's finished steps are repeated before their requests close. Keys and
--- IDs are valid only in the system that issued them, so if the target `resolves` identities, the lookups
--- are repeated too.
+-- Records which system (such as a database) the workers of one cluster and region, `source_name`, reach under a
+-- target's name. If that has changed, the target's finished steps are repeated before their requests close. Row keys
+-- and account IDs are valid only in the system that issued them, so the keys are dropped and, if the target `resolves`
+-- identities, the finished lookups (those with `candidates`) are repeated, except for opt-outs.
 CREATE OR REPLACE FUNCTION worker.report_system(target_name text, source_name text, current_identity text, resolves boolean) RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off AS $$
 DECLARE request_ids uuid[];
 BEGIN
     PERFORM set_config('synchronous_commit', 'local', true);
+    -- The empty name stands for whichever target resolves identities.
     IF resolves AND ledger.store_system('', source_name, current_identity) THEN
         request_ids := ARRAY(SELECT r.id FROM ledger.request r WHERE r.candidates IS NOT NULL AND r.kind <> 'opt-out' ORDER BY r.id FOR UPDATE);
         UPDATE ledger.request r SET resolver_changed = true, blocked_by_omission = false, state = CASE WHEN r.blocked_by_omission THEN 'open' ELSE r.state END
         WHERE r.id = ANY (request_ids);
+        -- Requests in other states wait for staff, and only get the flag for now.
         request_ids := ARRAY(SELECT r.id FROM ledger.request r WHERE r.id = ANY (request_ids) AND r.state = 'open');
         PERFORM ledger.park_steps(request_ids, ARRAY(SELECT q.id FROM ledger.queue q WHERE q.operation <> 'resolve'));
         PERFORM ledger.repeat_lookup(id) FROM unnest(request_ids) id;

@@ -1,8 +1,9 @@
--- Reads and lists requests, without personal data. These functions also run on standbys, so they must
--- not call ledger.timeline().
+-- Reads and lists requests, without personal data. These functions also run on standbys, so they must not call
+-- ledger.timeline(). A page has up to `max_rows` rows. Its cursor (`after_*` or `before_*`) is the deadline or closing
+-- time, and the ID, of the previous page's last row.
 
--- Returns a request with its steps and evidence, or null if it does not exist. The result does not
--- identify the data subject.
+-- Returns an open or closed request with its steps and evidence, or null if it does not exist. `held` means blocked by
+-- an omission, not by a legal hold. `fetch_by` is when the export expires, and `notices` are the emails.
 CREATE OR REPLACE FUNCTION gateway.view(request_id uuid) RETURNS jsonb
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT jsonb_strip_nulls(jsonb_build_object(
@@ -16,6 +17,7 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
         'notices', CASE WHEN r.recipient IS NOT NULL THEN ledger.format_notices(r.id) END,
         'held', CASE WHEN r.blocked_by_omission THEN true END))
         || jsonb_build_object('steps', ledger.rename_new_outcomes(ledger.with_omissions(
+            -- The resolve step first, then in the order in which the queues were created. Their IDs can be negative.
             (SELECT jsonb_agg(ledger.format_step(s, q) ORDER BY q.operation <> 'resolve', abs(s.queue))
              FROM ledger.step s JOIN ledger.queue q ON q.id = s.queue WHERE s.request = r.id))))
     FROM ledger.request r WHERE r.id = request_id
@@ -31,26 +33,31 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     FROM ledger.closed c WHERE c.id = request_id
 $$;
 
--- Returns gateway.view of a request, plus its user actions (newest first) and the ID of the last
--- audit entry that changed it (0 if none).
+-- Returns gateway.view of a request (null if it does not exist), plus what the desk's request page needs:
+--   deeds       the last 50 audit entries, except data accesses (`look`) and notes, with the `content` of sent letters
+--   last_entry  the ID of the last audit entry that changed the request, or 0, for optimistic concurrency control
+--   response    the status of the final response, if the request is closed and requires one
+-- `has_denial_notes` and `original_has_notes` tell whether notes remain from its denial, or from the appealed one.
 CREATE OR REPLACE FUNCTION desk.view(request_id uuid) RETURNS jsonb
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT gateway.view(request_id) || jsonb_build_object(
-        'deeds', coalesce((SELECT jsonb_agg(x.entry::jsonb || jsonb_build_object('content', x.content) ORDER BY x.id DESC) FROM (
-            SELECT r.id, r.entry, (SELECT to_jsonb(l) FROM ledger.sent_letter l WHERE l.request = r.request AND l.audit_entry = r.id) AS content
+        'deeds', coalesce((SELECT jsonb_agg(recent.entry::jsonb || jsonb_build_object('content', recent.content) ORDER BY recent.id DESC) FROM (
+            SELECT r.id, r.entry, (SELECT to_jsonb(letter) FROM ledger.sent_letter letter WHERE letter.request = r.request AND letter.audit_entry = r.id) AS content
             FROM ledger.audit_entry r
-            WHERE r.request = request_id AND r.entry::jsonb ->> 'act' NOT IN ('look', 'note') ORDER BY r.id DESC LIMIT 50) x), '[]'),
+            WHERE r.request = request_id AND r.entry::jsonb ->> 'act' NOT IN ('look', 'note') ORDER BY r.id DESC LIMIT 50) recent), '[]'),
         'accepts_correction', EXISTS (SELECT FROM ledger.request r WHERE r.id = request_id AND ledger.correction_blocker(r) IS NULL),
         'has_denial_notes', ledger.has_kept_notes(request_id),
         'original_has_notes', ledger.has_kept_notes((SELECT a.original FROM ledger.appeal a WHERE a.request = request_id)),
-        'last_entry', coalesce((SELECT max(c.id) FROM ledger.request_changes(request_id, 0) c), 0),
+        'last_entry', coalesce((SELECT max(c.id) FROM ledger.request_changes(request_id, after_entry => 0) c), 0),
         'response', (
-            SELECT jsonb_build_object('sent_at', c.responded_at, 'contact_expires_at', k.expires_at)
-            FROM ledger.closed c LEFT JOIN ledger.contact k ON k.request = c.id AND k.expires_at > now()
+            SELECT jsonb_build_object('sent_at', c.responded_at, 'contact_expires_at', contact.expires_at)
+            FROM ledger.closed c LEFT JOIN ledger.contact contact ON contact.request = c.id AND contact.expires_at > now()
             WHERE c.id = request_id AND c.response_required))
 $$;
 
--- Formats a step for clients, including its last failure and any failure of its whole target.
+-- Formats a step in its queue `q` for clients. False flags and nulls are omitted, as are the operations `erase` and
+-- `export`, which the request's kind implies. `retired` means that the workflow has lost the pending step's target or
+-- operation. `held_up` has the `reason` and `detail` of whatever blocks the whole queue.
 CREATE OR REPLACE FUNCTION ledger.format_step(s ledger.step, q ledger.queue) RETURNS jsonb
 LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
@@ -77,7 +84,7 @@ BEGIN
 END
 $$;
 
--- Formats an open request as a list row.
+-- Formats an open request as a row of the desk's lists. `held` means blocked by an omission, unlike `on_legal_hold`.
 CREATE OR REPLACE FUNCTION ledger.format_open_row(r ledger.request) RETURNS jsonb
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT jsonb_build_object(
@@ -86,7 +93,8 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
         'on_legal_hold', ledger.is_on_hold(r), 'is_appeal', EXISTS (SELECT FROM ledger.appeal a WHERE a.request = r.id))
 $$;
 
--- Formats a closed request as a list row.
+-- Formats a closed request as a row of the desk's lists. `outcome` is the decision of staff, if any. `outcome_inputs`
+-- are the facts from which the desk computes the outcome that it shows.
 CREATE OR REPLACE FUNCTION ledger.format_closed_row(c ledger.closed) RETURNS jsonb
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT jsonb_strip_nulls(jsonb_build_object(
@@ -96,8 +104,8 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
         'closed_at', c.closed_at, 'outcome', c.decision ->> 'outcome', 'outcome_inputs', ledger.outcome_inputs(c)))
 $$;
 
--- Lists open requests in the given states that are due before `due_before`, in deadline order after
--- the cursor. A settling step does not count as failing.
+-- Lists a page of the open requests in `states` that are due before `due_before`, in deadline order, with counts of
+-- their steps. A settling step has succeeded since its failures, so it does not count as failing.
 CREATE OR REPLACE FUNCTION gateway.list_open(
     states text[], due_before timestamptz, after_time timestamptz, after_id uuid, max_rows integer)
 RETURNS TABLE (id uuid, kind text, regimes text[], channel text, state text, received_at timestamptz,
@@ -106,21 +114,21 @@ RETURNS TABLE (id uuid, kind text, regimes text[], channel text, state text, rec
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp
 SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off SET enable_mergejoin = off AS $$
     SELECT r.id, r.kind, r.regimes, r.channel, r.state, r.received_at, r.acknowledge_by, r.deadline,
-           r.extended_to IS NOT NULL, s.n::integer, s.done::integer, s.failing::integer
-    FROM (SELECT x.* FROM unnest(states) AS t (state)
+           r.extended_to IS NOT NULL, step_counts.total::integer, step_counts.done::integer, step_counts.failing::integer
+    FROM (SELECT per_state.* FROM unnest(states) AS listed (state)
           CROSS JOIN LATERAL (
-              SELECT q.* FROM ledger.request q
-              WHERE q.state = t.state AND (q.deadline, q.id) > (after_time, after_id) AND q.deadline < due_before
-              ORDER BY q.deadline, q.id LIMIT max_rows) x
-          ORDER BY x.deadline, x.id LIMIT max_rows) r
+              SELECT candidate.* FROM ledger.request candidate
+              WHERE candidate.state = listed.state AND (candidate.deadline, candidate.id) > (after_time, after_id) AND candidate.deadline < due_before
+              ORDER BY candidate.deadline, candidate.id LIMIT max_rows) per_state
+          ORDER BY per_state.deadline, per_state.id LIMIT max_rows) r
     CROSS JOIN LATERAL (
-        SELECT count(*) AS n, count(*) FILTER (WHERE p.state = 'done') AS done,
-               count(*) FILTER (WHERE p.state <> 'done' AND p.failures > 0 AND NOT p.settling) AS failing
-        FROM ledger.step p WHERE p.request = r.id) s
+        SELECT count(*) AS total, count(*) FILTER (WHERE s.state = 'done') AS done,
+               count(*) FILTER (WHERE s.state <> 'done' AND s.failures > 0 AND NOT s.settling) AS failing
+        FROM ledger.step s WHERE s.request = r.id) step_counts
     ORDER BY r.deadline, r.id
 $$;
 
--- Lists closed requests in one state, in closing order after the cursor.
+-- Lists a page of the closed requests in one state, oldest closing first. `steps` is the number of a request's steps.
 CREATE OR REPLACE FUNCTION gateway.list_closed(final_state text, after_time timestamptz, after_id uuid, max_rows integer)
 RETURNS TABLE (id uuid, kind text, regimes text[], channel text, state text, received_at timestamptz,
                acknowledge_by timestamptz, deadline timestamptz, extended boolean, closed_at timestamptz,
@@ -134,57 +142,57 @@ SET enable_seqscan = off SET enable_bitmapscan = off AS $$
     ORDER BY c.closed_at, c.id LIMIT max_rows
 $$;
 
--- Lists open requests in deadline order after the cursor. `request_kind` is a request kind, or null for
--- all kinds.
+-- Returns a page of the open requests in `states` that are due before `due_before`, in deadline order, as an array of
+-- list rows with counts of their steps. A null `request_kind` matches all kinds.
 CREATE OR REPLACE FUNCTION desk.list_open(
     states text[], request_kind text, due_before timestamptz, after_time timestamptz, after_id uuid, max_rows integer) RETURNS jsonb
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp
 SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off SET enable_mergejoin = off AS $$
-    SELECT coalesce(jsonb_agg(ledger.format_open_row(r) || s.steps ORDER BY r.deadline, r.id), '[]')
+    SELECT coalesce(jsonb_agg(ledger.format_open_row(r) || step_counts.steps ORDER BY r.deadline, r.id), '[]')
     FROM (
-        SELECT x.id FROM unnest(states) AS t (state) CROSS JOIN LATERAL (
-            -- Most requests are erasures, so the general index finds them quickly. The other kinds
-            -- have their own index.
-            (SELECT q.id, q.deadline FROM ledger.request q
-             WHERE coalesce(request_kind, 'deletion') = 'deletion' AND q.state = t.state AND q.kind = coalesce(request_kind, q.kind)
-                 AND (q.deadline, q.id) > (after_time, after_id) AND q.deadline < due_before
-             ORDER BY q.deadline, q.id LIMIT max_rows)
+        SELECT per_state.id FROM unnest(states) AS listed (state) CROSS JOIN LATERAL (
+            -- Only one branch runs. The second one's redundant conditions select the partial index of the rarer kinds.
+            (SELECT candidate.id, candidate.deadline FROM ledger.request candidate
+             WHERE coalesce(request_kind, 'deletion') = 'deletion' AND candidate.state = listed.state AND candidate.kind = coalesce(request_kind, candidate.kind)
+                 AND (candidate.deadline, candidate.id) > (after_time, after_id) AND candidate.deadline < due_before
+             ORDER BY candidate.deadline, candidate.id LIMIT max_rows)
             UNION ALL
-            (SELECT q.id, q.deadline FROM ledger.request q
-             WHERE request_kind <> 'deletion' AND q.kind <> 'deletion' AND q.kind = request_kind AND q.state = t.state
-                 AND q.deadline >= after_time AND (q.deadline, q.id) > (after_time, after_id) AND q.deadline < due_before
-             ORDER BY q.deadline, q.id LIMIT max_rows)) x
-        ORDER BY x.deadline, x.id LIMIT max_rows) l
-    JOIN ledger.request r ON r.id = l.id
+            (SELECT candidate.id, candidate.deadline FROM ledger.request candidate
+             WHERE request_kind <> 'deletion' AND candidate.kind <> 'deletion' AND candidate.kind = request_kind AND candidate.state = listed.state
+                 AND candidate.deadline >= after_time AND (candidate.deadline, candidate.id) > (after_time, after_id) AND candidate.deadline < due_before
+             ORDER BY candidate.deadline, candidate.id LIMIT max_rows)) per_state
+        ORDER BY per_state.deadline, per_state.id LIMIT max_rows) page
+    JOIN ledger.request r ON r.id = page.id
     CROSS JOIN LATERAL (
-        SELECT jsonb_build_object('steps', count(*), 'steps_done', count(*) FILTER (WHERE p.state = 'done'),
-            'steps_failing', count(*) FILTER (WHERE p.state <> 'done' AND p.failures > 0 AND NOT p.settling))
-        FROM ledger.step p WHERE p.request = r.id) s (steps)
+        SELECT jsonb_build_object('steps', count(*), 'steps_done', count(*) FILTER (WHERE s.state = 'done'),
+            'steps_failing', count(*) FILTER (WHERE s.state <> 'done' AND s.failures > 0 AND NOT s.settling))
+        FROM ledger.step s WHERE s.request = r.id) step_counts (steps)
 $$;
 
--- Lists closed requests, most recently closed first, before the cursor. `request_kind` is a request kind,
--- or null for all kinds.
+-- Returns a page of the closed requests in `states`, most recently closed first, as an array of list rows. A null
+-- `request_kind` matches all kinds. Only one branch runs: kinds other than deletion have their own partial index.
 CREATE OR REPLACE FUNCTION desk.list_closed(states text[], request_kind text, before_time timestamptz, before_id uuid, max_rows integer) RETURNS jsonb
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp
 SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off SET enable_mergejoin = off AS $$
     SELECT coalesce(jsonb_agg(ledger.format_closed_row(c) ORDER BY c.closed_at DESC, c.id DESC), '[]')
     FROM (
-        SELECT x.id FROM unnest(states) AS t (state) CROSS JOIN LATERAL (
-            (SELECT q.id, q.closed_at FROM ledger.closed q
-             WHERE coalesce(request_kind, 'deletion') = 'deletion' AND q.state = t.state AND q.kind = coalesce(request_kind, q.kind)
-                 AND (q.closed_at, q.id) < (before_time, before_id)
-             ORDER BY q.closed_at DESC, q.id DESC LIMIT max_rows)
+        SELECT per_state.id FROM unnest(states) AS listed (state) CROSS JOIN LATERAL (
+            (SELECT candidate.id, candidate.closed_at FROM ledger.closed candidate
+             WHERE coalesce(request_kind, 'deletion') = 'deletion' AND candidate.state = listed.state AND candidate.kind = coalesce(request_kind, candidate.kind)
+                 AND (candidate.closed_at, candidate.id) < (before_time, before_id)
+             ORDER BY candidate.closed_at DESC, candidate.id DESC LIMIT max_rows)
             UNION ALL
-            (SELECT q.id, q.closed_at FROM ledger.closed q
-             WHERE request_kind <> 'deletion' AND q.kind <> 'deletion' AND q.kind = request_kind AND q.state = t.state
-                 AND (q.closed_at, q.id) < (before_time, before_id)
-             ORDER BY q.closed_at DESC, q.id DESC LIMIT max_rows)) x
-        ORDER BY x.closed_at DESC, x.id DESC LIMIT max_rows) l
-    JOIN ledger.closed c ON c.id = l.id
+            (SELECT candidate.id, candidate.closed_at FROM ledger.closed candidate
+             WHERE request_kind <> 'deletion' AND candidate.kind <> 'deletion' AND candidate.kind = request_kind AND candidate.state = listed.state
+                 AND (candidate.closed_at, candidate.id) < (before_time, before_id)
+             ORDER BY candidate.closed_at DESC, candidate.id DESC LIMIT max_rows)) per_state
+        ORDER BY per_state.closed_at DESC, per_state.id DESC LIMIT max_rows) page
+    JOIN ledger.closed c ON c.id = page.id
 $$;
 
--- Lists the open requests of an assignee in deadline order after the cursor. A null filter matches
--- every request. The columns are those of gateway.list_open and desk.list_open together.
+-- Lists a page of the open requests assigned to `user_name`, in deadline order, with counts of their steps. A null
+-- `states`, `request_kind`, `due_before` or cursor matches every request (hence IS NOT FALSE). `held` means blocked by
+-- an omission. A settling step has succeeded since its failures, so it does not count as failing.
 CREATE OR REPLACE FUNCTION staff.assigned_requests(
     states text[], request_kind text, due_before timestamptz, after_time timestamptz, after_id uuid, max_rows integer, user_name text)
 RETURNS TABLE (id uuid, kind text, regimes text[], channel text, state text, held boolean, received_at timestamptz,
@@ -193,31 +201,31 @@ RETURNS TABLE (id uuid, kind text, regimes text[], channel text, state text, hel
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp
 SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
     SELECT r.id, r.kind, r.regimes, r.channel, r.state, r.blocked_by_omission, r.received_at, r.acknowledge_by, r.deadline,
-           r.extended_to IS NOT NULL, s.total::integer, s.done::integer, s.failing::integer
+           r.extended_to IS NOT NULL, step_counts.total::integer, step_counts.done::integer, step_counts.failing::integer
     FROM ledger.request r CROSS JOIN LATERAL (
-        SELECT count(*) AS total, count(*) FILTER (WHERE p.state = 'done') AS done,
-               count(*) FILTER (WHERE p.state <> 'done' AND p.failures > 0 AND NOT p.settling) AS failing
-        FROM ledger.step p WHERE p.request = r.id) s
+        SELECT count(*) AS total, count(*) FILTER (WHERE s.state = 'done') AS done,
+               count(*) FILTER (WHERE s.state <> 'done' AND s.failures > 0 AND NOT s.settling) AS failing
+        FROM ledger.step s WHERE s.request = r.id) step_counts
     WHERE r.assignee = user_name AND (r.deadline, r.id) > (coalesce(after_time, '-infinity'), after_id)
         AND (r.state = ANY (states) AND r.kind = request_kind AND r.deadline < due_before) IS NOT FALSE
     ORDER BY r.deadline, r.id LIMIT max_rows
 $$;
 
--- Formats staff.assigned_requests as list rows.
+-- Returns a page of the open requests assigned to `user_name`, in deadline order, as an array of list rows with counts
+-- of their steps. A null filter or cursor matches every request. The rows omit the assignee, which is the same in all.
 CREATE OR REPLACE FUNCTION desk.list_assigned(
     states text[], request_kind text, due_before timestamptz, after_time timestamptz, after_id uuid, max_rows integer, user_name text) RETURNS jsonb
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
-    SELECT coalesce(jsonb_agg(to_jsonb(a) || (SELECT ledger.format_open_row(r) - 'assignee' FROM ledger.request r WHERE r.id = a.id)
-                              ORDER BY a.deadline, a.id), '[]')
-    FROM staff.assigned_requests(states, request_kind, due_before, after_time, after_id, max_rows, user_name) a
+    SELECT coalesce(jsonb_agg(to_jsonb(assigned) || (SELECT ledger.format_open_row(r) - 'assignee' FROM ledger.request r WHERE r.id = assigned.id)
+                              ORDER BY assigned.deadline, assigned.id), '[]')
+    FROM staff.assigned_requests(states, request_kind, due_before, after_time, after_id, max_rows, user_name) assigned
 $$;
 
--- Returns the requests whose ID ends in these 12 hexadecimal digits, newest first. Lists show this
--- random part of the ID as the short reference.
+-- Returns an array of list rows for the requests whose ID ends in the 12 hexadecimal digits `suffix` (bytes 11 to 16),
+-- newest first. Lists show this random part of the ID as the short reference.
 --
--- The query scans the primary key indexes, and reads only the matching rows of the tables. An index
--- on the suffix would slow down every submission and closing for the sake of an occasional search.
--- The limit on closed requests keeps the scan within the query timeout.
+-- The query scans the primary key indexes, because an index on the suffix would slow down every submission and closing.
+-- To stay within the query timeout, it searches only the newest five million closed requests.
 CREATE OR REPLACE FUNCTION desk.find_by_id_suffix(suffix text, max_rows integer) RETURNS jsonb
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp
 SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off SET enable_mergejoin = off SET jit = off AS $$
@@ -226,9 +234,9 @@ SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off S
         UNION ALL
         SELECT c.id FROM (SELECT id FROM ledger.closed ORDER BY id DESC LIMIT 5000000) c
         WHERE substring(uuid_send(c.id) FROM 11) = (SELECT decode(suffix, 'hex')))
-    SELECT coalesce(jsonb_agg(x.entry ORDER BY m.id DESC), '[]')
-    FROM (SELECT i.id FROM matching i ORDER BY i.id DESC LIMIT max_rows) m CROSS JOIN LATERAL (
-        SELECT ledger.format_open_row(r) FROM ledger.request r WHERE r.id = m.id
+    SELECT coalesce(jsonb_agg(formatted.entry ORDER BY newest.id DESC), '[]')
+    FROM (SELECT m.id FROM matching m ORDER BY m.id DESC LIMIT max_rows) newest CROSS JOIN LATERAL (
+        SELECT ledger.format_open_row(r) FROM ledger.request r WHERE r.id = newest.id
         UNION ALL
-        SELECT ledger.format_closed_row(c) FROM ledger.closed c WHERE c.id = m.id) x (entry)
+        SELECT ledger.format_closed_row(c) FROM ledger.closed c WHERE c.id = newest.id) formatted (entry)
 $$;
