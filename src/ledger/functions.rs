@@ -45,6 +45,9 @@ const FUNCTION_FILES: &[&str] = &[
     include_str!("functions/compatibility.sql"),
 ];
 
+/// Installed with the functions. Rewording a comment needs no new schema version.
+const COLUMN_COMMENTS_SQL: &str = include_str!("functions/column_comments.sql");
+
 /// Builds the statements that drop the installed functions. Keeps those on which a table depends,
 /// and those in which clients are waiting: `shared.version` and the migration's gate functions.
 const DROP_FUNCTIONS_SQL: &str = "\
@@ -60,7 +63,7 @@ pub(super) async fn replace_all(transaction: &Transaction<'_>) -> Result<(), Err
     let row = transaction.query_one(DROP_FUNCTIONS_SQL, &[]).await?;
     let drops: String = row.try_get(0)?;
     transaction
-        .batch_execute(&(drops + &FUNCTION_FILES.concat()))
+        .batch_execute(&(drops + &FUNCTION_FILES.concat() + COLUMN_COMMENTS_SQL))
         .await
 }
 
@@ -74,7 +77,7 @@ mod tests {
     use crate::migrate::SCHEMA_VERSION;
 
     /// The current schema version and the digest of its functions.
-    const VERSION_AND_DIGEST: (i32, &str) = (45, "8f0028d7692b9cf3");
+    const VERSION_AND_DIGEST: (i32, &str) = (45, "d4bd264ce1e327a2");
 
     fn lines() -> impl Iterator<Item = &'static str> {
         let files = std::iter::once(TABLE_FUNCTIONS_SQL).chain(FUNCTION_FILES.iter().copied());

@@ -20,7 +20,7 @@ BEGIN
         WHEN 'refuse' THEN ledger.refuse(request_id, actor, details ->> 'reason', details ->> 'section', (details ->> 'explanation')::bytea)
         WHEN 'withdraw' THEN ledger.withdraw(request_id, refusal => NULL)
         WHEN 'extend' THEN ledger.extend_deadline(request_id, (details ->> 'to')::timestamptz, details ->> 'reason')
-        WHEN 'announce-extension' THEN ledger.announce_extension(request_id, (details ->> 'to')::timestamptz, details ->> 'reason')
+        WHEN 'announce-extension' THEN ledger.queue_extension_notice(request_id, (details ->> 'to')::timestamptz, details ->> 'reason')
         WHEN 'retry' THEN ledger.retry(request_id)
         WHEN 'close' THEN ledger.close_manually(request_id, actor, details ->> 'outcome')
         WHEN 'supersede' THEN ledger.supersede(request_id, actor)
@@ -145,10 +145,10 @@ BEGIN
     ELSIF ledger.pending_selection(request_id) IS NOT NULL THEN
         RETURN 'too-late';
     END IF;
-    PERFORM ledger.recheck_resolutions(ARRAY[request_id]);
+    PERFORM ledger.repeat_lookups_after_wait(ARRAY[request_id]);
     UPDATE ledger.request r SET state = CASE WHEN ledger.is_executable(r) THEN 'open' ELSE 'in-review' END WHERE r.id = request_id;
     -- An opt-out enters the suppression list once it is approved.
-    PERFORM ledger.suppress(ARRAY[request_id]);
+    PERFORM ledger.suppress_opt_outs(ARRAY[request_id]);
     PERFORM ledger.advance_requests(ARRAY[request_id]);
     RETURN 'changed';
 END
@@ -333,7 +333,7 @@ BEGIN
         SELECT ledger.manual_work(r) INTO manual_work FROM ledger.request r WHERE r.id = request_id AND outcome <> 'refused';
         DELETE FROM ledger.step s WHERE s.request = request_id AND s.state <> 'done';
         -- An opt-out that was submitted during the migration that added the suppression list may not be on it yet.
-        PERFORM ledger.suppress(ARRAY[request_id]);
+        PERFORM ledger.suppress_opt_outs(ARRAY[request_id]);
         final_state := CASE WHEN outcome = 'nobody-found' AND NOT is_partly_applied THEN 'nobody-found' ELSE 'closed' END;
     ELSIF EXISTS (SELECT FROM ledger.target t WHERE ledger.is_step_missing(request_id, t)) THEN
         UPDATE ledger.request SET state = 'open', blocked_by_omission = false WHERE id = request_id;

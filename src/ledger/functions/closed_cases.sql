@@ -45,7 +45,7 @@ END
 $$;
 
 -- Returns the encrypted identifiers (`spellings`) of an active or released hold with their key, if they still exist.
-CREATE OR REPLACE FUNCTION ledger.hold_spellings(hold_id uuid) RETURNS TABLE (id uuid, epoch date, wrapped_key bytea, spellings bytea)
+CREATE OR REPLACE FUNCTION ledger.identifiers_of_hold(hold_id uuid) RETURNS TABLE (id uuid, epoch date, wrapped_key bytea, spellings bytea)
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT h.id, h.epoch, h.wrapped_key, h.spellings FROM ledger.legal_hold h WHERE h.id = hold_id AND h.spellings IS NOT NULL
     UNION ALL

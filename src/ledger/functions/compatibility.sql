@@ -89,7 +89,7 @@ $$;
 -- `answer` is open, refused, withdrawn, lapsed, again (resubmitted), nothing (no match), part (data was retained) or
 -- whole (fulfilled). `grounds` lists the legal grounds for refusing or retaining: cited sections, the bases of
 -- retention, and the justifications of omissions that are kept on purpose (`KeptKnowingly`).
-CREATE OR REPLACE FUNCTION ledger.former_outcome(inputs jsonb) RETURNS jsonb
+CREATE OR REPLACE FUNCTION ledger.legacy_outcome(inputs jsonb) RETURNS jsonb
 LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT jsonb_build_object('answer', answer,
         'reason', CASE answer WHEN 'refused' THEN coalesce(inputs #>> '{decision,reason}', 'other') END,
@@ -151,7 +151,7 @@ $$;
 -- knows, and removes the step outcomes that it would reject. Replaced by gateway.view.
 CREATE OR REPLACE FUNCTION gateway.read(request_id uuid) RETURNS jsonb
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
-    SELECT v || jsonb_build_object('state', ledger.former_state(v ->> 'state'), 'steps', ARRAY(
+    SELECT v || jsonb_build_object('state', ledger.legacy_state(v ->> 'state'), 'steps', ARRAY(
         SELECT CASE WHEN s #>> '{outcome,outcome}' IN ('retired', 'exported') THEN s - 'outcome' ELSE s END FROM jsonb_array_elements(v -> 'steps') s))
     FROM gateway.view(request_id) v WHERE v IS NOT NULL
 $$;
@@ -225,7 +225,7 @@ CREATE OR REPLACE FUNCTION observer.counts() RETURNS jsonb
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT (census - 'ended' - 'findings' - 'others') || jsonb_build_object('requests', (
         SELECT coalesce(jsonb_agg(jsonb_strip_nulls(to_jsonb(merged))), '[]') FROM (
-            SELECT ledger.former_state(r.state) AS state, sum(r.count) AS count, min(r.nearest_deadline) AS nearest_deadline,
+            SELECT ledger.legacy_state(r.state) AS state, sum(r.count) AS count, min(r.nearest_deadline) AS nearest_deadline,
                    sum(r.overdue) AS overdue, sum(r.within_day) AS within_day, sum(r.within_week) AS within_week,
                    sum(r.within_month) AS within_month
             FROM jsonb_to_recordset(census -> 'requests') AS r (state text, count bigint, nearest_deadline timestamptz,
@@ -235,7 +235,7 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 $$;
 
 -- Maps a request state to one that version 5 knows.
-CREATE OR REPLACE FUNCTION ledger.former_state(state text) RETURNS text
+CREATE OR REPLACE FUNCTION ledger.legacy_state(state text) RETURNS text
 LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT CASE WHEN state IN ('in-review', 'ready') THEN 'open' WHEN state = 'nobody-found' THEN 'closed'
                 WHEN state IN ('unreadable', 'expired') THEN 'withdrawn' ELSE state END

@@ -63,7 +63,7 @@ BEGIN
     UPDATE ledger.request r SET confirmed_targets = r.confirmed_targets || target_names WHERE r.id = request_id;
     PERFORM ledger.append_audit_entry(request_id, actor, jsonb_build_object(
         'act', 'confirm-targets', 'details', jsonb_build_object('targets', array_to_string(target_names, ', '))));
-    PERFORM ledger.recheck_resolutions(ARRAY[request_id]);
+    PERFORM ledger.repeat_lookups_after_wait(ARRAY[request_id]);
     PERFORM ledger.advance_requests(ARRAY[request_id]);
     RETURN 'changed';
 END

@@ -64,7 +64,7 @@ BEGIN
           ORDER BY candidate.deadline, candidate.received_at, candidate.request LIMIT max_rows) earliest;
     IF picked IS NULL THEN
         RETURN;
-    ELSIF claimed_operation = 'erase' AND (ledger.has_legal_holds() OR ledger.lacks_holds()) THEN
+    ELSIF claimed_operation = 'erase' AND (ledger.has_legal_holds() OR ledger.are_holds_missing()) THEN
         picked := ledger.enforce_holds(picked, target_name);
     END IF;
     -- Leave out the steps whose identity resolution is outdated and must be repeated first.

@@ -58,7 +58,7 @@ $$;
 CREATE OR REPLACE FUNCTION ledger.hold_suspension(target_name text, min_age interval DEFAULT NULL) RETURNS jsonb
 LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET jit = off AS $$
 BEGIN
-    IF ledger.lacks_holds() THEN
+    IF ledger.are_holds_missing() THEN
         RETURN jsonb_build_object('reason', 'holds-missing', 'detail',
             'erasures are suspended because the ledger lacks legal holds that may apply; see the workflow''s Ready condition in each cluster');
     ELSIF ledger.has_unmatchable_hold(target_name) THEN
@@ -77,7 +77,7 @@ $$;
 
 -- Returns whether a gateway has reported that legal holds may be missing from this ledger, for example because it
 -- replaced the ledger that stored them. All erasures are then suspended.
-CREATE OR REPLACE FUNCTION ledger.lacks_holds() RETURNS boolean
+CREATE OR REPLACE FUNCTION ledger.are_holds_missing() RETURNS boolean
 LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET jit = off AS $$
 BEGIN
     RETURN EXISTS (SELECT FROM ledger.suppression_state s WHERE s.singleton AND s.holds_missing_at IS NOT NULL);
@@ -302,7 +302,7 @@ BEGIN
         SELECT h.id, h.epoch, h.wrapped_key, h.wrapped_at, h.spellings WHERE h.spellings IS NOT NULL;
     END IF;
     request_ids := ARRAY(SELECT r.id FROM ledger.request r WHERE r.id = ANY (request_ids) AND ledger.waiting_for(r) = 'hold');
-    PERFORM ledger.recheck_resolutions(request_ids);
+    PERFORM ledger.repeat_lookups_after_wait(request_ids);
     PERFORM ledger.advance_requests(request_ids);
     -- Retry every erasure that waits for held rows, because a step does not record which hold protects them.
     UPDATE ledger.step s SET due_at = now() WHERE s.ctid = ANY (ARRAY(
@@ -402,7 +402,7 @@ CREATE OR REPLACE FUNCTION staff.log_hold_access(hold_id uuid, actor text) RETUR
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     PERFORM ledger.require_quorum_commit();
-    IF NOT EXISTS (SELECT FROM ledger.hold_spellings(hold_id)) THEN
+    IF NOT EXISTS (SELECT FROM ledger.identifiers_of_hold(hold_id)) THEN
         RETURN NULL;
     ELSIF ledger.is_rate_limited(actor) THEN
         RETURN -1;
@@ -417,7 +417,7 @@ $$;
 CREATE OR REPLACE FUNCTION staff.hold_identifiers(ticket bigint) RETURNS TABLE (id uuid, epoch date, wrapped_key bytea, spellings bytea)
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT h.id, h.epoch, h.wrapped_key, h.spellings
-    FROM ledger.audit_entry e CROSS JOIN ledger.hold_spellings((e.entry::jsonb #>> '{details,hold}')::uuid) h
+    FROM ledger.audit_entry e CROSS JOIN ledger.identifiers_of_hold((e.entry::jsonb #>> '{details,hold}')::uuid) h
     WHERE e.id = ticket AND e.entry::jsonb ->> 'act' = 'look' AND e.at > clock_timestamp() - interval '1 minute'
         AND e.transaction IS DISTINCT FROM pg_current_xact_id_if_assigned()
 $$;

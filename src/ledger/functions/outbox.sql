@@ -21,7 +21,7 @@ $$;
 
 -- Queues an extension notice, or queues a failed one again. The deadline moves only once the relay accepts the email.
 -- Returns changed, already, unknown or too-late (the request is closed, extended or overdue, or has no recipient).
-CREATE OR REPLACE FUNCTION ledger.announce_extension(request_id uuid, new_deadline timestamptz, reason text) RETURNS text
+CREATE OR REPLACE FUNCTION ledger.queue_extension_notice(request_id uuid, new_deadline timestamptz, reason text) RETURNS text
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE r ledger.request;
 BEGIN

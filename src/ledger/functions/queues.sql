@@ -17,7 +17,7 @@ BEGIN
         INSERT INTO ledger.queue (target, regions, manual) SELECT t.name, t.regions, t.regions = '{}' FROM unnest(targets) t ORDER BY 1, 2
         ON CONFLICT DO NOTHING;
         -- Create the export queues now: steps are listed by queue ID, which must not depend on the first export.
-        PERFORM ledger.operation_queue(q.id, 'export') FROM ledger.queue q WHERE q.operation = 'erase' ORDER BY q.id;
+        PERFORM ledger.ensure_operation_queue(q.id, 'export') FROM ledger.queue q WHERE q.operation = 'erase' ORDER BY q.id;
     END LOOP;
     RETURN queues;
 END
@@ -25,7 +25,7 @@ $$;
 
 -- Returns the ID of the queue for an operation at the target and regions of an erasure queue, and creates it if
 -- necessary. Only erasure queues have positive IDs. The loop also covers a concurrent creation.
-CREATE OR REPLACE FUNCTION ledger.operation_queue(erasure_queue integer, queue_operation text) RETURNS integer
+CREATE OR REPLACE FUNCTION ledger.ensure_operation_queue(erasure_queue integer, queue_operation text) RETURNS integer
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     sibling ledger.queue;

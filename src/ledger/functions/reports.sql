@@ -143,7 +143,7 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET j
                date_trunc('hour', now(), 'UTC'), r.extended_to IS NOT NULL
         FROM ledger.request r
         WHERE r.received_at >= (SELECT s.begins FROM span s) AND r.received_at < (SELECT s.ends FROM span s))
-    SELECT coalesce(jsonb_agg(ledger.former_outcome(grouped.outcome_inputs) || jsonb_strip_nulls(to_jsonb(grouped))), '[]')
+    SELECT coalesce(jsonb_agg(ledger.legacy_outcome(grouped.outcome_inputs) || jsonb_strip_nulls(to_jsonb(grouped))), '[]')
     FROM (
         SELECT y.law, split_part(c.kind, '/', 1) AS kind, c.answer, c.reason, c.grounds, c.days, c.late,
                CASE WHEN c.late AND cardinality(c.regimes) > 1 AND y.law <> '' THEN
@@ -158,8 +158,8 @@ $$;
 
 -- Returns the register entries of open and closed requests, as a JSON array in ID order. `systems` lists the targets
 -- that were searched, so it omits retired, excepted and resolution steps. `outcome_inputs` is absent while the final
--- response is pending. ledger.former_outcome adds the outcome in the form that desks of earlier releases expect.
-CREATE OR REPLACE FUNCTION ledger.register_entries(request_ids uuid[]) RETURNS jsonb
+-- response is pending. ledger.legacy_outcome adds the outcome in the form that desks of earlier releases expect.
+CREATE OR REPLACE FUNCTION ledger.format_register_entries(request_ids uuid[]) RETURNS jsonb
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp
 SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off SET enable_mergejoin = off AS $$
     SELECT coalesce(jsonb_agg(jsonb_strip_nulls(formatted.entry || jsonb_build_object(
@@ -172,7 +172,7 @@ SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off S
                         WHERE s.request = r.id AND s.outcome NOT IN ('retired', 'excepted') AND q.operation <> 'resolve')) AS entry
         FROM ledger.request r WHERE r.id = ANY (request_ids)
         UNION ALL
-        SELECT c.id, ledger.former_outcome(inputs) || jsonb_build_object(
+        SELECT c.id, ledger.legacy_outcome(inputs) || jsonb_build_object(
             'id', c.id, 'kind', c.kind, 'regimes', to_jsonb(c.regimes), 'channel', c.channel, 'received_at', c.received_at,
             'deadline', coalesce(c.extended_to, c.answer_by), 'extension_reason', c.extension_reason, 'closed_at', c.closed_at,
             'responded_at', c.responded_at, 'outcome_inputs', inputs, 'days', attrs.days, 'late', attrs.late,
@@ -195,14 +195,14 @@ SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off S
         ORDER BY merged.id LIMIT max_rows)
     SELECT jsonb_strip_nulls(jsonb_build_object(
         'next', (SELECT s.id FROM scanned s ORDER BY s.id OFFSET max_rows - 1 LIMIT 1),
-        'entries', ledger.register_entries(ARRAY(SELECT s.id FROM scanned s WHERE s.received_at >= begins AND s.received_at < ends))))
+        'entries', ledger.format_register_entries(ARRAY(SELECT s.id FROM scanned s WHERE s.received_at >= begins AND s.received_at < ends))))
 $$;
 
 -- Returns the register entries of a pseudorandom sample of up to `max_rows` requests received in [`begins`, `ends`).
 -- The same seed selects the same requests.
 CREATE OR REPLACE FUNCTION desk.sample(begins timestamptz, ends timestamptz, seed bigint, max_rows integer) RETURNS jsonb
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off AS $$
-    SELECT ledger.register_entries(ARRAY(
+    SELECT ledger.format_register_entries(ARRAY(
         SELECT candidate.id FROM (
             SELECT r.id, r.received_at FROM ledger.request r UNION ALL SELECT c.id, c.received_at FROM ledger.closed c) candidate
         WHERE candidate.received_at >= begins AND candidate.received_at < ends

@@ -20,7 +20,7 @@ SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off S
 DECLARE resolver_queue integer := (SELECT min(t.queue) FROM ledger.target t WHERE 'resolve' = ANY (t.operations));
 BEGIN
     UPDATE ledger.step s
-    SET queue = CASE WHEN resolver_queue IS NULL THEN s.queue ELSE ledger.operation_queue(resolver_queue, 'resolve') END,
+    SET queue = CASE WHEN resolver_queue IS NULL THEN s.queue ELSE ledger.ensure_operation_queue(resolver_queue, 'resolve') END,
         state = 'ready', outcome = NULL, evidence = NULL, finished_at = NULL, rules = NULL, deadline = r.deadline
     FROM ledger.request r, ledger.queue q
     WHERE r.id = request_id AND s.request = request_id AND q.id = s.queue AND q.operation = 'resolve' AND s.outcome = 'applied'
@@ -43,7 +43,7 @@ $$;
 -- Repeats the lookup of those requests that have been waiting, with a parked step or for approval, because another
 -- account may have taken the address meanwhile. Skips requests that were never resolved (`submitted_identifiers` is
 -- null), and those whose accounts staff have yet to select. The caller must have locked the requests.
-CREATE OR REPLACE FUNCTION ledger.recheck_resolutions(request_ids uuid[]) RETURNS void
+CREATE OR REPLACE FUNCTION ledger.repeat_lookups_after_wait(request_ids uuid[]) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET jit = off
 SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off SET enable_mergejoin = off AS $$
 BEGIN
@@ -204,7 +204,7 @@ BEGIN
     FROM jsonb_to_recordset(results) AS reported (request uuid, unresolved_targets text[]), ledger.queue q
     WHERE reported.request = ANY (resolved_ids) AND s.request = reported.request AND s.state IN ('parked', 'ready', 'waiting')
         AND q.id = s.queue AND q.target = ANY (reported.unresolved_targets);
-    PERFORM ledger.suppress(resolved_ids);
+    PERFORM ledger.suppress_opt_outs(resolved_ids);
     PERFORM ledger.advance_requests(resolved_ids);
 END
 $$;

@@ -39,7 +39,7 @@ CREATE OR REPLACE FUNCTION ledger.add_missing_steps(request_ids uuid[]) RETURNS 
 LANGUAGE sql SET search_path = pg_catalog, pg_temp SET jit = off AS $$
     SELECT ledger.recheck_skipped_targets(request_ids);
     INSERT INTO ledger.step AS s (request, queue, state, deadline, received_at)
-    SELECT r.id, ledger.operation_queue(t.queue, ledger.operation_of(r.kind)),
+    SELECT r.id, ledger.ensure_operation_queue(t.queue, ledger.operation_of(r.kind)),
            CASE WHEN ledger.may_start(r, t.name) THEN 'ready' ELSE 'parked' END, r.deadline, r.received_at
     FROM ledger.request r CROSS JOIN ledger.target t
     WHERE r.id = ANY (request_ids) AND ledger.is_step_missing(r.id, t)

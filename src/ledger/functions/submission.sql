@@ -141,13 +141,13 @@ BEGIN
     -- `resolveAt` names the target that looks up the accounts. It may be gone if the configuration was reloaded after
     -- validation. Then any queue serves until ledger.publish_operations moves the step.
     INSERT INTO ledger.step (request, queue, state, deadline, received_at)
-    SELECT r.id, ledger.operation_queue(queues[coalesce(array_position(target_names, submission.option ->> 'resolveAt'), 1)], 'resolve'), 'ready',
+    SELECT r.id, ledger.ensure_operation_queue(queues[coalesce(array_position(target_names, submission.option ->> 'resolveAt'), 1)], 'resolve'), 'ready',
            r.deadline, r.received_at
     FROM unnest(request_ids, options) AS submission (id, option) JOIN ledger.request r ON r.id = ANY (ARRAY[submission.id])
     WHERE submission.option ? 'resolveAt';
 
     INSERT INTO ledger.step (request, queue, state, deadline, received_at)
-    SELECT r.id, ledger.operation_queue(t.queue, ledger.operation_of(r.kind)),
+    SELECT r.id, ledger.ensure_operation_queue(t.queue, ledger.operation_of(r.kind)),
            CASE WHEN ledger.may_start(r, t.name) THEN 'ready' ELSE 'parked' END, r.deadline, r.received_at
     FROM unnest(targets, queues) AS t (name, regions, operations, purposes, queue)
     JOIN ledger.request r ON r.id = ANY (request_ids) AND ledger.needs_step(r, t.operations, t.purposes);
@@ -166,7 +166,7 @@ BEGIN
     SELECT DISTINCT submission.id, decode(hash, 'hex')
     FROM unnest(request_ids, options) AS submission (id, option), jsonb_array_elements_text(submission.option -> 'spellings') AS hash
     WHERE decode(hash, 'hex') <> ALL (ARRAY(SELECT indexed.search_hash FROM ledger.subject_index indexed WHERE indexed.request = submission.id));
-    PERFORM ledger.suppress(request_ids);
+    PERFORM ledger.suppress_opt_outs(request_ids);
     PERFORM ledger.queue_acknowledgments(request_ids, options);
 END
 $$;

@@ -13,7 +13,7 @@
 -- and when a request is approved or gains identifiers. An appeal, or a request with the purpose `processing`, is added
 -- only on approval. `processing` can lock an account, so it also waits for the account lookup, and is never set for an
 -- address that another account has. An entry is `shared` if the lookup found several accounts.
-CREATE OR REPLACE FUNCTION ledger.suppress(request_ids uuid[]) RETURNS void
+CREATE OR REPLACE FUNCTION ledger.suppress_opt_outs(request_ids uuid[]) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET jit = off
 SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off SET enable_mergejoin = off AS $$
 BEGIN

@@ -108,7 +108,7 @@ BEGIN
     SELECT * INTO resolver FROM ledger.target t WHERE 'resolve' = ANY (t.operations);
     IF FOUND THEN
         UPDATE ledger.step s
-        SET queue = ledger.operation_queue(resolver.queue, 'resolve'), state = 'ready', due_at = NULL, lease = NULL, worker = NULL
+        SET queue = ledger.ensure_operation_queue(resolver.queue, 'resolve'), state = 'ready', due_at = NULL, lease = NULL, worker = NULL
         WHERE s.ctid = ANY (ARRAY(
             SELECT batch.ctid FROM ledger.queue q CROSS JOIN LATERAL (
                 SELECT pending.ctid FROM ledger.step pending WHERE pending.queue = q.id AND (pending.state = 'ready' OR pending.state IN ('leased', 'waiting'))
@@ -190,7 +190,7 @@ BEGIN
     PERFORM FROM ledger.request WHERE id = ANY (request_ids) ORDER BY id FOR UPDATE;
     PERFORM ledger.retire_steps(request_ids, retired_queues, reason, actor);
     -- An opt-out's suppression entries may have waited for a resolve step that is now retired.
-    PERFORM ledger.suppress(request_ids);
+    PERFORM ledger.suppress_opt_outs(request_ids);
     PERFORM ledger.unpark_steps(request_ids);
     PERFORM ledger.complete_requests(request_ids);
     PERFORM ledger.append_audit_entry(request_id => NULL, actor => actor, action => jsonb_build_object('act', 'retire', 'details', jsonb_build_object(
@@ -235,7 +235,7 @@ $$;
 
 -- Records the identity of the system (such as a database) that the workers of one cluster and region, `source_name`,
 -- reach under a target's name. Returns true if it replaces another, and false if it is the first or unchanged.
-CREATE OR REPLACE FUNCTION ledger.store_system(target_name text, source_name text, current_identity text) RETURNS boolean
+CREATE OR REPLACE FUNCTION ledger.record_system_identity(target_name text, source_name text, current_identity text) RETURNS boolean
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     INSERT INTO ledger.target_system VALUES (target_name, source_name, current_identity) ON CONFLICT DO NOTHING;
@@ -255,7 +255,7 @@ DECLARE request_ids uuid[];
 BEGIN
     PERFORM set_config('synchronous_commit', 'local', true);
     -- The empty name stands for whichever target resolves identities.
-    IF resolves AND ledger.store_system('', source_name, current_identity) THEN
+    IF resolves AND ledger.record_system_identity('', source_name, current_identity) THEN
         request_ids := ARRAY(SELECT r.id FROM ledger.request r WHERE r.candidates IS NOT NULL AND r.kind <> 'opt-out' ORDER BY r.id FOR UPDATE);
         UPDATE ledger.request r SET resolver_changed = true, blocked_by_omission = false, state = CASE WHEN r.blocked_by_omission THEN 'open' ELSE r.state END
         WHERE r.id = ANY (request_ids);
@@ -264,7 +264,7 @@ BEGIN
         PERFORM ledger.park_steps(request_ids, ARRAY(SELECT q.id FROM ledger.queue q WHERE q.operation <> 'resolve'));
         PERFORM ledger.repeat_lookup(id) FROM unnest(request_ids) id;
     END IF;
-    IF ledger.store_system(target_name, source_name, current_identity) THEN
+    IF ledger.record_system_identity(target_name, source_name, current_identity) THEN
         UPDATE ledger.target t SET system_changed_at = clock_timestamp() WHERE t.name = target_name;
         PERFORM ledger.revoke_target_decisions(target_name);
         UPDATE ledger.step s SET row_keys = NULL FROM ledger.queue q WHERE q.id = s.queue AND q.target = target_name AND s.row_keys IS NOT NULL;

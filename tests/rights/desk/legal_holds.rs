@@ -60,7 +60,7 @@ async fn staff_place_holds_and_letters_name_retained_data() {
         let superuser = &fixture.ledger.superuser;
         superuser.batch_execute("UPDATE ledger.closed SET responded_at = now()").await.unwrap();
         // Desks of earlier releases read these fields.
-        let tally = r#"SELECT ledger.register_entries(ARRAY[$1::uuid]) @> '[{"answer": "part", "grounds": ["AO 147", "Art. 17(3)(e)"]}]'"#;
+        let tally = r#"SELECT ledger.format_register_entries(ARRAY[$1::uuid]) @> '[{"answer": "part", "grounds": ["AO 147", "Art. 17(3)(e)"]}]'"#;
         assert!(superuser.query_one(tally, &[&second.id]).await.unwrap().get::<_, bool>(0));
         Box::pin(renamed_target_keeps_its_data(&mut fixture)).await;
         assert!(!captured_logs().contains(CANARY));

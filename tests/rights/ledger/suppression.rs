@@ -42,7 +42,7 @@ async fn upgrade_lists_earlier_opt_outs_and_opt_in_spares_other_accounts() {
 
         submit(&superuser, "family").await;
         let resolve = "INSERT INTO ledger.step (request, queue, state, deadline, received_at) \
-            SELECT md5('family')::uuid, ledger.operation_queue(max(id), 'resolve'), 'ready', now(), now() FROM ledger.queue; \
+            SELECT md5('family')::uuid, ledger.ensure_operation_queue(max(id), 'resolve'), 'ready', now(), now() FROM ledger.queue; \
             SELECT worker.finish_resolutions(jsonb_build_array(to_jsonb(c) || jsonb_build_object( \
                 'evidence', '{\"found\": true, \"accounts\": 2}'::jsonb, 'identifiers', c.sealed, 'names', ARRAY['id'], 'hashes', sha256('ada'), \
                 'search_hashes', ARRAY[substring(sha256('ada') FOR 16), substring(sha256('ben') FOR 16)]))) \
