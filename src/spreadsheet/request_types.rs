@@ -63,6 +63,11 @@ const EXACT_LABELS: [(PrivacyRequestKind, &str); 2] = [
 /// Negation words. They prevent a match for every request type except opt-out ("Do not sell").
 const NEGATIONS: &str = "not no don dont never nicht kein keine keinen nie ne pas non jamais nunca niet geen nao nie ej inte ikke ei не";
 
+/// Stems that limit a deletion to part of the data, as in "Delete from newsletter". The user must
+/// map such a label, because a deletion erases everything.
+const PARTIAL_SCOPES: &str = "marketing newsletter nieuwsbrief boletin mailing list verteiler diffusion subscri abonn advertis werb \
+     publici reclame promo prospection cookie duplicat dublette doublon only partial teilweise except";
+
 /// [`STEMS`] in normalized form, computed once because every row is compared with them.
 static NORMALIZED_STEMS: LazyLock<Vec<(PrivacyRequestKind, Vec<String>)>> = LazyLock::new(|| {
     let entries = STEMS.iter();
@@ -130,6 +135,10 @@ pub fn parse_request_type(
     // "SAR/Deletion" names two types, although "SAR" is no stem.
     let is_access = |word: &String| matches!(word.as_str(), "sar" | "know");
     if *kind != PrivacyRequestKind::Access && words.iter().any(is_access) {
+        return None;
+    }
+    let limits_scope = |word: &String| PARTIAL_SCOPES.split(' ').any(|stem| word.starts_with(stem));
+    if *kind == PrivacyRequestKind::Deletion && words.iter().any(limits_scope) {
         return None;
     }
     (!is_negated(&words) || *kind == PrivacyRequestKind::OptOut).then_some(*kind)
@@ -280,6 +289,11 @@ mod tests {
             // A wrong guess here would erase a data subject who did not request it.
             ("Customer asks what data we hold about him", None),
             ("Customer asks", None),
+            ("Delete from marketing", None),
+            ("Erase marketing data", None),
+            ("Delete from mailing list", None),
+            ("Aus dem Newsletter entfernen", None),
+            ("Delete duplicate account", None),
             ("User asks to update the address", None),
             ("Möchte wissen, was Sie gespeichert haben", None),
             ("Passwort vergessen", None),
