@@ -2,6 +2,7 @@
 
 CREATE TABLE ledger.acceptance (
     target text NOT NULL,
+    -- The name or text of the accepted omission.
     omission text NOT NULL,
     justification jsonb NOT NULL,
     PRIMARY KEY (target, omission),
@@ -11,6 +12,7 @@ CREATE TABLE ledger.acceptance (
 CREATE TABLE ledger.appeal (
     request uuid NOT NULL,
     original uuid NOT NULL,
+    -- The users who decided the original request, and so may not decide the appeal.
     original_deciders text[] NOT NULL,
     PRIMARY KEY (request)
 );
@@ -18,14 +20,20 @@ CREATE INDEX appeal_by_original ON ledger.appeal USING btree (original);
 
 CREATE TABLE ledger.audit_entry (
     id bigint NOT NULL GENERATED ALWAYS AS IDENTITY,
+    -- The writing transaction. If it is not the current one, the entry is committed.
     transaction xid8 NOT NULL DEFAULT pg_current_xact_id(),
     at timestamp with time zone NOT NULL DEFAULT clock_timestamp(),
+    -- Null if the entry is not about one request, or was purged.
     request uuid,
+    -- JSON with act (the action), by (the user), at, request, cluster and details. Null once purged.
     entry text,
+    -- The position in the hash chain. Null, like digest and hash, until the entry is chained.
     number bigint,
     digest bytea,
+    -- SHA-256 of the previous hash, the time and digest, which is the SHA-256 of entry.
     hash bytea,
     signature jsonb,
+    -- Operator signatures by cluster name. A single-cluster store uses signature instead.
     signatures jsonb,
     PRIMARY KEY (id),
     CHECK (entry <> ''::text),
@@ -41,6 +49,7 @@ CREATE INDEX record_permits ON ledger.audit_entry USING btree (((entry::jsonb ->
 CREATE INDEX record_cluster_signatures ON ledger.audit_entry USING btree (number) WHERE signatures IS NOT NULL;
 
 CREATE TABLE ledger.closed (
+    -- The ID that the request had in ledger.request, which explains the columns of the same name.
     id uuid NOT NULL,
     kind text NOT NULL,
     regimes text[] NOT NULL,
@@ -56,12 +65,16 @@ CREATE TABLE ledger.closed (
     idempotency bytea,
     content bytea NOT NULL,
     closed_at timestamp with time zone NOT NULL DEFAULT now(),
+    -- An array of the final steps, as formatted by ledger.format_step, with their omissions.
     steps jsonb NOT NULL,
+    -- Null unless a user closed or refused the request. Keys: by, at, outcome, reason, section, manual_work.
     decision jsonb,
+    -- Whether a final response is owed. If false, closing counts as the response.
     response_required boolean NOT NULL DEFAULT false,
     responded_at timestamp with time zone,
     purposes text[],
     source text,
+    -- A digest of the reduced steps, by which reports group requests. Null until backfilled.
     outcome_key bytea,
     PRIMARY KEY (id),
     CHECK (state <> 'closed'::text OR NOT jsonb_path_exists(steps, '$[*]?(!(exists (@."outcome"."outcome")) || !(exists (@."evidence".*)))'::jsonpath)),
@@ -78,13 +91,16 @@ CREATE INDEX closed_other ON ledger.closed USING btree (kind, state, closed_at, 
 CREATE INDEX closed_without_outcome_key ON ledger.closed USING btree (closed_at) WHERE outcome_key IS NULL;
 
 CREATE TABLE ledger.closed_case (
+    -- The ID of a released legal hold or a refused request.
     id uuid NOT NULL,
     expires_at timestamp with time zone NOT NULL DEFAULT (now() + '4320:00:00'::interval),
     epoch date NOT NULL,
     wrapped_key bytea NOT NULL,
     wrapped_at timestamp with time zone NOT NULL,
+    -- The encrypted identifiers of a hold. Null if the row is for a request.
     spellings bytea,
     notes bytea[],
+    -- The encrypted reason that the refusal letter states.
     explanation bytea,
     PRIMARY KEY (id)
 );
@@ -93,13 +109,17 @@ CREATE INDEX closed_case_by_expiry ON ledger.closed_case USING btree (expires_at
 
 CREATE TABLE ledger.contact (
     request uuid NOT NULL,
+    -- The deadline of the final response, or expires_at if that is earlier.
     due_at timestamp with time zone NOT NULL,
     expires_at timestamp with time zone NOT NULL,
+    -- The date of the daily key. Null, like wrapped_key and ciphertext, if that key was lost.
     epoch date,
     wrapped_key bytea,
     ciphertext bytea,
     encrypted_at timestamp with time zone NOT NULL,
+    -- When a worker next re-encrypts or deletes the row.
     rotate_at timestamp with time zone NOT NULL DEFAULT now(),
+    -- Whether the final response is in the outbox. If false, staff send it.
     mailed boolean NOT NULL DEFAULT false,
     PRIMARY KEY (request),
     CHECK (octet_length(wrapped_key) > 32),
@@ -112,6 +132,7 @@ CREATE INDEX contact_by_epoch ON ledger.contact USING btree (epoch, expires_at);
 
 CREATE TABLE ledger.erased (
     name text NOT NULL,
+    -- The exact hash of a value of the identifier in name.
     hash bytea NOT NULL,
     request uuid NOT NULL,
     erased_at timestamp with time zone NOT NULL DEFAULT now(),
@@ -125,6 +146,7 @@ CREATE TABLE ledger.export_chunk (
     queue integer NOT NULL,
     number integer NOT NULL,
     ciphertext bytea NOT NULL,
+    -- In chunk 0 of a file that staff uploaded: a keyed hash that identifies a repeated upload.
     file_hash bytea,
     PRIMARY KEY (request, queue, number),
     CHECK (queue < 0),
@@ -136,6 +158,7 @@ CREATE TABLE ledger.finding (
     target text NOT NULL,
     region text NOT NULL,
     findings jsonb NOT NULL,
+    -- The latest scan. Also the heartbeat of the workers of this target and region.
     scanned_at timestamp with time zone NOT NULL DEFAULT now(),
     PRIMARY KEY (target, region),
     CHECK (jsonb_typeof(findings) = 'array'::text)
@@ -157,20 +180,29 @@ CREATE INDEX key_pin_by_fingerprint ON ledger.key_pin USING btree (fingerprint);
 CREATE TABLE ledger.legal_hold (
     id uuid NOT NULL,
     basis text NOT NULL,
+    -- The targets that the hold does not cover. Empty if it covers all.
     excluded_targets text[] NOT NULL,
     review_by date NOT NULL,
     placed_at timestamp with time zone NOT NULL DEFAULT now(),
     placed_by text NOT NULL,
+    -- Null while the hold is active.
     released_at timestamp with time zone,
+    -- The search hashes of spellings. The hold matches each request that has one of them.
     hashes bytea[] NOT NULL,
+    -- Identifies the latest hash key used for hashes. Requests under a newer key cannot match.
     key_fingerprint bytea NOT NULL,
+    -- A keyed hash that identifies a repeated call to place the hold.
     content bytea NOT NULL,
     epoch date,
     wrapped_key bytea,
     wrapped_at timestamp with time zone NOT NULL DEFAULT now(),
+    -- The encrypted identifiers with their variants. Null after a release or a key loss.
     spellings bytea,
+    -- The encrypted case reference. Null after a release or a key loss, like epoch and wrapped_key.
     reference bytea,
+    -- When a worker last looked up the accounts of the data subject. Null before the first lookup.
     resolved_at timestamp with time zone,
+    -- True from the release until staff decide on retained data. Null if active or none was retained.
     awaits_decision boolean,
     PRIMARY KEY (id),
     CHECK (basis = ANY (ARRAY['litigation'::text, 'law-enforcement'::text, 'regulatory'::text, 'other'::text])),
@@ -194,12 +226,16 @@ CREATE TABLE ledger.notice (
     letter text NOT NULL,
     state text NOT NULL DEFAULT 'queued'::text,
     queued_at timestamp with time zone NOT NULL DEFAULT now(),
+    -- When the data subject must have the letter.
     deadline timestamp with time zone NOT NULL,
+    -- When a worker can next claim the letter: the end of a lease or a delay.
     due_at timestamp with time zone NOT NULL DEFAULT now(),
     attempts integer NOT NULL DEFAULT 0,
     failure text,
     reply_code smallint,
+    -- When the SMTP relay accepted the letter. Stays set after a bounce.
     accepted_at timestamp with time zone,
+    -- The deadline that takes effect if the relay accepts this extension notice in time.
     extended_to timestamp with time zone,
     extension_reason text,
     PRIMARY KEY (request, letter),
@@ -217,6 +253,7 @@ CREATE TABLE ledger.omission (
     target text NOT NULL,
     name text NOT NULL,
     detail text NOT NULL,
+    -- The justification: a reason code, and free text in because. Null if not accepted.
     accepted jsonb,
     PRIMARY KEY (target, name)
 );
@@ -231,15 +268,20 @@ CREATE TABLE ledger.partial_erasure (
 CREATE INDEX partial_erasure_by_request ON ledger.partial_erasure USING btree (request);
 
 CREATE TABLE ledger.purged_count (
+    -- The hour in which the requests were received.
     received timestamp with time zone NOT NULL,
     kind text NOT NULL,
     regimes text[] NOT NULL,
+    -- With reason and grounds, the outcome as earlier releases stored it. Null if outcome_inputs is set.
     answer text,
     reason text,
     grounds text[],
+    -- Days from receipt to the final response. Null if no response was recorded.
     days integer,
     late boolean NOT NULL,
+    -- The number of requests with these attributes.
     n integer NOT NULL,
+    -- The hour of the response, or of the purge without one. Only for late requests under several laws.
     answered timestamp with time zone,
     extended boolean,
     outcome_inputs jsonb,
@@ -248,13 +290,17 @@ CREATE TABLE ledger.purged_count (
 CREATE INDEX tally_by_time ON ledger.purged_count USING brin (received);
 
 CREATE TABLE ledger.queue (
+    -- Positive for erasure queues, and negative for all others.
     id integer NOT NULL GENERATED ALWAYS AS IDENTITY,
     target text NOT NULL,
+    -- The regions of the target when the queue was created. A target that moves gets new queues.
     regions text[] NOT NULL,
+    -- Why the whole target fails, with a message in detail. Valid only until failure_expires_at.
     failure text,
     detail text,
     failure_expires_at timestamp with time zone,
     operation text NOT NULL DEFAULT 'erase'::text,
+    -- Whether staff complete the steps, instead of workers. Follows the current type of the target.
     manual boolean NOT NULL DEFAULT false,
     PRIMARY KEY (id),
     CHECK (target <> ''::text),
@@ -267,45 +313,73 @@ CREATE TABLE ledger.queue (
 CREATE UNIQUE INDEX lane_by_target ON ledger.queue USING btree (target, regions, operation);
 
 CREATE TABLE ledger.request (
+    -- A UUIDv7, so IDs sort by the time of submission.
     id uuid NOT NULL,
     kind text NOT NULL,
+    -- The privacy laws that apply.
     regimes text[] NOT NULL,
+    -- Who submitted: an application (api), staff (operator), an authorized agent or a government registry.
     channel text NOT NULL,
     state text NOT NULL,
+    -- When the organization received the request, which can be before submitted_at.
     received_at timestamp with time zone NOT NULL,
     submitted_at timestamp with time zone NOT NULL DEFAULT now(),
+    -- The legal deadline of the acknowledgment. Null if no law requires one.
     acknowledge_by timestamp with time zone,
+    -- The original legal deadline of the response. extended_to is null unless it was extended.
     answer_by timestamp with time zone NOT NULL,
     extended_to timestamp with time zone,
     extension_reason text,
     deadline timestamp with time zone NOT NULL GENERATED ALWAYS AS (COALESCE(extended_to, answer_by)) STORED,
+    -- A keyed hash of all submitted identifiers together.
     subject bytea NOT NULL,
+    -- A keyed hash of the idempotency key, if the submission had one.
     idempotency bytea,
+    -- A keyed hash of the submission, which tells a repeat from a conflict.
     content bytea NOT NULL,
+    -- The date of the daily key that encrypts wrapped_key, the key of all ciphertexts of the request.
     epoch date NOT NULL,
     wrapped_key bytea NOT NULL,
+    -- The encrypted identifiers: the submitted ones, or after a lookup the resolved ones.
     ciphertext bytea NOT NULL,
+    -- The name of each identifier value. The suffix " (shared)" hides a shared identifier from the rules.
     names text[] NOT NULL,
+    -- The 32-byte exact hash of each value, concatenated in the order of names.
     hashes bytea NOT NULL,
+    -- Null if an earlier release submitted the request: true unless the channel is registry.
     review_if_no_match boolean,
     ready_at timestamp with time zone,
+    -- Whether all steps are done, but an unaccepted omission keeps the request in review.
     blocked_by_omission boolean NOT NULL DEFAULT false,
     acknowledged_at timestamp with time zone,
+    -- What an opt-out covers. Null for other kinds, and for older opt-outs (sale and advertising).
     purposes text[],
+    -- The ciphertext as submitted. Null until the first lookup has finished.
     submitted_identifiers bytea,
+    -- The encrypted list, possibly empty, of the accounts that lookups found. Null before the first lookup.
     candidates bytea,
+    -- The 1-based positions of the candidates that belong to the data subject. Null if undecided.
     selected_accounts integer[],
+    -- Search hashes without separators and leading zeros, for matching holds. Null if none differs.
     folded_hashes bytea[],
+    -- When wrapped_key was last encrypted with a newer daily key. Null if never.
     rewrapped_at timestamp with time zone,
+    -- The preference signal that caused an opt-out: gpc (Global Privacy Control). Otherwise null.
     source text,
     assignee text,
     notes bytea[],
+    -- A keyed hash of the latest of the encrypted notes, which identifies a repeated call.
     last_note_hash bytea,
+    -- The encrypted corrected values. Null until staff enter them. correction_hash identifies a repeat.
     correction bytea,
     correction_hash bytea,
+    -- The encrypted address to which workers email the letters. Null if staff send them.
     recipient bytea,
+    -- Null unless the request has an exception. Steps then start only at these targets.
     confirmed_targets text[],
+    -- Whether the identifiers led to different accounts. Null until a worker of version 39+ looks them up.
     contradicted boolean,
+    -- Whether the candidates come from another system than the one that resolves identities now.
     resolver_changed boolean NOT NULL DEFAULT false,
     PRIMARY KEY (id),
     CHECK (kind = ANY (ARRAY['deletion'::text, 'access'::text, 'correction'::text, 'opt-out'::text])),
@@ -346,6 +420,7 @@ CREATE TABLE ledger.revision (
     singleton boolean NOT NULL DEFAULT true,
     revision bigint NOT NULL,
     reported_at timestamp with time zone NOT NULL DEFAULT now(),
+    -- Whether operators published the revision, instead of workers. Their numbers are not comparable.
     coordinated boolean NOT NULL DEFAULT false,
     PRIMARY KEY (singleton),
     CHECK (singleton)
@@ -369,11 +444,16 @@ CREATE TABLE ledger.sent_letter (
 );
 
 CREATE TABLE ledger.service_time (
+    -- The target name, with a suffix such as /exports for operations other than erase.
     target text NOT NULL,
     region text NOT NULL,
+    -- The decaying sum of t * n over batches of n steps that took t seconds.
     spent double precision NOT NULL,
+    -- The decaying sum of n * n, so that spent / weight estimates the seconds per step.
     weight double precision NOT NULL,
+    -- The decaying maximum duration of a batch, in seconds.
     longest double precision NOT NULL,
+    -- The decaying count of the steps that finished within a minute of submission.
     fresh double precision NOT NULL,
     reported_at timestamp with time zone NOT NULL DEFAULT now(),
     PRIMARY KEY (target, region),
@@ -389,22 +469,32 @@ CREATE TABLE ledger.step (
     state text NOT NULL,
     deadline timestamp with time zone NOT NULL,
     received_at timestamp with time zone NOT NULL,
+    -- When the lease of a leased step expires, or a waiting step can be claimed again.
     due_at timestamp with time zone,
+    -- The random token of the current claim. A result counts only with it.
     lease uuid,
     worker text,
+    -- Whether the erasure has succeeded, and the step only awaits a second, delayed verification.
     settling boolean NOT NULL DEFAULT false,
     attempts integer NOT NULL DEFAULT 0,
     failures integer NOT NULL DEFAULT 0,
+    -- The reason code of the latest failed attempt, with a message in detail. Can outlast a success.
     last_failure text,
     outcome text,
+    -- For the outcome bounded: when residual copies, such as backups, are gone.
     until timestamp with time zone,
+    -- For the outcome excepted: the legal provision under which the data is retained.
     section text,
     evidence jsonb,
+    -- The evidence so far of an unfinished erasure. Null if no attempt has left any.
     erasure jsonb,
     finished_at timestamp with time zone,
     detail text,
+    -- The target.rules under which the step finished. Null for staff, lookups and workers of earlier releases.
     rules text,
+    -- The PostgreSQL timeline when the step was last queued or claimed. Negated if before schema version 7.
     timeline integer NOT NULL DEFAULT ledger.timeline(),
+    -- The encrypted primary keys of the rows that the step found by an address, in hex.
     row_keys text,
     PRIMARY KEY (request, queue),
     FOREIGN KEY (request) REFERENCES ledger.request(id),
@@ -438,6 +528,7 @@ CREATE INDEX step_awaiting_held_rows ON ledger.step USING btree (deadline) WHERE
 CREATE TABLE ledger.subject_index (
     request uuid NOT NULL,
     search_hash bytea NOT NULL,
+    -- Whether the identifier also matched an account of another person.
     shared boolean NOT NULL DEFAULT false,
     CHECK (octet_length(search_hash) = 16)
 );
@@ -446,12 +537,18 @@ CREATE INDEX mention_request ON ledger.subject_index USING btree (request);
 CREATE INDEX mention_shared ON ledger.subject_index USING btree (search_hash) WHERE shared;
 
 CREATE TABLE ledger.suppression (
+    -- The search hash of one identifier of the request.
     hash bytea NOT NULL,
     request uuid NOT NULL,
+    -- When the opt-out was received, or the deletion request closed.
     since timestamp with time zone NOT NULL,
+    -- Set when the deletion request is purged. Until then, ledger.closed shows the erasure.
     erased boolean NOT NULL DEFAULT false,
+    -- Whether the request matched several accounts, which may belong to different people.
     shared boolean NOT NULL DEFAULT false,
+    -- The suppressed purposes. If empty, the row only records an erasure or completes a composite key.
     purposes text[] NOT NULL,
+    -- The identifier names of the request. Null in rows from a purge or an earlier release.
     names text[],
     PRIMARY KEY (hash, request),
     CHECK (octet_length(hash) = 16)
@@ -460,8 +557,11 @@ CREATE INDEX suppression_by_request ON ledger.suppression USING btree (request);
 
 CREATE TABLE ledger.suppression_state (
     singleton boolean NOT NULL DEFAULT true,
+    -- Identifies the current hash key. Null until a client registers it.
     key_fingerprint bytea,
+    -- The list may lack requests from before this time. Null if no gap is known.
     complete_since timestamp with time zone,
+    -- When a gateway last reported that holds may have been lost. Suspends erasures until null.
     holds_missing_at timestamp with time zone,
     PRIMARY KEY (singleton),
     CHECK (singleton)
@@ -469,14 +569,21 @@ CREATE TABLE ledger.suppression_state (
 
 CREATE TABLE ledger.target (
     name text NOT NULL,
+    -- The regions whose workers may process the target. Empty for a manual target.
     regions text[] NOT NULL,
+    -- The erasure queue for the current regions, from which the queues of other operations are found.
     queue integer NOT NULL,
+    -- A digest of the rules, which say what data the target erases or exports.
     rules text NOT NULL,
     rules_changed_at timestamp with time zone NOT NULL,
+    -- When the target was added to this table.
     since timestamp with time zone NOT NULL DEFAULT now(),
+    -- The digest at the upgrade to version 23. While it is current, deferrable omissions block nothing.
     rules_before_upgrade text,
     operations text[] NOT NULL DEFAULT '{erase,export}'::text[],
+    -- The opt-out purposes that the target applies.
     purposes text[] NOT NULL DEFAULT '{}'::text[],
+    -- When workers last found a different system under this name. Null if never.
     system_changed_at timestamp with time zone,
     PRIMARY KEY (name),
     CHECK (name <> ''::text)
@@ -484,6 +591,7 @@ CREATE TABLE ledger.target (
 
 CREATE TABLE ledger.target_system (
     target text NOT NULL,
+    -- Identifies the source of the credentials with which workers reach the system.
     source text NOT NULL,
     identity text NOT NULL,
     PRIMARY KEY (target, source)
@@ -498,6 +606,7 @@ CREATE TYPE worker.step_result AS (
     request uuid,
     queue integer,
     lease uuid,
+    -- One of done, settle (verify again after the delay), retry (failed for reason) or release (unprocessed).
     status text,
     delay_seconds double precision,
     reason text,
@@ -515,6 +624,7 @@ CREATE TYPE shared.submission AS (
     regimes text[],
     channel text,
     needs_approval boolean,
+    -- Whether the submitting user may also approve the request.
     self_approvable boolean,
     review_if_no_match boolean,
     received_at timestamp with time zone,
@@ -528,14 +638,17 @@ CREATE TYPE shared.submission AS (
     ciphertext bytea,
     message bytea,
     names text[],
+    -- The 32-byte hash of each identifier value, concatenated in the order of names.
     exact_hashes bytea,
     search_hashes bytea[],
     folded_hashes bytea[],
+    -- Null, or any of purposes, source, recipient, resolveAt (a target), appealOf and spellings (search hashes).
     options jsonb
 );
 
 CREATE TYPE shared.target AS (
     name text,
+    -- Empty for a manual target.
     regions text[],
     operations text[],
     purposes text[]
