@@ -60,11 +60,11 @@ impl AvailableActions {
         if view.state.is_terminal() {
             return Self::default();
         }
-        let untouched = has_erased_nothing(view);
+        let untouched = has_changed_nothing(view);
         Self {
             approve: permissions.approve && task == Some(TaskKind::Approve),
             download_export: permissions.fetch && task == Some(TaskKind::DeliverExport),
-            close: close_actions(view.kind, task, permissions),
+            close: close_actions(view, task, permissions),
             resubmit: permissions.create && task == Some(TaskKind::Resubmit),
             supersede: permissions.update && task == Some(TaskKind::Resubmit),
             retry: retry_label(view, task).filter(|_| permissions.update),
@@ -83,7 +83,7 @@ impl AvailableActions {
 /// Returns the buttons that complete `task` by closing the request. The outcome `nobody-found`
 /// means that no data matched, and the action `hand-over` marks an export as delivered.
 fn close_actions(
-    kind: PrivacyRequestKind,
+    view: &RequestView,
     task: Option<TaskKind>,
     permissions: Permissions,
 ) -> Vec<CloseAction> {
@@ -92,15 +92,23 @@ fn close_actions(
         outcome,
         label,
     };
+    let no_match = if view.steps.iter().any(StepView::has_unselected_match) {
+        "Close as not verifiable"
+    } else {
+        "Close as no match"
+    };
     match task {
-        Some(TaskKind::ReviewNoMatch) if permissions.update => vec![close("", "Close as no match")],
-        Some(TaskKind::ExecuteManually) if permissions.update => vec![
-            match kind {
+        Some(TaskKind::ReviewNoMatch) if permissions.update => vec![close("", no_match)],
+        Some(TaskKind::ExecuteManually) if permissions.update => {
+            let mut actions = vec![match view.kind {
                 PrivacyRequestKind::OptOut => close("done", "Mark opt-out as completed"),
                 _ => close("done", "Mark correction as completed"),
-            },
-            close("nobody-found", "Close as no match"),
-        ],
+            }];
+            if !view.steps.iter().any(StepView::has_found_data) {
+                actions.push(close("nobody-found", no_match));
+            }
+            actions
+        }
         Some(TaskKind::DeliverExport) if permissions.fetch => vec![CloseAction {
             action: "hand-over",
             ..close("", "Mark export as delivered")
@@ -137,14 +145,14 @@ fn extended_due_date(details: &RequestDetails, now: Timestamp) -> Option<String>
     Some(context.due_date(new_deadline, now).day)
 }
 
-/// Returns true if `view` shows that the request has erased no data yet.
+/// Returns true if `view` shows that the request has changed no data yet.
 ///
-/// A step is the request's work at one target. These steps may have erased data:
+/// A step is the request's work at one target. These steps may have changed data:
 ///
 /// - a step that a worker is executing (`Leased`)
 /// - a step that awaits its second verification (`settling`)
 /// - a completed step, unless its evidence shows that no data was found
-fn has_erased_nothing(view: &RequestView) -> bool {
+fn has_changed_nothing(view: &RequestView) -> bool {
     let untouched = |step: &StepView| match step.state {
         _ if step.is_resolution() => true,
         _ if step.is_unresolved() => step
@@ -155,13 +163,23 @@ fn has_erased_nothing(view: &RequestView) -> bool {
         StepState::Done => step.evidence.as_ref().and_then(Evidence::found) == Some(false),
         _ => !step.settling,
     };
-    view.kind != PrivacyRequestKind::Deletion || view.steps.iter().all(untouched)
+    view.kind == PrivacyRequestKind::Access || view.steps.iter().all(untouched)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use serde_json::json;
+
+    #[test]
+    fn partly_applied_opt_out_cannot_be_withdrawn() {
+        let view = json!({
+            "id": "019b2f0e-6c3a-7d10-8a55-2f7f6a1f3c11", "kind": "opt-out", "regimes": ["eu-gdpr"], "channel": "api", "state": "in-review",
+            "received_at": "2026-11-02T10:00:00Z", "answer_by": "2026-12-02T21:59:59Z",
+            "steps": [{"target": "shop", "state": "done", "operation": "opt-out", "evidence": {"found": true}}],
+        });
+        assert!(!has_changed_nothing(&serde_json::from_value(view).unwrap()));
+    }
 
     /// The law requires only that the notice is sent in time, and the audit log shows when it was
     /// sent.

@@ -15,7 +15,7 @@ use domicile_requests::model::{
     Channel, PrivacyRequestKind, RequestState, SHARED_SUFFIX, is_pending_grant,
 };
 use domicile_requests::outcome::{Conclusion, Disposition, Outcome};
-use domicile_requests::view::{RequestView, StepState};
+use domicile_requests::view::{RequestView, StepState, StepView};
 use domicile_rules::deadlines::rules;
 use serde::Deserialize as _;
 use serde::de::value::{Error, StrDeserializer};
@@ -292,6 +292,11 @@ pub fn task_instructions(task: TaskKind, view: &RequestView, targets: &[String])
         TaskKind::Approve => {
             "Verify the data subject's identity, then approve or deny the request. Processing starts only after approval, but \
              the response deadline keeps running."
+                .to_owned()
+        }
+        TaskKind::ReviewNoMatch if view.steps.iter().any(StepView::has_unselected_match) => {
+            "Accounts match this request, but none was selected as the data subject's. Closing the request denies it as not \
+             verifiable. If the data subject can identify an account, submit a new request for it."
                 .to_owned()
         }
         TaskKind::ReviewNoMatch => {

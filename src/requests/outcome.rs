@@ -199,9 +199,7 @@ impl OutcomeInputs {
             && work
                 .iter()
                 .all(|step| matches!(step.result, StepResult::Skipped(_)));
-        let mut evidence = self.steps.iter().filter_map(|step| step.evidence.as_ref());
-        let has_unselected_match =
-            evidence.any(|e| e.accounts() > Some(0) && e.selected_accounts() == Some(0));
+        let has_unselected_match = self.steps.iter().any(StepView::has_unselected_match);
         match self.state {
             RequestState::AwaitingApproval
             | RequestState::Open

@@ -196,6 +196,20 @@ impl StepView {
         self.operation == Some(Operation::Resolve)
     }
 
+    /// Returns whether a lookup found accounts, of which staff selected none.
+    #[must_use]
+    pub fn has_unselected_match(&self) -> bool {
+        self.evidence
+            .as_ref()
+            .is_some_and(|e| e.accounts() > Some(0) && e.selected_accounts() == Some(0))
+    }
+
+    /// Returns whether the step found the data subject's data. A lookup does not count.
+    #[must_use]
+    pub fn has_found_data(&self) -> bool {
+        !self.is_resolution() && self.evidence.as_ref().and_then(Evidence::found) == Some(true)
+    }
+
     /// Returns whether the step ended without being executed.
     #[must_use]
     pub fn is_skipped(&self) -> bool {

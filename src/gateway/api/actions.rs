@@ -24,7 +24,7 @@ use domicile_ledger::log_fields::record_request_id;
 use domicile_requests::actions::{Letter, RequestAction};
 use domicile_requests::deadline_extension::extended_deadline;
 use domicile_requests::model::RequestState;
-use domicile_requests::view::RequestView;
+use domicile_requests::view::{RequestView, StepView};
 
 pub(super) type ActionResponse = Result<Json<api_types::Request>, Problem>;
 
@@ -72,7 +72,7 @@ pub async fn withdraw(
         &gateway,
         id,
         action_outcome,
-        "it has already finished, or erasure has started and cannot be undone",
+        "it has already finished, or a target has started to erase or change data, which cannot be undone",
     )
     .await
 }
@@ -197,6 +197,9 @@ pub async fn close(
     if view.state == RequestState::Ready {
         caller.authorize_delivery()?;
     }
+    let contradicts_steps = outcome.is_some_and(|outcome| outcome != "done")
+        && view.state == RequestState::InReview
+        && view.steps.iter().any(StepView::has_found_data);
     let outcome = outcome.map(str::to_owned);
     let action_outcome =
         apply_action(&gateway, id, &caller, &RequestAction::Close { outcome }).await?;
@@ -204,6 +207,9 @@ pub async fn close(
         api_types::omission_blocker(&view).filter(|_| view.state == RequestState::InReview);
     let conflict_detail = match &blocker {
         Some(reason) => &reason.detail,
+        None if contradicts_steps => {
+            "a target has applied part of it, so carry out its manualWork and close it with the outcome done"
+        }
         None if view.kind.is_manual() && view.state == RequestState::InReview => {
             "the request cannot be closed before identity resolution has finished and every target has received it; for a correction, \
              first submit the accepted values with POST /v1/requests/ID/correct"

@@ -55,7 +55,7 @@ pub async fn refuse(
             .await?;
     }
     let outcome = apply_action(&gateway, id, &caller, &RequestAction::Refuse(refusal)).await?;
-    let conflict_detail = "it has already finished, or erasure has started and cannot be undone";
+    let conflict_detail = "it has already finished, or a target has started to erase or change data, which cannot be undone";
     action_response(&gateway, id, outcome, conflict_detail).await
 }
 

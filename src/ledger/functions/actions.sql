@@ -108,7 +108,7 @@ BEGIN
             own_count := own_count + (result = 'own')::integer;
         ELSE
             changed_count := changed_count + coalesce((
-                SELECT c.entry @> (action || jsonb_build_object('by', actor))
+                SELECT c.entry @> ((action #- '{details,explanation}') || jsonb_build_object('by', actor))
                 FROM ledger.request_changes(request_id, after_entry => 0) c ORDER BY c.id DESC LIMIT 1),
                 false)::integer;
         END IF;
@@ -318,8 +318,8 @@ BEGIN
     ELSIF ledger.is_manual_kind(request_kind) THEN
         is_partly_applied := EXISTS (SELECT FROM ledger.step s JOIN ledger.queue q ON q.id = s.queue
                                      WHERE s.request = request_id AND q.operation <> 'resolve' AND s.evidence @> '{"found": true}');
-        -- A refusal would lift the suppression of purposes that a target has applied. Other outcomes await the lookup.
-        IF outcome IS NULL OR (CASE outcome WHEN 'refused' THEN is_partly_applied ELSE ledger.has_pending_step(request_id, 'resolve') END) THEN
+        -- Once a target has changed data, the request has a match, and a refusal would lift the applied purposes.
+        IF outcome IS NULL OR outcome <> 'done' AND is_partly_applied OR outcome <> 'refused' AND ledger.has_pending_step(request_id, 'resolve') THEN
             RETURN 'too-late';
         ELSIF (outcome = 'done' OR outcome = 'nobody-found' AND request_kind = 'opt-out') AND (
             ledger.has_pending_step(request_id, ledger.operation_of(request_kind))
@@ -334,7 +334,7 @@ BEGIN
         DELETE FROM ledger.step s WHERE s.request = request_id AND s.state <> 'done';
         -- An opt-out that was submitted during the migration that added the suppression list may not be on it yet.
         PERFORM ledger.suppress_opt_outs(ARRAY[request_id]);
-        final_state := CASE WHEN outcome = 'nobody-found' AND NOT is_partly_applied THEN 'nobody-found' ELSE 'closed' END;
+        final_state := CASE WHEN outcome = 'nobody-found' THEN 'nobody-found' ELSE 'closed' END;
     ELSIF EXISTS (SELECT FROM ledger.target t WHERE ledger.is_step_missing(request_id, t)) THEN
         UPDATE ledger.request SET state = 'open', blocked_by_omission = false WHERE id = request_id;
         PERFORM ledger.add_missing_steps(ARRAY[request_id]);

@@ -122,6 +122,7 @@ $$;
 -- with -1 for each open request beyond the limit, or null if the user had already reached it.
 CREATE OR REPLACE FUNCTION staff.log_access(request_ids uuid[], actor text) RETURNS bigint[]
 LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+    SELECT ledger.require_quorum_commit();
     SELECT CASE WHEN NOT ledger.is_rate_limited(actor) THEN array_remove(ARRAY(
         SELECT desk.log_identifier_access(r.id, actor) FROM ledger.request r WHERE r.id = ANY (request_ids) ORDER BY r.deadline, r.id), NULL)
         || ARRAY(SELECT ledger.append_audit_entry(given.id, actor, '{"act": "look", "details": {"notes": true}}')

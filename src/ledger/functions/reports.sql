@@ -37,9 +37,10 @@ BEGIN
             step := CASE facts -> 'found' WHEN 'false' THEN '{"state": "done", "outcome": {"outcome": "absent"}, "evidence": {"found": false}}'::jsonb
                     ELSE '{"state": "done", "outcome": {"outcome": "absent"}}' END;
         ELSE
-            -- Flatten the first two attempts and the probe into the evidence. `rows` matters only with omissions.
+            -- Flatten the first attempt, one that kept shared rows, and the probe. `rows` matters only with omissions.
             -- `erased` becomes [] if data was retained and no row was erased, and otherwise [{}].
-            facts := (coalesce(facts #> '{erased,0}', '{}') || coalesce(facts #> '{erased,1}', '{}') || coalesce(facts -> 'probed', '{}')) - ignored_keys
+            facts := (coalesce(facts #> '{erased,0}', '{}') || coalesce(jsonb_path_query_first(facts, '$.erased[*] ? (exists(@.sharedRowsKeptIn))'), facts #> '{erased,1}', '{}')
+                      || coalesce(facts -> 'probed', '{}')) - ignored_keys
                 - '{found,rows}'::text[] || facts - '{erased,probed}'::text[] - ignored_keys - CASE WHEN step ? 'omissions' THEN '' ELSE 'rows' END
                 || CASE WHEN NOT facts ? 'erased' THEN '{}'::jsonb
                         WHEN (facts ? 'retained' OR facts @? '$.erased[*].sharedRowsKeptIn')

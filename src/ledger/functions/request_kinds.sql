@@ -59,7 +59,8 @@ BEGIN
         SELECT jsonb_build_object('purposes', array_agg(purpose)) FROM unnest(ledger.purposes_of(r.kind, r.purposes)) purpose
         WHERE purpose <> ALL (ARRAY(
             -- Until the targets are published, assume that a step applies all of the request's purposes.
-            SELECT unnest(CASE WHEN EXISTS (SELECT FROM ledger.target) THEN (SELECT t.purposes FROM ledger.target t WHERE t.name = q.target)
+            SELECT unnest(CASE WHEN EXISTS (SELECT FROM ledger.target)
+                               THEN (SELECT t.purposes FROM ledger.target t WHERE t.name = q.target AND ledger.is_step_current(s, t))
                                ELSE r.purposes END)
             FROM ledger.step s JOIN ledger.queue q ON q.id = ANY (ARRAY[s.queue])
             -- Only retired steps have a `reason`. They count only if it is `unresolved`: no account was found.

@@ -83,6 +83,25 @@ BEGIN
 END
 $$;
 
+-- Reopens the partly applied opt-outs in review that a new target or rule can continue. Checks only the 1,000 most
+-- urgent, so that publishing stays quick. The others reopen when staff retry or close them.
+CREATE OR REPLACE FUNCTION ledger.reopen_partial_opt_outs() RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
+DECLARE
+    request_ids uuid[] := ARRAY(
+        SELECT waiting.id FROM (
+            SELECT r.id FROM ledger.request r WHERE r.kind = 'opt-out' AND r.state = 'in-review'
+            ORDER BY r.deadline LIMIT 1000 FOR UPDATE SKIP LOCKED) waiting
+        WHERE (SELECT count(*) > 0 FROM ledger.step s WHERE s.request = waiting.id AND s.outcome = 'applied')
+            AND EXISTS (SELECT FROM ledger.target t WHERE ledger.is_step_missing(waiting.id, t)));
+BEGIN
+    IF request_ids <> '{}' THEN
+        UPDATE ledger.request SET state = 'open' WHERE id = ANY (request_ids);
+        PERFORM ledger.advance_requests(request_ids);
+    END IF;
+END
+$$;
+
 -- Stores the operations and purposes of the published targets, and makes pending steps follow a target that has become
 -- manual (it has no regions) or automated, or has taken over identity resolution. Callers repeat the call, so it leaves
 -- locked steps, and those beyond 5,000 per queue, for the next one.
@@ -93,6 +112,9 @@ BEGIN
     UPDATE ledger.target t SET operations = c.operations, purposes = c.purposes
     FROM jsonb_each(capabilities) e CROSS JOIN LATERAL jsonb_to_record(e.value) AS c (operations text[], purposes text[])
     WHERE t.name = e.key AND (t.operations, t.purposes) <> (c.operations, c.purposes);
+    IF FOUND THEN
+        PERFORM ledger.reopen_partial_opt_outs();
+    END IF;
     UPDATE ledger.queue q SET manual = NOT q.manual FROM ledger.target t WHERE t.name = q.target AND q.manual <> (t.regions = '{}');
 
     -- Workers ignore manual queues, so no claim would make their leased and waiting steps ready again.

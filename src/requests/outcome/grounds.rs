@@ -41,9 +41,12 @@ impl Retention {
 
 fn select_part<'a>(part: &'a str, regimes: &[String]) -> Option<&'a str> {
     let applies = |id: &str| regimes.iter().any(|regime| regime == id);
-    let prefixed = part
-        .split_once(':')
-        .filter(|(id, _)| ALL_REGIMES.iter().any(|law| law.id == *id));
+    let prefixed = part.split_once(':').and_then(|(id, text)| {
+        let law = ALL_REGIMES
+            .iter()
+            .find(|law| law.id.eq_ignore_ascii_case(id.trim()))?;
+        Some((law.id, text))
+    });
     let (text, laws) = match prefixed {
         Some((id, text)) => (text.trim(), vec![id]),
         None => {
@@ -66,6 +69,7 @@ mod tests {
             (several, "uk-gdpr", Some("GDPR Art. 17(3)(b)")),
             (several, "us-va", Some("Va. Code 59.1-582")),
             (several, "us-tx", None),
+            ("US-VA : Va. Code 59.1-582", "uk-gdpr", None),
             (
                 "tax law: ten years; AO 147",
                 "eu-gdpr",

@@ -333,20 +333,7 @@ async fn erasure_waits_for_another_lookup_after_an_hour() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn purpose_that_no_target_applies_waits_for_staff() {
     with_timeout(async {
-        let targets = [opt_out_target()];
-        let fixture = LedgerFixture::with_targets(&targets).await;
-        let mut submission = opt_out(OptOutPurpose::Sale);
-        submission.options.purposes.push(OptOutPurpose::Marketing);
-        let id = fixture.submit(&submission, &targets).await;
-        let step = claim(&fixture, Operation::OptOut, "a").await.remove(0);
-        let applied = AttemptResult::Done(FinalOutcome::Applied, found_evidence(Some(true)));
-        fixture
-            .report_result(FinishedStep {
-                rules_digest: Some(targets[0].rules_digest().into()),
-                ..step_result(&step, applied)
-            })
-            .await;
-
+        let (fixture, id) = partly_applied_opt_out().await;
         let status = async || {
             let view = fixture.get_request(id).await;
             (view.state, view.manual_work.map(|work| work.purposes))
@@ -355,11 +342,13 @@ async fn purpose_that_no_target_applies_waits_for_staff() {
             status().await,
             (RequestState::InReview, Some(vec![OptOutPurpose::Marketing]))
         );
-        // A refusal would lift the opt-out of sale.
-        assert_eq!(
-            act(&fixture, id, close_as("refused")).await,
-            ActionOutcome::TooLate
-        );
+        // A refusal would lift the opt-out of sale, and the target has found the data subject.
+        for outcome in ["refused", "nobody-found"] {
+            assert_eq!(
+                act(&fixture, id, close_as(outcome)).await,
+                ActionOutcome::TooLate
+            );
+        }
         assert_eq!(
             act(&fixture, id, close_as("done")).await,
             ActionOutcome::Applied
@@ -370,4 +359,44 @@ async fn purpose_that_no_target_applies_waits_for_staff() {
         );
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn new_rule_continues_partly_applied_opt_out() {
+    with_timeout(async {
+        let (fixture, id) = partly_applied_opt_out().await;
+        let mut targets = [opt_out_target()];
+        if let System::PostgreSql { opt_out, .. } = &mut targets[0].system {
+            opt_out[0].purposes.push(OptOutPurpose::Marketing);
+        }
+        fixture.worker.publish_targets(9, &targets).await.unwrap();
+        apply_opt_out(&fixture, &targets[0]).await;
+        let view = fixture.get_request(id).await;
+        assert_eq!((view.state, view.manual_work), (RequestState::Closed, None));
+    })
+    .await;
+}
+
+/// Submits an opt-out of sale and marketing, and applies the only rule, which is for sale.
+async fn partly_applied_opt_out() -> (LedgerFixture, Uuid) {
+    let targets = [opt_out_target()];
+    let fixture = LedgerFixture::with_targets(&targets).await;
+    let mut submission = opt_out(OptOutPurpose::Sale);
+    submission.options.purposes.push(OptOutPurpose::Marketing);
+    let id = fixture.submit(&submission, &targets).await;
+    apply_opt_out(&fixture, &targets[0]).await;
+    (fixture, id)
+}
+
+async fn apply_opt_out(fixture: &LedgerFixture, target: &Target) {
+    let step = claim(fixture, Operation::OptOut, &target.name)
+        .await
+        .remove(0);
+    let applied = AttemptResult::Done(FinalOutcome::Applied, found_evidence(Some(true)));
+    fixture
+        .report_result(FinishedStep {
+            rules_digest: Some(target.rules_digest().into()),
+            ..step_result(&step, applied)
+        })
+        .await;
 }
