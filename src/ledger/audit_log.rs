@@ -130,8 +130,12 @@ pub async fn store_signature(
 /// a superuser connection to the ledger's database. Does nothing if the ledger predates the audit
 /// log.
 pub async fn log_restore(client: &Client) -> anyhow::Result<()> {
-    let sql = "DO $$ BEGIN IF to_regprocedure('ledger.append_audit_entry(uuid, text, jsonb)') IS NOT NULL \
-         THEN PERFORM ledger.append_audit_entry(NULL, NULL, '{\"act\": \"restored\"}'); END IF; END $$";
+    // The ledger has not been migrated yet, and the function had another name before version 43.
+    let sql = "DO $$ DECLARE entry jsonb := '{\"act\": \"restored\"}'; BEGIN \
+        IF to_regprocedure('ledger.append_audit_entry(uuid, text, jsonb)') IS NOT NULL THEN \
+            PERFORM ledger.append_audit_entry(NULL, NULL, entry); \
+        ELSIF to_regprocedure('ledger.write_down(uuid, text, jsonb)') IS NOT NULL THEN \
+            PERFORM ledger.write_down(NULL, NULL, entry); END IF; END $$";
     client
         .batch_execute(sql)
         .await

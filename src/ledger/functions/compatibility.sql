@@ -202,6 +202,7 @@ CREATE OR REPLACE FUNCTION worker.finish(
 RETURNS boolean[]
 LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
 SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off SET enable_mergejoin = off AS $$
+    -- The call names no region, so it counts for all. One write per minute keeps the heartbeat fresh.
     UPDATE ledger.finding f SET scanned_at = now() FROM ledger.queue q
     WHERE q.id = ANY (queues) AND q.target = f.target AND f.scanned_at < now() - interval '1 minute';
     SELECT worker.conclude(requests, queues, leases, hows, seconds, reasons,
