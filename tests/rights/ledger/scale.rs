@@ -224,7 +224,8 @@ async fn queries_do_not_scan_closed_leased_or_backed_off_rows() {
                 ("retry failed steps", "SELECT worker.retry_failed_steps('crm', 100)", 0, 20_400, 0),
                 ("close unreadable requests, none match", "SELECT worker.close_unreadable_requests(NULL, now() - interval '9 days', 100)", 0, 0, 0),
                 ("close unreadable requests of an unused epoch", "SELECT worker.close_unreadable_requests(current_date - 9, now(), 100)", 0, 0, 0),
-                ("purge", "SELECT worker.purge_closed_requests(11, 100)", 0, 0, 400),
+                // Four reads per request, and one per group of equal outcomes and times.
+                ("purge", "SELECT worker.purge_closed_requests(11, 100)", 0, 0, 405),
                 ("purge, none match", "SELECT worker.purge_closed_requests(24, 100)", 0, 0, 0),
             ] {
                 let stats = measure_table_access(&mut superuser.client, sql).await;
