@@ -46,8 +46,7 @@ const CLOSED_STATES: [RequestState; 5] = [
     RequestState::Expired,
 ];
 
-/// The value of the `state` filter that selects denied requests. They have no state of their own:
-/// they are `Withdrawn` or `Closed` with the outcome `refused`.
+/// The value of the `state` filter that selects denied requests. They have no state of their own.
 const REFUSED_FILTER: &str = "refused";
 
 /// The deadline filter that excludes overdue requests.
@@ -320,7 +319,7 @@ pub(super) async fn closed_page(
         return bad_request(path);
     };
     let result = match states.as_slice() {
-        [state @ (RequestState::Closed | RequestState::Withdrawn)] => {
+        [state @ (RequestState::Closed | RequestState::NobodyFound | RequestState::Withdrawn)] => {
             let state = (params.state != REFUSED_FILTER).then_some(*state);
             list_by_outcome(&desk.reader, state, kind, before).await
         }
@@ -350,7 +349,7 @@ pub(super) async fn closed_page(
     let mut outcomes = filter_options(&CLOSED_STATES, ui_text::state_label, &params.state);
     outcomes.push(FormOption::new(
         REFUSED_FILTER,
-        "Denied by staff",
+        "Denied",
         params.state == REFUSED_FILTER,
     ));
     let body = ListPage {

@@ -1,19 +1,19 @@
 //! Separates refused (denied) privacy requests from other closed ones, for the status filter of the
 //! list of closed requests.
 //!
-//! A refusal is not a state: the ledger stores a refused deletion or access request as withdrawn,
-//! and a refused correction or opt-out as closed. So the desk reads batches in those states and
-//! filters them by outcome.
+//! A refusal is not a state: a request that staff denied is stored as withdrawn or closed, one that
+//! retained all data as closed, and one without a selected account as `nobody-found`. So the desk
+//! reads batches in those states and filters them by outcome.
 
 use domicile_ledger::desk::RequestRow;
 use domicile_ledger::standby_reads::{LedgerReader, ReadResult};
 use domicile_ledger::{Cursor, LedgerError};
 use domicile_requests::model::{PrivacyRequestKind, RequestState};
-use domicile_requests::outcome::Conclusion;
+use domicile_requests::outcome::Disposition;
 
 use super::PAGE_SIZE;
 
-/// The number of requests that are read per state and type for one page.
+/// The number of requests that are read per state for one page.
 const BATCH_SIZE: u16 = 500;
 
 /// One page of closed requests, newest first.
@@ -33,29 +33,14 @@ pub(super) async fn list_by_outcome(
     kind: Option<PrivacyRequestKind>,
     before: Option<Cursor>,
 ) -> Result<ReadResult<ClosedPage>, LedgerError> {
-    let first = ledger
-        .list_closed(
-            &[state.unwrap_or(RequestState::Withdrawn)],
-            kind,
-            before,
-            BATCH_SIZE,
-        )
-        .await?;
+    let read = |state| async move { ledger.list_closed(&[state], kind, before, BATCH_SIZE).await };
+    let first = read(state.unwrap_or(RequestState::Withdrawn)).await?;
     let (mut as_of, mut batches) = (first.as_of, vec![first.value]);
     if state.is_none() {
-        // Each type has its own index range, so completed deletions need not be read.
-        for closed in [
-            PrivacyRequestKind::Access,
-            PrivacyRequestKind::Correction,
-            PrivacyRequestKind::OptOut,
-        ] {
-            if kind.is_none_or(|kind| kind == closed) {
-                let batch = ledger
-                    .list_closed(&[RequestState::Closed], Some(closed), before, BATCH_SIZE)
-                    .await?;
-                as_of = as_of.min(batch.as_of);
-                batches.push(batch.value);
-            }
+        for state in [RequestState::Closed, RequestState::NobodyFound] {
+            let batch = read(state).await?;
+            as_of = as_of.min(batch.as_of);
+            batches.push(batch.value);
         }
     }
     let page = merge_batches(batches, state.is_none());
@@ -75,13 +60,7 @@ fn merge_batches(batches: Vec<Vec<RequestRow>>, refused: bool) -> ClosedPage {
         .max_by_key(|cursor| order(*cursor));
     let mut entries: Vec<RequestRow> = batches.into_iter().flatten().collect();
     entries.retain(|entry| {
-        matches!(
-            entry
-                .outcome_inputs
-                .as_ref()
-                .map(|inputs| inputs.outcome().conclusion),
-            Some(Conclusion::Denied { .. })
-        ) == refused
+        (entry.disposition() == Disposition::Refused) == refused
             && Some(order(entry.cursor())) >= next.map(order)
     });
     entries.sort_by_key(|entry| std::cmp::Reverse(order(entry.cursor())));

@@ -1,7 +1,7 @@
 //! A property test over random evidence: the API, the desk, the letter, the register and the metrics
 //! state one outcome, and none claims more than the evidence holds.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use domicile::api::names::rights::Role;
 use domicile::api::rights_workflow::Regime;
@@ -306,6 +306,21 @@ async fn all_renderings_state_the_outcome_that_the_evidence_holds() {
                     .count()
                     >= 10,
                 "{disposition}"
+            );
+        }
+
+        for (filter, dispositions) in [
+            ("closed", &["complied", "partly-complied"][..]),
+            ("nobody-found", &["no-match"]),
+            ("refused", &["denied"]),
+        ] {
+            let list = fixture.get(&format!("/ended?state={filter}")).await.text;
+            let listed = cases
+                .iter()
+                .filter(|case| list.contains(&format!("/requests/{}", case.id)));
+            assert_eq!(
+                Vec::from_iter(BTreeSet::from_iter(listed.map(Case::disposition))),
+                dispositions
             );
         }
 
