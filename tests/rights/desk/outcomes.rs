@@ -14,7 +14,7 @@ use rand::{Rng as _, SeedableRng as _};
 use serde_json::{Value, json};
 use uuid::Uuid;
 
-use self::Truth::{Done, Gap, Kept, Unbounded};
+use self::StepEffect::{Done, Gap, Kept, Unbounded};
 use super::fixture::DeskFixture;
 use crate::with_timeout;
 
@@ -25,7 +25,7 @@ const INSERT_SQL: &str = "INSERT INTO ledger.closed \
 
 /// What a piece of evidence means, stated without the product's code.
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Truth {
+enum StepEffect {
     Done,
     Kept,
     Gap,
@@ -33,7 +33,7 @@ enum Truth {
 }
 
 /// A merge patch for a step, and its meaning.
-type Piece = (Value, &'static [Truth]);
+type Piece = (Value, &'static [StepEffect]);
 
 #[rustfmt::skip]
 fn results(kind: &str, count: u32) -> Vec<Piece> {
@@ -92,7 +92,7 @@ struct Case {
     id: Uuid,
     kind: &'static str,
     steps: Vec<Value>,
-    truths: Vec<Truth>,
+    effects: Vec<StepEffect>,
     /// Whether two accounts matched, and how many of them staff selected.
     selected_accounts: Option<u32>,
 }
@@ -109,7 +109,7 @@ impl Case {
         ]
         .choose(rng)
         .unwrap();
-        let (mut steps, mut truths) = (Vec::new(), Vec::new());
+        let (mut steps, mut effects) = (Vec::new(), Vec::new());
         let new_step = |target: u32| json!({"target": format!("t{target}"), "regions": ["here"], "state": "done", "attempts": 1, "failures": 0});
         for target in 0..rng.random_range(1..4) {
             let mut pieces = vec![
@@ -127,7 +127,7 @@ impl Case {
             let mut step = new_step(target);
             for (patch, meaning) in pieces {
                 json_patch::merge(&mut step, &patch);
-                truths.extend(meaning);
+                effects.extend(meaning);
             }
             if step["evidence"]["erased"].is_array() {
                 step["evidence"]["probed"]["readFrom"] = json!("primary");
@@ -143,19 +143,19 @@ impl Case {
                 &mut steps[0],
                 &json!({"operation": "resolve", "outcome": {"outcome": "applied"}, "evidence": evidence}),
             );
-            truths.push(Gap);
+            effects.push(Gap);
         }
         Self {
             id: Uuid::now_v7(),
             kind,
             steps,
-            truths,
+            effects,
             selected_accounts,
         }
     }
 
-    fn has(&self, truth: Truth) -> bool {
-        self.truths.contains(&truth)
+    fn has(&self, effect: StepEffect) -> bool {
+        self.effects.contains(&effect)
     }
 
     fn state(&self) -> &'static str {
