@@ -79,6 +79,7 @@ const MIGRATIONS: &[Migration] = &[
     (43, "standard_names", include_str!("migrations/0043_standard_names.sql")),
     (44, "outcomes", include_str!("migrations/0044_outcomes.sql")),
     (45, "cases", include_str!("migrations/0045_cases.sql")),
+    (46, "outcome_filter", ""),
 ];
 
 /// The schema version that this release installs. The release cannot use an older schema.

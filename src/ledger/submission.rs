@@ -196,13 +196,13 @@ impl Ledger {
 
 /// Encodes a value of the SQL type `shared.submission`.
 fn encode_submission(s: &EncryptedSubmission, self_approvable: &[Uuid]) -> Value {
-    json!({
+    let mut value = json!({
         "id": s.id,
         "kind": s.kind,
         "regimes": s.regimes,
         "channel": s.channel,
-        "needs_approval": s.needs_approval,
-        "self_approvable": self_approvable.contains(&s.id) || s.options.contains_key("selfApproval"),
+        "needs_approval": s.needs_approval.then_some(true),
+        "self_approvable": (self_approvable.contains(&s.id) || s.options.contains_key("selfApproval")).then_some(true),
         "review_if_no_match": s.review_if_no_match,
         "received_at": encode_time(s.received_at),
         "acknowledge_by": s.acknowledge_by.map(encode_time),
@@ -219,7 +219,13 @@ fn encode_submission(s: &EncryptedSubmission, self_approvable: &[Uuid]) -> Value
         "search_hashes": Vec::from_iter(s.search_hashes.iter().map(encode_bytea)),
         "folded_hashes": Vec::from_iter(s.folded_hashes.iter().map(encode_bytea)),
         "options": (!s.options.is_empty()).then_some(&s.options),
-    })
+    });
+    // The ledger treats these values as it does missing fields, which it need not parse.
+    if let Value::Object(fields) = &mut value {
+        fields
+            .retain(|_, field| !field.is_null() && field.as_array().is_none_or(|a| !a.is_empty()));
+    }
+    value
 }
 
 /// Encodes a value of the SQL type `shared.target`.

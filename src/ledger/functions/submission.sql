@@ -24,6 +24,7 @@ DECLARE
     new_options jsonb[];
     has_messages boolean;
     is_plain_erasure boolean;
+    current_timeline integer;
 BEGIN
     PERFORM ledger.require_quorum_commit();
     IF coalesce(cardinality(targets), 0) = 0 THEN
@@ -80,8 +81,9 @@ BEGIN
 
     IF is_plain_erasure AND NOT ledger.has_legal_holds() THEN
         -- Equivalent to ledger.create_steps, without its function calls for each step.
-        INSERT INTO ledger.step (request, queue, state, deadline, received_at)
-        SELECT r.id, q.id, CASE r.state WHEN 'open' THEN 'ready' ELSE 'parked' END, r.deadline, r.received_at
+        current_timeline := ledger.timeline();
+        INSERT INTO ledger.step (request, queue, state, deadline, received_at, timeline)
+        SELECT r.id, q.id, CASE r.state WHEN 'open' THEN 'ready' ELSE 'parked' END, r.deadline, r.received_at, current_timeline
         FROM ledger.request r CROSS JOIN unnest(queues) q (id) WHERE r.id = ANY (new_ids);
     ELSE
         new_options := ARRAY(SELECT submissions[array_position(ids, stored.id)].options FROM unnest(new_ids) stored (id));

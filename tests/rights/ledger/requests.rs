@@ -366,7 +366,7 @@ async fn batch_of_1000_submissions_is_atomic() {
             .collect();
         submissions[700].hashes.clear();
         let rejected = gateway.submit(&submissions, &targets).await;
-        assert_eq!(rejected, Err(LedgerError::Rejected("23514".to_owned())));
+        assert_eq!(rejected, Err(LedgerError::Rejected("23502".to_owned())));
         let count =
             async |sql: &str| -> i64 { superuser.query_one(sql, &[]).await.unwrap().get(0) };
         assert_eq!(count("SELECT count(*) FROM ledger.request").await, 0);
