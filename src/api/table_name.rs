@@ -4,6 +4,8 @@
 //! A dot separates the schema from the table. A name that contains a dot or a double quote is
 //! double-quoted, as in SQL: `shop."eu.orders"`. Everything else is literal and case-sensitive.
 
+use crate::schema_pattern::SchemaPattern;
+
 /// Regex for a table name with an optional schema. It allows all characters except control
 /// characters and the replacement character U+FFFD.
 pub const TABLE: &str = concat!(
@@ -51,6 +53,22 @@ pub fn split(name: &str) -> (Option<String>, String) {
 pub fn split_or(default: &str, name: &str) -> (String, String) {
     let (schema, table) = split(name);
     (schema.unwrap_or_else(|| default.to_owned()), table)
+}
+
+/// Returns whether two table names or patterns can refer to the same table. If `default` is empty, an
+/// unqualified name may be in any schema.
+#[must_use]
+pub fn may_overlap(default: &str, a: &str, b: &str) -> bool {
+    let patterns = (SchemaPattern::split(a), SchemaPattern::split(b));
+    let (a, b) = (split_or(default, a), split_or(default, b));
+    a.1 == b.1
+        && match patterns {
+            _ if a.0.is_empty() || b.0.is_empty() => true,
+            (Some((first, _)), Some((second, _))) => first.overlaps(second),
+            (Some((pattern, _)), None) => pattern.matches(&b.0),
+            (None, Some((pattern, _))) => pattern.matches(&a.0),
+            (None, None) => a.0 == b.0,
+        }
 }
 
 /// Formats a table name as written in a rule, omitting the schema if it is `default`. This is the

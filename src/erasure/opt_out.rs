@@ -11,7 +11,6 @@ use crate::connector::{ConnectorLimits, Presence, Subject, SubjectResults, rule_
 use domicile_api::rights_targets::{
     ComparisonMode, IdentifierRequirements, OptOutPurpose, OptOutRule, TableErasure,
 };
-use domicile_api::schema_pattern::SchemaPattern;
 use domicile_api::table_name;
 use domicile_requests::evidence::{Evidence, Fact, FactKind};
 use domicile_requests::model::{Finding, Severity};
@@ -209,7 +208,7 @@ pub fn find_stricter_comparisons(opt_out: &[OptOutRule], erase: &[TableErasure])
     for rule in opt_out.iter().map(OptOutRule::to_table_rule) {
         for erasure in erase
             .iter()
-            .filter(|e| may_be_same_table(&e.table, &rule.table))
+            .filter(|e| table_name::may_overlap("", &e.table, &rule.table))
         {
             let shared = rule
                 .columns
@@ -227,18 +226,6 @@ pub fn find_stricter_comparisons(opt_out: &[OptOutRule], erase: &[TableErasure])
         Finding::new(Severity::Advice, detail)
     });
     findings.collect()
-}
-
-/// An unqualified name matches any schema, because MySQL's default depends on the connection.
-fn may_be_same_table(left: &str, right: &str) -> bool {
-    let covers = |name: &str, schema: &str| {
-        SchemaPattern::split(name).is_some_and(|(pattern, _)| pattern.matches(schema))
-    };
-    let (left_schema, left_table) = table_name::split(left);
-    let (right_schema, right_table) = table_name::split(right);
-    let schemas = left_schema.zip(right_schema);
-    left_table == right_table
-        && schemas.is_none_or(|(l, r)| l == r || covers(left, &r) || covers(right, &l))
 }
 
 /// Returns whether `rule` rejects a spelling in `column` that `other` accepts.

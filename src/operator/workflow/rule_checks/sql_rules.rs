@@ -2,8 +2,7 @@
 
 use domicile_api::RightsWorkflowSpec;
 use domicile_api::rights_targets::{OptOutRule, RetainRule, TableErasure, Target};
-use domicile_api::schema_pattern::SchemaPattern;
-use domicile_api::table_name::split_or;
+use domicile_api::table_name::may_overlap;
 
 /// The rules of one SQL target.
 pub(super) struct SqlRules<'a> {
@@ -32,15 +31,7 @@ impl<'a> SqlRules<'a> {
     pub(super) fn tables_overlap(&self, a: &str, b: &str) -> bool {
         // Only the URL names MySQL's default database, so an unqualified name may be in any.
         let default_schema = self.target.postgresql.as_ref().map_or("", |_| "public");
-        let patterns = (SchemaPattern::split(a), SchemaPattern::split(b));
-        let (a, b) = (split_or(default_schema, a), split_or(default_schema, b));
-        a.1 == b.1
-            && match patterns {
-                (Some((first, _)), Some((second, _))) => first.overlaps(second),
-                (Some((pattern, _)), None) => pattern.matches(&b.0),
-                (None, Some((pattern, _))) => pattern.matches(&a.0),
-                (None, None) => a.0 == b.0 || a.0.is_empty() || b.0.is_empty(),
-            }
+        may_overlap(default_schema, a, b)
     }
 
     /// Describes a rule that selects rows by this column, in any target for the same database.
