@@ -1,19 +1,22 @@
 //! Applies a SQL target's `optOut` rules. They run as rules that overwrite columns, so they share the
 //! transactions, batch bisection, journal and read-back of erasures.
 
+mod comparison;
+
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
 use tokio::sync::Mutex;
 
+pub use self::comparison::find_stricter_comparisons;
+use self::comparison::inherit_comparisons;
 use crate::connector::{ConnectorLimits, Presence, Subject, SubjectResults, rule_error_to_finding};
 use domicile_api::rights_targets::{
-    ComparisonMode, IdentifierRequirements, OptOutPurpose, OptOutRule, TableErasure,
+    IdentifierRequirements, OptOutPurpose, OptOutRule, TableErasure,
 };
-use domicile_api::table_name;
 use domicile_requests::evidence::{Evidence, Fact, FactKind};
-use domicile_requests::model::{Finding, Severity};
+use domicile_requests::model::Finding;
 use domicile_requests::workflow_file::{System, Target};
 use domicile_shared::target_error::{FailureReason, TargetError};
 
@@ -56,6 +59,7 @@ pub trait OptOutWriter: Send + Sync {
 /// The `optOut` rules of one target, and the connector that applies them.
 pub struct SqlOptOuts {
     system: System,
+    erase: Vec<TableErasure>,
     /// All combinations of purposes share one writer, which bounds the number of connections.
     writer: Mutex<Box<dyn OptOutWriter>>,
     durability_timeout: Duration,
@@ -70,6 +74,7 @@ impl SqlOptOuts {
     ) -> Box<Self> {
         Box::new(Self {
             system: target.system.clone(),
+            erase: target.table_rules().to_vec(),
             writer: Mutex::new(Box::new(writer)),
             durability_timeout: limits.response,
         })
@@ -91,7 +96,11 @@ impl SqlOptOuts {
         subjects: &[Subject<'_>],
         selected: Vec<&OptOutRule>,
     ) -> Result<SubjectResults<Evidence>, TargetError> {
-        let mut rules = Vec::from_iter(selected.iter().map(|rule| rule.to_table_rule()));
+        let mut rules = Vec::from_iter(
+            selected
+                .iter()
+                .map(|rule| inherit_comparisons(rule, &self.erase)),
+        );
         let requirements = self.system.table_requirements(&rules);
         let mut writer = self.writer.lock().await;
         writer.set_rules(rules.clone(), requirements.clone());
@@ -190,58 +199,15 @@ pub async fn check_opt_outs(
     };
     let mut writer = opt_outs.writer.lock().await;
     let rules = opt_outs.select_rules(&OptOutPurpose::ALL).into_iter();
-    let rules = rules.map(OptOutRule::to_table_rule).collect();
+    let rules = rules
+        .map(|rule| inherit_comparisons(rule, &opt_outs.erase))
+        .collect();
     findings.splice(..0, check_rules(&mut **writer, rules).await?);
-    if let System::PostgreSql { erase, opt_out, .. } | System::MySql { erase, opt_out, .. } =
-        &opt_outs.system
-    {
-        findings.extend(find_stricter_comparisons(opt_out, erase));
-    }
+    findings.extend(find_stricter_comparisons(
+        opt_outs.system.opt_out_rules(),
+        &opt_outs.erase,
+    ));
     Ok(findings)
-}
-
-/// Reports each column in which an opt-out can miss a value that an erasure finds. This is advice,
-/// because any other severity would also stall erasures.
-#[must_use]
-pub fn find_stricter_comparisons(opt_out: &[OptOutRule], erase: &[TableErasure]) -> Vec<Finding> {
-    let mut columns = BTreeSet::new();
-    for rule in opt_out.iter().map(OptOutRule::to_table_rule) {
-        for erasure in erase
-            .iter()
-            .filter(|e| table_name::may_overlap("", &e.table, &rule.table))
-        {
-            let shared = rule
-                .columns
-                .keys()
-                .filter(|c| erasure.columns.contains_key(*c));
-            let stricter = shared.filter(|column| is_stricter(&rule, erasure, column));
-            columns.extend(stricter.map(|column| format!("{}.{column}", rule.table)));
-        }
-    }
-    let findings = columns.into_iter().map(|column| {
-        let detail = format!(
-            "optOut: a rule compares {column} more strictly than the erasure rule does, so an opt-out can complete without changing \
-             the data subject's rows: use the same `compare` in both rules"
-        );
-        Finding::new(Severity::Advice, detail)
-    });
-    findings.collect()
-}
-
-/// Returns whether `rule` rejects a spelling in `column` that `other` accepts.
-fn is_stricter(rule: &TableErasure, other: &TableErasure, column: &str) -> bool {
-    use ComparisonMode::{AnyCase, Code, Exact, Telephone, Text};
-    let [(mode, country), (other_mode, other_country)] = [rule, other].map(|rule| {
-        let entry = rule.compare.iter().find(|entry| entry.column == column);
-        entry.map_or((Text, None), |e| (e.like, e.country_code.as_deref()))
-    });
-    match other_mode {
-        Exact => false,
-        Text => mode == Exact,
-        AnyCase => matches!(mode, Exact | Text),
-        Code => matches!(mode, Exact | Text | AnyCase),
-        Telephone => mode != Telephone || (other_country.is_some() && country != other_country),
-    }
 }
 
 /// Returns a blocking finding if `writer` cannot apply the rules.
@@ -294,45 +260,4 @@ fn reword_error(mut error: TargetError) -> TargetError {
         .fold(error.detail, |text, (old, new)| text.replace(old, new));
     error.detail = format!("optOut: {detail}");
     error
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use serde_json::{from_value, json};
-
-    /// Each rule is a table, an optional comparison mode and an optional country code.
-    fn count_findings(opt_out: &str, erase: &str) -> usize {
-        let [opt_out, erase] = [opt_out, erase].map(|rule| {
-            let words = Vec::from_iter(rule.split(' '));
-            let compare = words.get(1).map(|like| json!({"column": "c", "like": like, "countryCode": words.get(2)}));
-            json!({"table": words[0], "where": {"c": "id"}, "compare": compare.as_slice(), "purposes": ["sale"], "set": {"s": "0"}})
-        });
-        find_stricter_comparisons(
-            &[from_value(opt_out).unwrap()],
-            &[from_value(erase).unwrap()],
-        )
-        .len()
-    }
-
-    #[test]
-    fn reports_only_stricter_comparisons_in_the_same_table() {
-        for (opt_out, erase, expected) in [
-            ("t", "t AnyCase", 1),
-            ("t Exact", "public.t", 1),
-            ("a_1.t AnyCase", "a_*.t Code", 1),
-            ("t Telephone", "t Telephone 49", 1),
-            ("t Telephone 49", "t Telephone", 0),
-            ("t AnyCase", "t AnyCase", 0),
-            ("t AnyCase", "t", 0),
-            ("t", "u AnyCase", 0),
-            ("a.t", "b.t AnyCase", 0),
-        ] {
-            assert_eq!(
-                count_findings(opt_out, erase),
-                expected,
-                "{opt_out}, {erase}"
-            );
-        }
-    }
 }

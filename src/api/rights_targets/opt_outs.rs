@@ -84,7 +84,8 @@ pub struct OptOutRule {
     #[schemars(schema_with = "where_schema")]
     pub columns: BTreeMap<String, String>,
 
-    /// Comparison modes for the columns in `where`, as in an erasure rule.
+    /// Comparison modes for the columns in `where`. A column that is not listed is compared at least as leniently as in the table's erasure
+    /// rules.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 4))]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["column".into()]))]

@@ -23,7 +23,11 @@ fn with_rules(mut target: Target, rules: Value) -> Target {
     if let System::PostgreSql { erase, opt_out, .. } | System::MySql { erase, opt_out, .. } =
         &mut target.system
     {
-        *erase = vec![rule("customer", "id", "customerId", &[])];
+        let by_email = json!({"table": "customer", "where": {"email": "email"}, "compare": [{"column": "email", "like": "AnyCase"}]});
+        *erase = vec![
+            rule("customer", "id", "customerId", &[]),
+            from_value(by_email).unwrap(),
+        ];
         *opt_out = from_value(rules).unwrap();
     }
     target
@@ -53,8 +57,9 @@ async fn assert_opt_outs(
     build: impl Fn(Value) -> Box<dyn Connector>,
     emails_where: impl AsyncFn(&str) -> String,
 ) {
+    // Only the erasure rule says that the addresses match in any case.
     let subjects =
-        ["a", "b", "c", "d", "e", "unknown"].map(|email| identifiers(&[("email", email)]));
+        ["A", "b", "c", "d", "e", "unknown"].map(|email| identifiers(&[("email", email)]));
     let subjects = as_subjects(&subjects);
     for (table, set, expected) in [
         ("client", json!({"no_sale": "true"}), "no table"),

@@ -2503,7 +2503,9 @@ spec:
                             description: A rule that records an opt-out in a data subject's rows of one table.
                             properties:
                               compare:
-                                description: Comparison modes for the columns in `where`, as in an erasure rule.
+                                description: >-
+                                  Comparison modes for the columns in `where`. A column that is not listed is
+                                  compared at least as leniently as in the table's erasure rules.
                                 items:
                                   description: Comparison mode for one column in `where`.
                                   properties:
@@ -3429,7 +3431,9 @@ spec:
                             description: A rule that records an opt-out in a data subject's rows of one table.
                             properties:
                               compare:
-                                description: Comparison modes for the columns in `where`, as in an erasure rule.
+                                description: >-
+                                  Comparison modes for the columns in `where`. A column that is not listed is
+                                  compared at least as leniently as in the table's erasure rules.
                                 items:
                                   description: Comparison mode for one column in `where`.
                                   properties:
