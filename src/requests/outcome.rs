@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use crate::evidence::{RetirementReason, TaskResult};
+use crate::evidence::{Evidence, RetirementReason, TaskResult};
 use crate::export_omissions::{ExportOmission, list_export_omissions};
 use crate::model::{PrivacyRequestKind, RequestState};
 use crate::view::{Decision, RequestView, StepView};
@@ -140,11 +140,20 @@ impl OutcomeInputs {
             | Conclusion::Expired
             | Conclusion::Resubmitted => return outcome,
         }
+        // The request has a shared identifier, although its steps did not receive it.
+        let evidence = self.steps.iter().filter_map(|step| step.evidence.as_ref());
+        let shared = evidence
+            .filter_map(Evidence::shared_identifiers)
+            .flatten()
+            .collect();
         for (_, step) in steps
             .into_iter()
             .filter(|(step, _)| !self.is_replaced(step))
         {
             outcome.limitations.extend(step.limitations);
+            if !step.unsearched.is_subset(&shared) {
+                outcome.limitations.insert(Limitation::MissingIdentifier);
+            }
             if self.kind == PrivacyRequestKind::Deletion {
                 outcome.retained.extend(
                     step.retained
@@ -300,8 +309,45 @@ impl Outcome {
         match &self.conclusion {
             Conclusion::Denied { section, .. } => Vec::from_iter(section.clone()),
             _ => Vec::from_iter(BTreeSet::from_iter(
-                self.retained.iter().filter_map(|kept| kept.ground.clone()),
+                self.retained.iter().flat_map(Retention::list_grounds),
             )),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, from_value, json};
+
+    use super::*;
+
+    fn outcome_of(evidence: &Value) -> Outcome {
+        let step = json!({"state": "done", "outcome": {"outcome": "absent"}, "evidence": evidence});
+        let inputs =
+            json!({"kind": "deletion", "regimes": ["eu-gdpr"], "state": "closed", "steps": [step]});
+        from_value::<OutcomeInputs>(inputs).unwrap().outcome()
+    }
+
+    #[test]
+    fn shared_identifier_is_not_missing() {
+        for (name, is_missing) in [("email", false), ("phone", true)] {
+            let outcome = outcome_of(
+                &json!({"sharedIdentifiers": ["email"], "notSearchedBy": {"t": [name]}}),
+            );
+            assert_eq!(
+                outcome.limitations.contains(&Limitation::MissingIdentifier),
+                is_missing
+            );
+        }
+    }
+
+    #[test]
+    fn lists_each_ground_once_and_reports_a_missing_one() {
+        let retained = ["AO 147; HGB 257", "AO 147", "us-va: 59.1-582"]
+            .map(|basis| json!({"table": "t", "rows": 1, "basis": basis}));
+        assert_eq!(
+            outcome_of(&json!({"retained": retained})).grounds(),
+            ["AO 147", "HGB 257", "no ground configured"]
+        );
     }
 }

@@ -37,6 +37,12 @@ impl Retention {
         }
         self
     }
+
+    /// Returns the grounds one by one, as reports count them.
+    pub(super) fn list_grounds(&self) -> impl Iterator<Item = String> {
+        let grounds = self.ground.as_deref().unwrap_or("no ground configured");
+        grounds.split("; ").map(str::to_owned)
+    }
 }
 
 fn select_part<'a>(part: &'a str, regimes: &[String]) -> Option<&'a str> {

@@ -17,6 +17,8 @@ pub struct StepOutcome {
     pub result: StepResult,
     pub residue: Residue,
     pub(super) limitations: BTreeSet<Limitation>,
+    /// The identifiers by which some rule could not search.
+    pub(super) unsearched: BTreeSet<String>,
     pub(super) retained: Vec<Retention>,
     /// Also true if the result of an erasure was lost, or the step was ended after an erasure.
     pub(super) may_have_deleted: bool,
@@ -78,6 +80,7 @@ impl StepOutcome {
             result,
             residue: Residue::None,
             limitations: BTreeSet::new(),
+            unsearched: BTreeSet::new(),
             retained: Vec::new(),
             may_have_deleted: match result {
                 StepResult::Done
@@ -144,7 +147,9 @@ impl StepOutcome {
                 SharedRowsKept(_) | PartlyExportedTables(_) => {
                     self.limit(Limitation::SharedRecords);
                 }
-                MissingIdentifiers(_) => self.limit(Limitation::MissingIdentifier),
+                MissingIdentifiers(by_rule) => {
+                    self.unsearched.extend(by_rule.into_values().flatten());
+                }
                 RetentionOnlyTopics(_) => self.limit(Limitation::ErasedSeparately),
                 UnreadableTables(_) | Withheld(_) => self.limit(Limitation::NotCovered),
                 NotSearched(_) => self.limit(Limitation::PossibleArchive),
