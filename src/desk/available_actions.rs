@@ -104,7 +104,9 @@ fn close_actions(
                 PrivacyRequestKind::OptOut => close("done", "Mark opt-out as completed"),
                 _ => close("done", "Mark correction as completed"),
             }];
-            if !view.steps.iter().any(StepView::has_found_data) {
+            if !view.steps.iter().any(StepView::has_found_data)
+                && view.resolution().selected_accounts == 0
+            {
                 actions.push(close("nobody-found", no_match));
             }
             actions

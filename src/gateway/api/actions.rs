@@ -200,6 +200,9 @@ pub async fn close(
     let contradicts_steps = outcome.is_some_and(|outcome| outcome != "done")
         && view.state == RequestState::InReview
         && view.steps.iter().any(StepView::has_found_data);
+    let contradicts_lookup = outcome == Some("nobody-found")
+        && view.state == RequestState::InReview
+        && view.resolution().selected_accounts > 0;
     let outcome = outcome.map(str::to_owned);
     let action_outcome =
         apply_action(&gateway, id, &caller, &RequestAction::Close { outcome }).await?;
@@ -209,6 +212,9 @@ pub async fn close(
         Some(reason) => &reason.detail,
         None if contradicts_steps => {
             "a target has applied part of it, so carry out its manualWork and close it with the outcome done"
+        }
+        None if contradicts_lookup => {
+            "the data subject has an account, so close it with the outcome done or refused"
         }
         None if view.kind.is_manual() && view.state == RequestState::InReview => {
             "the request cannot be closed before identity resolution has finished and every target has received it; for a correction, \

@@ -300,6 +300,7 @@ DECLARE
     result text;
     manual_work jsonb;
     is_partly_applied boolean;
+    has_account boolean;
 BEGIN
     PERFORM ledger.require_quorum_commit();
     IF outcome NOT IN ('done', 'refused', 'nobody-found') THEN
@@ -318,8 +319,10 @@ BEGIN
     ELSIF ledger.is_manual_kind(request_kind) THEN
         is_partly_applied := EXISTS (SELECT FROM ledger.step s JOIN ledger.queue q ON q.id = s.queue
                                      WHERE s.request = request_id AND q.operation <> 'resolve' AND s.evidence @> '{"found": true}');
+        has_account := EXISTS (SELECT FROM ledger.step s WHERE s.request = request_id AND s.evidence @@ '$.selectedAccounts > 0');
         -- Once a target has changed data, the request has a match, and a refusal would lift the applied purposes.
-        IF outcome IS NULL OR outcome <> 'done' AND is_partly_applied OR outcome <> 'refused' AND ledger.has_pending_step(request_id, 'resolve') THEN
+        IF outcome IS NULL OR outcome <> 'done' AND is_partly_applied OR outcome = 'nobody-found' AND has_account
+            OR outcome <> 'refused' AND ledger.has_pending_step(request_id, 'resolve') THEN
             RETURN 'too-late';
         ELSIF (outcome = 'done' OR outcome = 'nobody-found' AND request_kind = 'opt-out') AND (
             ledger.has_pending_step(request_id, ledger.operation_of(request_kind))

@@ -400,3 +400,20 @@ async fn apply_opt_out(fixture: &LedgerFixture, target: &Target) {
         })
         .await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn opt_out_with_an_account_cannot_close_as_no_match() {
+    with_timeout(async {
+        let fixture = LedgerFixture::new().await;
+        for (accounts, expected) in [(0, ActionOutcome::Applied), (1, ActionOutcome::TooLate)] {
+            let mut submission = opt_out(OptOutPurpose::Sale);
+            submission.options.resolve_at = Some("a".to_owned());
+            let id = fixture.submit(&submission, &two_targets()).await;
+            let evidence =
+                json!({"found": accounts > 0, "accounts": accounts, "selectedAccounts": accounts});
+            finish_lookup(&fixture, "a", json!({"evidence": evidence})).await;
+            assert_eq!(act(&fixture, id, close_as("nobody-found")).await, expected);
+        }
+    })
+    .await;
+}
