@@ -58,6 +58,11 @@ impl StepRow {
         let retained = step.retained_tables();
         let outcome = StepOutcome::of(&step);
         let (tone, label) = match outcome.result {
+            StepResult::Pending
+                if request_closed && step.last_failure.as_deref() == Some("failover") =>
+            {
+                ("warning", "Possibly erased before a failover")
+            }
             StepResult::Pending if request_closed && !step.settling => ("neutral", "Not processed"),
             StepResult::Pending
                 if step.state == StepState::Parked && waiting_for != Some(WaitingFor::Approval) =>

@@ -187,6 +187,10 @@ BEGIN
         RETURN 'too-late';
     END IF;
     PERFORM ledger.keep_notes(request_id, explanation) WHERE refusal IS NOT NULL;
+    -- A failover can lose a step's first claim. Rejecting the withdrawal would erase the data for certain, so report it.
+    UPDATE ledger.step s
+    SET last_failure = 'failover', detail = 'a worker may have erased data just before the ledger failed over: check the target'
+    WHERE s.request = request_id AND s.state = 'ready' AND s.attempts = 0 AND ledger.erasure_evidence(s) IS NOT NULL;
     -- A withdrawn request has no step outcomes.
     UPDATE ledger.step
     SET state = 'ready', outcome = NULL, until = NULL, section = NULL, evidence = NULL, finished_at = NULL,

@@ -180,6 +180,19 @@ async fn possible_erasure_before_failover_is_not_reported_as_no_match() {
                 .await,
             Ok(ActionOutcome::Applied)
         );
+        let stopped = fixture.submit(&unique_deletion(false), &targets).await;
+        let withdrawal = fixture
+            .gateway
+            .apply_action(stopped, "ben", &RequestAction::Withdraw);
+        assert_eq!(withdrawal.await, Ok(ActionOutcome::Applied));
+        for (id, expected) in [(untried, Some("failover")), (stopped, None)] {
+            assert_eq!(
+                fixture.get_request(id).await.steps[0]
+                    .last_failure
+                    .as_deref(),
+                expected
+            );
+        }
         let new = fixture.submit(&unique_deletion(false), &targets).await;
         assert_eq!(
             fixture
