@@ -165,7 +165,7 @@ BEGIN
 END
 $$;
 
--- Lists the erasure steps that a hold covers, of the latest 100 matching requests, as {request, target, status}:
+-- Lists the erasure steps that a hold covers, of the latest 100 matching deletions, as {request, target, status}:
 --   pending   no worker has erased data
 --   started   a worker is erasing data or may have done so, or the task was offered to staff
 --   finished  the erasure is complete
@@ -175,7 +175,9 @@ LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET enable_seqscan
 BEGIN
     RETURN (
         SELECT coalesce(jsonb_agg(to_jsonb(covered) ORDER BY covered.request DESC, covered.target), '[]')
-        FROM (SELECT id FROM unnest(ledger.matching_requests(h.hashes)) id ORDER BY id DESC LIMIT 100) matched CROSS JOIN LATERAL (
+        FROM (SELECT id FROM unnest(ledger.matching_requests(h.hashes)) candidate (id)
+              WHERE 'deletion' IN ((SELECT r.kind FROM ledger.request r WHERE r.id = candidate.id), (SELECT c.kind FROM ledger.closed c WHERE c.id = candidate.id))
+              ORDER BY id DESC LIMIT 100) matched CROSS JOIN LATERAL (
             SELECT s.request, q.target, CASE
                 WHEN s.outcome IN ('excepted', 'retired') THEN CASE WHEN s.evidence ? 'erased' THEN 'started' ELSE 'retained' END
                 WHEN s.state = 'done' THEN 'finished'
@@ -190,7 +192,7 @@ BEGIN
                 WHEN s ? 'outcome' THEN 'finished' WHEN s -> 'attempts' <> '0' THEN 'started' ELSE 'retained' END
             -- Only erasure steps lack `operation`. A withdrawn request counts only if it has a decision: a denial.
             FROM ledger.closed c CROSS JOIN jsonb_array_elements(c.steps) s
-            WHERE c.id = matched.id AND c.kind = 'deletion' AND NOT s ? 'operation' AND (c.state <> 'withdrawn' OR c.decision IS NOT NULL)
+            WHERE c.id = matched.id AND NOT s ? 'operation' AND (c.state <> 'withdrawn' OR c.decision IS NOT NULL)
             OFFSET 0) covered
         WHERE covered.target <> ALL (h.excluded_targets));
 END

@@ -45,7 +45,8 @@ DECLARE
 BEGIN
     IF retaining_ids <> '{}' THEN
         INSERT INTO ledger.suppression (hash, request, since, names, purposes)
-        SELECT indexed.search_hash, indexed.request, now(), (SELECT r.names FROM ledger.request r WHERE r.id = indexed.request),
+        SELECT indexed.search_hash, indexed.request, now(),
+               ARRAY(SELECT replace(unnest(r.names), ' (shared)', '') FROM ledger.request r WHERE r.id = indexed.request),
                CASE WHEN indexed.shared THEN '{}' ELSE '{sale,advertising,profiling,sensitive,marketing,processing}'::text[] END
         FROM ledger.subject_index indexed WHERE indexed.request = ANY (retaining_ids)
         ON CONFLICT DO NOTHING;

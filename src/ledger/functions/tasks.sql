@@ -23,6 +23,7 @@ SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off S
     SELECT jsonb_build_object(
         'entries', coalesce((
             SELECT jsonb_agg(formatted.entry || jsonb_strip_nulls(jsonb_build_object(
+                -- If a request's letters are emailed, one becomes a task only when its email fails or is delayed.
                 'unsent_email', CASE WHEN page.task IN ('acknowledge', 'respond') AND ledger.format_notices(page.id) IS NOT NULL THEN true END,
                 'work', page.task, 'work_due', page.deadline, 'fetch_by', formatted.fetch_by,
                 'targets', CASE page.task WHEN 'file-again' THEN (
