@@ -247,6 +247,8 @@ pub struct Consent {
 pub enum OptInOutcome {
     /// None of the purposes is suppressed any more.
     Lifted,
+    /// None of the purposes was suppressed.
+    Unlisted,
     /// Nothing changed, because an opt-out was received after the consent.
     Newer,
     /// Nothing changed, because an opt-out is still open.

@@ -86,8 +86,12 @@ pub(super) async fn record(
         retry_while_unavailable(LEDGER_TIMEOUT, || ledger.opt_in(&keyring, &consent, &actor));
     let error = match outcome.await {
         Ok(OptInOutcome::Lifted) => return redirect("/opt-in/recorded"),
+        Ok(OptInOutcome::Unlisted) => CaseworkError::Conflict(
+            "these identifiers have no opt-out for the selected purposes: either one is misspelled, or the opt-in is already recorded \
+             and only the flags in your systems remain to be reset",
+        ),
         Ok(OptInOutcome::Newer) => CaseworkError::Conflict(
-            "the data subject opted out on or after that date, so a new consent is required",
+            "the data subject opted out later, so a new consent is required; if both were on one day, enter the time of the consent",
         ),
         Ok(OptInOutcome::Pending) => CaseworkError::Conflict(
             "an opt-out of this data subject is still open; close or withdraw it first",
@@ -116,8 +120,10 @@ fn parse_consent(desk: &Desk, fields: &[(String, String)]) -> Result<Consent, Ca
         .into_iter()
         .map(from_wire_name)
         .collect();
-    // The start of the day, so that an opt-out of the same day prevails.
-    let given_at = format!("{}T00:00:00Z", field_values(fields, "date").concat())
+    // Without a time, an opt-out of the same day prevails.
+    let time = field_values(fields, "time").concat();
+    let time = if time.is_empty() { "00:00" } else { &time };
+    let given_at = format!("{}T{time}Z", field_values(fields, "date").concat())
         .parse()
         .ok();
     Ok(Consent {
@@ -128,6 +134,6 @@ fn parse_consent(desk: &Desk, fields: &[(String, String)]) -> Result<Consent, Ca
             .ok_or_else(|| CaseworkError::invalid("purposes", "select at least one"))?,
         given_at: given_at
             .filter(|at| (Timestamp::UNIX_EPOCH..=Timestamp::now()).contains(at))
-            .ok_or_else(|| CaseworkError::invalid("date", "enter today or an earlier day"))?,
+            .ok_or_else(|| CaseworkError::invalid("date", "enter a date and time in the past"))?,
     })
 }

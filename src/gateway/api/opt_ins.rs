@@ -100,7 +100,7 @@ pub async fn record(
     })
     .await?;
     match outcome {
-        OptInOutcome::Lifted => Ok(StatusCode::NO_CONTENT),
+        OptInOutcome::Lifted | OptInOutcome::Unlisted => Ok(StatusCode::NO_CONTENT),
         OptInOutcome::Newer => Err(Problem::new(
             ProblemKind::WrongState,
             "the opt-in was not recorded, because the data subject opted out after consentedAt: a new consent is required",

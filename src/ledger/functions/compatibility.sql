@@ -267,7 +267,7 @@ $$;
 -- `lifted`, or changes nothing and returns `newer` (an opt-out followed the consent) or `pending` (one is still open).
 CREATE OR REPLACE FUNCTION gateway.opt_in(lookup_keys bytea[], lifted text[], consented_at timestamptz, actor text) RETURNS text
 LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
-    SELECT staff.record_consent(lookup_keys, /* overridden_by */ NULL, /* given */ NULL, lifted, consented_at, actor)
+    SELECT replace(staff.record_consent(lookup_keys, /* overridden_by */ NULL, /* given */ NULL, lifted, consented_at, actor), 'unlisted', 'lifted')
 $$;
 
 -- For version 36: returns the `submitted` identifiers of requests and what earlier identity lookups recorded. These

@@ -165,6 +165,7 @@ $$;
 -- Records a data subject's consent to the purposes `lifted`, and removes them from the entries of the requests that
 -- match `lookup_keys`. Each changed request gets an audit entry. Returns:
 --   lifted   none of the purposes is suppressed for these keys any more
+--   unlisted none of them was suppressed
 --   newer    nothing changed, because an opt-out was received after the consent
 --   pending  nothing changed, because an opt-out is open, and its steps could undo the consent
 -- `given` describes the consent's identifiers as [{names, hashes, auxiliary}]. If they do not show that a request is
@@ -207,7 +208,7 @@ BEGIN
                 'act', 'opt-in', 'details', jsonb_build_object('purposes', lifted, 'consentedAt', consented_at)));
         END IF;
     END LOOP;
-    RETURN 'lifted';
+    RETURN CASE request_ids WHEN '{}' THEN 'unlisted' ELSE 'lifted' END;
 END
 $$;
 

@@ -76,7 +76,7 @@ async fn staff_record_an_opt_in() {
         let id = submitted_id(&fixture.submit_form(&form, "/file", &fields).await);
         let path = format!("/requests/{id}");
         let superuser = &fixture.ledger.superuser;
-        let backdate = "UPDATE ledger.suppression SET since = since - interval '3 days'";
+        let backdate = "UPDATE ledger.suppression SET since = '2020-01-01T12:00Z'";
         let form = fixture.get("/opt-in").await;
         let opt_in = async |date: &str| {
             let fields = format!("identifier.{email}&purpose=sale&date={date}");
@@ -91,7 +91,8 @@ async fn staff_record_an_opt_in() {
         assert_eq!(opt_in("2999-01-01").await.status, 400);
         assert_shows(&opt_in("2020-01-01").await, "a new consent is required");
         assert_ne!(superuser.execute(suppressed, &[]).await.unwrap(), 0);
-        assert_eq!(opt_in(&today().to_string()).await.status, 303);
+        assert_eq!(opt_in("2020-01-01&time=12:01").await.status, 303);
+        assert_shows(&opt_in(&today().to_string()).await, "have no opt-out");
         assert_eq!(superuser.execute(suppressed, &[]).await.unwrap(), 0);
     })
     .await;
