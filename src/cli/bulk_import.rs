@@ -229,6 +229,9 @@ pub async fn run(
     let will_submit = args.yes && parsed.ambiguities.is_empty() && !requests.is_empty();
     if !as_json {
         print(&preview::render(&name, &parsed, with_samples))?;
+        if with_samples {
+            print(&preview::render_labels(&parsed, &args.settings()))?;
+        }
     } else if !will_submit {
         // JSON output is one document, so a run that submits prints the preview together with the result.
         print(&json_text(&json::document(&name, &parsed, None)))?;

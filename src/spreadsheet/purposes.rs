@@ -39,7 +39,7 @@ const OBJECTION_WORDS: &str =
 const FILLER_WORDS: &str = "opt out optout request right to of from for and or the my personal data information info \
      direct targeted ccpa cpra gegen die a au al la tegen";
 /// These may only open a phrase, as in "Do not sell". Elsewhere, a negation excludes a purpose.
-const PROHIBITIONS: [&str; 4] = ["do not ", "don t ", "dont ", "no "];
+const PROHIBITIONS: [&str; 5] = ["stop ", "do not ", "don t ", "dont ", "no "];
 
 /// A cell does not determine the purposes of its opt-out.
 #[derive(Debug)]

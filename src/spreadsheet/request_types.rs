@@ -45,12 +45,14 @@ const STEMS: [(PrivacyRequestKind, &str); 4] = [
     ),
     (
         PrivacyRequestKind::OptOut,
-        "optout donotsell dontsell dontshare donotshare nosell widerspr werbewiderspr oppos object bezwaar sprzeciw optar 利用停止 退出",
+        "optout unsubscribe donotsell dontsell dontshare donotshare nosell widerspr werbewiderspr oppos object bezwaar \
+         sprzeciw optar 利用停止 退出",
     ),
 ];
 /// Labels that name a type only as the whole text: "SAR" also begins "Sarah", and "know" occurs in
 /// any sentence.
-const EXACT_LABELS: [(PrivacyRequestKind, &str); 2] = [
+const EXACT_LABELS: [(PrivacyRequestKind, &str); 3] = [
+    (PrivacyRequestKind::OptOut, "stopmarketing"),
     (
         PrivacyRequestKind::Access,
         "sar sarrequest know inforequest informationrequest requestforinformation",
@@ -141,7 +143,9 @@ pub fn parse_request_type(
     if *kind == PrivacyRequestKind::Deletion && words.iter().any(limits_scope) {
         return None;
     }
-    (!is_negated(&words) || *kind == PrivacyRequestKind::OptOut).then_some(*kind)
+    let permits_negation =
+        *kind == PrivacyRequestKind::OptOut && !normalized.contains("unsubscribe");
+    (!is_negated(&words) || permits_negation).then_some(*kind)
 }
 
 fn is_negated(words: &[String]) -> bool {
@@ -273,6 +277,8 @@ mod tests {
             ("Do not sell", Some(PrivacyRequestKind::OptOut)),
             ("ｄｅｌｅｔｉｏｎ", Some(PrivacyRequestKind::Deletion)),
             ("access and deletion", None),
+            ("Access / Unsubscribe", None),
+            ("Do not unsubscribe", None),
             // "Suppression" means opt-out in English, but deletion in French.
             ("suppression", None),
             ("", None),

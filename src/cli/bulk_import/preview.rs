@@ -10,8 +10,9 @@ use crate::terminal_text::TerminalText;
 use domicile_spreadsheet::ParsedSpreadsheet;
 use domicile_spreadsheet::columns::ColumnRole;
 use domicile_spreadsheet::purposes::join_purposes;
+use domicile_spreadsheet::request_types::recognized_labels;
 use domicile_spreadsheet::rows::RowDisposition;
-use domicile_spreadsheet::settings::Ambiguity;
+use domicile_spreadsheet::settings::{Ambiguity, ImportSettings};
 use domicile_spreadsheet::summary::ImportSummary;
 
 /// Maximum number of distinct errors in the preview. The results file lists all of them.
@@ -120,6 +121,22 @@ pub fn render(file: &str, parsed: &ParsedSpreadsheet, with_samples: bool) -> Str
     for ambiguity in &parsed.ambiguities {
         for line in format!("- {}", format_ambiguity(ambiguity)).lines() {
             out.push_line(format!("  {line}"));
+        }
+    }
+    out.into_string()
+}
+
+/// Renders the type that each label in the request type column stands for. A label may contain
+/// personal data, as the sample values do.
+pub fn render_labels(parsed: &ParsedSpreadsheet, settings: &ImportSettings) -> String {
+    let mut out = TerminalText::default();
+    let labels = recognized_labels(parsed, &settings.kind_labels);
+    if settings.kind.is_none() && !labels.is_empty() {
+        out.push_line("");
+        out.push_line("  Request types:");
+        for (label, kinds) in labels {
+            let kinds = Vec::from_iter(kinds.iter().map(ToString::to_string));
+            out.push_line(format!("    {label:?}: {}", kinds.join(", ")));
         }
     }
     out.into_string()

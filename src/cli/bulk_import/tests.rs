@@ -94,6 +94,8 @@ fn preview_shows_sample_values_and_row_selection_flags() {
     ]);
     let samples = "as they will be submitted:\n    row 2: access, customerId \"00815\", received 2026-12-14\n";
     assert!(decided.ends_with(samples), "{decided}");
+    let labels = preview::render_labels(&parse_csv(text, &[]), &Default::default());
+    assert_eq!(labels, "\n  Request types:\n    \"SAR\": access\n");
 }
 
 #[test]

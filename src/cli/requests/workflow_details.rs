@@ -72,7 +72,11 @@ fn write_counts(out: &mut TerminalText, counts: &RequestCounts, now: Timestamp) 
         format_deadline(counts.nearest_deadline, now)
     ));
     let ended = counts.ended.iter().filter(|e| e.count > 0);
-    let ended: Vec<String> = ended.map(|e| format!("{} {}", e.count, e.state)).collect();
+    // These are states, not outcomes, and a denied request has no state of its own.
+    let label = |state: &str| state.replace("withdrawn", "withdrawn or denied");
+    let ended: Vec<String> = ended
+        .map(|e| format!("{} {}", e.count, label(&e.state)))
+        .collect();
     if !ended.is_empty() {
         out.push_line(format!(
             "  ended    {} (in the last 24 hours)",

@@ -36,6 +36,8 @@ fn takes_the_purposes_that_the_cell_names() {
     for (label, expected) in [
         ("Opt out of marketing", "marketing"),
         ("Werbewiderspruch", "marketing"),
+        ("Unsubscribe", "marketing"),
+        ("Stop marketing", "marketing"),
         ("Objection to processing", "processing"),
         ("Opt-out", "sale,advertising"),
         (
