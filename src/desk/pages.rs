@@ -3,7 +3,7 @@
 //!
 //! - `overview`: counts, a weekly trend and the next deadlines
 //! - `tasks`: requests that are waiting for a user
-//! - `lists`: open and closed requests; `refusals`: the filter for denied ones
+//! - `lists`: open and closed requests
 //! - `reference`: search by reference; `subject_search`: search by identifier
 //! - `request`: one request; `steps`: its status and evidence per target system
 //! - `actions`: actions on one request; `bulk_actions`: actions on many
@@ -49,7 +49,6 @@ mod manual_tasks;
 mod opt_ins;
 mod overview;
 mod reference;
-mod refusals;
 mod register;
 mod request;
 mod steps;

@@ -4,6 +4,8 @@
 //! The results contain no personal data of data subjects. `functions/tasks.sql` decides which tasks
 //! exist.
 
+mod closed_list;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -13,6 +15,7 @@ use serde_json::Value;
 use tokio_postgres::types::Type;
 use uuid::Uuid;
 
+pub use self::closed_list::{ClosedFilter, ClosedPage};
 use super::Ledger;
 use super::actions::RequestVersion;
 use super::error::LedgerError;
@@ -80,17 +83,6 @@ const LIST_ASSIGNED_QUERY: Query = Query {
         Type::TEXT,
     ],
     ..LIST_OPEN_QUERY
-};
-const LIST_CLOSED_QUERY: Query = Query {
-    sql: select_with_lsn!("desk.list_closed($1, $2, coalesce($3, 'infinity'), $4, $5)"),
-    types: &[
-        Type::TEXT_ARRAY,
-        Type::TEXT,
-        Type::TIMESTAMPTZ,
-        Type::UUID,
-        Type::INT4,
-    ],
-    timeout: Duration::from_secs(3),
 };
 const REQUEST_DETAILS_QUERY: Query = Query {
     sql: select_with_lsn!("desk.view($1)"),
@@ -427,29 +419,6 @@ impl LedgerReader {
             None => &LIST_OPEN_QUERY,
         };
         self.query(query, params).await?.try_map(decode_json)
-    }
-
-    /// Returns up to `limit` closed requests in the given states, most recently closed first,
-    /// starting before the cursor.
-    pub async fn list_closed(
-        &self,
-        states: &[RequestState],
-        kind: Option<PrivacyRequestKind>,
-        before: Option<Cursor>,
-        limit: u16,
-    ) -> Result<ReadResult<Vec<RequestRow>>, LedgerError> {
-        let states: Vec<String> = states.iter().map(variant_name).collect();
-        let (at, id) = cursor_params(before, Uuid::max());
-        let params = vec![
-            boxed(states),
-            boxed(kind.as_ref().map(variant_name)),
-            boxed(at),
-            boxed(id),
-            boxed(i32::from(limit)),
-        ];
-        self.query(&LIST_CLOSED_QUERY, params)
-            .await?
-            .try_map(decode_json)
     }
 
     /// Returns the details of a request, or `None` if it does not exist.

@@ -19,7 +19,7 @@ pub enum ActionOutcome {
 }
 
 /// A keyset pagination cursor: the sort key of the last row of the previous page.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Deserialize)]
 pub struct Cursor {
     /// The row's deadline, or its closing time in a list of closed requests.
     pub at: Timestamp,

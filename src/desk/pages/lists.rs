@@ -11,16 +11,15 @@ use axum::extract::{Query, State};
 use axum::http::{HeaderMap, Uri};
 use axum::response::Response;
 use domicile_ledger::Cursor;
-use domicile_ledger::desk::{OpenFilter, RequestRow};
-use domicile_ledger::standby_reads::ReadResult;
+use domicile_ledger::desk::{ClosedFilter, OpenFilter, RequestRow};
 use domicile_requests::model::{PrivacyRequestKind, RequestState};
+use domicile_requests::outcome::Disposition;
 use jiff::{SignedDuration, Timestamp};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde::de::value::{Error, StrDeserializer};
 use uuid::Uuid;
 
-use super::refusals::{ClosedPage, list_by_outcome};
 use super::tasks::deadline_context;
 use super::{
     FormOption, Freshness, PAGE_SIZE, Page, Tab, UserExtension, bad_request, decode_cursor,
@@ -46,8 +45,28 @@ const CLOSED_STATES: [RequestState; 5] = [
     RequestState::Expired,
 ];
 
-/// The value of the `state` filter that selects denied requests. They have no state of their own.
-const REFUSED_FILTER: &str = "refused";
+/// The values of the closed list's `state` filter. Each selects an outcome, and names the states that can have it.
+const OUTCOME_FILTERS: [(&str, Disposition, &[RequestState]); 8] = {
+    use RequestState::{Closed, Expired, NobodyFound, Unreadable, Withdrawn};
+    [
+        ("closed", Disposition::Complied, &[Closed]),
+        ("partial", Disposition::PartlyComplied, &[Closed]),
+        ("nobody-found", Disposition::NoMatch, &[NobodyFound, Closed]),
+        (
+            "refused",
+            Disposition::Refused,
+            &[Withdrawn, Closed, NobodyFound],
+        ),
+        ("withdrawn", Disposition::Withdrawn, &[Withdrawn]),
+        (
+            "replaced",
+            Disposition::Resubmitted,
+            &[Closed, NobodyFound, Expired],
+        ),
+        ("unreadable", Disposition::Lapsed, &[Unreadable]),
+        ("expired", Disposition::Lapsed, &[Expired]),
+    ]
+};
 
 /// The deadline filter that excludes overdue requests.
 const UPCOMING_FILTER: &str = "upcoming";
@@ -251,7 +270,11 @@ type PageStart = Option<Cursor>;
 /// Parses the query string of the open list into its raw values, the filter for the database query,
 /// and the page start. Returns `None` if it is invalid.
 fn parse_open_filter(uri: &Uri, now: Timestamp) -> Option<(ListParams, OpenFilter, PageStart)> {
-    let (params, state, kind, after) = parse_params::<4>(uri, &OPEN_STATES)?;
+    let (params, kind, after) = parse_params(uri)?;
+    let states = match parse_filter_value(&params.state).ok()? {
+        None => OPEN_STATES.to_vec(),
+        Some(state) => OPEN_STATES.contains(&state).then(|| vec![state])?,
+    };
     let due_before = match &*params.due {
         "" => None,
         due => {
@@ -263,7 +286,7 @@ fn parse_open_filter(uri: &Uri, now: Timestamp) -> Option<(ListParams, OpenFilte
         }
     };
     let filter = OpenFilter {
-        states: state,
+        states,
         kind,
         due_before,
         assignee: None,
@@ -276,32 +299,15 @@ fn parse_open_filter(uri: &Uri, now: Timestamp) -> Option<(ListParams, OpenFilte
     Some((params, filter, after.or(start)))
 }
 
-/// Parses the query string into its raw values, the states to list, the request type and the page
-/// start. Returns `None` if it is invalid or names a state outside `states`.
-fn parse_params<const N: usize>(
-    uri: &Uri,
-    states: &[RequestState; N],
-) -> Option<(
-    ListParams,
-    Vec<RequestState>,
-    Option<PrivacyRequestKind>,
-    PageStart,
-)> {
+/// Parses the query string into its raw values, the request type and the page start.
+fn parse_params(uri: &Uri) -> Option<(ListParams, Option<PrivacyRequestKind>, PageStart)> {
     let Query(params) = Query::<ListParams>::try_from_uri(uri).ok()?;
-    let state: Option<RequestState> = match &*params.state {
-        REFUSED_FILTER => Some(RequestState::Withdrawn),
-        state => parse_filter_value(state).ok()?,
-    };
-    if state.is_some_and(|state| !states.contains(&state)) {
-        return None;
-    }
     let kind = parse_filter_value(&params.kind).ok()?;
     let after = match &*params.after {
         "" => None,
         after => Some(decode_cursor(after)?),
     };
-    let states = state.map_or_else(|| states.to_vec(), |state| vec![state]);
-    Some((params, states, kind, after))
+    Some((params, kind, after))
 }
 
 pub(super) async fn closed_page(
@@ -315,42 +321,28 @@ pub(super) async fn closed_page(
         return forbidden(&desk, &user, "list");
     }
     let now = Timestamp::now();
-    let Some((params, states, kind, before)) = parse_params(&uri, &CLOSED_STATES) else {
+    let Some((params, kind, before)) = parse_params(&uri) else {
         return bad_request(path);
     };
-    let result = match states.as_slice() {
-        [state @ (RequestState::Closed | RequestState::NobodyFound | RequestState::Withdrawn)] => {
-            let state = (params.state != REFUSED_FILTER).then_some(*state);
-            list_by_outcome(&desk.reader, state, kind, before).await
-        }
-        states => {
-            let result = desk
-                .reader
-                .list_closed(states, kind, before, PAGE_SIZE + 1)
-                .await;
-            result.map(
-                |ReadResult {
-                     value: entries,
-                     as_of,
-                 }| ReadResult {
-                    value: ClosedPage {
-                        next: next_cursor(&entries),
-                        entries,
-                    },
-                    as_of,
-                },
-            )
-        }
+    let (disposition, states) = match OUTCOME_FILTERS.iter().find(|f| f.0 == params.state) {
+        Some((_, disposition, states)) => (Some(*disposition), *states),
+        None if params.state.is_empty() => (None, CLOSED_STATES.as_slice()),
+        None => return bad_request(path),
     };
-    let result = match result {
+    let filter = ClosedFilter {
+        states,
+        kind,
+        disposition,
+    };
+    let result = match desk.reader.list_closed(filter, before, PAGE_SIZE).await {
         Ok(result) => result,
         Err(e) => return ledger_unavailable(&e),
     };
-    let mut outcomes = filter_options(&CLOSED_STATES, ui_text::state_label, &params.state);
-    outcomes.push(FormOption::new(
-        REFUSED_FILTER,
-        "Denied",
-        params.state == REFUSED_FILTER,
+    let outcomes = Vec::from_iter(OUTCOME_FILTERS.iter().filter_map(
+        |(value, disposition, states)| {
+            let label = ui_text::status_badge(*states.first()?, *disposition).label;
+            Some(FormOption::new(*value, label, params.state == *value))
+        },
     ));
     let body = ListPage {
         path,

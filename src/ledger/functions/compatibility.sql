@@ -263,6 +263,12 @@ LANGUAGE sql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS 
     SELECT gateway.look_up_keys(hashes, /* overridden_by */ NULL, fingerprint, /* known_names */ NULL)
 $$;
 
+-- For desks up to version 36: returns a page of closed requests as an array of list rows.
+CREATE OR REPLACE FUNCTION desk.ended(states text[], request_kind text, before_time timestamptz, before_id uuid, max_rows integer) RETURNS jsonb
+LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+    SELECT desk.list_closed(states, request_kind, before_time, before_id, max_rows, max_alike => max_rows) -> 'entries'
+$$;
+
 -- For version 36: records a consent to the purposes `lifted` for the hashed identifiers `lookup_keys`. Returns
 -- `lifted`, or changes nothing and returns `newer` (an opt-out followed the consent) or `pending` (one is still open).
 CREATE OR REPLACE FUNCTION gateway.opt_in(lookup_keys bytea[], lifted text[], consented_at timestamptz, actor text) RETURNS text
@@ -334,7 +340,6 @@ BEGIN
                (SELECT string_agg('$' || i, ', ') FROM generate_series(1, p.pronargs) i) AS arguments
         FROM (VALUES
             ('desk.act_on_several', 'desk.act_in_bulk', NULL),
-            ('desk.ended', 'desk.list_closed', NULL),
             ('desk.fetch', 'desk.log_download', NULL),
             ('desk.figures', 'desk.compliance_metrics', NULL),
             ('desk.found', 'desk.search_results', NULL),

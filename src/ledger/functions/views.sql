@@ -169,25 +169,38 @@ SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off S
         FROM ledger.step s WHERE s.request = r.id) step_counts (steps)
 $$;
 
--- Returns a page of the closed requests in `states`, most recently closed first, as an array of list rows. A null
--- `request_kind` matches all kinds. Only one branch runs: kinds other than deletion have their own partial index.
-CREATE OR REPLACE FUNCTION desk.list_closed(states text[], request_kind text, before_time timestamptz, before_id uuid, max_rows integer) RETURNS jsonb
-LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+-- Reads the `max_rows` most recently closed requests in `states` and of `request_kind` (any, if null). Returns:
+--   entries  their list rows, at most 1,000. The desk filters these by outcome, which only it can compute. So that common
+--            outcomes do not crowd out rare ones, at most `max_alike` rows have the same outcome inputs.
+--   next     the cursor of the last request that was considered, or null at the end of the list
+CREATE OR REPLACE FUNCTION desk.list_closed(
+    states text[], request_kind text, before_time timestamptz, before_id uuid, max_rows integer, max_alike integer) RETURNS jsonb
+LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off
 SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off SET enable_mergejoin = off AS $$
-    SELECT coalesce(jsonb_agg(ledger.format_closed_row(c) ORDER BY c.closed_at DESC, c.id DESC), '[]')
-    FROM (
-        SELECT per_state.id FROM unnest(states) AS listed (state) CROSS JOIN LATERAL (
-            (SELECT candidate.id, candidate.closed_at FROM ledger.closed candidate
-             WHERE coalesce(request_kind, 'deletion') = 'deletion' AND candidate.state = listed.state AND candidate.kind = coalesce(request_kind, candidate.kind)
-                 AND (candidate.closed_at, candidate.id) < (before_time, before_id)
-             ORDER BY candidate.closed_at DESC, candidate.id DESC LIMIT max_rows)
+    WITH
+    newest AS (
+        SELECT per_state.*, row_number() OVER (ORDER BY per_state.closed_at DESC, per_state.id DESC) AS position
+        FROM unnest(states) AS listed (state) CROSS JOIN LATERAL (
+            -- Only one branch runs: kinds other than deletion have their own partial index.
+            (SELECT c.id, c.closed_at, c.kind, c.state, c.decision ->> 'outcome' AS decision, c.outcome_key FROM ledger.closed c
+             WHERE coalesce(request_kind, 'deletion') = 'deletion' AND c.state = listed.state AND c.kind = coalesce(request_kind, c.kind)
+                 AND (c.closed_at, c.id) < (before_time, before_id)
+             ORDER BY c.closed_at DESC, c.id DESC LIMIT max_rows)
             UNION ALL
-            (SELECT candidate.id, candidate.closed_at FROM ledger.closed candidate
-             WHERE request_kind <> 'deletion' AND candidate.kind <> 'deletion' AND candidate.kind = request_kind AND candidate.state = listed.state
-                 AND (candidate.closed_at, candidate.id) < (before_time, before_id)
-             ORDER BY candidate.closed_at DESC, candidate.id DESC LIMIT max_rows)) per_state
-        ORDER BY per_state.closed_at DESC, per_state.id DESC LIMIT max_rows) page
-    JOIN ledger.closed c ON c.id = page.id
+            (SELECT c.id, c.closed_at, c.kind, c.state, c.decision ->> 'outcome' AS decision, c.outcome_key FROM ledger.closed c
+             WHERE request_kind <> 'deletion' AND c.kind <> 'deletion' AND c.kind = request_kind AND c.state = listed.state
+                 AND (c.closed_at, c.id) < (before_time, before_id)
+             ORDER BY c.closed_at DESC, c.id DESC LIMIT max_rows)) per_state
+        ORDER BY per_state.closed_at DESC, per_state.id DESC LIMIT max_rows),
+    scanned AS MATERIALIZED (
+        SELECT c.closed_at AS at, c.id, c.position, row_number() OVER (
+            PARTITION BY coalesce(c.outcome_key, uuid_send(c.id)), c.kind, c.state, c.decision ORDER BY c.position) AS rank_among_alike
+        FROM newest c),
+    kept AS MATERIALIZED (SELECT * FROM scanned WHERE rank_among_alike <= max_alike ORDER BY position LIMIT 1000)
+    SELECT jsonb_build_object(
+        'entries', ARRAY(SELECT ledger.format_closed_row(c) FROM kept JOIN ledger.closed c ON c.id = kept.id ORDER BY kept.position),
+        'next', (SELECT jsonb_build_object('at', at, 'id', id) FROM scanned
+                 WHERE position = coalesce((SELECT position FROM kept ORDER BY position OFFSET 999), max_rows)))
 $$;
 
 -- Lists a page of the open requests assigned to `user_name`, in deadline order, with counts of their steps. A null

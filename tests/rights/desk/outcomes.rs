@@ -309,10 +309,11 @@ async fn all_renderings_state_the_outcome_that_the_evidence_holds() {
             );
         }
 
-        for (filter, dispositions) in [
-            ("closed", &["complied", "partly-complied"][..]),
-            ("nobody-found", &["no-match"]),
-            ("refused", &["denied"]),
+        for (filter, disposition) in [
+            ("closed", "complied"),
+            ("partial", "partly-complied"),
+            ("nobody-found", "no-match"),
+            ("refused", "denied"),
         ] {
             let list = fixture.get(&format!("/ended?state={filter}")).await.text;
             let listed = cases
@@ -320,7 +321,7 @@ async fn all_renderings_state_the_outcome_that_the_evidence_holds() {
                 .filter(|case| list.contains(&format!("/requests/{}", case.id)));
             assert_eq!(
                 Vec::from_iter(BTreeSet::from_iter(listed.map(Case::disposition))),
-                dispositions
+                [disposition]
             );
         }
 

@@ -79,12 +79,20 @@ async fn closed_requests_can_be_filtered_by_refusal() {
                 .unwrap();
             ids.push(id);
         }
+        // Many later requests with another outcome must not hide these.
+        let completed = "INSERT INTO ledger.closed \
+            (id, kind, regimes, channel, state, received_at, submitted_at, answer_by, subject, content, steps, outcome_key) \
+            SELECT gen_random_uuid(), 'deletion', '{eu-gdpr}', 'api', 'closed', now(), now(), now(), '', '', steps, ledger.outcome_key(steps) \
+            FROM generate_series(1, 3000), \
+                CAST('[{\"state\": \"done\", \"outcome\": {\"outcome\": \"absent\"}, \"evidence\": {\"found\": true}}]' AS jsonb) steps";
+        let unfiltered = fixture.get("/ended?state=").await.text;
+        assert!(ids.iter().all(|id| unfiltered.contains(&id.to_string())));
+        fixture.ledger.superuser.batch_execute(completed).await.unwrap();
         for (query, expected) in [
-            ("state=", [true, true, true]),
             ("state=refused", [true, true, false]),
             ("state=refused&kind=correction", [false, true, false]),
             ("state=withdrawn", [false, false, true]),
-            ("state=closed", [false, false, false]),
+            ("state=closed&kind=correction", [false, false, false]),
         ] {
             let page = fixture.get(&format!("/ended?{query}")).await.text;
             assert!(page.contains("<option value=\"refused\""), "{page}");

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use domicile::ledger::AttemptResult;
-use domicile::ledger::desk::{OpenFilter, RequestRow, TaskKind};
+use domicile::ledger::desk::{ClosedFilter, OpenFilter, RequestRow, TaskKind};
 use domicile::requests::actions::RequestAction;
 use domicile::requests::model::{Finding, PrivacyRequestKind, RequestState, Severity, Submission};
 use domicile::requests::outcome::Disposition;
@@ -265,30 +265,26 @@ async fn filters_and_paginates_request_lists() {
             .await
             .unwrap();
         let final_states = [RequestState::Closed, RequestState::Withdrawn];
-        let closed = reader
-            .list_closed(&final_states, None, None, 10)
-            .await
-            .unwrap()
-            .value;
+        let list_closed = async |kind, before, limit| {
+            let filter = ClosedFilter {
+                states: &final_states,
+                kind,
+                disposition: None,
+            };
+            reader
+                .list_closed(filter, before, limit)
+                .await
+                .unwrap()
+                .value
+        };
+        let closed = list_closed(None, None, 10).await.entries;
         assert_eq!(ids(&closed)[..2], [submitted[3], submitted[1]]);
         assert_eq!(closed.len(), 4);
         assert_eq!(closed[1].disposition(), Disposition::Refused);
-        let before = Some(closed[0].cursor());
-        let rest = reader
-            .list_closed(&final_states, None, before, 10)
-            .await
-            .unwrap()
-            .value;
-        assert_eq!(rest, closed[1..]);
-        let refused = reader
-            .list_closed(
-                &final_states,
-                Some(PrivacyRequestKind::Correction),
-                None,
-                10,
-            )
-            .await;
-        assert_eq!(ids(&refused.unwrap().value), [submitted[1]]);
+        let rest = list_closed(None, list_closed(None, None, 1).await.next, 3).await;
+        assert_eq!((&rest.entries[..], rest.next), (&closed[1..], None));
+        let refused = list_closed(Some(PrivacyRequestKind::Correction), None, 10).await;
+        assert_eq!(ids(&refused.entries), [submitted[1]]);
         let details = reader
             .get_request(submitted[1])
             .await

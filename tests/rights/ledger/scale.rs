@@ -197,14 +197,14 @@ async fn queries_do_not_scan_closed_leased_or_backed_off_rows() {
                 ),
                 (
                     "list recently closed requests",
-                    "SELECT desk.list_closed('{closed,withdrawn}', NULL, 'infinity', 'ffffffff-ffff-ffff-ffff-ffffffffffff', 50)",
+                    "SELECT desk.list_closed('{closed,withdrawn}', NULL, 'infinity', 'ffffffff-ffff-ffff-ffff-ffffffffffff', 50, 50)",
                     0,
                     0,
                     110,
                 ),
                 (
                     "list closed corrections",
-                    "SELECT desk.list_closed('{closed,withdrawn}', 'correction', 'infinity', 'ffffffff-ffff-ffff-ffff-ffffffffffff', 50)",
+                    "SELECT desk.list_closed('{closed,withdrawn}', 'correction', 'infinity', 'ffffffff-ffff-ffff-ffff-ffffffffffff', 50, 50)",
                     0,
                     0,
                     0,
