@@ -187,12 +187,13 @@ BEGIN
             FROM ledger.step s JOIN ledger.queue q ON q.id = ANY (ARRAY[s.queue]) WHERE s.request = matched.id AND q.operation = 'erase'
             UNION ALL
             SELECT c.id, s ->> 'target', CASE
+                WHEN s ->> 'last_failure' = 'failover' THEN 'started'
                 WHEN c.state = 'withdrawn' OR s #>> '{outcome,outcome}' IN ('excepted', 'retired')
                     THEN CASE WHEN s -> 'evidence' ? 'erased' THEN 'started' ELSE 'retained' END
                 WHEN s ? 'outcome' THEN 'finished' WHEN s -> 'attempts' <> '0' THEN 'started' ELSE 'retained' END
-            -- Only erasure steps lack `operation`. A withdrawn request counts only if it has a decision: a denial.
+            -- Only erasure steps lack `operation`. A withdrawn request counts only if it was denied or may have erased data.
             FROM ledger.closed c CROSS JOIN jsonb_array_elements(c.steps) s
-            WHERE c.id = matched.id AND NOT s ? 'operation' AND (c.state <> 'withdrawn' OR c.decision IS NOT NULL)
+            WHERE c.id = matched.id AND NOT s ? 'operation' AND (c.state <> 'withdrawn' OR c.decision IS NOT NULL OR s ->> 'last_failure' = 'failover')
             OFFSET 0) covered
         WHERE covered.target <> ALL (h.excluded_targets));
 END
