@@ -9,7 +9,9 @@ use tokio_postgres::Row;
 use tokio_postgres::types::Type;
 use uuid::Uuid;
 
-use crate::encryption::{CryptoError, IDENTIFIERS_PURPOSE, Keyring, WrappedKey, hold_forms};
+use crate::encryption::{
+    CANDIDATES_PURPOSE, CryptoError, IDENTIFIERS_PURPOSE, Keyring, WrappedKey, hold_forms,
+};
 use crate::json::encode_bytea;
 use crate::pool::Query;
 use crate::types::KeyedHash;
@@ -19,9 +21,6 @@ use domicile_requests::model::Identifiers;
 use domicile_requests::resolution::decision::Lookup;
 use domicile_requests::resolution::{AccountSearch, FoundAccounts, account_key};
 use domicile_requests::workflow_file::{Resolution, Target};
-
-/// Binds the ciphertext of the candidate accounts to its use.
-pub(crate) const CANDIDATES_PURPOSE: &str = "candidates";
 
 const HISTORY_QUERY: Query = Query {
     sql: "SELECT * FROM worker.resolution_state($1)",

@@ -54,6 +54,8 @@ const KEY_LEN: usize = 32;
 const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 /// Binds the ciphertext of a request's or a hold's identifiers to its use.
 pub(crate) const IDENTIFIERS_PURPOSE: &str = "identifiers";
+/// Binds the ciphertext of the candidate accounts to its use.
+pub(crate) const CANDIDATES_PURPOSE: &str = "candidates";
 /// Plaintexts are padded to a multiple of this many bytes, so that a ciphertext's length reveals
 /// little.
 const PADDING_BLOCK_LEN: usize = 64;

@@ -1,7 +1,7 @@
 //! Signed checkpoints that make an audit log tamper-evident.
 //!
 //! The audit log is a hash chain of user actions on privacy requests. Each workflow
-//! (`RightsWorkflow`) keeps one in its ledger, the database of privacy requests.
+//! (`RightsWorkflow`) keeps one in its ledger.
 //!
 //! - [`export`]: the file format that auditors receive
 //! - [`verify`]: offline verification of such a file

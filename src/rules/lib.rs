@@ -1,5 +1,5 @@
 //! Domicile's pure decision logic, for stores (replicated PostgreSQL clusters) and for privacy
-//! requests such as GDPR erasure requests.
+//! requests such as GDPR erasure requests. The ledger is the database of those requests.
 //!
 //! - [`residency`]: which data is permitted in which region, and where data is located
 //! - [`placement`]: the assignment of PostgreSQL instances to regions and zones

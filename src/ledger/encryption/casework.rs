@@ -6,8 +6,10 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use uuid::Uuid;
 
-use super::{CryptoError, Keyring, RELOAD_INTERVAL, associated_data, decrypt, encrypt, pad};
-use crate::account_lookups::CANDIDATES_PURPOSE;
+use super::{
+    CANDIDATES_PURPOSE, CryptoError, Keyring, RELOAD_INTERVAL, associated_data, decrypt, encrypt,
+    pad,
+};
 use crate::{ClaimedStep, KeyedHash};
 use domicile_requests::evidence::{Evidence, Fact, FactKind};
 use domicile_requests::model::Identifiers;

@@ -1,7 +1,7 @@
 //! Decides how many workers each region's pool should have, from a sample of the backlog.
 //!
 //! Workers are the pods that execute privacy requests. A step is the work for one request at one
-//! target system. The backlog is the open steps in the ledger, the database of privacy requests. A
+//! target system. The backlog is the open steps in the ledger. A
 //! region's need is the number of workers that the backlog requires there.
 //!
 //! The autoscaler keeps state between decisions: how many workers were needed recently, and the

@@ -1,5 +1,5 @@
 //! The worker autoscaler's input, and the plausibility checks for it: a sample of the open steps in
-//! the ledger (the database of privacy requests).
+//! the ledger.
 //!
 //! A step is the work for one request at one target (a system to erase or export data from).
 //! Workers are the pods that execute steps.

@@ -2,7 +2,7 @@
 //! privacy requests in one region). The operator formats them as messages.
 //!
 //! A step is the work for one request at one target (a system to erase or export data from). The
-//! backlog is the set of open steps in the ledger (the database of requests).
+//! backlog is the set of open steps in the ledger.
 
 use crate::scaling::LedgerTime;
 use crate::scaling::backlog::BacklogError;

@@ -1,5 +1,5 @@
 //! Protects the worker autoscaler from implausible backlog samples. A sample is one poll of the
-//! open work in the ledger, the database of privacy requests.
+//! open work in the ledger.
 //!
 //! The filter rejects a sample that contradicts the last accepted one, for example because it is
 //! stale or comes from a former primary.
