@@ -87,6 +87,11 @@ async fn closed_requests_can_be_filtered_by_refusal() {
                 CAST('[{\"state\": \"done\", \"outcome\": {\"outcome\": \"absent\"}, \"evidence\": {\"found\": true}}]' AS jsonb) steps";
         let unfiltered = fixture.get("/ended?state=").await.text;
         assert!(ids.iter().all(|id| unfiltered.contains(&id.to_string())));
+        let fulfilled = fixture.get("/ended?state=closed").await.text;
+        assert!(ids.iter().all(|id| !fulfilled.contains(&id.to_string())));
+        for page in [unfiltered, fulfilled] {
+            assert!(page.contains("<option value=\"refused\""), "{page}");
+        }
         fixture.ledger.superuser.batch_execute(completed).await.unwrap();
         for (query, expected) in [
             ("state=refused", [true, true, false]),
