@@ -20,7 +20,7 @@
 mod download;
 mod evidence;
 mod json;
-mod request_details;
+pub mod request_details;
 mod workflow_details;
 mod workflow_list;
 

@@ -147,7 +147,7 @@ pub(super) fn format_acceptance(accepted: &Acceptance) -> String {
 fn describe_step(step: &Step) -> String {
     match (&step.outcome, &step.last_failure) {
         (Some(_), _) if !step.unbounded_residue.is_empty() => format!(
-            "erased, with no time limit for residue in: {}",
+            "done, with no time limit for residue in: {}",
             step.unbounded_residue.join(", ")
         ),
         (Some(outcome), _) => {

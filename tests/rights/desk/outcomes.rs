@@ -1,10 +1,11 @@
-//! A property test over random evidence: the API, the desk, the letter, the register and the metrics
-//! state one outcome, and none claims more than the evidence holds.
+//! A property test over random evidence: the API, the CLI, the desk, the letter, the register and the
+//! metrics state one outcome, and none claims more than the evidence holds.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use domicile::api::names::rights::Role;
 use domicile::api::rights_workflow::Regime;
+use domicile::cli::requests::request_details;
 use domicile::gateway::api_types::Request;
 use domicile::ledger::compliance_metrics::{ReportingYear, current_year};
 use jiff::{SignedDuration, Timestamp};
@@ -236,6 +237,8 @@ async fn all_renderings_state_the_outcome_that_the_evidence_holds() {
         let mut expected_counts: BTreeMap<String, u64> = BTreeMap::new();
         for case in &cases {
             let api = Request::from(ledger.get_request(case.id).await);
+            let printed = request_details::render(&api, long_ago);
+            let (_, printed) = printed.split_once("  outcome   ").unwrap();
             let outcome = api.outcome.unwrap();
             let page = fixture.get(&format!("/requests/{}", case.id)).await.text;
             let letter = fixture
@@ -244,10 +247,11 @@ async fn all_renderings_state_the_outcome_that_the_evidence_holds() {
                 .text;
             let stated = [
                 &*outcome.disposition,
+                printed.split([':', '\n']).next().unwrap(),
                 disposition_on_page(&page),
                 disposition_in_letter(&letter),
             ];
-            assert_eq!(stated, [case.disposition(); 3], "{case:?}");
+            assert_eq!(stated, [case.disposition(); 4], "{case:?}");
 
             let entry = register.iter().find(|entry| entry.id == case.id).unwrap();
             let group = json!([
