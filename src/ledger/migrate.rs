@@ -80,6 +80,7 @@ const MIGRATIONS: &[Migration] = &[
     (44, "outcomes", include_str!("migrations/0044_outcomes.sql")),
     (45, "cases", include_str!("migrations/0045_cases.sql")),
     (46, "outcome_filter", ""),
+    (47, "plain_erasures", ""),
 ];
 
 /// The schema version that this release installs. The release cannot use an older schema.

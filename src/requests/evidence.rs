@@ -52,6 +52,18 @@ impl Evidence {
     }
 }
 
+impl Fact {
+    /// Nested evidence is already JSON, so it is moved instead of copied.
+    fn into_entry(self) -> (String, Value) {
+        let (kind, value) = match self {
+            Self::Probe(probe) => (FactKind::Probe, probe.0.into()),
+            Self::Erasures(all) => (FactKind::Erasures, all.into_iter().map(|e| e.0).collect()),
+            other => return other.serialize_entry(),
+        };
+        (kind.key().to_owned(), value)
+    }
+}
+
 fn kinds_under(key: &str) -> impl Iterator<Item = &'static FactKind> {
     FactKind::ALL.iter().filter(move |kind| kind.key() == key)
 }

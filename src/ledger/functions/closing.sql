@@ -110,15 +110,17 @@ BEGIN
                                    outcome_key, response_required)
         SELECT r.id, r.kind, r.regimes, r.channel, CASE final_state WHEN 'refused' THEN 'withdrawn' ELSE final_state END, r.received_at, r.submitted_at,
                r.acknowledge_by, r.answer_by, r.extended_to, r.extension_reason, r.subject, r.idempotency, r.content, r.purposes, r.source,
-               annotated.steps, ledger.outcome_key(annotated.steps),
+               formatted.steps, ledger.outcome_key(formatted.steps),
                tracks_response AND r.channel <> 'registry' AND NOT formatted.steps @> '[{"evidence": {"reason": "filed-anew"}}]'
                    -- A preference signal (it has a `source`) that targets processed must not become a task for staff.
                    AND (r.source IS NULL OR formatted.steps = '[]')
         FROM ledger.request r CROSS JOIN LATERAL (
+            SELECT CASE WHEN has_omissions THEN ledger.with_omissions(listed.steps) ELSE listed.steps END
             -- The lookup comes first. The IDs of queues other than erasure queues are negative.
-            SELECT coalesce(jsonb_agg(ledger.format_step(s, q) ORDER BY q.operation <> 'resolve', abs(s.queue)), '[]')
-            FROM ledger.step s JOIN ledger.queue q ON q.id = s.queue WHERE s.request = r.id) formatted (steps)
-        CROSS JOIN LATERAL (SELECT CASE WHEN has_omissions THEN ledger.with_omissions(formatted.steps) ELSE formatted.steps END OFFSET 0) annotated (steps)
+            FROM (SELECT coalesce(jsonb_agg(coalesce(ledger.format_plain_erasure(s, q), ledger.format_step(s, q))
+                                            ORDER BY q.operation <> 'resolve', abs(s.queue)), '[]')
+                  FROM ledger.step s JOIN ledger.queue q ON q.id = s.queue WHERE s.request = r.id) listed (steps)
+            OFFSET 0) formatted (steps)
         WHERE r.id = ANY (request_ids)
         RETURNING id, kind = 'deletion' AND (final_state = 'unreadable' OR steps @?
             '$[*].evidence ? (exists(@.exception) || exists(@.retained) || @.reason == "filed-anew")') AS is_partial)

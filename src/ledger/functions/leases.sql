@@ -149,7 +149,8 @@ BEGIN
             outcome = CASE res.status WHEN 'done' THEN res.outcome END,
             until = CASE res.status WHEN 'done' THEN res.until END,
             section = CASE res.status WHEN 'done' THEN res.section END,
-            evidence = CASE res.status WHEN 'done' THEN res.evidence - 'keys' END,
+            -- Removing a key rebuilds the whole value, even if the key is absent.
+            evidence = CASE WHEN res.status <> 'done' THEN NULL WHEN res.evidence ? 'keys' THEN res.evidence - 'keys' ELSE res.evidence END,
             erasure = CASE res.status WHEN 'done' THEN NULL ELSE coalesce(res.evidence - 'keys', s.erasure) END,
             row_keys = coalesce(res.evidence ->> 'keys', s.row_keys),
             rules = CASE res.status WHEN 'done' THEN res.rules_digest END,
@@ -163,6 +164,10 @@ BEGIN
 
     IF finished_ids IS NOT NULL THEN
         PERFORM ledger.complete_requests(finished_ids);
+    END IF;
+    -- The general case takes quadratic time.
+    IF cardinality(accepted_positions) = cardinality(results) THEN
+        RETURN array_fill(true, ARRAY[cardinality(results)]);
     END IF;
     RETURN ARRAY(SELECT n = ANY (coalesce(accepted_positions, '{}')) FROM generate_series(1, cardinality(results)) n ORDER BY n);
 END

@@ -84,6 +84,14 @@ BEGIN
 END
 $$;
 
+-- Returns the same as format_step for an erasure that a worker finished without a failure, and otherwise null. Nearly
+-- all steps of a backlog are such. This function is inlined, and copies the evidence only once.
+CREATE OR REPLACE FUNCTION ledger.format_plain_erasure(s ledger.step, q ledger.queue) RETURNS jsonb STABLE
+    RETURN CASE WHEN s.outcome IN ('absent', 'bounded') AND s.last_failure IS NULL AND s.detail IS NULL THEN jsonb_build_object(
+        'target', q.target, 'regions', q.regions, 'state', s.state, 'attempts', s.attempts, 'failures', s.failures,
+        'outcome', CASE s.outcome WHEN 'absent' THEN '{"outcome": "absent"}' ELSE jsonb_build_object('outcome', s.outcome, 'until', s.until) END,
+        'finished_at', s.finished_at, 'evidence', s.evidence) END;
+
 -- Formats an open request as a row of the desk's lists. `held` means blocked by an omission, unlike `on_legal_hold`.
 CREATE OR REPLACE FUNCTION ledger.format_open_row(r ledger.request) RETURNS jsonb
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$

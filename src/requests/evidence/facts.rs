@@ -42,7 +42,7 @@ macro_rules! facts {
         }
 
         impl Fact {
-            pub(super) fn into_entry(self) -> (String, Value) {
+            pub(super) fn serialize_entry(self) -> (String, Value) {
                 match self {
                     $(Self::$variant(value) => ($key.to_owned(), json!(value)),)*
                     Self::Unknown(key, value) => (key, value),

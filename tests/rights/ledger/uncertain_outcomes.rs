@@ -502,3 +502,32 @@ async fn accepts_older_revision_once_newer_one_is_no_longer_published() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn closing_a_request_does_not_change_its_steps() {
+    with_timeout(async {
+        let fixture = LedgerFixture::new().await;
+        let targets = ["absent", "bounded", "retried", "last"].map(|name| target(name, &[REGION]));
+        let id = fixture.submit(&unique_deletion(false), &targets).await;
+        let failure = retry_result("timeout", Duration::ZERO);
+        fixture.finish_next_step("retried", failure).await;
+        let until = Timestamp::now() + Duration::from_secs(60);
+        for (name, outcome) in [
+            ("absent", FinalOutcome::Absent),
+            ("bounded", FinalOutcome::Bounded { until }),
+            ("retried", FinalOutcome::Absent),
+        ] {
+            let result = AttemptResult::Done(outcome, erasure_evidence(true));
+            fixture.finish_next_step(name, result).await;
+        }
+        let mut open = fixture.get_request(id).await;
+        fixture.finish_steps("last", Some(true)).await;
+        let mut closed = fixture.get_request(id).await;
+        assert_eq!(closed.state, RequestState::Closed);
+        for view in [&mut open, &mut closed] {
+            view.steps.retain(|step| step.target != "last");
+        }
+        assert_eq!(open.steps, closed.steps);
+    })
+    .await;
+}
