@@ -185,7 +185,9 @@ async fn check_target(
         findings.extend(finding.await?);
     }
     if !rules.opt_out.is_empty() {
-        let finding = database.inspect(&[], async |c| c.check_opt_out_rules(&rules.opt_out).await);
+        let finding = database.inspect(&[], async |c| {
+            c.check_opt_out_rules(&rules.opt_out, &rules.erase).await
+        });
         findings.extend(finding.await?);
     }
     findings.extend(find_stricter_comparisons(&rules.opt_out, &rules.erase));

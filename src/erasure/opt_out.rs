@@ -10,7 +10,7 @@ use futures::future::BoxFuture;
 use tokio::sync::Mutex;
 
 pub use self::comparison::find_stricter_comparisons;
-use self::comparison::inherit_comparisons;
+pub(crate) use self::comparison::inherit_comparisons;
 use crate::connector::{ConnectorLimits, Presence, Subject, SubjectResults, rule_error_to_finding};
 use domicile_api::rights_targets::{
     IdentifierRequirements, OptOutPurpose, OptOutRule, TableErasure,

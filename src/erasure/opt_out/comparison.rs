@@ -9,7 +9,7 @@ use domicile_requests::model::{Finding, Severity};
 
 /// Returns the table rule that applies an opt-out. A column without `compare` takes the most lenient
 /// comparison by which an erasure rule already attributes the table's rows to the data subject.
-pub(super) fn inherit_comparisons(opt_out: &OptOutRule, erase: &[TableErasure]) -> TableErasure {
+pub(crate) fn inherit_comparisons(opt_out: &OptOutRule, erase: &[TableErasure]) -> TableErasure {
     let mut rule = opt_out.to_table_rule();
     // Some schemas of a pattern may use a stricter comparison than others, so an overlap is not enough.
     let is_same_table = |e: &&TableErasure| match SchemaPattern::split(&opt_out.table) {

@@ -83,13 +83,13 @@ impl PostgreSqlConnector {
     pub async fn check_opt_out_rules(
         &self,
         rules: &[OptOutRule],
+        erase: &[TableErasure],
     ) -> Result<Option<Finding>, TargetError> {
         let mut writer = Self::from_rules(self.source.clone(), &[], self.limits);
-        opt_out::check_rules(
-            &mut writer,
-            rules.iter().map(OptOutRule::to_table_rule).collect(),
-        )
-        .await
+        let rules = rules
+            .iter()
+            .map(|rule| opt_out::inherit_comparisons(rule, erase));
+        opt_out::check_rules(&mut writer, rules.collect()).await
     }
 
     /// Returns a blocking finding if `spec.resolve` does not fit the database.
