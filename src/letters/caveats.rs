@@ -1,5 +1,7 @@
-//! The sentences of a final response about retained data, and about skipped or unverified work. They
+//! The sentences of a letter about retained data, and about skipped or unverified work. They
 //! never depend on a legal hold.
+
+use std::collections::BTreeSet;
 
 use domicile_requests::exceptions::explain_exception;
 use domicile_requests::outcome::{Limitation, Retention, RetentionScope};
@@ -8,7 +10,12 @@ use crate::REASON_PLACEHOLDER;
 
 pub(crate) const UNBOUNDED_RESIDUE: &str = "Residual copies may remain in our storage or backups, and we cannot give a date by which they are gone.";
 
-pub(crate) fn describe_limitation(limitation: Limitation) -> &'static str {
+pub(crate) fn describe_limitations(limitations: &BTreeSet<Limitation>) -> Option<String> {
+    let sentences = Vec::from_iter(limitations.iter().copied().map(describe_limitation));
+    (!sentences.is_empty()).then(|| sentences.join(" "))
+}
+
+fn describe_limitation(limitation: Limitation) -> &'static str {
     match limitation {
         Limitation::SharedIdentifier => {
             "This does not cover data that is stored only under contact details that another account also uses, because we cannot \
@@ -34,6 +41,9 @@ pub(crate) fn describe_limitation(limitation: Limitation) -> &'static str {
         Limitation::SharedRecords => "We have kept records that also belong to other people.",
         Limitation::NotCovered => {
             "This does not cover some kinds of records that we have not searched."
+        }
+        Limitation::PossiblyErased => {
+            "Because of a technical fault, we cannot rule out that data was deleted before this decision."
         }
         Limitation::PossibleArchive => "We have not searched any long-term archives.",
     }

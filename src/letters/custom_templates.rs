@@ -247,7 +247,11 @@ pub(super) fn example_placeholders(letter: Letter) -> Placeholders {
     let common = [("reference", &text), ("received", &day), ("today", &day)];
     let specific: &[(&str, &PlaceholderValue)] = match letter {
         Letter::Receipt | Letter::Extension => &[("answer-by", &day)],
-        Letter::Refusal => &[("complaint-pages", &text), ("section", &text)],
+        Letter::Refusal => &[
+            ("complaint-pages", &text),
+            ("section", &text),
+            ("unverified", &text),
+        ],
         Letter::Answer => &[
             ("complaint-pages", &text),
             ("copies-remain", &text),

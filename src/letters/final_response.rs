@@ -10,7 +10,7 @@ use domicile_requests::view::RequestView;
 use jiff::Timestamp;
 use jiff::civil::Date;
 
-use crate::caveats::{UNBOUNDED_RESIDUE, describe_limitation, describe_retention};
+use crate::caveats::{UNBOUNDED_RESIDUE, describe_limitations, describe_retention};
 use crate::{
     LetterDraft, PlaceholderValue, REASON_PLACEHOLDER, build_placeholders, default_text,
     format_long_date, local_date, opt_outs, remedies,
@@ -38,10 +38,7 @@ pub(crate) fn draft(
         BTreeSet::from_iter(outcome.retained.iter().map(describe_retention)),
         "; ",
     );
-    let unverified = join(
-        outcome.limitations.iter().copied().map(describe_limitation),
-        " ",
-    );
+    let unverified = describe_limitations(&outcome.limitations);
     let omitted = join(outcome.omitted.iter().map(|o| format!("- {o}")), "\n");
     let residue =
         matches!(outcome.residue, Residue::Unbounded(_)).then(|| UNBOUNDED_RESIDUE.to_owned());

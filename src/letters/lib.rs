@@ -168,10 +168,13 @@ fn build_drafts(view: &RequestView, now: Timestamp) -> Vec<LetterDraft> {
         section,
     } = outcome.conclusion
     {
+        let unverified = caveats::describe_limitations(&outcome.limitations);
+        let mut paragraphs = vec![describe_denial(view, &reason_code, section.as_deref())];
+        paragraphs.extend(unverified.clone());
+        paragraphs.push(remedies::describe_remedies(view));
         return vec![LetterDraft {
             letter: Letter::Refusal,
-
-            text: default_text(view, &denial_body(view, &reason_code, section.as_deref())),
+            text: default_text(view, &paragraphs.join("\n\n")),
             template_names: vec![format!("refusal-{reason_code}"), "refusal".to_owned()],
             placeholders: build_placeholders(
                 view,
@@ -182,6 +185,7 @@ fn build_drafts(view: &RequestView, now: Timestamp) -> Vec<LetterDraft> {
                         remedies::complaint_pages(view).map(PlaceholderValue::Text),
                     ),
                     ("section", section.map(PlaceholderValue::Text)),
+                    ("unverified", unverified.map(PlaceholderValue::Text)),
                 ],
             ),
         }];
@@ -304,7 +308,7 @@ fn opening_sentence(view: &RequestView) -> String {
 
 /// Explains a denial. `reason` is the stored reason code, and `section` is the legal provision of
 /// an exemption.
-fn denial_body(view: &RequestView, reason: &str, section: Option<&str>) -> String {
+fn describe_denial(view: &RequestView, reason: &str, section: Option<&str>) -> String {
     let explanation = match (reason, section) {
         ("not-verifiable", _) => "we could not verify your identity. We require verification to protect your personal data".to_owned(),
         // The wording must not confirm to an impostor that there is data.
@@ -313,10 +317,9 @@ fn denial_body(view: &RequestView, reason: &str, section: Option<&str>) -> Strin
         _ => REASON_PLACEHOLDER.to_owned(),
     };
     format!(
-        "We have denied your {} because {explanation}.{}\n\n{}",
+        "We have denied your {} because {explanation}.{}",
         request_noun(view),
-        remedies::opt_out_offer(view),
-        remedies::describe_remedies(view)
+        remedies::opt_out_offer(view)
     )
 }
 
@@ -449,6 +452,17 @@ mod tests {
         );
         // A withdrawn request needs no response.
         assert_eq!(draft_texts(&json!({"state": "withdrawn"})), []);
+    }
+
+    #[test]
+    fn denial_notice_reports_an_erasure_that_a_failover_may_have_hidden() {
+        let decision = json!({"outcome": "refused", "reason": "not-verifiable", "by": "ben", "at": "2026-12-04T00:00:00Z"});
+        for (failure, expected) in [("failover", true), ("unreachable", false)] {
+            let steps = json!([{"state": "ready", "last_failure": failure}]);
+            let letters =
+                draft_texts(&json!({"state": "withdrawn", "decision": decision, "steps": steps}));
+            assert_eq!(letters[0].1.contains("that data was deleted"), expected);
+        }
     }
 
     fn closed_request(overrides: &Value) -> Value {

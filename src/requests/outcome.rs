@@ -67,6 +67,8 @@ pub enum Limitation {
     PossibleArchive,
     Unverified,
     Unconfirmed,
+    /// An erasure may have run, although the request was withdrawn or denied.
+    PossiblyErased,
 }
 
 /// The outcome of a request, as yearly reports count it. The aliases are stored for purged requests.
@@ -127,6 +129,9 @@ impl OutcomeInputs {
             residue: Residue::None,
             kind: self.kind,
         };
+        if self.steps.iter().any(StepView::is_possibly_erased) {
+            outcome.limitations.insert(Limitation::PossiblyErased);
+        }
         match outcome.conclusion {
             Conclusion::Fulfilled
             | Conclusion::NoMatch
@@ -257,7 +262,9 @@ impl Outcome {
     #[must_use]
     pub fn has_gap(&self) -> bool {
         self.limitations.iter().any(|limitation| match limitation {
-            Limitation::PossibleArchive | Limitation::Unverified => false,
+            Limitation::PossibleArchive | Limitation::PossiblyErased | Limitation::Unverified => {
+                false
+            }
             Limitation::SharedIdentifier => true,
             // An opt-out is about purposes, and does not close before a target or staff have handled each.
             Limitation::SharedRecords

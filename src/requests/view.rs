@@ -216,6 +216,12 @@ impl StepView {
         self.outcome == Some(FinalOutcome::Retired)
     }
 
+    /// Returns whether a failover may have lost a claim before the request was withdrawn or denied.
+    #[must_use]
+    pub fn is_possibly_erased(&self) -> bool {
+        self.last_failure.as_deref() == Some("failover")
+    }
+
     /// Returns whether staff can complete the step now.
     #[must_use]
     pub fn is_open_task(&self) -> bool {

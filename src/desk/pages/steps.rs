@@ -58,9 +58,7 @@ impl StepRow {
         let retained = step.retained_tables();
         let outcome = StepOutcome::of(&step);
         let (tone, label) = match outcome.result {
-            StepResult::Pending
-                if request_closed && step.last_failure.as_deref() == Some("failover") =>
-            {
+            StepResult::Pending if step.is_possibly_erased() => {
                 ("warning", "Possibly erased before a failover")
             }
             StepResult::Pending if request_closed && !step.settling => ("neutral", "Not processed"),

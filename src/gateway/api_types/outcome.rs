@@ -21,7 +21,7 @@ pub struct Outcome {
     /// The legal grounds on which the request was denied or data was retained.
     pub grounds: Vec<String>,
     /// The work that was skipped or not verified: `shared-identifier`, `shared-records`, `missing-identifier`, `removed-system`,
-    /// `not-covered`, `erased-separately`, `possible-archive`, `unverified` or `unconfirmed`.
+    /// `not-covered`, `erased-separately`, `possible-archive`, `possibly-erased`, `unverified` or `unconfirmed`.
     pub limitations: Vec<String>,
     /// The data that the export lacks, as the final response lists it.
     pub omitted: Vec<String>,
