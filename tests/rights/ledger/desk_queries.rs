@@ -376,3 +376,38 @@ async fn reads_from_standby_and_reports_staleness_when_primary_hangs() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn closed_list_skips_no_request_at_its_search_limits() {
+    with_timeout(async {
+        let fixture = LedgerFixture::new().await;
+        // The newest 1,500 have no outcome key, so each counts toward the 1,000 returned rows. The
+        // others are alike, and exhaust the 50,000 searched rows.
+        let withdrawn = [1, 1_000, 1_001, 51_000, 51_001, 52_000];
+        let done = r#"[{"state": "done", "outcome": {"outcome": "absent"}, "evidence": {"found": true}}]"#;
+        let ready = r#"[{"state": "ready"}]"#;
+        let requests = format!(
+            "INSERT INTO ledger.closed (id, kind, regimes, channel, state, received_at, submitted_at, closed_at, answer_by, \
+                subject, content, steps, outcome_key) \
+             SELECT lpad(to_hex(n), 32, '0')::uuid, 'deletion', '{{eu-gdpr}}', 'api', state, now(), now(), now() - n * interval '1 s', \
+                now(), '', '', steps, CASE WHEN n > 1500 THEN 'alike'::bytea END \
+             FROM generate_series(1, 52000) n JOIN (VALUES ('closed', '{done}'::jsonb), ('withdrawn', '{ready}')) v (state, steps) \
+                ON (state = 'withdrawn') = (n = ANY (ARRAY{withdrawn:?}))"
+        );
+        fixture.superuser.batch_execute(&requests).await.unwrap();
+        let reader = fixture.postgres.reader("w", &[&fixture.postgres.address]);
+        let (mut pages, mut cursor) = (Vec::new(), None);
+        while pages.is_empty() || cursor.is_some() {
+            let filter = ClosedFilter {
+                states: &[RequestState::Closed, RequestState::Withdrawn],
+                kind: None,
+                disposition: Some(Disposition::Withdrawn),
+            };
+            let page = reader.list_closed(filter, cursor, 10).await.unwrap().value;
+            pages.push(Vec::from_iter(page.entries.iter().map(|row| row.id.as_u128())));
+            cursor = page.next;
+        }
+        assert_eq!(pages, Vec::from_iter(withdrawn.chunks(2)));
+    })
+    .await;
+}
