@@ -100,7 +100,7 @@ bench-operator: setup ## Measure the operator's memory, CPU and reaction time wi
 bench-residency: setup ## Measure the time to detect and stop residency violations; resumes an interrupted run (RUNS=n, CASES=…, FAILOVERS=n, FRESH=1)
 	@scripts/bench residency
 
-bench-rights: setup ## Measure privacy request throughput, latency and memory use against pgbench (RUNS=n, BATCH=n, CASES=…, BASELINE=commit)
+bench-rights: setup ## Measure privacy request throughput, latency and memory use against pgbench (RUNS=n, BATCH=n, CASES=…, BASELINE=commit, ROUNDS=n)
 	@scripts/bench rights
 
 bench-scaling: setup ## Compare worker autoscaling with KEDA in simulation (TRACES=n), then measure it on the test bed (RUNS=n, 0 to skip; BURST=n)
