@@ -77,7 +77,7 @@ mod tests {
     use crate::migrate::SCHEMA_VERSION;
 
     /// The current schema version and the digest of its functions.
-    const VERSION_AND_DIGEST: (i32, &str) = (47, "9e48ac456dd7d4a7");
+    const VERSION_AND_DIGEST: (i32, &str) = (48, "b98d21f922aceb6f");
 
     fn lines() -> impl Iterator<Item = &'static str> {
         let files = std::iter::once(TABLE_FUNCTIONS_SQL).chain(FUNCTION_FILES.iter().copied());

@@ -81,6 +81,7 @@ const MIGRATIONS: &[Migration] = &[
     (45, "cases", include_str!("migrations/0045_cases.sql")),
     (46, "outcome_filter", ""),
     (47, "plain_erasures", ""),
+    (48, "load_of_cleanup", ""),
 ];
 
 /// The schema version that this release installs. The release cannot use an older schema.

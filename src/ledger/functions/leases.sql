@@ -105,7 +105,7 @@ BEGIN
         WHERE s.request = ANY (ARRAY[given.request]) AND s.queue = given.queue AND s.lease = given.lease
         RETURNING given.n)
     SELECT array_agg(n) INTO renewed_positions FROM renewed;
-    RETURN ARRAY(SELECT n = ANY (coalesce(renewed_positions, '{}')) FROM generate_series(1, cardinality(requests)) n ORDER BY n);
+    RETURN ARRAY(SELECT n IN (SELECT unnest(renewed_positions)) FROM generate_series(1, cardinality(requests)) n ORDER BY n);
 END
 $$;
 
@@ -165,11 +165,7 @@ BEGIN
     IF finished_ids IS NOT NULL THEN
         PERFORM ledger.complete_requests(finished_ids);
     END IF;
-    -- The general case takes quadratic time.
-    IF cardinality(accepted_positions) = cardinality(results) THEN
-        RETURN array_fill(true, ARRAY[cardinality(results)]);
-    END IF;
-    RETURN ARRAY(SELECT n = ANY (coalesce(accepted_positions, '{}')) FROM generate_series(1, cardinality(results)) n ORDER BY n);
+    RETURN ARRAY(SELECT n IN (SELECT unnest(accepted_positions)) FROM generate_series(1, cardinality(results)) n ORDER BY n);
 END
 $$;
 

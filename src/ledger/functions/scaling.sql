@@ -130,8 +130,8 @@ $$;
 
 -- Makes a minimal replicated commit, which the caller times, and returns the other inputs of a worker's throttle:
 --   writers    a fingerprint (the sum of the IDs) of the open write transactions in all databases, or null if there are
---              none. Excludes workers, the operator and superusers, to which workers do not yield. Unlike a session's
---              state, its transaction ID is visible without privileges.
+--              none. Workers do not yield to workers, the cleanup after erasures, the operator or superusers. Unlike a
+--              session's state, its transaction ID is visible without privileges.
 --   max_steps  an upper bound of the number of steps that needs neither a scan nor statistics, which a failover resets.
 --              A row takes more than 80 bytes.
 CREATE OR REPLACE FUNCTION worker.sample_load(OUT writers bigint, OUT max_steps bigint)
@@ -140,7 +140,8 @@ BEGIN
     PERFORM ledger.require_quorum_commit();
     SELECT sum(a.backend_xid::text::bigint) INTO writers
     FROM pg_stat_get_activity(NULL) a JOIN pg_roles r ON r.oid = a.usesysid
-    WHERE a.backend_xid IS NOT NULL AND NOT r.rolsuper AND r.rolname !~ '^rights-.*-(worker|ledger|observer)$';
+    WHERE a.backend_xid IS NOT NULL AND NOT r.rolsuper
+      AND r.rolname !~ '^(rights-.*-(worker|ledger|observer)|domicile-cleanup)$';
     max_steps := pg_relation_size('ledger.step') / 80;
 END
 $$;

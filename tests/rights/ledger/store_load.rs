@@ -2,6 +2,7 @@
 
 use domicile::api::names::rights::{Role, database, role};
 use domicile::ledger::roles::login_roles;
+use domicile::shared::postgres::local::CLEANUP_ROLE;
 
 use super::REGION;
 use super::fixture::*;
@@ -27,6 +28,17 @@ async fn load_sample_shows_foreground_writers_of_other_databases_and_bounds_back
             assert_eq!(writers.is_some(), foreground.contains(&name), "{name}");
             session.batch_execute("COMMIT").await.unwrap();
         }
+
+        // The cleanup role has no certificate, so a connected role takes its name.
+        let name = role("other", Role::Gateway);
+        let session = fixture
+            .connect(&database("other"), &name, &name)
+            .await
+            .unwrap();
+        session.batch_execute(WRITE_SQL).await.unwrap();
+        let rename = format!(r#"ALTER ROLE "{name}" RENAME TO "{CLEANUP_ROLE}"; COMMIT"#);
+        superuser.batch_execute(&rename).await.unwrap();
+        assert_eq!(worker.sample_load().await.unwrap().writers, None);
 
         let (_dir, keyring) = test_keyring();
         let requests: Vec<_> = (0..500)
