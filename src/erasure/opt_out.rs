@@ -11,6 +11,7 @@ use tokio::sync::Mutex;
 
 pub use self::comparison::find_stricter_comparisons;
 pub(crate) use self::comparison::inherit_comparisons;
+use self::comparison::widen_comparisons;
 use crate::connector::{ConnectorLimits, Presence, Subject, SubjectResults, rule_error_to_finding};
 use domicile_api::rights_targets::{
     IdentifierRequirements, OptOutPurpose, OptOutRule, TableErasure,
@@ -105,7 +106,7 @@ impl SqlOptOuts {
         let mut writer = self.writer.lock().await;
         writer.set_rules(rules.clone(), requirements.clone());
         writer.set_purposes(selected.iter().map(|rule| rule.purposes.clone()).collect());
-        let written = writer.write(subjects).await?;
+        let mut written = writer.write(subjects).await?;
         let evidence = Vec::from_iter(
             written
                 .iter()
@@ -115,6 +116,10 @@ impl SqlOptOuts {
             .wait_until_durable(&**writer, subjects, &evidence)
             .await;
         let read_back = read_back.map_err(TargetError::mark_maybe_applied)?;
+
+        self.fail_on_missed_rows(&mut **writer, &rules, subjects, &mut written)
+            .await
+            .map_err(TargetError::mark_maybe_applied)?;
 
         // A subject whose rows already had the values is a match too. Without columns to write, the
         // rules select all of the subject's rows.
@@ -143,6 +148,43 @@ impl SqlOptOuts {
                     build_evidence(written?, read_back?, has_rows)
                 });
         Ok(results.map(|result| result.map_err(reword_error)).collect())
+    }
+
+    /// Fails the result of each subject with a row that `rules` left unchanged, although an erasure
+    /// would match it.
+    async fn fail_on_missed_rows(
+        &self,
+        writer: &mut dyn OptOutWriter,
+        rules: &[TableErasure],
+        subjects: &[Subject<'_>],
+        results: &mut SubjectResults<Evidence>,
+    ) -> Result<(), TargetError> {
+        let default_schema = match self.system {
+            System::PostgreSql { .. } => "public",
+            _ => "",
+        };
+        let widen = |rule| widen_comparisons(rule, &self.erase, default_schema);
+        for rule in rules.iter().flat_map(widen) {
+            let message = format!(
+                "the data subject has a row in {} that lacks the values in `set`, and the rule compares more strictly than \
+                 the one under `erase`: use the same `compare` in both",
+                rule.table
+            );
+            let rules = vec![rule];
+            let requirements = self.system.table_requirements(&rules);
+            writer.set_rules(rules, requirements);
+            let probes = writer.read_back(subjects, &[]).await?;
+            for (result, probe) in results.iter_mut().zip(probes).filter(|(r, _)| r.is_ok()) {
+                let error = match probe {
+                    Ok(Presence::Present) => TargetError::new(FailureReason::StillThere, &message),
+                    // Without a usable identifier, the erasure rule matches no row either.
+                    Err(error) if error.reason != FailureReason::Identifier => error,
+                    _ => continue,
+                };
+                *result = Err(error.mark_maybe_applied());
+            }
+        }
+        Ok(())
     }
 
     /// Waits here instead of failing, because a retry would make a new write that is again not yet

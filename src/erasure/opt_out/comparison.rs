@@ -31,6 +31,43 @@ pub(crate) fn inherit_comparisons(opt_out: &OptOutRule, erase: &[TableErasure]) 
     rule
 }
 
+/// Returns variants of the table rule of an opt-out that select the rows which only an erasure rule
+/// attributes to the data subject. `default_schema` is empty if it is unknown.
+pub(super) fn widen_comparisons(
+    rule: &TableErasure,
+    erase: &[TableErasure],
+    default_schema: &str,
+) -> Vec<TableErasure> {
+    let overlapping = erase
+        .iter()
+        .filter(|e| table_name::may_overlap(default_schema, &e.table, &rule.table));
+    let variants = overlapping.filter_map(|erasure| {
+        let misses_rows = |column: &String| {
+            rule.columns.get(column) == erasure.columns.get(column)
+                && is_stricter(rule, erasure, column)
+        };
+        rule.columns.keys().any(misses_rows).then(|| {
+            let kept = rule.compare.iter().filter(|c| !misses_rows(&c.column));
+            let widened = erasure.compare.iter().filter(|c| misses_rows(&c.column));
+            TableErasure {
+                table: narrower_table(&rule.table, &erasure.table).to_owned(),
+                compare: kept.chain(widened).cloned().collect(),
+                ..rule.clone()
+            }
+        })
+    });
+    variants.collect()
+}
+
+/// Of two overlapping table names, returns the one that matches fewer schemas.
+fn narrower_table<'a>(own: &'a str, other: &'a str) -> &'a str {
+    match (SchemaPattern::split(own), SchemaPattern::split(other)) {
+        (Some(_), None) => other,
+        (Some(_), Some(_)) if other.len() > own.len() => other,
+        _ => own,
+    }
+}
+
 /// Reports each column in which an opt-out can miss a value that an erasure finds. This is advice,
 /// because any other severity would also stall erasures.
 #[must_use]
@@ -51,7 +88,7 @@ pub fn find_stricter_comparisons(opt_out: &[OptOutRule], erase: &[TableErasure])
     }
     let findings = columns.into_iter().map(|column| {
         let detail = format!(
-            "optOut: a rule compares {column} more strictly than the erasure rule does, so an opt-out can complete without changing \
+            "optOut: a rule compares {column} more strictly than the erasure rule does, so an opt-out fails if it misses one of \
              the data subject's rows: use the same `compare` in both rules"
         );
         Finding::new(Severity::Advice, detail)
@@ -81,17 +118,37 @@ mod tests {
     use serde_json::{from_value, json};
 
     /// Each rule is a table, an optional comparison mode and an optional country code.
-    fn count_findings(opt_out: &str, erase: &str) -> usize {
+    fn parse_rules(opt_out: &str, erase: &str) -> (OptOutRule, TableErasure) {
         let [opt_out, erase] = [opt_out, erase].map(|rule| {
             let words = Vec::from_iter(rule.split(' '));
             let compare = words.get(1).map(|like| json!({"column": "c", "like": like, "countryCode": words.get(2)}));
             json!({"table": words[0], "where": {"c": "id"}, "compare": compare.as_slice(), "purposes": ["sale"], "set": {"s": "0"}})
         });
-        find_stricter_comparisons(
-            &[from_value(opt_out).unwrap()],
-            &[from_value(erase).unwrap()],
-        )
-        .len()
+        (from_value(opt_out).unwrap(), from_value(erase).unwrap())
+    }
+
+    fn count_findings(opt_out: &str, erase: &str) -> usize {
+        let (opt_out, erase) = parse_rules(opt_out, erase);
+        find_stricter_comparisons(&[opt_out], &[erase]).len()
+    }
+
+    #[test]
+    fn widens_comparisons_only_in_tables_that_both_rules_match() {
+        for (opt_out, erase, expected) in [
+            ("t Exact", "public.t", Some("t")),
+            ("t Text", "t AnyCase", Some("t AnyCase")),
+            ("a_*.t", "a_1.t Code", Some("a_1.t Code")),
+            ("a_*.t", "a_eu_*.t Code", Some("a_eu_*.t Code")),
+            ("a_1.t Text", "a_*.t Code", Some("a_1.t Code")),
+            ("t Telephone", "t Telephone 49", Some("t Telephone 49")),
+            ("t AnyCase", "t", None),
+            ("t", "shop.t AnyCase", None),
+        ] {
+            let (rule, erasure) = parse_rules(opt_out, erase);
+            let expected = expected.map(|rule| parse_rules(rule, erase).0.to_table_rule());
+            let widened = widen_comparisons(&rule.to_table_rule(), &[erasure], "public");
+            assert_eq!(widened, expected.as_slice(), "{opt_out}, {erase}");
+        }
     }
 
     #[test]

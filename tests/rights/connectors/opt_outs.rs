@@ -114,6 +114,17 @@ async fn assert_opt_outs(
     assert_eq!(found(results.unwrap()), [Ok(true), Ok(true)]);
     assert_eq!(emails_where("mail = 'off'").await, "bc");
     assert_eq!(emails_where("true").await, "abcdef");
+
+    let mut exact = opt_out_rule("marketing", "customer", &json!({"mail": "no"}));
+    exact["compare"] = json!([{"column": "email", "like": "Exact"}]);
+    let results = build(json!([exact]))
+        .opt_out(&subjects[..2], &[Marketing])
+        .await
+        .unwrap();
+    let missed = &results[0].as_ref().unwrap_err().detail;
+    assert!(missed.contains("use the same `compare`"), "{missed}");
+    assert_eq!(found(results), [Err(FailureReason::StillThere), Ok(true)]);
+    assert_eq!(emails_where("mail = 'no'").await, "b");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
