@@ -190,7 +190,11 @@ async fn check_target(
         });
         findings.extend(finding.await?);
     }
-    findings.extend(find_stricter_comparisons(&rules.opt_out, &rules.erase));
+    findings.extend(find_stricter_comparisons(
+        &rules.opt_out,
+        &rules.erase,
+        "public",
+    ));
     findings.sort_by_key(|finding| finding.severity);
     Ok(findings)
 }

@@ -81,6 +81,13 @@ impl SqlOptOuts {
         })
     }
 
+    fn default_schema(&self) -> &'static str {
+        match self.system {
+            System::PostgreSql { .. } => "public",
+            _ => "",
+        }
+    }
+
     fn select_rules(&self, purposes: &[OptOutPurpose]) -> Vec<&OptOutRule> {
         // A table rule without values would delete the rows.
         let rules = self
@@ -97,7 +104,7 @@ impl SqlOptOuts {
         subjects: &[Subject<'_>],
         selected: Vec<&OptOutRule>,
     ) -> Result<SubjectResults<Evidence>, TargetError> {
-        let mut rules = Vec::from_iter(
+        let rules = Vec::from_iter(
             selected
                 .iter()
                 .map(|rule| inherit_comparisons(rule, &self.erase)),
@@ -106,7 +113,7 @@ impl SqlOptOuts {
         let mut writer = self.writer.lock().await;
         writer.set_rules(rules.clone(), requirements.clone());
         writer.set_purposes(selected.iter().map(|rule| rule.purposes.clone()).collect());
-        let mut written = writer.write(subjects).await?;
+        let written = writer.write(subjects).await?;
         let evidence = Vec::from_iter(
             written
                 .iter()
@@ -117,10 +124,6 @@ impl SqlOptOuts {
             .await;
         let read_back = read_back.map_err(TargetError::mark_maybe_applied)?;
 
-        self.fail_on_missed_rows(&mut **writer, &rules, subjects, &mut written)
-            .await
-            .map_err(TargetError::mark_maybe_applied)?;
-
         // A subject whose rows already had the values is a match too. Without columns to write, the
         // rules select all of the subject's rows.
         let mut matches = Vec::new();
@@ -128,6 +131,7 @@ impl SqlOptOuts {
             .iter()
             .any(|evidence| evidence.found() == Some(false))
         {
+            let mut rules = rules.clone();
             for rule in &mut rules {
                 rule.clear_columns.clear();
                 rule.clear_with.clear();
@@ -147,7 +151,14 @@ impl SqlOptOuts {
                     let has_rows = matches!(matches.get(index), Some(Ok(Presence::Present)));
                     build_evidence(written?, read_back?, has_rows)
                 });
-        Ok(results.map(|result| result.map_err(reword_error)).collect())
+        let mut results = results.collect();
+        self.fail_on_missed_rows(&mut **writer, &rules, subjects, &mut results)
+            .await
+            .map_err(TargetError::mark_maybe_applied)?;
+        Ok(results
+            .into_iter()
+            .map(|result| result.map_err(reword_error))
+            .collect())
     }
 
     /// Fails the result of each subject with a row that `rules` left unchanged, although an erasure
@@ -159,11 +170,7 @@ impl SqlOptOuts {
         subjects: &[Subject<'_>],
         results: &mut SubjectResults<Evidence>,
     ) -> Result<(), TargetError> {
-        let default_schema = match self.system {
-            System::PostgreSql { .. } => "public",
-            _ => "",
-        };
-        let widen = |rule| widen_comparisons(rule, &self.erase, default_schema);
+        let widen = |rule| widen_comparisons(rule, &self.erase, self.default_schema());
         for rule in rules.iter().flat_map(widen) {
             let message = format!(
                 "the data subject has a row in {} that lacks the values in `set`, and the rule compares more strictly than \
@@ -248,6 +255,7 @@ pub async fn check_opt_outs(
     findings.extend(find_stricter_comparisons(
         opt_outs.system.opt_out_rules(),
         &opt_outs.erase,
+        opt_outs.default_schema(),
     ));
     Ok(findings)
 }

@@ -31,39 +31,68 @@ pub(crate) fn inherit_comparisons(opt_out: &OptOutRule, erase: &[TableErasure]) 
     rule
 }
 
-/// Returns variants of the table rule of an opt-out that select the rows which only an erasure rule
-/// attributes to the data subject. `default_schema` is empty if it is unknown.
+/// Returns each erasure rule that accepts spellings which `rule` rejects, with the affected columns.
+/// `default_schema` is empty if it is unknown.
+fn find_lenient_rules<'a>(
+    rule: &'a TableErasure,
+    erase: &'a [TableErasure],
+    default_schema: &str,
+) -> Vec<(&'a TableErasure, Vec<&'a String>)> {
+    let overlaps =
+        |e: &&TableErasure| table_name::may_overlap(default_schema, &e.table, &rule.table);
+    let overlapping = Vec::from_iter(erase.iter().filter(overlaps));
+    // A column can hold several kinds of identifier, each with its own comparison. So a rule with
+    // another identifier counts only if none has the same one.
+    let is_comparable = |erasure: &TableErasure, column: &String| {
+        let has_same_identifier =
+            |e: &TableErasure| e.columns.get(column) == rule.columns.get(column);
+        has_same_identifier(erasure)
+            || (erasure.columns.contains_key(column)
+                && !overlapping.iter().copied().any(has_same_identifier))
+    };
+    let lenient = overlapping.iter().map(|&erasure| {
+        let misses_rows = |c: &&String| is_comparable(erasure, c) && is_stricter(rule, erasure, c);
+        (
+            erasure,
+            Vec::from_iter(rule.columns.keys().filter(misses_rows)),
+        )
+    });
+    lenient.filter(|(_, columns)| !columns.is_empty()).collect()
+}
+
+/// Returns variants of the table rule of an opt-out that also select the spellings which only an
+/// erasure rule accepts.
 pub(super) fn widen_comparisons(
     rule: &TableErasure,
     erase: &[TableErasure],
     default_schema: &str,
 ) -> Vec<TableErasure> {
-    let overlapping = erase
-        .iter()
-        .filter(|e| table_name::may_overlap(default_schema, &e.table, &rule.table));
-    let variants = overlapping.filter_map(|erasure| {
-        let misses_rows = |column: &String| {
-            rule.columns.get(column) == erasure.columns.get(column)
-                && is_stricter(rule, erasure, column)
-        };
-        rule.columns.keys().any(misses_rows).then(|| {
-            let kept = rule.compare.iter().filter(|c| !misses_rows(&c.column));
-            let widened = erasure.compare.iter().filter(|c| misses_rows(&c.column));
-            TableErasure {
-                table: narrower_table(&rule.table, &erasure.table).to_owned(),
-                compare: kept.chain(widened).cloned().collect(),
-                ..rule.clone()
-            }
-        })
+    let lenient = find_lenient_rules(rule, erase, default_schema).into_iter();
+    let variants = lenient.map(|(erasure, columns)| {
+        let kept = rule
+            .compare
+            .iter()
+            .filter(|c| !columns.contains(&&c.column));
+        let widened = erasure
+            .compare
+            .iter()
+            .filter(|c| columns.contains(&&c.column));
+        TableErasure {
+            table: narrow_table(&rule.table, &erasure.table).to_owned(),
+            compare: kept.chain(widened).cloned().collect(),
+            ..rule.clone()
+        }
     });
     variants.collect()
 }
 
-/// Of two overlapping table names, returns the one that matches fewer schemas.
-fn narrower_table<'a>(own: &'a str, other: &'a str) -> &'a str {
+/// Of two overlapping table names, returns `other` if `own` matches all of its schemas. The result
+/// never matches a table that the opt-out does not update.
+fn narrow_table<'a>(own: &'a str, other: &'a str) -> &'a str {
     match (SchemaPattern::split(own), SchemaPattern::split(other)) {
         (Some(_), None) => other,
-        (Some(_), Some(_)) if other.len() > own.len() => other,
+        // Only a wildcard can match a wildcard in the text of the inner pattern.
+        (Some((outer, _)), Some((inner, _))) if outer.matches(inner.as_str()) => other,
         _ => own,
     }
 }
@@ -71,19 +100,19 @@ fn narrower_table<'a>(own: &'a str, other: &'a str) -> &'a str {
 /// Reports each column in which an opt-out can miss a value that an erasure finds. This is advice,
 /// because any other severity would also stall erasures.
 #[must_use]
-pub fn find_stricter_comparisons(opt_out: &[OptOutRule], erase: &[TableErasure]) -> Vec<Finding> {
+pub fn find_stricter_comparisons(
+    opt_out: &[OptOutRule],
+    erase: &[TableErasure],
+    default_schema: &str,
+) -> Vec<Finding> {
     let mut columns = BTreeSet::new();
     for rule in opt_out.iter().map(|rule| inherit_comparisons(rule, erase)) {
-        for erasure in erase
-            .iter()
-            .filter(|e| table_name::may_overlap("", &e.table, &rule.table))
-        {
-            let shared = rule
-                .columns
-                .keys()
-                .filter(|c| erasure.columns.contains_key(*c));
-            let stricter = shared.filter(|column| is_stricter(&rule, erasure, column));
-            columns.extend(stricter.map(|column| format!("{}.{column}", rule.table)));
+        for (_, stricter) in find_lenient_rules(&rule, erase, default_schema) {
+            columns.extend(
+                stricter
+                    .iter()
+                    .map(|column| format!("{}.{column}", rule.table)),
+            );
         }
     }
     let findings = columns.into_iter().map(|column| {
@@ -129,7 +158,7 @@ mod tests {
 
     fn count_findings(opt_out: &str, erase: &str) -> usize {
         let (opt_out, erase) = parse_rules(opt_out, erase);
-        find_stricter_comparisons(&[opt_out], &[erase]).len()
+        find_stricter_comparisons(&[opt_out], &[erase], "").len()
     }
 
     #[test]
@@ -139,6 +168,7 @@ mod tests {
             ("t Text", "t AnyCase", Some("t AnyCase")),
             ("a_*.t", "a_1.t Code", Some("a_1.t Code")),
             ("a_*.t", "a_eu_*.t Code", Some("a_eu_*.t Code")),
+            ("a_*.t", "*_europe.t Code", Some("a_*.t Code")),
             ("a_1.t Text", "a_*.t Code", Some("a_1.t Code")),
             ("t Telephone", "t Telephone 49", Some("t Telephone 49")),
             ("t AnyCase", "t", None),
@@ -148,6 +178,18 @@ mod tests {
             let expected = expected.map(|rule| parse_rules(rule, erase).0.to_table_rule());
             let widened = widen_comparisons(&rule.to_table_rule(), &[erasure], "public");
             assert_eq!(widened, expected.as_slice(), "{opt_out}, {erase}");
+        }
+    }
+
+    #[test]
+    fn rule_with_another_identifier_counts_unless_one_has_the_same() {
+        let (opt_out, mut lenient) = parse_rules("t", "t AnyCase");
+        lenient.columns.insert("c".into(), "otherId".into());
+        let erase = [lenient, parse_rules("t", "t").1];
+        for (erase, expected) in [(&erase[..1], 1), (&erase[..], 0)] {
+            let widened = widen_comparisons(&inherit_comparisons(&opt_out, erase), erase, "");
+            let findings = find_stricter_comparisons(std::slice::from_ref(&opt_out), erase, "");
+            assert_eq!((widened.len(), findings.len()), (expected, expected));
         }
     }
 

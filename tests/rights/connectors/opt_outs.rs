@@ -125,6 +125,18 @@ async fn assert_opt_outs(
     assert!(missed.contains("use the same `compare`"), "{missed}");
     assert_eq!(found(results), [Err(FailureReason::StillThere), Ok(true)]);
     assert_eq!(emails_where("mail = 'no'").await, "b");
+
+    // A rule with another identifier inherits nothing, so it is stricter too.
+    let mut by_contact = opt_out_rule("sale", "customer", &json!({"no_sale": "true"}));
+    by_contact["where"] = json!({"email": "contact"});
+    let subjects = ["F", "e"].map(|email| identifiers(&[("contact", email)]));
+    let results = build(json!([by_contact]))
+        .opt_out(&as_subjects(&subjects), &[Sale])
+        .await;
+    for (result, cause) in results.unwrap().into_iter().zip(["`compare`", "trigger"]) {
+        let detail = result.unwrap_err().detail;
+        assert!(detail.contains(cause), "{detail}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
