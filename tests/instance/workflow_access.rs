@@ -350,8 +350,10 @@ async fn reclaims_schema_after_pg_restore_without_losing_app_data() {
     let dump = dump.to_str().unwrap();
     run_as_app("pg_dump", &node, &["-Fc", "-f", dump]).await;
     request_access(&fixture, Vec::new());
+    // Login is disabled first. A DROP fails if it overlaps the REVOKE that follows.
+    let can_delete = format!("SELECT has_table_privilege('{worker}', 'customer', 'DELETE')");
     wait_until("the worker has lost access", async || {
-        !can_check_replay().await
+        !can_check_replay().await && node.sql_in("app", &can_delete).await.as_deref() == Ok("f")
     })
     .await;
     let drop_sql = "DROP TABLE customer; DROP SCHEMA domicile CASCADE";
