@@ -2,7 +2,7 @@
 //! exports a data subject's data. There is one module per type of target (an external system, such
 //! as Redis or Kafka). A target's rules are the configuration entries that select the data.
 //!
-//! [`build_connector`] selects the connector for a target. The PostgreSQL connector and the code
+//! [`build_connector`] selects the connector for a target. The SQL connectors and the code
 //! that all connectors share are in the `domicile-erasure` crate. The other modules here are:
 //!
 //! - `templates`: name templates for targets that address data by key, NATS subject or object name
@@ -22,12 +22,10 @@ mod kafka;
 mod legacy_text;
 mod login;
 mod mongodb;
-mod mysql;
 mod nats;
 mod opensearch;
 mod recorded_keys;
 mod redis;
-mod retention;
 mod s3;
 mod shared_documents;
 mod templates;
@@ -46,9 +44,8 @@ pub use domicile_shared::target_error::{FailureReason, TargetError};
 use std::path::Path;
 
 use self::recorded_keys::use_recorded_keys;
-use self::retention::apply_retention;
-use domicile_erasure::PostgreSqlConnector;
 use domicile_erasure::opt_out::SqlOptOuts;
+use domicile_erasure::{MySqlConnector, PostgreSqlConnector, apply_retention};
 use domicile_requests::workflow_file::{System, Target};
 
 /// Builds the connector for a target, or fails if the target's rules are invalid.
@@ -89,9 +86,8 @@ pub fn build_connector(
         System::MySql { erase, .. } => {
             let (target, credentials_dir) = (target.clone(), credentials_dir.to_owned());
             use_recorded_keys(erase, move |erase| {
-                let build = |rules: &[_]| {
-                    mysql::MySqlConnector::new(&target, rules, &credentials_dir, limits)
-                };
+                let build =
+                    |rules: &[_]| MySqlConnector::new(&target, rules, &credentials_dir, limits);
                 let eraser =
                     build(erase).with_opt_outs(SqlOptOuts::new(&target, build(&[]), limits));
                 apply_retention(eraser, erase, target.system.retain_rules(), build)

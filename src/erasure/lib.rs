@@ -1,5 +1,5 @@
 //! Defines the interface of connectors, the drivers that erase and export a data subject's data in
-//! a target (a system that holds personal data), and implements it for PostgreSQL. A target's rules
+//! a target (a system that holds personal data), and implements it for SQL databases. A target's rules
 //! are the configured entries that select a subject's data.
 //!
 //! - [`connector`]: the trait that every connector implements, and its result types
@@ -29,9 +29,10 @@
 //! - [`row_keys`]: records the keys of the rows that an address found
 //! - `table_name_matching`: guesses from its name which table a column refers to
 //! - `legacy_text`: the texts of findings in earlier releases, which users may have accepted
-//! - `postgresql`: the PostgreSQL connector
+//! - `postgresql`, `mysql`: the SQL connectors
+//! - `retaining_connector`: applies `retain` rules around a SQL connector
 //!
-//! The PostgreSQL connector is in this crate because restores use it to replay erasures. All other
+//! The SQL connectors are in this crate because restores and the kubectl plugin use them too. All other
 //! connectors are in the `connectors` crate, which also explains how to write one.
 
 pub mod account_search;
@@ -63,9 +64,13 @@ pub mod tenants;
 pub mod withhold;
 
 mod legacy_text;
+mod mysql;
 mod postgresql;
+mod retaining_connector;
 mod table_name_matching;
 
 pub use connector::{Connector, ConnectorLimits, Presence, Residue, Subject, SubjectResults};
 pub use export::ExportWriter;
+pub use mysql::MySqlConnector;
 pub use postgresql::{PostgreSqlConnector, ReplayableRules, SocketAddress};
+pub use retaining_connector::apply_retention;

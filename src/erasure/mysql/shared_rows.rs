@@ -16,8 +16,8 @@ use super::row_query::{
 };
 use super::rules::ResolvedRule;
 use super::{MySqlConnector, quote_identifier, quote_table_name};
-use domicile_erasure::bisection::ConnectorError;
-use domicile_erasure::joins::{Referrer, RuleJoins, dependency_order};
+use crate::bisection::ConnectorError;
+use crate::joins::{Referrer, RuleJoins, dependency_order};
 
 /// Whether the rows found are locked until the transaction ends.
 ///

@@ -11,12 +11,12 @@ use super::catalog::{Catalog, ColumnInfo, QualifiedName, TableInfo};
 use super::cleared_column::ClearedColumn;
 use super::columns::{ColumnMatcher, ColumnType, OnlyFilter};
 use super::{quote_identifier, quote_table_name};
+use crate::cascade_export::CascadeRule;
+use crate::enums::check_enum_label;
+use crate::joins::{self, Exclusions, Join, RuleJoins};
+use crate::rule_graph::{RuleGraph, TableRule};
 use domicile_api::rights_targets::TableErasure;
 use domicile_api::table_name::split_or;
-use domicile_erasure::cascade_export::CascadeRule;
-use domicile_erasure::enums::check_enum_label;
-use domicile_erasure::joins::{self, Exclusions, Join, RuleJoins};
-use domicile_erasure::rule_graph::{RuleGraph, TableRule};
 use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// The storage engines that can roll back a partial erasure.

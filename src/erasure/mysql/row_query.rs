@@ -19,8 +19,8 @@ use super::cleared_column::{ClearedColumn, SqlFragment};
 use super::columns::{ColumnType, pad_in_list};
 use super::quote_identifier;
 use super::rules::{IdentifierColumn, ResolvedRule};
-use domicile_erasure::bisection::BatchItem;
-use domicile_erasure::joins::Join;
+use crate::bisection::BatchItem;
+use crate::joins::Join;
 
 /// The values that one rule's identifier columns may hold for a batch of data subjects.
 #[derive(Default)]
@@ -466,7 +466,7 @@ impl RowQuery<'_> {
 mod tests {
     use super::super::columns::ColumnMatcher;
     use super::*;
-    use domicile_erasure::connector::Subject;
+    use crate::connector::Subject;
     use domicile_requests::model::Identifiers;
 
     fn rule(table: &str, columns: &[&str], follows: &[(&[usize], &str)]) -> ResolvedRule {

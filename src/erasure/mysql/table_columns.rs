@@ -11,7 +11,7 @@ use super::catalog::{QualifiedName, text_at};
 use super::connection::MySqlConnection;
 use super::related_tables::FOREIGN_KEYS_MAX_AGE;
 use super::rules::{qualified_name, rule_graph};
-use domicile_erasure::export::TableColumns;
+use crate::export::TableColumns;
 use domicile_shared::target_error::TargetError;
 
 impl MySqlConnector {

@@ -13,9 +13,9 @@ use tokio::time::Instant;
 use super::catalog::{Catalog, CatalogRows, ForeignKeyRows, QualifiedName, catalog_queries};
 use super::error::{map_driver_error, timeout_error};
 use super::login::MySqlLogin;
-use domicile_erasure::bisection::ConnectorError;
-use domicile_erasure::connector::ConnectorLimits;
-use domicile_erasure::credentials::CredentialsVersion;
+use crate::bisection::ConnectorError;
+use crate::connector::ConnectorLimits;
+use crate::credentials::CredentialsVersion;
 use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// Selects UTC, enables foreign key checks, lifts row limits, and makes the server reject values

@@ -12,8 +12,8 @@ use super::connection::{MySqlConnection, ServerVariables};
 use super::row_query::{SearchCriteria, rule_queries};
 use super::shared_rows::Locking;
 use super::{MAX_BATCH_SIZE, MySqlConnector};
-use domicile_erasure::bisection::{BatchItem, ConnectorError, finalize_results};
-use domicile_erasure::connector::{Presence, Residue, Subject, SubjectResults, residue_or_default};
+use crate::bisection::{BatchItem, ConnectorError, finalize_results};
+use crate::connector::{Presence, Residue, Subject, SubjectResults, residue_or_default};
 use domicile_requests::evidence::{Evidence, Fact};
 use domicile_shared::target_error::{FailureReason, TargetError};
 

@@ -27,10 +27,10 @@ use super::row_query::{
 use super::rules::ResolvedRule;
 use super::shared_rows::Locking;
 use super::{MySqlConnector, quote_identifier};
-use domicile_erasure::bisection::ConnectorError;
-use domicile_erasure::connector::Subject;
-use domicile_erasure::export::ExportWriter;
-use domicile_erasure::export_values::{self, CHUNK_SIZE};
+use crate::bisection::ConnectorError;
+use crate::connector::Subject;
+use crate::export::ExportWriter;
+use crate::export_values::{self, CHUNK_SIZE};
 use domicile_requests::evidence::{Counts, Evidence, Fact};
 use domicile_shared::target_error::TargetError;
 

@@ -8,8 +8,8 @@
 use mysql_async::Value;
 
 use super::quote_identifier;
+use crate::identifier_formats::{normalize_numeric, parse_uuid, search_spellings};
 use domicile_api::rights_targets::{Comparison, ComparisonMode};
-use domicile_erasure::identifier_formats::{normalize_numeric, parse_uuid, search_spellings};
 use domicile_requests::identifier_variants::trim;
 
 /// Value lists are padded to one of these lengths, because each distinct length is another

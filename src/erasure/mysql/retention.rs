@@ -11,9 +11,9 @@ use mysql_async::Row;
 use super::connection::MySqlConnection;
 use super::row_query::{SearchCriteria, row_key_string, rule_queries};
 use super::{MAX_BATCH_SIZE, MySqlConnector, quote_identifier};
-use domicile_erasure::bisection::ConnectorError;
-use domicile_erasure::connector::Subject;
-use domicile_erasure::retention::{ForeignKeys, RowCount, SqlReader};
+use crate::bisection::ConnectorError;
+use crate::connector::Subject;
+use crate::retention::{ForeignKeys, RowCount, SqlReader};
 use domicile_shared::target_error::{FailureReason, TargetError};
 
 impl SqlReader for MySqlConnector {

@@ -1,4 +1,4 @@
-//! Reads what [`domicile_erasure::guards`] and [`domicile_erasure::row_keys`] need within the
+//! Reads what [`crate::guards`] and [`crate::row_keys`] need within the
 //! transaction of an erasure.
 
 use mysql_async::{Row, Value};
@@ -12,11 +12,9 @@ use super::row_query::{
 use super::rules::{ResolvedRule, qualified_name};
 use super::shared_rows::Locking;
 use super::{MAX_BATCH_SIZE, MySqlConnector, quote_identifier};
-use domicile_erasure::bisection::{BatchItem, ConnectorError};
-use domicile_erasure::guards::{
-    ErasureGuards, HeldRows, TargetVersion, check_held_rows, retained_rows_error,
-};
-use domicile_erasure::row_keys::{keyed_rules, usable_keys};
+use crate::bisection::{BatchItem, ConnectorError};
+use crate::guards::{ErasureGuards, HeldRows, TargetVersion, check_held_rows, retained_rows_error};
+use crate::row_keys::{keyed_rules, usable_keys};
 use domicile_requests::model::Identifiers;
 
 const ACTION: &str = "check the rows that the erasure must not change";

@@ -13,10 +13,10 @@ use super::MySqlConnector;
 use super::catalog::{Catalog, QualifiedName};
 use super::connection::MySqlConnection;
 use super::rules::{ResolvedRule, qualified_name};
+use crate::cascading_deletes::multi_party_warnings;
+use crate::connector::{DEFAULT_RESIDUE_DAYS, rule_error_to_finding};
+use crate::polymorphic_columns::{discriminator_column, missing_filter_finding};
 use domicile_api::rights_targets::TableErasure;
-use domicile_erasure::cascading_deletes::multi_party_warnings;
-use domicile_erasure::connector::{DEFAULT_RESIDUE_DAYS, rule_error_to_finding};
-use domicile_erasure::polymorphic_columns::{discriminator_column, missing_filter_finding};
 use domicile_requests::model::{Finding, Severity};
 use domicile_shared::target_error::TargetError;
 

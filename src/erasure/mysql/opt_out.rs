@@ -4,11 +4,11 @@ use futures::future::BoxFuture;
 use futures::{FutureExt as _, TryFutureExt as _};
 
 use super::{MySqlConnector, quote_identifier, quote_table_name};
+use crate::bisection::ConnectorError;
+use crate::connector::{Presence, Subject, SubjectResults};
+use crate::guards::ErasureGuards;
+use crate::opt_out::{OptOutWriter, SqlOptOuts, list_rule_identifiers};
 use domicile_api::rights_targets::{IdentifierRequirements, TableErasure};
-use domicile_erasure::bisection::ConnectorError;
-use domicile_erasure::connector::{Presence, Subject, SubjectResults};
-use domicile_erasure::guards::ErasureGuards;
-use domicile_erasure::opt_out::{OptOutWriter, SqlOptOuts, list_rule_identifiers};
 use domicile_requests::evidence::Evidence;
 use domicile_shared::target_error::TargetError;
 

@@ -20,10 +20,10 @@ use super::row_query::{SearchCriteria, primary_key_condition, row_key_string, ru
 use super::rules::{ResolvedRule, erasure_order};
 use super::shared_rows::Locking;
 use super::{MAX_BATCH_SIZE, MySqlConnector, quote_identifier};
-use domicile_erasure::bisection::{BatchBisection, BatchItem, ConnectorError};
-use domicile_erasure::connector::{Subject, SubjectResults};
-use domicile_erasure::guards::ErasureGuards;
-use domicile_erasure::row_keys::put_keys;
+use crate::bisection::{BatchBisection, BatchItem, ConnectorError};
+use crate::connector::{Subject, SubjectResults};
+use crate::guards::ErasureGuards;
+use crate::row_keys::put_keys;
 use domicile_requests::evidence::{Counts, Evidence, Fact};
 use domicile_requests::model::Identifiers;
 use domicile_shared::target_error::{FailureReason, TargetError};
@@ -104,7 +104,7 @@ impl MySqlConnector {
         for rule_indexes in erasure_order(&rules, &catalog) {
             let table = rule_indexes.first().and_then(|at| rules.get(*at));
             let table_id = table.map(|rule| rule.table_id);
-            let is_self_reference = |key: &domicile_erasure::rule_graph::KeyConstraint| {
+            let is_self_reference = |key: &crate::rule_graph::KeyConstraint| {
                 let parent_id = key.refers_to.as_ref().map(|(table, _)| *table);
                 Some(key.table) == table_id && parent_id == table_id
             };

@@ -10,8 +10,8 @@ use std::collections::{BTreeMap, HashMap};
 use mysql_async::Value;
 
 use super::columns::ColumnType;
+use crate::rule_graph::{KeyConstraint, OnDelete};
 use domicile_api::table_name;
-use domicile_erasure::rule_graph::{KeyConstraint, OnDelete};
 
 /// The definition of one table or view.
 #[derive(Clone, Debug, Default)]

@@ -9,7 +9,7 @@ use mysql_async::prelude::Queryable as _;
 use super::connection::{MySqlConnection, ServerVariables};
 use super::error::{map_driver_error, timeout_error};
 use super::legacy_text;
-use domicile_erasure::bisection::ConnectorError;
+use crate::bisection::ConnectorError;
 use domicile_requests::model::{Finding, Severity};
 
 /// The rotation interval to assume if it cannot be observed. It is also the minimum while there is

@@ -63,16 +63,16 @@ use self::connection::MySqlConnection;
 use self::login::MySqlLogin;
 use self::related_tables::FOREIGN_KEYS_MAX_AGE;
 use self::rules::{ResolvedRule, qualified_name, resolve_rules};
-use domicile_api::rights_targets::{IdentifierRequirements, OptOutPurpose, TableErasure};
-use domicile_api::table_name;
-use domicile_erasure::bisection::{BatchItem, ConnectorError, PendingResults, validate_subjects};
-use domicile_erasure::connector::{
+use crate::bisection::{BatchItem, ConnectorError, PendingResults, validate_subjects};
+use crate::connector::{
     Connector, ConnectorLimits, Presence, Residue, Subject, SubjectResults, declared_residue,
 };
-use domicile_erasure::credentials::CredentialsVersion;
-use domicile_erasure::export::{ExportWriter, TableColumns};
-use domicile_erasure::guards::{ErasureGuards, TargetVersion};
-use domicile_erasure::opt_out::{SqlOptOuts, apply_opt_outs, check_opt_outs};
+use crate::credentials::CredentialsVersion;
+use crate::export::{ExportWriter, TableColumns};
+use crate::guards::{ErasureGuards, TargetVersion};
+use crate::opt_out::{SqlOptOuts, apply_opt_outs, check_opt_outs};
+use domicile_api::rights_targets::{IdentifierRequirements, OptOutPurpose, TableErasure};
+use domicile_api::table_name;
 use domicile_requests::evidence::Evidence;
 use domicile_requests::model::{Finding, Identifiers};
 use domicile_requests::workflow_file::{Resolution, Target};

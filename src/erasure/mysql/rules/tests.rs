@@ -2,8 +2,8 @@
 
 use super::super::catalog::{CatalogRows, ForeignKeyRows};
 use super::*;
+use crate::rule_graph::KeyConstraint;
 use domicile_api::rights_targets::{Comparison, ComparisonMode};
-use domicile_erasure::rule_graph::KeyConstraint;
 
 fn rule(table: &str, column: &str) -> TableErasure {
     TableErasure {

@@ -19,10 +19,10 @@ use super::catalog::{
 use super::connection::MySqlConnection;
 use super::rules::{ResolvedRule, cascade_rule, has_exact_key, qualified_name, rule_graph};
 use super::{MySqlConnector, quote_identifier, quote_table_name};
-use domicile_erasure::bisection::ConnectorError;
-use domicile_erasure::cascade_export::{self, CascadeExport};
-use domicile_erasure::coverage;
-use domicile_erasure::rule_graph::{ReadAccess, RuleGraph};
+use crate::bisection::ConnectorError;
+use crate::cascade_export::{self, CascadeExport};
+use crate::coverage;
+use crate::rule_graph::{ReadAccess, RuleGraph};
 use domicile_requests::model::{Finding, Severity};
 
 /// How long erasures reuse the foreign keys of unlisted tables. MariaDB opens every table of a

@@ -7,9 +7,9 @@ use mysql_async::{Conn, Error, Opts, OptsBuilder};
 
 use super::error::{ACCESS_DENIED, map_login_error};
 use super::url::parse_url;
+use crate::credentials::{read_secret, read_target_ca};
+use crate::rds_iam::{RdsLogin, UrlLogin};
 use domicile_api::rights_targets::{TargetLogin, files};
-use domicile_erasure::credentials::{read_secret, read_target_ca};
-use domicile_erasure::rds_iam::{RdsLogin, UrlLogin};
 use domicile_shared::target_error::{FailureReason, TargetError};
 
 pub struct MySqlLogin {

@@ -6,16 +6,15 @@
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 
-use crate::{
-    Connector, ExportWriter, FailureReason, Presence, Residue, Subject, SubjectResults, TargetError,
-};
+use crate::connector::rule_error_to_finding;
+use crate::export::TableColumns;
+use crate::guards::ErasureGuards;
+use crate::retention::{RetentionRules, SqlReader};
+use crate::{Connector, ExportWriter, Presence, Residue, Subject, SubjectResults};
 use domicile_api::rights_targets::{RetainRule, TableErasure};
-use domicile_erasure::connector::rule_error_to_finding;
-use domicile_erasure::export::TableColumns;
-use domicile_erasure::guards::ErasureGuards;
-use domicile_erasure::retention::{RetentionRules, SqlReader};
 use domicile_requests::evidence::{Evidence, Fact};
 use domicile_requests::model::Finding;
+use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// Wraps `eraser` if there are `retain` rules. `build_reader` creates a connector to the same
 /// database that is used only to read.

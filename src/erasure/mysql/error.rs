@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use mysql_async::{DriverError, Error, ServerError};
 
+use crate::bisection::ConnectorError;
 use domicile_cloud::tls::{CA_FROM_REMEDY, tls_failure};
-use domicile_erasure::bisection::ConnectorError;
 use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// Converts a driver error. `action` completes the phrase "failed to ...".

@@ -11,10 +11,10 @@ use super::related_tables::FOREIGN_KEYS_MAX_AGE;
 use super::row_query::{SearchCriteria, rule_queries};
 use super::rules::{qualified_name, require_column, resolve_rules};
 use super::{MAX_BATCH_SIZE, MySqlConnector, quote_identifier};
+use crate::bisection::ConnectorError;
+use crate::connector::{Subject, SubjectResults};
+use crate::resolution::{AccountMatches, lookup_rules};
 use domicile_api::rights_targets::Resolution;
-use domicile_erasure::bisection::ConnectorError;
-use domicile_erasure::connector::{Subject, SubjectResults};
-use domicile_erasure::resolution::{AccountMatches, lookup_rules};
 use domicile_requests::model::Identifiers;
 use domicile_shared::target_error::TargetError;
 
